@@ -94,7 +94,7 @@ impl Raft {
             Input::Transfer(target) => return self.transfer(target),
             Input::Unreachable(peer) => {
                 if let Role::Leader(leader) = &mut self.role {
-                    leader.unreachable(peer);
+                    leader.unreachable(&mut self.common, peer);
                 }
             }
             Input::SnapshotBuilt { to, snapshot } => return self.snapshot_built(to, snapshot),
@@ -221,14 +221,14 @@ impl Raft {
         match &mut self.role {
             Role::Follower(follower) => follower.read(&self.common, id),
             Role::PreCandidate(_) | Role::Candidate(_) => Err(StepError::ReadDropped(Dropped::NoLeader)),
-            Role::Leader(leader) => leader.read(&self.common, Asker::Here(id)),
+            Role::Leader(leader) => leader.read(&mut self.common, Asker::Here(id)),
         }
     }
 
     /// A peer asks for a read index. If this is no leader (any more) the peer will ask again.
     fn read_for_peer(&mut self, from: NodeId, context: Bytes) -> Result<(), StepError> {
         match &mut self.role {
-            Role::Leader(leader) => leader.read(&self.common, Asker::Peer { from, context }),
+            Role::Leader(leader) => leader.read(&mut self.common, Asker::Peer { from, context }),
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {
                 Err(StepError::ReadDropped(Dropped::NoLeader))
             }

@@ -47,11 +47,17 @@ impl Follower {
             return Ok(());
         }
         let last = entries.last().map_or(prev.index, |entry| entry.index);
+        // A reply would repeat an earlier one. If that was lost, the leader probes until an append commits nothing new.
+        let only_commits =
+            entries.is_empty() && last <= common.verified && commit.min(last) > common.log.commit();
         common.log.merge(entries, common.verified).map_err(|index| self.contradicted(common, from, index))?;
         common.verified = common.verified.max(last);
         common.commit_to(commit.min(last));
         if common.verified >= common.log.commit() {
             self.contradicted = None;
+        }
+        if only_commits {
+            return Ok(());
         }
         // What is committed here is in the leader's log, whatever this append reaches.
         let matched = last.max(common.log.commit());

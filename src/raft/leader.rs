@@ -32,6 +32,8 @@ pub(super) struct Leader {
     /// The other members.
     peers: BTreeMap<NodeId, Progress>,
     rounds: Rounds,
+    /// The first voter that has responded since the latest heartbeats to all, if it makes a quorum with this member.
+    quickest: Option<NodeId>,
     transfer: Option<Transfer>,
     /// No change of the configuration is proposed before this entry is applied: the last change, or what the
     /// log ended with when this member was elected, as there may be changes in it.
@@ -66,6 +68,7 @@ impl Leader {
         let mut leader = Self {
             peers,
             rounds: Rounds::default(),
+            quickest: None,
             transfer: None,
             last_change: last,
             farewell: None,
@@ -166,12 +169,16 @@ impl Leader {
     }
 
     fn send_heartbeats(&mut self, common: &mut Common) {
-        self.since_heartbeat = 0;
+        (self.since_heartbeat, self.quickest) = (0, None);
+        self.send_heartbeats_to(common, |_| true);
+    }
+
+    fn send_heartbeats_to(&self, common: &mut Common, is_wanted: impl Fn(NodeId) -> bool) {
         let context = self.rounds.context(common.term);
         let commit = common.log.commit_told();
         // No further than the peer is known to hold: it can't tell whether the rest is the leader's.
-        let beats: Vec<_> = self.peers.iter().map(|(id, peer)| (*id, peer.matched.min(commit))).collect();
-        for (id, commit) in beats {
+        let beats = self.peers.iter().map(|(id, peer)| (*id, peer.matched.min(commit)));
+        for (id, commit) in beats.filter(|(id, _)| is_wanted(*id)) {
             let state = common.state_hash;
             common.send(id, Body::Heartbeat { commit, context: context.clone(), state });
         }
@@ -297,7 +304,15 @@ impl Leader {
     }
 
     /// A client or a peer wants to read.
-    pub fn read(&mut self, common: &Common, asker: Asker) -> Result<(), StepError> {
+    pub fn read(&mut self, common: &mut Common, asker: Asker) -> Result<(), StepError> {
+        // The peer confirms this leader by accepting the reply: see "Why reads are linearizable" in the module `raft`.
+        if let Asker::Peer { from, context } = &asker
+            && common.committed_in_term()
+            && makes_quorum(common, *from)
+        {
+            common.send(*from, Body::ReadIndexReply { index: common.log.commit(), context: context.clone() });
+            return Ok(());
+        }
         if self.rounds.count() >= common.options.reads_max {
             return Err(StepError::ReadDropped(Dropped::Overload));
         }
@@ -310,8 +325,11 @@ impl Leader {
         let due = !self.rounds.waiting.is_empty() && self.rounds.idle();
         if due && common.committed_in_term() {
             self.open_round(common);
-            if !self.rounds.idle() {
-                self.send_heartbeats(common);
+            match self.quickest.filter(|id| makes_quorum(common, *id)) {
+                _ if self.rounds.idle() => {}
+                // If it does not respond, the next heartbeats to all carry the round.
+                Some(quickest) => self.send_heartbeats_to(common, |id| id == quickest),
+                None => self.send_heartbeats(common),
             }
         }
     }
@@ -347,6 +365,7 @@ impl Leader {
     pub fn heartbeat_answered(&mut self, common: &mut Common, from: NodeId, context: &Bytes) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         peer.alive(common.log.last().index);
+        self.quickest = self.quickest.or_else(|| makes_quorum(common, from).then_some(from));
         if let Some(round) = self.rounds.of_reply(common.term, context) {
             peer.round = peer.round.max(round);
             self.confirm_reads(common);
@@ -457,7 +476,10 @@ impl Leader {
         }
     }
 
-    pub fn unreachable(&mut self, id: NodeId) {
+    pub fn unreachable(&mut self, common: &mut Common, id: NodeId) {
+        if self.quickest.take_if(|quickest| *quickest == id).is_some() && !self.rounds.idle() {
+            self.send_heartbeats_to(common, |other| other != id);
+        }
         if let Some(peer) = self.peers.get_mut(&id)
             && matches!(peer.pace, Pace::Replicate { .. })
         {
@@ -511,6 +533,11 @@ impl Leader {
         }
         all
     }
+}
+
+/// Whether this member and `peer` are a quorum.
+fn makes_quorum(common: &Common, peer: NodeId) -> bool {
+    common.members.quorum().vote_result(|id| Some(id == peer || id == common.id())) == VoteResult::Won
 }
 
 fn plan(peer: &Progress, log: &Log, full: bool) -> Plan {

@@ -42,8 +42,7 @@
 //! - A change of the members counts from when it is applied, not from when it is in the log (below). It is applied, and
 //!   others hear that it is committed, when a restart would know that, too. A member that was removed ends, so nobody
 //!   could tell this one again.
-//! - Reads are answered with the commit index that the leader had when the read's round began, once a quorum has
-//!   confirmed that it still led then.
+//! - A read gets a commit index that the leader had after the read began, and a quorum confirms that it still led (below).
 //!
 //! # Why changes of the members are safe
 //!
@@ -74,11 +73,32 @@
 //! all entries that its copy helped to commit are not behind that change. So it knows them to be committed, and refuses
 //! whoever lacks them.
 //!
-//! A read is safe for the same reason: the quorum that confirms a leader by Cn meets the one that elects the next leader,
-//! which counts by Cn-1, Cn or Cn+1.
-//!
 //! The cluster goes on: to commit change n + 1 takes a quorum of Cn, as the election did. A leader applies the change as
 //! soon as it is committed and durable here, whatever else waits, and then commits what lies behind it.
+//!
+//! # Why reads are linearizable
+//!
+//! The leader of term T has committed an entry of T, and takes its commit index after the read has begun. That index covers
+//! all writes that were complete before the read, unless a later leader had been elected by then. None had, if each member of a
+//! quorum is in no later term at some moment after the read has begun: terms never decrease, and one of these members would
+//! have voted in the later election. There are two ways to know this of a follower:
+//!
+//! - It responds in term T to a heartbeat that was sent after the read began.
+//! - It is the member that reads, and accepts the leader's reply. That reply has the term T, and a member drops all messages of
+//!   earlier terms than its own. The reply names its request, so it is never taken for a later read.
+//!
+//! So a leader replies at once if it makes a quorum with the member that asks, as with three voters. A deposed leader may then
+//! reply with a stale index, but only to a member that has entered a later term. For its own reads, one follower's response is enough.
+//!
+//! - **Learners** count in no quorum. Their reads wait for a heartbeat, unless the leader is the only voter. So do all reads with
+//!   four or more voters.
+//! - **Changes of the members.** Both ways count by the configuration that the leader has applied, whatever the reader takes itself
+//!   for. A quorum of Cn meets the one that elects the next leader, which counts by Cn-1, Cn or Cn+1. A joint configuration needs
+//!   both of its majorities, and a leader that was removed does not count itself.
+//! - **Members of etcd**, and of earlier releases, drop messages of earlier terms, too. One of etcd may forward another member's
+//!   request. It keeps the sender, so the reply goes to the member that was counted.
+//!
+//! # Limits
 //!
 //! Everything that grows has a limit in [`RaftOptions`]. Left out: storing and encoding anything (`storage`, `wire`),
 //! building and shipping snapshots' bodies, deciding when to compact (`node`), leases of the leader for reads.

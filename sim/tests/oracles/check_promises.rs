@@ -254,17 +254,38 @@ fn a_leader_keeps_to_its_limits() {
 
 #[test]
 fn a_read_index_is_current_and_confirmed_by_later_heartbeats() {
-    let reads = |confirmer, context, index| {
+    let reads = |reader, confirmer, context, index| {
         let (mut cluster, question) = (Cluster::serving(), Bytes::from("question"));
-        cluster.confirm(2, "old")?;
-        cluster.send(2, LEADER, 0, Body::ReadIndex { context: question.clone() })?;
+        cluster.confirm(reader, "old")?;
+        cluster.send(reader, LEADER, 0, Body::ReadIndex { context: question.clone() })?;
         cluster.confirm(confirmer, context)?;
-        cluster.send(LEADER, 2, TERM, Body::ReadIndexReply { index: Index(index), context: question })
+        cluster.send(LEADER, reader, TERM, Body::ReadIndexReply { index: Index(index), context: question })
     };
-    assert_eq!(reads(3, "new", 2), Ok(()));
-    breaks(reads(3, "new", 1), "read/index");
-    breaks(reads(3, "old", 2), "read/confirmed");
-    breaks(reads(LEARNER, "new", 2), "read/confirmed");
+    assert_eq!(reads(LEARNER, 3, "new", 2), Ok(()));
+    breaks(reads(LEARNER, 3, "new", 1), "read/index");
+    breaks(reads(LEARNER, 3, "old", 2), "read/confirmed");
+    breaks(reads(LEARNER, LEARNER, "new", 2), "read/confirmed");
+    // One of three voters makes a quorum with the leader.
+    assert_eq!(reads(2, 3, "old", 2), Ok(()));
+    breaks(reads(2, 3, "old", 1), "read/index");
+}
+
+#[test]
+fn a_follower_does_not_use_a_read_index_of_a_term_that_it_has_left() {
+    let reads = |is_deposed| {
+        let (mut cluster, question) = (Cluster::serving(), Bytes::from("question"));
+        cluster.send(LEADER, 2, TERM, heartbeat(2, ""))?;
+        cluster.promises.applied(cluster.now(), 2, LogFact { term: TERM, index: 2 }, None, None)?;
+        if is_deposed {
+            cluster.succeed(2, id(TERM, 2))?;
+        }
+        let get = cluster.promises.request(cluster.now(), 2, &pb::RangeRequest::default().into());
+        cluster.send(2, LEADER, 0, Body::ReadIndex { context: question.clone() })?;
+        cluster.send(LEADER, 2, TERM, Body::ReadIndexReply { index: Index(2), context: question })?;
+        cluster.promises.response(cluster.now(), &get, &pb::RangeResponse::default().into())
+    };
+    assert_eq!(reads(false), Ok(()));
+    breaks(reads(true), "read/confirmed");
 }
 
 #[test]

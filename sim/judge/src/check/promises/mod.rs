@@ -172,6 +172,7 @@ impl Promises {
     pub fn sent(&mut self, now: Micros, message: &Message, clock: u64) -> Kept {
         self.next_step();
         let (node, to, term) = (message.from.0, message.to.0, message.term.0);
+        self.member(node).reader.send(message);
         match &message.body {
             Body::Vote { pre, last, transfer } => {
                 self.campaigns(node, term, *pre, (*last).into(), *transfer, clock)

@@ -17,8 +17,11 @@ pub(super) struct Arrival {
 /// A member's requests for read indices, sent and received.
 #[derive(Debug, Default)]
 pub(super) struct Reader {
-    /// When it sent each context, in any of its processes.
-    asked: BTreeMap<Bytes, Step>,
+    /// When it sent each context, in any of its processes, and its `term` then.
+    asked: BTreeMap<Bytes, (Step, u64)>,
+    /// The highest term in which this process has sent a message, and the highest of all its processes.
+    term: u64,
+    highest_term: u64,
     /// It has the response to a request that it sent at this step.
     answered: Step,
     /// By sender and context.
@@ -27,7 +30,15 @@ pub(super) struct Reader {
 
 impl Reader {
     pub fn restarted(self) -> Self {
-        Self { asked: self.asked, ..Self::default() }
+        Self { asked: self.asked, highest_term: self.highest_term, ..Self::default() }
+    }
+
+    pub fn send(&mut self, message: &Message) {
+        // The messages of a pre-vote have a term that nobody has entered.
+        if !matches!(message.body, Body::Vote { pre: true, .. } | Body::VoteReply { pre: true, .. }) {
+            self.term = self.term.max(message.term.0);
+            self.highest_term = self.highest_term.max(self.term);
+        }
     }
 
     pub fn receive(&mut self, message: &Message, step: Step, committed: u64) {
@@ -36,7 +47,9 @@ impl Reader {
                 self.received.entry((message.from.0, context.clone())).or_insert(Arrival { step, committed });
             }
             Body::ReadIndexReply { context, .. } => {
-                self.answered = self.answered.max(self.asked.get(context).copied().unwrap_or(0));
+                // The leader may have counted on this member, so a reply of a term that it had left confirms nothing.
+                let asked = self.asked.get(context).filter(|(_, term)| *term <= message.term.0);
+                self.answered = self.answered.max(asked.map_or(0, |(step, _)| *step));
             }
             _ => {}
         }
@@ -46,9 +59,9 @@ impl Reader {
 impl Promises {
     /// A follower asks for a read index, under a context to which no late response can be on its way.
     pub(super) fn asks_read_index(&mut self, node: u64, to: u64, context: &Bytes) -> Kept {
-        let step = self.step;
+        let asked = (self.step, self.members[&node].reader.term);
         demand!(
-            self.member(node).reader.asked.insert(context.clone(), step).is_none(),
+            self.member(node).reader.asked.insert(context.clone(), asked).is_none(),
             "read/context",
             "{node:x} asks for a read index with the context {context:x}, which it has used before"
         );
@@ -69,17 +82,22 @@ impl Promises {
                 format!("{node:x} gives {to:x} a read index for {context:x}, which that has not asked for");
             return Err(Broken { rule: "read/context", text });
         };
+        let leadership = &self.leaderships[&term];
+        let has_confirmed = |voter| leadership.is_confirmed_by(voter, arrival.step);
+        // A deposed leader may count on a follower that has left its term. That follower must drop the reply.
+        let is_void = self.has_quorum(node, |voter| voter == to)
+            && self.members.get(&to).is_some_and(|follower| follower.reader.highest_term > term);
         demand!(
-            index >= arrival.committed,
+            is_void || index >= arrival.committed,
             "read/index",
             "{node:x} gives {to:x} the read index {index}, and {} was committed when the request came",
             arrival.committed
         );
-        let leadership = &self.leaderships[&term];
         demand!(
-            self.has_quorum(node, |voter| leadership.is_confirmed_by(voter, arrival.step)),
+            self.has_quorum(node, |voter| voter == to || has_confirmed(voter)),
             "read/confirmed",
-            "{node:x} gives {to:x} a read index in term {term}, and no quorum has responded to a later heartbeat"
+            "{node:x} gives {to:x} a read index in term {term}, and both are no quorum with those that have responded to a \
+             later heartbeat"
         );
         Ok(())
     }
