@@ -138,12 +138,22 @@ pub fn load_newest_snapshot<D: Disk>(
 
 /// Removes all but the newest `snapshots_max` snapshots (0 keeps all).
 pub fn purge_snapshots<D: Disk>(disk: &D, dir: &Path, snapshots_max: usize) -> Result<(), Fault> {
+    purge_up_to(disk, dir, snapshots_max, Index(u64::MAX))
+}
+
+/// As [`purge_snapshots`], but files after `index` neither count nor are removed: the log may not name them yet.
+pub(crate) fn purge_up_to(
+    disk: &impl Disk,
+    dir: &Path,
+    snapshots_max: usize,
+    index: Index,
+) -> Result<(), Fault> {
     let remove = |name: &str| {
         let path = dir.join(name);
         disk.remove_file(&path).map_err(|error| Fault::io(format!("removing {}", path.display()), error))
     };
     if snapshots_max > 0 {
-        for id in list_snapshots(disk, dir)?.into_iter().skip(snapshots_max) {
+        for id in list_snapshots(disk, dir)?.into_iter().filter(|id| id.index <= index).skip(snapshots_max) {
             remove(&snapshot_name(id))?;
         }
     }

@@ -110,6 +110,10 @@ impl<F: DiskFile> DiskFile for SyncOptionFile<F> {
         if self.syncs { self.file.sync() } else { Ok(()) }
     }
 
+    fn start_writeback(&mut self, offset: u64, len: u64) {
+        self.file.start_writeback(offset, len);
+    }
+
     fn try_lock(&mut self) -> io::Result<bool> {
         self.file.try_lock()
     }

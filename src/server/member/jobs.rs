@@ -9,13 +9,13 @@ use crate::{
     error::{Fault, Refusal},
     interchange::Sweep,
     node::{Answer, Persist},
-    raft::{Entry, Snapshot},
+    raft::{Entry, Snapshot, SnapshotMeta},
     runtime::Runtime,
     server::limits::Limit,
     state::Machine,
     storage::{
         Backend,
-        wal::{Piece, Place},
+        wal::{Piece, Place, Surplus},
     },
     types::{Index, NodeId, Term},
 };
@@ -59,9 +59,8 @@ impl Waiter {
 pub(crate) enum LogJob {
     /// Write this, and report when it is durable.
     Append(Persist),
-    /// The backend is durable up to this snapshot: write the snapshot's file, name it in the log, and remove older
-    /// segments.
-    Checkpoint(Snapshot),
+    /// The backend is durable up to this snapshot, and so is its file: name it in the log, and release older segments.
+    Checkpoint(SnapshotMeta),
     /// Read at most so many durable bytes from this place on, for the scrubber.
     Reread(Place, usize, oneshot::Sender<Result<Piece, Fault>>),
     /// The same for the backup, which looks for the entries from this index on.
@@ -92,6 +91,8 @@ pub(crate) type Look<R> = Box<dyn FnOnce(&Machine<<R as Runtime>::Backend>) + Se
 pub(crate) enum MaintenanceJob {
     /// Flush the backend, then record a snapshot of it in the WAL.
     Checkpoint,
+    /// The WAL has recorded the checkpoint at this index: remove these segments, and old snapshot files.
+    Purge(Surplus, Index),
     /// A compaction has finished. It may have made the saved index useless.
     Compacted,
     /// The member stops: save the key index and flush, so that the next start is quick.

@@ -1,20 +1,23 @@
 //! The log's worker: writes entries and syncs them. Jobs that arrive during one fsync form the next batch.
+//!
+//! All writes wait for this thread, so it leaves the files of a checkpoint to the maintenance worker.
 
 use std::{path::PathBuf, sync::Arc};
 
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 use super::{
     driver::{Reports, Way},
     hooks::BackupHooks,
-    jobs::LogJob,
+    jobs::{LogJob, MaintenanceJob},
     stats::Stats,
     stop_reason::Exits,
 };
 use crate::{
     error::Fault,
+    knob::Knob,
     node::{Event, Persist, Report},
-    raft::{PersistId, Snapshot},
+    raft::{PersistId, Snapshot, SnapshotMeta},
     runtime::{Clock, Runtime},
     storage::{
         Disk, snapshot_file,
@@ -23,23 +26,33 @@ use crate::{
     types::Index,
 };
 
+/// After so many small batches in a row, zeros are written ahead of them. That makes their syncs faster, and doubles the bytes
+/// that are written. Larger batches share the time of a sync, and need the disk's bandwidth.
+const SMALL_BATCHES_MIN: Knob<u32> = Knob::new("log_worker.small_batches_min", 16, 1..=4);
+const SMALL_BATCH_ENTRIES_MAX: usize = 4;
+const SMALL_BATCH_BYTES_MAX: u64 = 64 << 10;
+
 /// Writes the log and the snapshot files beside it.
 pub(crate) struct LogWorker<R: Runtime> {
     pub wal: Wal<R::Disk>,
     pub end: EndMark<<R::Disk as Disk>::File>,
     pub files: SnapshotFiles<R::Disk>,
     pub driver: Reports<R>,
+    pub maintenance: mpsc::UnboundedSender<MaintenanceJob>,
     pub exits: Exits,
     pub clock: R::Clock,
     pub stats: Arc<Stats>,
     pub backup: Option<Arc<dyn BackupHooks<R::Clock>>>,
     /// A [`LogJob::SetAside`] that waits for its checkpoint.
     pub set_aside: Option<(Index, oneshot::Sender<()>)>,
+    /// How many small batches were synced since the last large one.
+    pub small_batches: u32,
     /// Set after a fault. The worker then writes nothing more, because it no longer knows what is durable.
     pub failed: bool,
 }
 
 /// The snapshot files beside the log.
+#[derive(Clone)]
 pub(crate) struct SnapshotFiles<D> {
     pub disk: D,
     pub dir: PathBuf,
@@ -48,15 +61,16 @@ pub(crate) struct SnapshotFiles<D> {
 }
 
 impl<D: Disk> SnapshotFiles<D> {
-    fn write(&self, snapshot: &Snapshot, stats: &Stats, clock: &impl Clock) -> Result<(), Fault> {
+    pub fn write(&self, snapshot: &Snapshot, stats: &Stats, clock: &impl Clock) -> Result<(), Fault> {
         stats.snap_save_time.time(clock, || {
             let file = stats.snap_encode_time.time(clock, || snapshot_file::encode_snapshot(snapshot));
             snapshot_file::write_encoded(&self.disk, &self.dir, snapshot.meta.last, &file).map(drop)
         })
     }
 
-    fn purge(&self) -> Result<(), Fault> {
-        snapshot_file::purge_snapshots(&self.disk, &self.dir, self.max)
+    /// Removes the oldest files, once the log names the snapshot at `index`.
+    pub fn purge(&self, index: Index) -> Result<(), Fault> {
+        snapshot_file::purge_up_to(&self.disk, &self.dir, self.max, index)
     }
 }
 
@@ -73,7 +87,7 @@ impl<R: Runtime> LogWorker<R> {
     }
 
     fn try_work(&mut self, jobs: Vec<LogJob>) -> Result<(), Fault> {
-        let before = self.wal.extent();
+        let (before, written) = (self.wal.extent(), self.wal.written());
         let (mut checkpoint, mut rereads) = (None, Vec::new());
         let mut done: Option<PersistId> = None;
         let mut entries = 0;
@@ -107,7 +121,15 @@ impl<R: Runtime> LogWorker<R> {
             // Sending fails if a newer check has begun.
             let _ = reply.send(self.wal.reread(from, bytes_max));
         }
-        self.end.set(before, self.wal.extent())
+        self.end.set(before, self.wal.extent())?;
+        if entries == 0 { Ok(()) } else { self.prepare_next_batch(entries, self.wal.written() - written) }
+    }
+
+    /// Prepares for another batch of so many `entries` and `bytes`.
+    fn prepare_next_batch(&mut self, entries: usize, bytes: u64) -> Result<(), Fault> {
+        let is_small = entries <= SMALL_BATCH_ENTRIES_MAX && bytes <= SMALL_BATCH_BYTES_MAX;
+        self.small_batches = if is_small { self.small_batches.saturating_add(1) } else { 0 };
+        if self.small_batches < SMALL_BATCHES_MIN.get() { Ok(()) } else { self.wal.write_zeros_ahead(bytes) }
     }
 
     fn append(&mut self, persist: Persist) -> Result<(), Fault> {
@@ -121,18 +143,16 @@ impl<R: Runtime> LogWorker<R> {
         self.stats.wal_write_time.time(&self.clock, || self.wal.append(&entries, hard, false))
     }
 
-    fn checkpoint(&mut self, snapshot: &Snapshot) -> Result<(), Fault> {
-        let index = snapshot.meta.last.index;
-        self.files.write(snapshot, &self.stats, &self.clock)?;
-        self.wal.save_snapshot_record(&snapshot.meta, None)?;
+    fn checkpoint(&mut self, snapshot: &SnapshotMeta) -> Result<(), Fault> {
+        let index = snapshot.last.index;
+        self.wal.save_snapshot_record(snapshot, None)?;
         if let Some((_, reply)) = self.set_aside.take_if(|(from, _)| *from <= index) {
             self.wal.set_aside_before(index)?;
             let _ = reply.send(());
         }
         self.wal.release_to(index);
         let (first, bytes_max) = self.backup.as_ref().map(|backup| backup.needs_log()).unwrap_or_default();
-        self.wal.purge_keeping(first, bytes_max)?;
-        self.files.purge()?;
+        let _ = self.maintenance.send(MaintenanceJob::Purge(self.wal.surplus(first, bytes_max)?, index));
         tracing::info!(snapshot_index = index.0, "saved snapshot");
         let report = Report { flushed: Some(index), ..Report::default() };
         self.driver.send(Event::Applied(report), Way::Task);

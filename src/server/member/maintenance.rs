@@ -5,6 +5,7 @@ use std::{path::Path, sync::Arc};
 use super::{
     context::Shared,
     jobs::{LogJob, MaintenanceJob},
+    log_worker::SnapshotFiles,
 };
 use crate::{
     error::Fault,
@@ -26,6 +27,7 @@ use crate::{
 pub(crate) struct MaintenanceWorker<R: Runtime> {
     pub shared: Arc<Shared<R>>,
     pub log: tokio::sync::mpsc::UnboundedSender<LogJob>,
+    pub files: SnapshotFiles<R::Disk>,
 }
 
 impl<R: Runtime> MaintenanceWorker<R> {
@@ -40,6 +42,9 @@ impl<R: Runtime> MaintenanceWorker<R> {
     fn job(&mut self, job: MaintenanceJob) -> Result<(), Fault> {
         match job {
             MaintenanceJob::Checkpoint => self.checkpoint(),
+            MaintenanceJob::Purge(segments, index) => {
+                segments.remove(&self.files.disk).and_then(|()| self.files.purge(index))
+            }
             MaintenanceJob::Compacted => self.compacted(),
             // Sending fails if the caller has given up.
             MaintenanceJob::Close(done) => self.close().map(|()| _ = done.send(())),
@@ -62,7 +67,8 @@ impl<R: Runtime> MaintenanceWorker<R> {
         if let Err(error) = self.remove_received(snapshot.meta.last.index) {
             tracing::warn!(%error, "failed to purge old snapshots; retrying at the next checkpoint");
         }
-        let _ = self.log.send(LogJob::Checkpoint(snapshot));
+        self.files.write(&snapshot, &self.shared.stats, &self.shared.runtime.clock())?;
+        let _ = self.log.send(LogJob::Checkpoint(snapshot.meta));
         Ok(())
     }
 

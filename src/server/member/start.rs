@@ -167,11 +167,11 @@ pub(crate) fn start<R: Runtime>(
     let node = open_node(&shared, restored, start).map_err(|fault| shared.prepare_repair(fault.into()))?;
 
     let driver = Driver::new(Core::new(node, shared.settings.tick_ms, log_tx.clone(), shared.clone()));
-    let mut log = log_worker(&shared, booted.wal, booted.end, booted.files, &driver);
+    let mut log = log_worker(&shared, booted.wal, booted.end, booted.files.clone(), &driver);
     runtime.spawn_worker("log", log_rx, LOG_BATCH_MAX, move |jobs| log.work(jobs));
     let mut applier = applier(&shared, machine, &driver);
     runtime.spawn_worker("applier", applier_rx, APPLY_BATCH_MAX.get(), move |jobs| applier.work(jobs));
-    let mut maintenance = MaintenanceWorker { shared: shared.clone(), log: log_tx };
+    let mut maintenance = MaintenanceWorker { shared: shared.clone(), log: log_tx, files: booted.files };
     runtime.spawn_worker("keeper", maintenance_rx, MAINTENANCE_BATCH_MAX, move |jobs| maintenance.work(jobs));
     let mut backups = Backups::new(shared.clone(), shared.settings.tuning.backup_piece_bytes_max);
     runtime.spawn_worker("backups", backups_rx, BACKUP_BATCH_MAX, move |jobs| backups.work(jobs));
@@ -239,7 +239,9 @@ fn log_worker<R: Runtime>(
         clock: shared.runtime.clock(),
         stats: shared.stats.clone(),
         backup: shared.backup.clone(),
+        maintenance: shared.maintenance.clone(),
         set_aside: None,
+        small_batches: 0,
         failed: false,
     }
 }

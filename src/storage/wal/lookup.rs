@@ -180,7 +180,7 @@ mod tests {
         assert_eq!(read(&wal, 7, (3, 7), 100), Some(vec![3]));
         wal.release_to(Index(6));
         for (bytes_max, expected) in [(1 << 20, Some(vec![1, 1])), (0, None)] {
-            wal.purge_keeping(Index(1), bytes_max).unwrap();
+            wal.surplus(Index(1), bytes_max).unwrap().remove(&disk).unwrap();
             assert_eq!(read(&wal, 1, (1, 2), 100), expected);
         }
     }

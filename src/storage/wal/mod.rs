@@ -69,6 +69,7 @@ pub(crate) use scrub::{Piece, Place, Scrub};
 pub(super) use segment::hex;
 pub(crate) use stored::StoredLog;
 pub(crate) use suffix::Suffix;
+pub(crate) use writer::retention::Surplus;
 
 use super::{Disk, OpenMode, remove_durably};
 use crate::{
@@ -80,8 +81,11 @@ use crate::{
 /// Records are smaller than this: protobuf's limit of 2 GiB for a request, and room for the fields around it.
 pub const RECORD_MAX: u64 = (2 << 30) + 256;
 
+/// A record has at most so many bytes besides an entry's payload.
+const RECORD_OVERHEAD: usize = 128;
+
 // The largest proposal fits into a record, together with the entry's and the record's other fields.
-const _: () = assert!(crate::wire::accept::PAYLOAD_BYTES_MAX as u64 + 128 <= RECORD_MAX);
+const _: () = assert!(crate::wire::accept::PAYLOAD_BYTES_MAX as u64 + RECORD_OVERHEAD as u64 <= RECORD_MAX);
 
 /// Which member the log belongs to (`etcdserverpb.Metadata`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,9 @@
 //! A segment's file: its name, its bytes, and its place among the other segments.
 
-use std::path::{Path, PathBuf};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use crate::{
     error::Fault,
@@ -81,6 +84,11 @@ pub(super) fn lock<F: DiskFile>(file: &mut F, path: &Path) -> Result<(), Fault> 
     )))
 }
 
+/// Ignores that a released segment is gone. Another thread than the log's purges them.
+pub(super) fn unless_missing(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
 /// Renames the segments before number `seq` to `*.wal.broken`, the oldest first. They replace earlier files of that kind.
 pub(super) fn set_aside_before(disk: &impl Disk, dir: &Path, seq: u64) -> Result<(), Fault> {
     let names = list(disk, dir)?;
@@ -89,7 +97,7 @@ pub(super) fn set_aside_before(disk: &impl Disk, dir: &Path, seq: u64) -> Result
             disk.remove_file(&dir.join(earlier))?;
         }
         for name in names.iter().filter(|name| name.seq < seq) {
-            disk.rename(&name.path(dir), &name.path(dir).with_extension("wal.broken"))?;
+            unless_missing(disk.rename(&name.path(dir), &name.path(dir).with_extension("wal.broken")))?;
         }
         disk.sync_dir(dir)
     };

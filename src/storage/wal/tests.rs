@@ -399,3 +399,24 @@ fn a_large_entry_is_recovered() {
     let (_, recovered) = Wal::open(disk, dir, WalOptions::default()).expect("a sound log");
     assert!(recovered.entries == entries, "the entry came back changed");
 }
+
+#[test]
+fn zeros_ahead_overwrite_no_record() -> Result<(), Fault> {
+    let (disk, dir) = (MemDisk::new(), Path::new("/wal"));
+    let identity = Identity { node: NodeId(1), cluster: ClusterId(1) };
+    let options = WalOptions { segment_bytes: 900_000, ..WalOptions::default() };
+    let mut wal = Wal::create(disk.clone(), dir, identity, options.clone())?;
+    let mut entries = Vec::new();
+    // The large entries end beyond the zeros, and in the next segment.
+    for (index, bytes) in (1..).zip([10, 5_000, 300_000, 60_000].repeat(4)) {
+        let payload = Payload::Command(vec![7; bytes].into());
+        entries.push(Entry { term: Term(1), index: Index(index), payload });
+        let hard = HardState { term: Term(1), ..HardState::default() };
+        wal.append(&entries[entries.len() - 1..], Some(hard), true)?;
+        wal.write_zeros_ahead(60_000)?;
+    }
+    drop(wal);
+    disk.crash(|_| 0);
+    assert!(Wal::open(disk, dir, options)?.1.entries == entries);
+    Ok(())
+}

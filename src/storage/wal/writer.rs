@@ -1,12 +1,13 @@
-//! Writing the log: batches, new segments, records of snapshots, and the removal of segments that are not needed any
-//! more.
+//! Writing the log: batches, new segments, and records of snapshots.
+
+pub(super) mod retention;
 
 use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 
 use super::{
-    Identity, RECORD_MAX, Recovered, StoredLog, WalOptions,
+    Identity, RECORD_MAX, RECORD_OVERHEAD, Recovered, StoredLog, WalOptions,
     extent::Extent,
     frame::{Encoder, Kind},
     recover::{self, Findings},
@@ -15,20 +16,21 @@ use super::{
 };
 use crate::{
     error::Fault,
+    knob::Knob,
     raft::{Entry, HardState, SnapshotMeta},
     storage::{Disk, DiskFile, OpenMode},
     types::{Index, Term},
-    wire::{raft::encode_entry, raftpb, walpb},
+    wire::{raftpb, walpb},
 };
-
-/// With less free space than this, no segments are kept for the backup.
-const KEEPING_ROOM_MIN: u64 = 1 << 30;
 
 /// How much of a segment a start copies at once.
 const COPY_BYTES: usize = 1 << 20;
 
-/// A record has at most so many bytes besides an entry's payload.
-const RECORD_OVERHEAD: usize = 128;
+/// How much [`Wal::write_zeros_ahead`] writes at a time.
+const ZEROS_BYTES: Knob<u64> = Knob::new("wal.zeros_bytes", 256 << 10, 8..=8_192);
+
+/// Zeros are written page by page. For a larger write Linux makes a large folio, and accounts all of it to each later append.
+const ZERO_PAGE: [u8; 4096] = [0; 4096];
 
 /// A log that is open for writing. It holds the lock of every segment that is not released.
 #[derive(Debug)]
@@ -46,6 +48,8 @@ pub struct Wal<D: Disk> {
     offset: u64,
     /// How many bytes of the tail are durable.
     durable: u64,
+    /// Up to here, zeros were written ahead in the tail.
+    zeroed: u64,
     chain: u32,
     /// Bytes written since it was opened.
     written: u64,
@@ -114,6 +118,7 @@ impl<D: Disk> Wal<D> {
             tail,
             offset: head.end(),
             durable: head.end(),
+            zeroed: 0,
             chain: head.chain,
             hard: HardState::default(),
             last: Index(0),
@@ -160,6 +165,7 @@ impl<D: Disk> Wal<D> {
             tail,
             offset: found.end,
             durable: found.end,
+            zeroed: 0,
             chain: found.chain,
             hard: log.summary.hard_state,
             last: log.last(),
@@ -258,6 +264,8 @@ impl<D: Disk> Wal<D> {
                 first.index
             );
         }
+        // A record's checksum precedes its data, so each entry is encoded here first.
+        let mut encoded = Vec::new();
         for (at, entry) in entries.iter().enumerate() {
             let follows = if at == 0 { entry.index <= last.next() } else { entry.index == last.next() };
             assert!(follows, "gap in the WAL: entry {} follows {last}", entry.index);
@@ -268,7 +276,10 @@ impl<D: Disk> Wal<D> {
                     entry.index
                 )));
             }
-            batch.push(Kind::Entry, Some(&encode_entry(entry)), durable.take());
+            encoded.clear();
+            encoded.reserve(size as usize + RECORD_OVERHEAD);
+            raftpb::Entry::from(entry).encode_raw(&mut encoded);
+            batch.push(Kind::Entry, Some(&encoded), durable.take());
             last = entry.index;
         }
         if let Some(hard) = hard.filter(|hard| *hard != HardState::default()) {
@@ -357,6 +368,25 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
+    /// Writes zeros after the log's end and syncs them, unless the next `bytes` have been written that way.
+    ///
+    /// Preallocated blocks read as zeros, too. But the first write to one changes the file's metadata, so its sync has to wait for
+    /// the file system's journal.
+    pub(crate) fn write_zeros_ahead(&mut self, bytes: u64) -> Result<(), Fault> {
+        self.usable()?;
+        let start = self.zeroed.max(self.offset);
+        let end = (start + ZEROS_BYTES.get()).min(self.options.segment_bytes);
+        if start >= end.min(self.offset + bytes) {
+            return Ok(());
+        }
+        for at in (start..end).step_by(ZERO_PAGE.len()) {
+            let written = self.tail.write_at(at, &ZERO_PAGE[..ZERO_PAGE.len().min((end - at) as usize)]);
+            self.poisoning("writing", written)?;
+        }
+        self.zeroed = end;
+        self.sync()
+    }
+
     /// Whether all that was appended is durable.
     pub fn is_synced(&self) -> bool {
         self.durable == self.offset
@@ -367,75 +397,11 @@ impl<D: Disk> Wal<D> {
         self.written
     }
 
-    /// Releases the segments that hold nothing after `index`, so that [`Wal::purge`] may remove them. `index` must not
-    /// be beyond the newest snapshot on disk, nor beyond what the state machine has flushed.
-    pub fn release_to(&mut self, index: Index) {
-        assert!(
-            index <= self.snapshot,
-            "releasing the WAL before {index}, beyond its latest snapshot at {}",
-            self.snapshot
-        );
-        let before = |name: &Name| name.index < index;
-        let keep = if before(&self.name) {
-            self.held.len()
-        } else {
-            self.held.iter().rposition(|(name, _)| before(name)).unwrap_or(0)
-        };
-        self.held.drain(..keep);
-        let first = self.held.first().map_or(self.name.index, |(name, _)| name.index);
-        assert!(
-            keep == 0 || first <= index.next(),
-            "releasing the WAL segment that holds the entry after {index}"
-        );
-    }
-
-    /// Removes released segments, the oldest first, down to `wals_max`; returns how many.
-    pub fn purge(&mut self) -> Result<usize, Fault> {
-        self.purge_keeping(Index(0), 0)
-    }
-
-    /// As [`Self::purge`], but keeps up to `bytes_max` more for the entries from `first` on, while the disk has room.
-    pub(crate) fn purge_keeping(&mut self, first: Index, bytes_max: u64) -> Result<usize, Fault> {
-        self.usable()?;
-        if self.options.wals_max == 0 {
-            return Ok(0);
-        }
-        let names = segment::list(&self.disk, &self.dir)?;
-        let first_held = self.held.first().map_or(self.name.seq, |(name, _)| name.seq);
-        let surplus = names.len().saturating_sub(self.options.wals_max);
-        let needless = names.iter().rposition(|name| name.index <= first).unwrap_or(0);
-        let has_room = bytes_max > 0 && self.disk.room(&self.dir).is_ok_and(|room| room >= KEEPING_ROOM_MIN);
-        let extra = if has_room { bytes_max / self.options.segment_bytes.max(1) } else { 0 };
-        let surplus = surplus.min(needless).max(surplus.saturating_sub(extra as usize));
-        let mut removed = 0;
-        for name in names.iter().take(surplus).take_while(|name| name.seq < first_held) {
-            let path = name.path(&self.dir);
-            self.disk
-                .remove_file(&path)
-                .map_err(|error| Fault::io(format!("removing {}", path.display()), error))?;
-            removed += 1;
-        }
-        if removed > 0 {
-            let synced = self.disk.sync_dir(&self.dir);
-            self.poisoning("syncing the directory of", synced)?;
-        }
-        Ok(removed)
-    }
-
     /// Begins a new segment. Returns the first index at which a checkpoint makes the earlier segments needless.
     pub(crate) fn begin_segment(&mut self) -> Result<Index, Fault> {
         self.usable()?;
         let cut = self.cut();
         self.poisoning("cutting", cut).map(|()| self.name.index)
-    }
-
-    /// Takes the segments out of the log that a start from the checkpoint at `index` does not read.
-    pub(crate) fn set_aside_before(&mut self, index: Index) -> Result<(), Fault> {
-        assert!(index <= self.snapshot, "setting WAL segments aside beyond the latest snapshot");
-        let mut names = self.held.iter().map(|(name, _)| *name).chain([self.name]);
-        let Some(first) = names.rfind(|name| name.index <= index) else { return Ok(()) };
-        self.held.retain(|(name, _)| name.seq >= first.seq);
-        segment::set_aside_before(&self.disk, &self.dir, first.seq)
     }
 
     /// How far the log is durable now.
@@ -461,15 +427,17 @@ impl<D: Disk> Wal<D> {
         let names = segment::newest_run(&names);
         let start = names.iter().rposition(|name| name.index <= first);
         let name = start.and_then(|start| names[start..].iter().find(|name| name.seq >= from.seq));
-        let name =
-            *name.ok_or_else(|| Fault::corrupt(format!("the segment with entry {first} was purged")))?;
+        let purged = || Fault::corrupt(format!("the segment with entry {first} was purged"));
+        let name = *name.ok_or_else(purged)?;
         let mut open = self.held.iter().map(|(name, file)| (*name, file)).chain([(self.name, &self.tail)]);
         let file = match open.find(|(held, _)| *held == name) {
             Some((_, file)) => file,
-            None => &self
-                .disk
-                .open(&name.path(&self.dir), OpenMode::Read)
-                .map_err(|error| Fault::io(format!("opening {}", name.text()), error))?,
+            None => &self.disk.open(&name.path(&self.dir), OpenMode::Read).map_err(|error| {
+                match error.kind() {
+                    std::io::ErrorKind::NotFound => purged(),
+                    _ => Fault::io(format!("opening {}", name.text()), error),
+                }
+            })?,
         };
         self.piece(name, file, from, bytes_max, DiskFile::read_at)
     }
@@ -578,6 +546,7 @@ impl<D: Disk> Wal<D> {
         self.name = name;
         self.offset = head.end();
         self.durable = head.end();
+        self.zeroed = 0;
         self.chain = head.chain;
         Ok(())
     }

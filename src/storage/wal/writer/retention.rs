@@ -1,0 +1,100 @@
+//! Decides which segments the log no longer needs, and removes them.
+
+use std::{io, path::PathBuf};
+
+use super::Wal;
+use crate::{
+    error::Fault,
+    storage::{
+        Disk,
+        wal::segment::{self, Name},
+    },
+    types::Index,
+};
+
+/// With less free space than this, no segments are kept for the backup.
+const KEEPING_ROOM_MIN: u64 = 1 << 30;
+
+/// Segments that can be removed, the oldest first. To remove one can take 100 ms, so this needs no access to the open log.
+#[derive(Debug, Default)]
+pub(crate) struct Surplus {
+    dir: PathBuf,
+    names: Vec<Name>,
+}
+
+impl Surplus {
+    /// Removes the segments. Durable on return. Some may have been removed or set aside since they were listed.
+    pub fn remove(&self, disk: &impl Disk) -> Result<(), Fault> {
+        self.unlink(disk)?;
+        self.sync_dir(disk).map_err(|error| Fault::io(format!("syncing {}", self.dir.display()), error))
+    }
+
+    fn unlink(&self, disk: &impl Disk) -> Result<(), Fault> {
+        self.names.iter().map(|name| name.path(&self.dir)).try_for_each(|path| {
+            segment::unless_missing(disk.remove_file(&path))
+                .map_err(|error| Fault::io(format!("removing {}", path.display()), error))
+        })
+    }
+
+    fn sync_dir(&self, disk: &impl Disk) -> io::Result<()> {
+        if self.names.is_empty() { Ok(()) } else { disk.sync_dir(&self.dir) }
+    }
+}
+
+impl<D: Disk> Wal<D> {
+    /// Releases the segments that hold nothing after `index`, so that [`Wal::purge`] may remove them. `index` must not
+    /// be beyond the newest snapshot on disk, nor beyond what the state machine has flushed.
+    pub fn release_to(&mut self, index: Index) {
+        assert!(
+            index <= self.snapshot,
+            "releasing the WAL before {index}, beyond its latest snapshot at {}",
+            self.snapshot
+        );
+        let before = |name: &Name| name.index < index;
+        let keep = if before(&self.name) {
+            self.held.len()
+        } else {
+            self.held.iter().rposition(|(name, _)| before(name)).unwrap_or(0)
+        };
+        self.held.drain(..keep);
+        let first = self.held.first().map_or(self.name.index, |(name, _)| name.index);
+        assert!(
+            keep == 0 || first <= index.next(),
+            "releasing the WAL segment that holds the entry after {index}"
+        );
+    }
+
+    /// Removes released segments, the oldest first, down to `wals_max`; returns how many.
+    pub fn purge(&mut self) -> Result<usize, Fault> {
+        let surplus = self.surplus(Index(0), 0)?;
+        surplus.unlink(&self.disk)?;
+        self.poisoning("syncing the directory of", surplus.sync_dir(&self.disk))?;
+        Ok(surplus.names.len())
+    }
+
+    /// What [`Self::purge`] would remove, less up to `bytes_max` for the entries from `first` on, while the disk has room.
+    pub(crate) fn surplus(&self, first: Index, bytes_max: u64) -> Result<Surplus, Fault> {
+        self.usable()?;
+        if self.options.wals_max == 0 {
+            return Ok(Surplus::default());
+        }
+        let names = segment::list(&self.disk, &self.dir)?;
+        let first_held = self.held.first().map_or(self.name.seq, |(name, _)| name.seq);
+        let surplus = names.len().saturating_sub(self.options.wals_max);
+        let needless = names.iter().rposition(|name| name.index <= first).unwrap_or(0);
+        let has_room = bytes_max > 0 && self.disk.room(&self.dir).is_ok_and(|room| room >= KEEPING_ROOM_MIN);
+        let extra = if has_room { bytes_max / self.options.segment_bytes.max(1) } else { 0 };
+        let surplus = surplus.min(needless).max(surplus.saturating_sub(extra as usize));
+        let names = names.into_iter().take(surplus).take_while(|name| name.seq < first_held).collect();
+        Ok(Surplus { dir: self.dir.clone(), names })
+    }
+
+    /// Takes the segments out of the log that a start from the checkpoint at `index` does not read.
+    pub(crate) fn set_aside_before(&mut self, index: Index) -> Result<(), Fault> {
+        assert!(index <= self.snapshot, "setting WAL segments aside beyond the latest snapshot");
+        let mut names = self.held.iter().map(|(name, _)| *name).chain([self.name]);
+        let Some(first) = names.rfind(|name| name.index <= index) else { return Ok(()) };
+        self.held.retain(|(name, _)| name.seq >= first.seq);
+        segment::set_aside_before(&self.disk, &self.dir, first.seq)
+    }
+}
