@@ -349,7 +349,12 @@ impl<T: Tables> Store<T> {
         if let Some(bytes) = view.pending.and_then(|pending| pending.get(&at)) {
             return Ok(bytes.clone());
         }
-        Ok(self.tables.get(Table::Rev, &at.to_key(false))?.ok_or_else(|| missing(at))?)
+        Ok(self.stored(at)?)
+    }
+
+    /// The stored bytes of a published revision that is in the index.
+    pub(super) fn stored(&self, at: SubRevision) -> Result<Bytes, Fault> {
+        self.tables.get(Table::Rev, &at.to_key(false))?.ok_or_else(|| missing(at))
     }
 
     /// Fills in the stored bytes of several revisions, in the order of the disk. It leaves out a revision that is not

@@ -9,7 +9,7 @@ use super::{
     Frame, History, Hub, StreamId, WatchEvent, WatchId,
     index::{WatchIndex, WatchKey},
     ledger::{EVENT_BYTES, Holding, Lane},
-    split::{RESPONSE_BYTES_MAX, field_bytes, runs},
+    split::{RESPONSE_BYTES_MAX, field_bytes, run_lengths, runs},
     stream::{Queued, bytes_sent},
 };
 use crate::{
@@ -72,12 +72,12 @@ impl Hub {
                 Some(Queued::Events { id: watch, revision, events, holding }) => {
                     let key = WatchKey { stream: id, id: watch };
                     drop(holding);
-                    let Some(prepared) = self.prepare(key, events, history)? else {
+                    let last = events[events.len() - 1].at.main;
+                    if !self.send_revisions(key, events, last, history, out)? {
                         self.overflow(key, revision);
                         break;
-                    };
-                    self.streams.entry(id).and_modify(|stream| stream.sends(watch, revision));
-                    self.send_events(key, revision, prepared, out);
+                    }
+                    self.streams.entry(id).and_modify(|stream| stream.sends(watch, revision, last));
                 }
             }
         }
@@ -91,6 +91,29 @@ impl Hub {
             stream.hands_out(&frame, holding);
             out.push((id, frame));
         }
+    }
+
+    /// Sends all that a watch wants up to the revision `through`, in responses of whole revisions. Returns false, and sends nothing, if
+    /// there is no memory for them.
+    fn send_revisions(
+        &mut self,
+        key: WatchKey,
+        events: Vec<Event>,
+        through: Revision,
+        history: &dyn History,
+        out: &mut Vec<(StreamId, Frame)>,
+    ) -> Result<bool, Fault> {
+        let revisions: Vec<Revision> = events.iter().map(|event| event.at.main).collect();
+        let Some((mut sent, holding)) = self.prepare(key, events, history)? else { return Ok(false) };
+        let sizes: Vec<_> = revisions.into_iter().zip(sent.iter().map(wire_size)).collect();
+        let lengths = run_lengths(&sizes, RESPONSE_BYTES_MAX.get(), |(_, size)| *size, |a, b| a.0 == b.0);
+        for &length in &lengths[..lengths.len() - 1] {
+            // Some clients resume from the header's revision, so the header must not be ahead of unsent events.
+            let (revision, _) = sizes[sizes.len() - sent.len() + length - 1];
+            self.send_events(key, revision, (sent.drain(..length).collect(), Holding::default()), out);
+        }
+        self.send_events(key, through, (sent, holding), out);
+        Ok(true)
     }
 
     /// A watch's events as it gets them, with their memory. None if there is none: the stream then waits for some.
@@ -186,27 +209,10 @@ impl Hub {
             self.sort_out(&served, &chunk.events, usize::MAX).expect("there is no limit")
         });
         for key in served.into_keys() {
-            if let Some(events) = frames.remove(&key) {
-                let revisions: Vec<Revision> = events.iter().map(|event| event.at.main).collect();
-                let Some((sent, mut holding)) = self.prepare(key, events, history)? else { continue };
-                let sent: Vec<_> = revisions.into_iter().zip(sent).collect();
-                let mut responses =
-                    runs(sent, RESPONSE_BYTES_MAX.get(), |sent| wire_size(&sent.1), |a, b| a.0 == b.0)
-                        .into_iter()
-                        .peekable();
-                while let Some(run) = responses.next() {
-                    // Some clients resume from the header's revision, so the header must not be ahead of unsent events.
-                    let (revision, holding) = match responses.peek().and(run.last()) {
-                        Some((last, _)) => (*last, Holding::default()),
-                        None => (chunk.through, std::mem::take(&mut holding)),
-                    };
-                    self.send_events(
-                        key,
-                        revision,
-                        (run.into_iter().map(|(_, event)| event).collect(), holding),
-                        out,
-                    );
-                }
+            if let Some(events) = frames.remove(&key)
+                && !self.send_revisions(key, events, chunk.through, history, out)?
+            {
+                continue;
             }
             self.catch_on(key, chunk.through.next());
         }

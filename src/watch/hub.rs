@@ -14,10 +14,12 @@ use super::{
     Create, Frame, HubOptions, StreamId, WatchId, WatchRequest,
     index::{Span, WatchIndex, WatchKey, scramble},
     ledger::{Holding, Lane, Ledger},
+    split::run_lengths,
     stream::{Queued, Slot, Stream, Watch, bytes_of},
 };
 use crate::{
     error::Refusal,
+    knob::Knob,
     mvcc::{Event, KvBytes},
     types::{Instant, KeyRange, Revision, SubRevision},
 };
@@ -26,6 +28,9 @@ use crate::{
 pub const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 /// Why a watch is refused whose range can't hold any key.
 pub const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
+
+/// Revisions that are published together go to a watch in one response, up to so many bytes of events.
+const BATCH_BYTES_MAX: Knob<usize> = Knob::new("hub.batch_bytes_max", 64 << 10, 64..=1_024);
 
 /// Panic message for an unsynced watcher that is not where it should be.
 const MISPLACED: &str = "unsynced watcher is not indexed by its next revision";
@@ -276,7 +281,11 @@ impl Hub {
             let due = seen.next();
             seen = events[0].at.main;
             assert!(seen == due || self.streams.is_empty(), "got events of revision {seen}, expected {due}");
-            self.publish(events);
+        }
+        let (mut rest, limit) = (&events[fresh..], BATCH_BYTES_MAX.get().min(self.options.stream_bytes_max));
+        for length in run_lengths(rest, limit, |event| event.kv.0.len(), |a, b| a.at.main == b.at.main) {
+            self.publish(&rest[..length]);
+            rest = &rest[length..];
         }
         assert!(
             seen >= revision || self.streams.is_empty(),
@@ -289,22 +298,22 @@ impl Hub {
         }
     }
 
-    /// Queues one revision's events for the synced watches.
+    /// Queues the events of some whole revisions for the synced watches.
     fn publish(&mut self, events: &[Event]) {
-        let revision = events[0].at.main;
         let mut wanted = self.wanted(events);
         wanted.sort_unstable();
-        // Finish one revision before the next: each watch has its events in the queue, or has fallen behind.
+        // Finish these revisions before the next: each watch has its events in the queue, or has fallen behind.
         for of_watch in wanted.chunk_by(|a, b| a.0 == b.0) {
             let key = of_watch[0].0;
             if let Some(idle) = self.idle.get_mut(&key) {
                 idle.last_event = self.now;
             }
-            self.push_events(key, revision, of_watch.iter().map(|(_, at)| events[*at].clone()).collect());
+            self.push_events(key, of_watch.iter().map(|(_, at)| events[*at].clone()).collect());
         }
     }
 
-    fn push_events(&mut self, key: WatchKey, revision: Revision, mut events: Vec<Event>) {
+    fn push_events(&mut self, key: WatchKey, mut events: Vec<Event>) {
+        let revision = events[0].at.main;
         let Some(stream) = self.streams.get_mut(&key.stream) else { return };
         let bytes = bytes_of(&events);
         // The watch may have fallen behind with an earlier event of this same call.
@@ -327,7 +336,7 @@ impl Hub {
         self.push(key.stream, Queued::Events { id: key.id, revision, events, holding });
     }
 
-    /// A watch's events of `revision` have found no room. Its stream drops its queue, and reads on from history.
+    /// A watch's events from `revision` on have found no room. Its stream drops its queue, and reads on from history.
     pub(super) fn overflow(&mut self, key: WatchKey, revision: Revision) {
         let Some(stream) = self.streams.get_mut(&key.stream) else { return };
         let mut lost = stream.lose();

@@ -14,11 +14,11 @@ use crate::{knob::Knob, mvcc::Event};
 const UNPARKED_MAX: Knob<usize> = Knob::new("memory.unparked_max", 16, 1..=4);
 
 impl Hub {
-    /// The synced watches that want one revision's events, each with the position of an event. The work is bounded as the
-    /// memory for these lists is. The watches that it leaves out take turns to read the revision from history.
+    /// The synced watches that want some of `events`, each with the position of an event. The work is bounded as the
+    /// memory for these lists is. The watches that it leaves out take turns to read these revisions from history.
     pub(super) fn wanted(&mut self, events: &[Event]) -> Vec<(WatchKey, usize)> {
-        let (revision, mut visits_left) =
-            (events[0].at.main, events.len().max(self.ledger.bytes_max / EVENT_BYTES));
+        let (first, last) = (events[0].at.main, events[events.len() - 1].at.main);
+        let mut visits_left = events.len().max(self.ledger.bytes_max / EVENT_BYTES);
         let (mut wanted, mut left_out, mut not_begun) = (Vec::new(), Vec::new(), Vec::new());
         for (at, event) in events.iter().enumerate() {
             let set_aside = not_begun.len();
@@ -27,17 +27,18 @@ impl Hub {
                 else {
                     return;
                 };
-                match (visits_left > 0, watch.next <= revision) {
-                    (true, has_begun) => {
+                match (visits_left > 0, watch.next <= last) {
+                    (true, _) => {
+                        let has_begun = watch.next <= event.at.main;
                         wanted.extend((has_begun && watch.wants(event.deleted)).then_some((key, at)))
                     }
-                    (false, true) => left_out.push(key),
+                    (false, true) => left_out.push((key, first.max(watch.next))),
                     (false, false) => not_begun.push((key, watch.span.clone())),
                 }
                 visits_left = visits_left.saturating_sub(1);
             });
             not_begun[set_aside..].iter().for_each(|(key, span)| self.synced.remove(span, *key));
-            left_out.drain(..).for_each(|key| self.overflow(key, revision));
+            left_out.drain(..).for_each(|(key, revision)| self.overflow(key, revision));
         }
         not_begun.iter().for_each(|(key, span)| self.synced.insert(span, *key));
         if visits_left == 0 {

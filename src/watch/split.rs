@@ -21,6 +21,21 @@ pub(crate) fn runs<E>(
     encoded_len: impl Fn(&E) -> usize,
     together: fn(&E, &E) -> bool,
 ) -> Vec<Vec<E>> {
+    let lengths = run_lengths(&events, limit, encoded_len, together);
+    if lengths.len() == 1 {
+        return vec![events];
+    }
+    let mut events = events.into_iter();
+    lengths.into_iter().map(|length| events.by_ref().take(length).collect()).collect()
+}
+
+/// The lengths of the [`runs`] of `events`.
+pub(super) fn run_lengths<E>(
+    events: &[E],
+    limit: usize,
+    encoded_len: impl Fn(&E) -> usize,
+    together: fn(&E, &E) -> bool,
+) -> Vec<usize> {
     let (mut lengths, mut bytes) = (Vec::new(), 0);
     for group in events.chunk_by(together) {
         let size: usize = group.iter().map(|event| field_bytes(encoded_len(event))).sum();
@@ -33,9 +48,5 @@ pub(crate) fn runs<E>(
         }
         bytes += size;
     }
-    if lengths.len() == 1 {
-        return vec![events];
-    }
-    let mut events = events.into_iter();
-    lengths.into_iter().map(|length| events.by_ref().take(length).collect()).collect()
+    lengths
 }

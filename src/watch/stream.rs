@@ -46,7 +46,7 @@ pub(super) enum Slot {
 pub(super) enum Queued {
     /// An answer, or the end of a watch. It is never dropped.
     Control(Frame),
-    /// A revision's events of one watch.
+    /// One watch's events of some whole revisions, of which `revision` is the first.
     Events { id: WatchId, revision: Revision, events: Vec<Event>, holding: Holding },
     /// Progress of one watch, or of the stream (id -1).
     Progress { id: WatchId, revision: Revision },
@@ -206,15 +206,15 @@ impl Stream {
         Some(queued)
     }
 
-    /// Records that queued events of `revision` are sent to a watch. No watch may get an event twice, or an older one
+    /// Records that queued events from `revision` to `last` are sent to a watch. No watch may get an event twice, or an older one
     /// after a newer one.
-    pub fn sends(&mut self, id: WatchId, revision: Revision) {
+    pub fn sends(&mut self, id: WatchId, revision: Revision, last: Revision) {
         let Some(watch) = self.watch_mut(id) else { return };
         if watch.behind {
             // These were queued before it fell behind.
             assert!(
-                revision < watch.next,
-                "unsynced watcher {id:?} resumes at {}, but {revision} is queued",
+                last < watch.next,
+                "unsynced watcher {id:?} resumes at {}, but {last} is queued",
                 watch.next
             );
         } else {
@@ -223,7 +223,7 @@ impl Stream {
                 "watcher {id:?} expects revision {} or later, got {revision}",
                 watch.next
             );
-            watch.next = revision.next();
+            watch.next = last.next();
         }
     }
 

@@ -256,6 +256,11 @@ fn script(name: &str) {
 }
 
 #[test]
+fn revisions_that_are_published_together() {
+    script("batches");
+}
+
+#[test]
 fn etcds_records() {
     script("records");
 }
