@@ -104,6 +104,11 @@ impl<T: Tables> RangeCursor<T> {
         self.run.defers = !reads;
     }
 
+    /// How many bytes of values the chunks since the last call have read from the tables.
+    pub(crate) fn take_loaded_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.run.loaded_bytes)
+    }
+
     pub(crate) fn keys_only(&self) -> bool {
         self.run.request.keys_only
     }

@@ -212,6 +212,8 @@ pub(super) struct Run {
     pub(super) places: Option<Vec<Place>>,
     /// Whether chunks have places only.
     pub(super) defers: bool,
+    /// How many bytes it has asked the tables for, because they were not in memory.
+    pub(super) loaded_bytes: usize,
     /// How many keys to take from the index at most.
     pub(super) fetch_max: usize,
     /// How many keys to return at most.
@@ -243,6 +245,7 @@ impl Run {
             sorter: sorts.then(|| Sorter::new(descends, limit.saturating_add(1))),
             places: None,
             defers: false,
+            loaded_bytes: 0,
             fetch_max: if all { usize::MAX } else { limit.saturating_add(1) },
             limit,
             next: (!request.range.is_empty()).then(|| request.range.start.to_vec()),
@@ -331,6 +334,7 @@ impl Run {
         });
         let rows = std::mem::replace(&mut self.batch_rows, usize::MAX);
         let lacking = next.filter(|row| row.lacks_bytes(trusts_sizes)).take(rows);
+        let lacking = lacking.inspect(|row| self.loaded_bytes += row.loaded_size());
         let wanted: Vec<_> = lacking.map(|row| (row.at, &mut row.bytes)).collect();
         if wanted.len() > 1 { store.load_many(wanted) } else { Ok(()) }
     }
@@ -495,15 +499,13 @@ impl<T: Tables> Store<T> {
     /// The state of `key` just before revision `before`. None if the key did not exist, or if that revision is
     /// compacted.
     pub fn prev_kv(&self, key: &[u8], before: Revision) -> Result<Option<KvBytes>, Fault> {
-        let mut request = RangeRequest::of(KeyRange::single(Bytes::copy_from_slice(key)));
-        request.revision = Revision(before.0.saturating_sub(1));
-        if request.revision.0 <= 0 {
-            return Ok(None);
-        }
-        match Error::split(self.range(&request))? {
-            Ok(response) => Ok(response.kvs.into_iter().next()),
-            Err(_) => Ok(None),
-        }
+        let (index, revision) = (self.index(), Revision(before.0.saturating_sub(1)));
+        let is_readable = revision.0 > 0 && Self::published_view(&index).resolve(revision).is_ok();
+        let seen = index.get(key).filter(|_| is_readable).and_then(|entry| entry.seen(revision));
+        let Some(at) = seen.as_ref().map(Seen::at) else { return Ok(None) };
+        let _pin = self.pin(&index, revision);
+        drop(index);
+        self.stored(at).map(|bytes| Some(KvBytes(bytes)))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Reads ranges into a response, within the memory budget. All values that clients read from the store pass here.
 //!
-//! Key-values are kept while the response is small and memory is free. Of the others only the places are kept, with a view of
+//! Key-values are kept while few have come from the backend, and memory is free. Of the others only the places are kept, with a view of
 //! the backend: they are read when the client takes them. The request's own task does the first step, which is enough for
 //! most. The readers' threads do the rest.
 
@@ -22,9 +22,11 @@ use crate::{
     storage::Backend as _,
 };
 
-/// How many chunks a response keeps. It is more without values, since those keys are in memory, and their rows are not.
-const KEPT_CHUNKS_MAX: usize = 4;
-const KEPT_CHUNKS_OF_KEYS_MAX: Knob<usize> = Knob::new("gather.kept_chunks_of_keys_max", 64, 1..=4);
+/// How many chunks of values a response reads from the backend before it is sent.
+const LOADED_CHUNKS_MAX: usize = 4;
+
+/// How many chunks a response keeps, with the keys and values that were in memory. To read those from the backend would cost more.
+const KEPT_CHUNKS_MAX: Knob<usize> = Knob::new("gather.kept_chunks_of_keys_max", 64, 1..=4);
 
 /// One step ends so many ranges, if they are short.
 const STEP_RANGES_MAX: Knob<usize> = Knob::new("gather.step_ranges_max", 8, 1..=2);
@@ -51,6 +53,8 @@ pub(super) struct Gathering<R: Runtime> {
     pub charge: Charge,
     /// The memory of the first cursors.
     counted: Vec<CursorMemory>,
+    /// The bytes of values that were read from the backend.
+    loaded_bytes: usize,
     /// The ranges that have ended, and the one after them.
     pub found: Vec<(usize, RangeResponse)>,
     pub current: RangeResponse,
@@ -105,9 +109,17 @@ impl<R: Runtime> Gathering<R> {
         charge: Charge,
         form: Form,
     ) -> Result<(Box<Self>, usize), Refusal> {
-        let (counted, found, current) = Default::default();
-        let new =
-            Box::new(Self { handle: handle.clone(), reads, charge, counted, found, current, source: None });
+        let (counted, loaded_bytes, found, current) = Default::default();
+        let new = Box::new(Self {
+            handle: handle.clone(),
+            reads,
+            charge,
+            counted,
+            loaded_bytes,
+            found,
+            current,
+            source: None,
+        });
         let Some(share) = new.charge.budget.as_ref().map(|budget| budget.bytes_max) else {
             return Ok((new, 0));
         };
@@ -180,7 +192,10 @@ impl<R: Runtime> Gathering<R> {
         let chunk = cursor.next_chunk()?.expect("range cursor is read past its end");
         let (bytes, chunk_bytes) =
             (memory_of(&chunk.kvs), self.handle.shared.settings.tuning.chunk_bytes_max);
-        let chunks_max = if cursor.keys_only() { KEPT_CHUNKS_OF_KEYS_MAX.get() } else { KEPT_CHUNKS_MAX };
+        self.loaded_bytes += cursor.take_loaded_bytes().min(bytes);
+        let is_cheap =
+            cursor.keys_only() || self.loaded_bytes <= chunk_bytes.saturating_mul(LOADED_CHUNKS_MAX);
+        let chunks_max = if is_cheap { KEPT_CHUNKS_MAX.get() } else { LOADED_CHUNKS_MAX };
         if self.source.is_none() && !self.charge.keep(bytes, chunk_bytes.saturating_mul(chunks_max)) {
             // All cursors that are left still pin their revisions, so the view has their rows.
             let view = Arc::new(self.reads.state.tables().snapshot()?);
