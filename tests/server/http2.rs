@@ -229,6 +229,17 @@ async fn the_keepalive_takes_any_frame_for_life_and_closes_a_full_socket() {
 }
 
 #[tokio::test]
+async fn a_ping_is_acknowledged_beside_a_request_that_gets_no_response() {
+    let member = Server::start().await;
+    let mut client = Client::connect(&Security::default(), member.url()).await;
+    for (stream, pongs) in [(1, 1), (3, 2)] {
+        // The request's body never comes.
+        client.send(&[call(stream, "/etcdserverpb.KV/Put", b""), frame(PING, 0, 0, &[0; 8])]).await;
+        client.read_until(|client| client.pongs == pongs).await;
+    }
+}
+
+#[tokio::test]
 async fn pings_have_no_limit_where_tls_shares_its_port_with_http() {
     let server = Member::new().client_scheme("https").flag("--auto-tls").start().await;
     let trusting = Security::new(["", "", ""], true, true).expect("no files are read");

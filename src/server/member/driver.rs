@@ -13,10 +13,12 @@
 
 use std::{
     collections::BTreeSet,
+    pin::pin,
     sync::{Arc, Weak, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
+use futures_util::future::{Fuse, FusedFuture as _, FutureExt as _};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::{
@@ -144,15 +146,19 @@ impl<R: Runtime> Driver<R> {
         let mut events = Vec::with_capacity(EVENTS_MAX.get());
         let mut heard = Vec::with_capacity(EVENTS_MAX.get());
         let (mut next_tick, mut crowded) = (clock.now(), false);
+        // One timer serves all rounds of a tick. To set one takes a lock, and may wake another thread.
+        let mut timer = pin!(Fuse::terminated());
         loop {
-            let until_tick = Duration::from_millis(next_tick.since(clock.now()));
+            if timer.is_terminated() {
+                timer.set(clock.sleep(Duration::from_millis(next_tick.since(clock.now()))).fuse());
+            }
             tokio::select! {
                 biased;
                 _ = &mut stop => break,
                 n = peer_events.recv_many(&mut heard, EVENTS_MAX.get()) => if n == 0 { return },
                 n = inbox.recv_many(&mut events, EVENTS_MAX.get()) => if n == 0 { return },
                 () = self.reported.notified() => {}
-                () = clock.sleep(until_tick) => {}
+                () = &mut timer => {}
             }
             // Under load, other tasks may first add their events to the batch. For a client that is alone, that would only
             // wake another thread.

@@ -1,8 +1,15 @@
 //! A client's HTTP/1.1 connections, direct or through a proxy.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use axum::body::Body;
+use bytes::Bytes;
+use futures_util::{
+    FutureExt as _, StreamExt as _, TryStreamExt as _,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
+use http_body_util::BodyExt as _;
 use hyper::{
     HeaderMap, Request, Response,
     body::Incoming,
@@ -11,7 +18,7 @@ use hyper::{
 };
 use tokio::task::AbortHandle;
 
-use super::{Proxy, Stream, Tls, request_error, timed_io::TimedIo};
+use super::{Proxy, Stream, Tls, http2::turn::Turns, request_error, timed_io::TimedIo};
 use crate::membership::urls::Scheme;
 
 /// The way to an HTTP server. As in Go, an HTTP proxy gets requests without TLS to forward, and is asked for a tunnel
@@ -69,49 +76,93 @@ impl Route {
     }
 }
 
-/// Begins HTTP/1.1 on a stream. Also returns the task that drives the connection.
+/// Does a connection's I/O.
+type Driver = BoxFuture<'static, ()>;
+
+/// Begins HTTP/1.1 on a stream.
 async fn handshake(
     stream: Stream,
     write_timeout: Option<Duration>,
-) -> hyper::Result<(http1::SendRequest<Body>, AbortHandle)> {
+) -> hyper::Result<(http1::SendRequest<Body>, Driver)> {
     let io = TimedIo::new(stream, write_timeout);
     let (sender, connection) = http1::Builder::new().title_case_headers(true).handshake(io).await?;
     // Errors of the connection are returned by the request that it carries.
-    Ok((sender, tokio::spawn(async { drop(connection.await) }).abort_handle()))
+    Ok((sender, connection.map(drop).boxed()))
 }
 
 /// Sends the only request of a connection, which ends when the response has been read or dropped.
 pub(crate) async fn send_once(stream: Stream, request: Request<Body>) -> hyper::Result<Response<Incoming>> {
-    handshake(stream, None).await?.0.send_request(request).await
+    let (mut sender, driver) = handshake(stream, None).await?;
+    tokio::spawn(driver);
+    sender.send_request(request).await
+}
+
+/// Waits for `work`, and does the connection's I/O meanwhile.
+async fn driving<T>(
+    driver: &mut Option<Driver>,
+    work: impl Future<Output = hyper::Result<T>>,
+) -> hyper::Result<T> {
+    let mut work = pin!(work);
+    let round = |context: &mut std::task::Context<'_>| {
+        driver.take_if(|driver| driver.poll_unpin(context).is_ready());
+        work.as_mut().poll(context)
+    };
+    Turns::run(round, |_| Poll::Pending).await
 }
 
 /// A connection for one request at a time. Dropping it closes it, so it must outlive the response's body.
 pub(crate) struct HttpConnection {
     sender: http1::SendRequest<Body>,
     route: Route,
-    task: AbortHandle,
+    /// Taken by the first request.
+    driver: Option<Driver>,
+    task: Option<AbortHandle>,
 }
 
 impl Drop for HttpConnection {
     fn drop(&mut self) {
-        self.task.abort();
+        self.task.iter().for_each(AbortHandle::abort);
     }
 }
 
 impl HttpConnection {
     /// Opens it. After that, a write fails if it waits for longer than `write_timeout`.
     pub(crate) async fn open(route: Route, write_timeout: Option<Duration>) -> io::Result<Self> {
-        let (sender, task) = handshake(route.dial().await?, write_timeout).await.map_err(io::Error::other)?;
-        Ok(Self { sender, route, task })
+        let (sender, driver) =
+            handshake(route.dial().await?, write_timeout).await.map_err(io::Error::other)?;
+        Ok(Self { sender, route, driver: Some(driver), task: None })
     }
 
     /// Sends a request whose URI is a path and a query, and waits for the head of its response.
     pub(crate) async fn send(&mut self, mut request: Request<Body>) -> io::Result<Response<Incoming>> {
+        if let Some(driver) = self.driver.take() {
+            self.task = Some(tokio::spawn(driver).abort_handle());
+        }
         self.route.prepare(&mut request)?;
-        let exchange = async {
-            self.sender.ready().await?;
-            self.sender.send_request(request).await
-        };
-        exchange.await.map_err(request_error)
+        self.exchange(request).await.map_err(request_error)
+    }
+
+    /// Like [`Self::send`], for the connection's only request. The task that reads the response's body does the I/O, too. With two
+    /// tasks, each chunk would wake a second thread.
+    pub(crate) async fn open_stream(
+        &mut self,
+        mut request: Request<Body>,
+    ) -> io::Result<Response<BoxStream<'static, io::Result<Bytes>>>> {
+        self.route.prepare(&mut request)?;
+        let mut driver = self.driver.take();
+        let response = driving(&mut driver, self.exchange(request)).await.map_err(request_error)?;
+        Ok(response.map(|body| {
+            let chunks =
+                stream::try_unfold((driver, body.into_data_stream()), |(mut driver, mut body)| async move {
+                    let chunk = driving(&mut driver, body.try_next()).await.map_err(io::Error::other)?;
+                    Ok(chunk.map(|chunk| (chunk, (driver, body))))
+                });
+            chunks.boxed()
+        }))
+    }
+
+    async fn exchange(&mut self, request: Request<Body>) -> hyper::Result<Response<Incoming>> {
+        self.sender.ready().await?;
+        self.sender.send_request(request).await
     }
 }

@@ -64,6 +64,11 @@ impl TimedIo {
         Self { held_max: CORKED_BYTES_MAX, ..self }
     }
 
+    /// The bytes that wait for a flush.
+    pub(super) fn held(&self) -> &[u8] {
+        &self.held
+    }
+
     /// Waits until the first bytes show whether the client speaks HTTP/2.
     pub(crate) async fn is_http2(&mut self) -> io::Result<bool> {
         self.io.inner_mut().is_http2().await

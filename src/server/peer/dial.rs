@@ -41,6 +41,13 @@ impl transport::Connection for Connection {
     async fn send(&mut self, request: Request<transport::Body>) -> io::Result<Response<transport::Body>> {
         Ok(self.0.send(request.map(outgoing)).await?.map(incoming))
     }
+
+    async fn open_stream(
+        &mut self,
+        request: Request<transport::Body>,
+    ) -> io::Result<Response<transport::Body>> {
+        Ok(self.0.open_stream(request.map(outgoing)).await?.map(transport::Body::Chunks))
+    }
 }
 
 /// Converts a body of the transport for hyper.

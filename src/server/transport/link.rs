@@ -368,6 +368,7 @@ impl<E: Environment> Stream for StreamBody<E> {
             match this.parcels.poll_recv(context) {
                 Poll::Ready(Some(parcel)) => {
                     env.observe(Observation::Dequeued(parcel.message(), Some(this.kind)));
+                    out.reserve(parcel.size);
                     this.writer.message(parcel.message(), &mut out);
                     this.wrote = true;
                 }

@@ -11,7 +11,7 @@ use super::{
     headers::{self, Mismatch},
     history::OTHER_HISTORY,
     link::Peer,
-    seam::{Body, Count, Environment},
+    seam::{Body, Connection as _, Count, Environment, within},
 };
 use crate::{runtime::PeerEvent, types::ClusterId};
 
@@ -113,7 +113,7 @@ async fn stream<E: Environment>(
     }
     let path = format!("/raft/stream/{}/{}", kind.name(), local.id);
     let request = headers::request(Method::GET, &path, headers, None, Body::default());
-    let response = transport.request(&mut connection, request).await?;
+    let response = within(&transport.env, local.link_timeout, connection.open_stream(request)).await??;
     let cluster = headers::cluster(response.headers());
     if cluster == Some(local.cluster)
         && let Err(why) = transport.check_origin(peer.id, response.headers())

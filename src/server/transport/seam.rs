@@ -70,6 +70,14 @@ pub trait Environment: Send + Sync + 'static {
 pub trait Connection: Send + 'static {
     /// Sends a request, and waits for the head of its response.
     fn send(&mut self, request: Request<Body>) -> impl Future<Output = io::Result<Response<Body>>> + Send;
+
+    /// Like [`Self::send`], for the connection's only request, whose response is a stream of many small chunks.
+    fn open_stream(
+        &mut self,
+        request: Request<Body>,
+    ) -> impl Future<Output = io::Result<Response<Body>>> + Send {
+        self.send(request)
+    }
 }
 
 /// The body of a request or a response. As a stream, it gives an error if it breaks off.

@@ -15,7 +15,7 @@ mod request;
 mod response;
 mod socket;
 pub(crate) mod timeout;
-mod turn;
+pub(super) mod turn;
 
 use std::{
     future::{Future, poll_fn},
@@ -153,7 +153,7 @@ pub(crate) async fn serve(
         Poll::Pending
     };
     let flush = |context: &mut Context<'_>| socket.flush(context).map_err(|_| Reason::INTERNAL_ERROR.into());
-    Turns::run::<h2::Error>(round, flush).await.inspect_err(count_excess)?;
+    Turns::run::<_, h2::Error>(round, flush).await.inspect_err(count_excess)?;
     if is_stopped {
         socket.linger().await;
     }

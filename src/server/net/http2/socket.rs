@@ -14,7 +14,7 @@ use std::{
 use hyper_util::rt::TokioIo;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf},
-    time::Instant,
+    time::{Instant, Sleep},
 };
 
 use crate::{
@@ -25,6 +25,15 @@ use crate::{
 /// After so many bytes the streams take their frames, before h2 reads more.
 pub(super) const ROUND_BYTES_MAX: usize = 64 << 10;
 
+/// grpc-go measures the bandwidth: it replies to most responses with a WINDOW_UPDATE and a PING, of so many bytes together.
+const PROBE_BYTES: usize = 30;
+
+/// The header of a PING's acknowledgement. Eight bytes follow.
+const PING_ACK: [u8; 9] = [0, 0, 8, 6, 1, 0, 0, 0, 0];
+
+/// If a request has come with a PING, the acknowledgement waits up to this long, to share a write with the response.
+const PING_ACK_DELAY_MAX: Duration = Duration::from_millis(50);
+
 const LINGER_MAX: Duration = Duration::from_secs(5);
 
 /// Clones are the same one: h2 owns one, and the task another.
@@ -34,14 +43,23 @@ pub(super) struct Socket(Arc<Mutex<State>>);
 struct State {
     io: TokioIo<TimedIo>,
     read_in_round: usize,
+    read_since_flush: usize,
+    /// Ends the wait of an acknowledgement. It is not reset by a flush, so one timer serves many of them.
+    ack_timer: Option<Pin<Box<Sleep>>>,
     last_read: Instant,
     transferred: Arc<AtomicU64>,
 }
 
 impl Socket {
     pub fn new(io: TimedIo, transferred: Arc<AtomicU64>) -> Self {
-        let state =
-            State { io: TokioIo::new(io.corked()), read_in_round: 0, last_read: Instant::now(), transferred };
+        let state = State {
+            io: TokioIo::new(io.corked()),
+            read_in_round: 0,
+            read_since_flush: 0,
+            ack_timer: None,
+            last_read: Instant::now(),
+            transferred,
+        };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -55,7 +73,16 @@ impl Socket {
 
     /// Sends what h2 has written.
     pub fn flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.state().io).poll_flush(context)
+        let state = &mut *self.state();
+        let is_lone_ack = state.io.inner().held().strip_prefix(&PING_ACK).is_some_and(|rest| rest.len() == 8);
+        if is_lone_ack && state.read_since_flush > PROBE_BYTES {
+            let timer =
+                state.ack_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(PING_ACK_DELAY_MAX)));
+            ready!(timer.as_mut().poll(context));
+            state.ack_timer = None;
+        }
+        state.read_since_flush = 0;
+        Pin::new(&mut state.io).poll_flush(context)
     }
 
     /// Reads until the client closes, too. The system may still hold the end of a response. It would drop that and reset the connection
@@ -90,6 +117,7 @@ impl AsyncRead for Socket {
         ready!(Pin::new(&mut state.io).poll_read(context, buffer))?;
         let read = buffer.filled().len() - before;
         state.read_in_round += read;
+        state.read_since_flush += read;
         state.transferred.fetch_add(read as u64, Relaxed);
         state.last_read = Instant::now();
         Poll::Ready(Ok(()))

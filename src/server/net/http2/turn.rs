@@ -23,7 +23,7 @@ const WOKEN: u8 = 2;
 
 /// The waker of the rounds.
 #[derive(Default)]
-pub(super) struct Turns {
+pub(crate) struct Turns {
     state: AtomicU8,
     task: AtomicWaker,
 }
@@ -42,10 +42,10 @@ impl Wake for Turns {
 
 impl Turns {
     /// Polls `round` until it is ready. `finish` is polled after the last round of each turn, and may fail.
-    pub async fn run<E>(
-        mut round: impl FnMut(&mut Context<'_>) -> Poll<Result<(), E>>,
+    pub async fn run<T, E>(
+        mut round: impl FnMut(&mut Context<'_>) -> Poll<Result<T, E>>,
         mut finish: impl FnMut(&mut Context<'_>) -> Poll<Result<(), E>>,
-    ) -> Result<(), E> {
+    ) -> Result<T, E> {
         let turns = Arc::new(Self::default());
         let waker = Waker::from(Arc::clone(&turns));
         let turn = |task: &mut Context<'_>| {
@@ -53,8 +53,8 @@ impl Turns {
             let context = &mut Context::from_waker(&waker);
             for _ in 0..ROUNDS_MAX {
                 turns.state.store(RUNNING, SeqCst);
-                if round(context)?.is_ready() {
-                    return Poll::Ready(Ok(()));
+                if let Poll::Ready(result) = round(context) {
+                    return Poll::Ready(result);
                 }
                 if turns.state.load(SeqCst) == RUNNING {
                     break;
