@@ -12,6 +12,7 @@ use super::{
     convert, error, quota,
     receive::Messages,
     stream_end::{Covered, cut},
+    when_woken::WhenWoken,
 };
 use crate::{
     auth::Need,
@@ -124,17 +125,18 @@ pub(crate) fn keep_alive_with(
 fn keep_alives(
     client: Client,
     renew: Renew,
-    mut requests: Messages<pb::LeaseKeepAliveRequest>,
+    requests: Messages<pb::LeaseKeepAliveRequest>,
     cut: impl Future<Output = Refusal> + Send + 'static,
 ) -> impl Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send {
     stream! {
-        let mut cut = pin!(cut);
+        let cut = pin!(cut.into_stream());
+        let (mut cut, mut requests) = (WhenWoken::new(cut), WhenWoken::new(requests));
         let mut ids = Vec::new();
         let (member, budget) = (client.member(), &client.services().budget);
         loop {
             let first = tokio::select! {
                 biased;
-                refusal = &mut cut => Some(Err(refusal.into())),
+                Some(refusal) = cut.next() => Some(Err(refusal.into())),
                 request = requests.next() => request,
             };
             let mut next = first;
@@ -161,7 +163,7 @@ fn keep_alives(
                 // A renewal may wait for a leader longer than the client wants to: it may ask another member then.
                 let renewed = tokio::select! {
                     biased;
-                    refusal = &mut cut => vec![Err(refusal.into())],
+                    Some(refusal) = cut.next() => vec![Err(refusal.into())],
                     renewed = renewing => renewed,
                 };
                 ids.drain(..renewed.len().min(ids.len()));

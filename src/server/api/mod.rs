@@ -56,6 +56,7 @@ mod wait_queue;
 pub(super) mod watch;
 mod watch_end;
 mod watch_stream;
+mod when_woken;
 
 pub use asker::*;
 pub use budget::Charge;
