@@ -1,15 +1,16 @@
-//! Counts the allocations of a request on its way through the services. Each one costs every request, so their number
-//! may not grow unnoticed.
+//! Counts what a request allocates on its way through the services, and what a put allocates and writes in a real member.
+//! Every request pays for these, so they may not grow unnoticed.
 #![cfg(not(madsim))]
 #![allow(unsafe_code, reason = "there is no other way to see allocations")]
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},
     cell::Cell,
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
 use http_body_util::BodyExt;
-use kontiki::server::api::Grpc;
+use kontiki::{embed, server::api::Grpc};
 use support::fake_member::{call, put_of, range_of, serve};
 use tonic::codegen::Service;
 
@@ -17,7 +18,11 @@ struct Counting;
 
 thread_local! {
     static ALLOCATIONS: Cell<usize> = const { Cell::new(0) };
+    static IS_TEST: Cell<bool> = const { Cell::new(false) };
 }
+
+/// How many allocations the threads of a member have made, and of how many bytes. RocksDB's are not seen here.
+static OF_MEMBER: [AtomicUsize; 2] = [const { AtomicUsize::new(0) }; 2];
 
 #[global_allocator]
 static COUNTING: Counting = Counting;
@@ -26,6 +31,10 @@ static COUNTING: Counting = Counting;
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
+        if !IS_TEST.get() {
+            OF_MEMBER[0].fetch_add(1, Relaxed);
+            OF_MEMBER[1].fetch_add(layout.size(), Relaxed);
+        }
         // SAFETY: the caller keeps the same contract.
         unsafe { System.alloc(layout) }
     }
@@ -38,6 +47,7 @@ unsafe impl GlobalAlloc for Counting {
 
 #[tokio::test]
 async fn a_read_and_a_write_take_few_allocations() {
+    IS_TEST.set(true);
     let mut grpc = Grpc::new(serve().await.fake);
     // The read is one whose bytes are charged, which takes some of them.
     let calls = || [(call("Range", &range_of("k")), 25), (call("Put", &put_of("k")), 18)];
@@ -52,5 +62,57 @@ async fn a_read_and_a_write_take_few_allocations() {
             assert!(!answer.to_bytes().is_empty());
             assert!(round == 0 || taken <= max, "{path} took {taken} allocations");
         }
+    }
+}
+
+/// How many bytes the other threads of this process have written.
+#[cfg(target_os = "linux")]
+#[allow(clippy::disallowed_methods, reason = "the kernel counts them")]
+fn bytes_written() -> usize {
+    let of = |whom| {
+        let counters =
+            std::fs::read_to_string(format!("/proc/{whom}/io")).expect("the kernel has I/O accounting");
+        let written = counters.lines().find_map(|line| line.strip_prefix("wchar: ")?.parse::<usize>().ok());
+        written.expect("a count of bytes")
+    };
+    of("self") - of("thread-self")
+}
+
+/// What a put of a new key costs a member: allocations, allocated bytes and written bytes.
+#[cfg(target_os = "linux")]
+async fn cost_of_a_put(value_bytes: usize, rounds: usize) -> Result<[usize; 3], Box<dyn std::error::Error>> {
+    const PUTS_IN_ROUND: usize = 5;
+    let (dir, mut extensions) = (tempfile::tempdir()?, embed::Extensions::default());
+    extensions.disable_snap_db = true;
+    let member = embed::start_with(embed::Config::loopback(dir.path().join("data")), extensions).await?;
+    member.ready().await?;
+    let (client, before, mut value) = (member.client(), bytes_written(), vec![0_u8; value_bytes]);
+    // The cheapest round counts, because ticks and background work fall into others.
+    let mut least = [usize::MAX; 2];
+    for round in 0..rounds {
+        for put in 0..PUTS_IN_ROUND {
+            rand::fill(&mut value[..]);
+            client.put(format!("{round}/{put}"), &value).await?;
+        }
+        least = [0, 1].map(|at| least[at].min(OF_MEMBER[at].swap(0, Relaxed) / PUTS_IN_ROUND));
+    }
+    // This flushes the backend.
+    member.stop().await?;
+    Ok([least[0], least[1], (bytes_written() - before) / (rounds * PUTS_IN_ROUND)])
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_put_through_a_member_allocates_and_writes_little() {
+    IS_TEST.set(true);
+    // A value is written to the WAL and to a table file. The WAL has zeros written ahead of small ones.
+    for (value_bytes, rounds, most) in
+        [(4_000, 160, [60, 33_500, 13_200]), (100_000, 20, [115, 900_000, 210_000])]
+    {
+        let cost = cost_of_a_put(value_bytes, rounds).await.expect("the member serves");
+        assert!(
+            cost.iter().zip(most).all(|(cost, most)| *cost <= most),
+            "{value_bytes} bytes: {cost:?}, above {most:?}"
+        );
     }
 }
