@@ -94,7 +94,7 @@ impl Raft {
             Input::Transfer(target) => return self.transfer(target),
             Input::Unreachable(peer) => {
                 if let Role::Leader(leader) = &mut self.role {
-                    leader.unreachable(&mut self.common, peer);
+                    leader.unreachable(peer);
                 }
             }
             Input::SnapshotBuilt { to, snapshot } => return self.snapshot_built(to, snapshot),

@@ -32,8 +32,6 @@ pub(super) struct Leader {
     /// The other members.
     peers: BTreeMap<NodeId, Progress>,
     rounds: Rounds,
-    /// The first voter that has responded since the latest heartbeats to all, if it makes a quorum with this member.
-    quickest: Option<NodeId>,
     transfer: Option<Transfer>,
     /// No change of the configuration is proposed before this entry is applied: the last change, or what the
     /// log ended with when this member was elected, as there may be changes in it.
@@ -68,7 +66,6 @@ impl Leader {
         let mut leader = Self {
             peers,
             rounds: Rounds::default(),
-            quickest: None,
             transfer: None,
             last_change: last,
             farewell: None,
@@ -169,16 +166,12 @@ impl Leader {
     }
 
     fn send_heartbeats(&mut self, common: &mut Common) {
-        (self.since_heartbeat, self.quickest) = (0, None);
-        self.send_heartbeats_to(common, |_| true);
-    }
-
-    fn send_heartbeats_to(&self, common: &mut Common, is_wanted: impl Fn(NodeId) -> bool) {
+        self.since_heartbeat = 0;
         let context = self.rounds.context(common.term);
         let commit = common.log.commit_told();
         // No further than the peer is known to hold: it can't tell whether the rest is the leader's.
-        let beats = self.peers.iter().map(|(id, peer)| (*id, peer.matched.min(commit)));
-        for (id, commit) in beats.filter(|(id, _)| is_wanted(*id)) {
+        let beats: Vec<_> = self.peers.iter().map(|(id, peer)| (*id, peer.matched.min(commit))).collect();
+        for (id, commit) in beats {
             let state = common.state_hash;
             common.send(id, Body::Heartbeat { commit, context: context.clone(), state });
         }
@@ -325,11 +318,8 @@ impl Leader {
         let due = !self.rounds.waiting.is_empty() && self.rounds.idle();
         if due && common.committed_in_term() {
             self.open_round(common);
-            match self.quickest.filter(|id| makes_quorum(common, *id)) {
-                _ if self.rounds.idle() => {}
-                // If it does not respond, the next heartbeats to all carry the round.
-                Some(quickest) => self.send_heartbeats_to(common, |id| id == quickest),
-                None => self.send_heartbeats(common),
+            if !self.rounds.idle() {
+                self.send_heartbeats(common);
             }
         }
     }
@@ -365,7 +355,6 @@ impl Leader {
     pub fn heartbeat_answered(&mut self, common: &mut Common, from: NodeId, context: &Bytes) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         peer.alive(common.log.last().index);
-        self.quickest = self.quickest.or_else(|| makes_quorum(common, from).then_some(from));
         if let Some(round) = self.rounds.of_reply(common.term, context) {
             peer.round = peer.round.max(round);
             self.confirm_reads(common);
@@ -476,10 +465,7 @@ impl Leader {
         }
     }
 
-    pub fn unreachable(&mut self, common: &mut Common, id: NodeId) {
-        if self.quickest.take_if(|quickest| *quickest == id).is_some() && !self.rounds.idle() {
-            self.send_heartbeats_to(common, |other| other != id);
-        }
+    pub fn unreachable(&mut self, id: NodeId) {
         if let Some(peer) = self.peers.get_mut(&id)
             && matches!(peer.pace, Pace::Replicate { .. })
         {

@@ -88,7 +88,8 @@
 //!   earlier terms than its own. The reply names its request, so it is never taken for a later read.
 //!
 //! So a leader replies at once if it makes a quorum with the member that asks, as with three voters. A deposed leader may then
-//! reply with a stale index, but only to a member that has entered a later term. For its own reads, one follower's response is enough.
+//! reply with a stale index, but only to a member that has entered a later term.
+//! For its own reads, one follower's response is enough. It asks all, because it can't know which will be the first.
 //!
 //! - **Learners** count in no quorum. Their reads wait for a heartbeat, unless the leader is the only voter. So do all reads with
 //!   four or more voters.
