@@ -29,7 +29,7 @@ pub const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchSt
 /// Why a watch is refused whose range can't hold any key.
 pub const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 
-/// Revisions that are published together go to a watch in one response, up to so many bytes of events.
+/// Revisions that are published together may share a response, up to so many bytes of events.
 const BATCH_BYTES_MAX: Knob<usize> = Knob::new("hub.batch_bytes_max", 64 << 10, 64..=1_024);
 
 /// Panic message for an unsynced watcher that is not where it should be.
@@ -301,9 +301,13 @@ impl Hub {
     /// Queues the events of some whole revisions for the synced watches.
     fn publish(&mut self, events: &[Event]) {
         let mut wanted = self.wanted(events);
-        wanted.sort_unstable();
+        // `etcdctl watch` gives its command the header's revision as the event's. So, as in etcd, each revision has a response of
+        // its own, unless the responses would be more than a stream's queue holds.
+        let has_few = wanted.len() <= self.options.stream_queue_max;
+        let response = |&(key, at): &(WatchKey, usize)| (has_few.then(|| events[at].at.main), key);
+        wanted.sort_unstable_by_key(|one| (response(one), one.1));
         // Finish these revisions before the next: each watch has its events in the queue, or has fallen behind.
-        for of_watch in wanted.chunk_by(|a, b| a.0 == b.0) {
+        for of_watch in wanted.chunk_by(|a, b| response(a) == response(b)) {
             let key = of_watch[0].0;
             if let Some(idle) = self.idle.get_mut(&key) {
                 idle.last_event = self.now;

@@ -16,8 +16,8 @@
 //! - **Unique**: no event comes twice.
 //! - **Reliable**: no event is missing, except those that the watch's filters remove. A watch that can't go on says so
 //!   (`compact_revision`).
-//! - **Atomic**: a revision's events come in one frame, or in one run of frames marked `fragment`. Revisions that were
-//!   applied together may share a frame.
+//! - **Atomic**: a revision's events come in one frame, or in one run of frames marked `fragment`. Under a heavy load,
+//!   revisions that were applied together share a frame.
 //! - **Resumable**: a watch that starts at or above the compacted revision gets all events from there on.
 //! - **Bookmarkable**: a frame without events (progress) at revision R comes after all events up to R of its watch. If
 //!   its id is -1, it comes after those of every watch of the stream.
