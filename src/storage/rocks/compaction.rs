@@ -2,7 +2,8 @@
 //! revisions after an MVCC compaction.
 //!
 //! RocksDB flushes a compaction's deletions into one file, and merges that with all files that it overlaps. So a rewrite copies
-//! the rows from the oldest deleted revision on. It begins only when it frees at least as much as it copies.
+//! the rows from the oldest deleted revision on. It begins when it frees at least as much as it copies, or while a copy still
+//! fits on a disk that is filling up. RocksDB's own merge may come earlier. It makes the same copy, and fails on a full disk.
 
 use std::{sync::Arc, thread};
 
@@ -21,6 +22,9 @@ use crate::{
 /// Fewer deleted bytes are not worth a rewrite.
 const DELETED_MIN: u64 = 1 << 20;
 
+/// No rewrite is put off unless the disk has room for so many copies of the backend: one for the rewrite, and one for writes meanwhile.
+const ROOM_COPIES_MIN: u64 = 2;
+
 impl RocksBackend {
     pub(super) fn start_defragmentation(&self, done: Done) -> Result<(), Fault> {
         self.check_room()?;
@@ -37,7 +41,7 @@ impl RocksBackend {
     pub(crate) fn reclaim(&self, compacted: Revision) -> Result<(), Fault> {
         let end = SubRevision { main: compacted.next(), sub: 0 }.to_key(false);
         let mut waiting = self.inner.waiting_for_defragmentation();
-        if waiting.is_none() && self.is_rewrite_due(&end)? {
+        if waiting.is_none() && self.is_rewrite_due(&end, || self.room())? {
             self.check_room()?;
             self.start_thread(Some(end))?;
             *waiting = Some(Vec::new());
@@ -45,34 +49,43 @@ impl RocksBackend {
         Ok(())
     }
 
-    /// Whether the files with deleted revisions, which are all before the key `end`, should be rewritten now.
-    fn is_rewrite_due(&self, end: &[u8]) -> Result<bool, Fault> {
+    /// Whether the files with deleted revisions, which are all before the key `end`, should be rewritten now. `room` gives the
+    /// free bytes of the disk.
+    fn is_rewrite_due(&self, end: &[u8], room: impl FnOnce() -> Result<u64, Fault>) -> Result<bool, Fault> {
         let (usage, database) = (self.inner.usage()?, self.inner.database());
         let (bytes, mut deletions) = (usage.deleted(), usage.deletions());
         let sequence = deletions.sequence;
-        if deletions.due.is_none()
-            && bytes >= DELETED_MIN
-            && deletions.weighed.replace(sequence) != Some(sequence)
-        {
-            let start = deletions.first_key.as_deref();
-            let files = database.files_of(Table::Rev)?;
-            let untouched = files
-                .filter(|file| file.end_key.as_deref() < start || file.start_key.as_deref() >= Some(end));
-            // The sizes of the files are compressed, so they give only the share of all rows that a rewrite reads.
-            let share = 1.0
-                - untouched.map(|file| file.size as f64).sum::<f64>() / database.allocated()?.max(1) as f64;
-            let is_worth_it = 2.0 * bytes as f64 >= share * (usage.bytes() + bytes) as f64;
-            deletions.due = is_worth_it.then_some(Reclaimable { sequence, bytes });
+        if deletions.due.is_none() && bytes >= DELETED_MIN {
+            let is_due = room()? < ROOM_COPIES_MIN * database.allocated()?
+                || deletions.weighed.replace(sequence) != Some(sequence)
+                    && self.frees_half(deletions.first_key.as_deref(), end)?;
+            deletions.due = is_due.then_some(Reclaimable { sequence, bytes });
         }
         Ok(deletions.due.is_some_and(|due| !database.has_view_before(due.sequence)))
     }
 
+    /// Whether half of the rows are deleted in the files that a rewrite from the key `start` to `end` reads.
+    fn frees_half(&self, start: Option<&[u8]>, end: &[u8]) -> Result<bool, Fault> {
+        let (usage, database) = (self.inner.usage()?, self.inner.database());
+        let files = database.files_of(Table::Rev)?;
+        let untouched =
+            files.filter(|file| file.end_key.as_deref() < start || file.start_key.as_deref() >= Some(end));
+        // The sizes of the files are compressed, so they give only the share of all rows that a rewrite reads.
+        let share =
+            1.0 - untouched.map(|file| file.size as f64).sum::<f64>() / database.allocated()?.max(1) as f64;
+        Ok(2.0 * usage.deleted() as f64 >= share * (usage.bytes() + usage.deleted()) as f64)
+    }
+
+    /// The free bytes of the backend's disk.
+    fn room(&self) -> Result<u64, Fault> {
+        let path = self.path();
+        OsDisk.room(path).map_err(|error| Fault::io(format!("statfs {}", path.display()), error))
+    }
+
     /// Refuses a rewrite that may fill the disk, which would stop the member.
     fn check_room(&self) -> Result<(), Fault> {
-        let path = self.path();
+        let (path, room) = (self.path(), self.room()?);
         let needed = self.inner.database().allocated()?.min(self.size_in_use()?);
-        let room =
-            OsDisk.room(path).map_err(|error| Fault::io(format!("statfs {}", path.display()), error))?;
         if room >= needed {
             return Ok(());
         }
@@ -164,6 +177,10 @@ mod tests {
         SubRevision { main: Revision(revision), sub: 0 }.to_key(false)
     }
 
+    fn ample_room() -> Result<u64, Fault> {
+        Ok(u64::MAX)
+    }
+
     /// A backend with the revisions from 0 to 31, four in each file.
     fn filled() -> Result<(TempDir, RocksBackend), Fault> {
         let dir = tempfile::tempdir().expect("a directory");
@@ -214,10 +231,10 @@ mod tests {
         let (_dir, backend) = filled()?;
         let before = files(&backend);
         delete(&backend, 25..31)?;
-        assert!(backend.is_rewrite_due(&key(32))?);
+        assert!(backend.is_rewrite_due(&key(32), ample_room)?);
         backend.inner.rewrite_revisions(&key(32));
         assert_eq!((files(&backend).intersection(&before).count(), stored_rows(&backend)), (6, 26));
-        assert!(!backend.is_rewrite_due(&key(32))?);
+        assert!(!backend.is_rewrite_due(&key(32), ample_room)?);
         Ok(())
     }
 
@@ -229,11 +246,24 @@ mod tests {
         drop(backend);
         let backend = RocksBackend::open(dir.path(), &RocksOptions::default())?;
         delete(&backend, 17..31)?;
-        assert!(!backend.is_rewrite_due(&key(32))?);
+        assert!(!backend.is_rewrite_due(&key(32), ample_room)?);
         delete(&backend, 15..17)?;
-        assert!(backend.is_rewrite_due(&key(32))?);
+        assert!(backend.is_rewrite_due(&key(32), ample_room)?);
         backend.inner.rewrite_revisions(&key(32));
         assert_eq!(stored_rows(&backend), 15);
+        Ok(())
+    }
+
+    #[test]
+    fn a_disk_that_is_filling_up_has_no_rewrite_put_off() -> Result<(), Fault> {
+        let (_dir, backend) = filled()?;
+        delete(&backend, 0..4)?;
+        let stored_bytes = 32 * ROW_BYTES as u64;
+        assert!(!backend.is_rewrite_due(&key(32), || Ok(3 * stored_bytes))?);
+        assert!(backend.is_rewrite_due(&key(32), || Ok(3 * stored_bytes / 2))?);
+        backend.inner.rewrite_revisions(&key(32));
+        assert_eq!(stored_rows(&backend), 28);
+        assert!(!backend.is_rewrite_due(&key(32), || Ok(0))?);
         Ok(())
     }
 
@@ -242,12 +272,12 @@ mod tests {
         let (_dir, backend) = filled()?;
         let older = backend.snapshot()?;
         delete(&backend, 0..20)?;
-        assert!(!backend.is_rewrite_due(&key(32))?);
+        assert!(!backend.is_rewrite_due(&key(32), ample_room)?);
         let newer = backend.snapshot()?;
         delete(&backend, 20..30)?;
         for (view, rows) in [(older, 12), (newer, 2)] {
             drop(view);
-            assert!(backend.is_rewrite_due(&key(32))?);
+            assert!(backend.is_rewrite_due(&key(32), ample_room)?);
             backend.inner.rewrite_revisions(&key(32));
             assert_eq!(stored_rows(&backend), rows);
         }
@@ -261,9 +291,9 @@ mod tests {
         delete(&backend, 0..3)?;
         let _newer = backend.snapshot()?;
         backend.inner.rewrite_all();
-        assert_eq!((stored_rows(&backend), backend.is_rewrite_due(&key(32))?), (32, false));
+        assert_eq!((stored_rows(&backend), backend.is_rewrite_due(&key(32), ample_room)?), (32, false));
         drop(older);
-        assert!(backend.is_rewrite_due(&key(32))?);
+        assert!(backend.is_rewrite_due(&key(32), ample_room)?);
         backend.inner.rewrite_revisions(&key(32));
         assert_eq!(stored_rows(&backend), 29);
         Ok(())
