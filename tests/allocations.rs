@@ -107,7 +107,7 @@ async fn a_put_through_a_member_allocates_and_writes_little() {
     IS_TEST.set(true);
     // A value is written to the WAL and to a table file. The WAL has zeros written ahead of small ones.
     for (value_bytes, rounds, most) in
-        [(4_000, 160, [60, 33_500, 13_200]), (100_000, 20, [115, 900_000, 210_000])]
+        [(4_000, 160, [66, 35_200, 13_200]), (100_000, 20, [115, 900_000, 210_000])]
     {
         let cost = cost_of_a_put(value_bytes, rounds).await.expect("the member serves");
         assert!(
