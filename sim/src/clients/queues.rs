@@ -18,7 +18,7 @@ use crate::{
     check::{liveness::gets_snapshot, locks::key_of},
     cluster::world::World,
     drivers::host::Host,
-    history::{Outcome, Reply},
+    history::{self, Outcome, Reply},
     plan::Extra,
 };
 
@@ -96,6 +96,11 @@ impl<H: Host> Queue<'_, H> {
         })
     }
 
+    /// Whether `member` may have got a call's entry in a snapshot. As in etcd, such a call does not learn that it is in the queue.
+    fn may_miss_its_entry(&self, member: Address, from: history::Micros, to: history::Micros) -> bool {
+        self.world.record(|recorded| gets_snapshot(recorded, member, from, to))
+    }
+
     /// Returns what is wrong. Calls that fail for other reasons are for the liveness oracle.
     async fn pass(&self, (mut holder, mut waiter): (i64, i64)) -> Option<String> {
         let (host, began) = (&self.world.host, self.world.host.now());
@@ -104,7 +109,7 @@ impl<H: Host> Queue<'_, H> {
         let commit = host.now() - began;
         self.world.probe.count("turns passed in a healthy cluster");
         for _ in 0..TURNS {
-            let asked = host.now();
+            let (asked, joined) = (host.now(), self.world.time());
             let release = async {
                 host.sleep(self.rng.below(2 * commit)).await;
                 unlock(&self.client, self.member, key_of(&self.name, holder))
@@ -115,9 +120,10 @@ impl<H: Host> Queue<'_, H> {
             let (outcome, released) = join(self.wait(waiter, PATIENCE), release).await;
             if outcome.reply().is_none() {
                 let waited = outcome == Outcome::Unknown(Outcome::NO_ANSWER.into());
-                return (waited && released? + MOVES_WITHIN < asked + PATIENCE).then(|| {
-                    format!("locks/woken: lease {waiter:x} still waits long after the holder let go")
-                });
+                let is_late = waited && released? + MOVES_WITHIN < asked + PATIENCE;
+                return (is_late && !self.may_miss_its_entry(self.member, joined, self.world.time())).then(
+                    || format!("locks/woken: lease {waiter:x} still waits long after the holder let go"),
+                );
             }
             (holder, waiter) = (waiter, holder);
         }
@@ -141,9 +147,7 @@ impl<H: Host> Queue<'_, H> {
             let (late, now) = (host.now() > due, self.world.time());
             match self.client.call(self.member, get.clone()).await {
                 Outcome::Ok(Reply::Range(found)) if found.count > 0 && late => {
-                    // Such a call does not learn that it has a place.
-                    let is_lost =
-                        |member| self.world.record(|history| gets_snapshot(history, member, joined, now));
+                    let is_lost = |member| self.may_miss_its_entry(member, joined, now);
                     return (!self.second.into_iter().chain([self.member]).any(is_lost))
                         .then(|| format!("locks/abandoned: lease {waiter:x} gave up, and keeps its place"));
                 }
