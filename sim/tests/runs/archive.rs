@@ -116,7 +116,7 @@ fn neither_a_clock_that_has_returned_nor_a_late_snapshot_casts_doubt_on_later_ti
 
 #[test]
 fn a_power_loss_does_not_bring_back_a_step_of_a_clock_that_was_recorded() {
-    assert_reached(&lives([1_820_318]), &["clock set forward", "archive vanished", "power loss"]);
+    assert_reached(&lives([1_820_342]), &["clock set forward", "archive vanished", "power loss"]);
 }
 
 #[test]
