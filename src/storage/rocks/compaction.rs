@@ -1,20 +1,21 @@
-//! Frees the disk space of deleted rows, in a thread of its own: of all tables for a defragmentation, and of the
-//! revisions after an MVCC compaction.
+//! Frees the disk space of deleted rows by rewriting table files on a thread of its own: those of all tables for a
+//! defragmentation, and those of the revisions after an MVCC compaction.
+//!
+//! ```text
+//!   deleted ── worth a rewrite, or a defragmentation ──▶ scheduled ── no older view is open ──▶ rewritten
+//! ```
 //!
 //! RocksDB flushes a compaction's deletions into one file, and merges that with all files that it overlaps. So a rewrite copies
-//! the rows from the oldest deleted revision on. It begins when it frees at least as much as it copies, or while a copy still
-//! fits on a disk that is filling up. RocksDB's own merge may come earlier. It makes the same copy, and fails on a full disk.
+//! the rows from the oldest deleted revision on. It is worth that when it frees at least as much as it copies, or when the disk is
+//! filling up. RocksDB's own merge may come earlier. It makes the same copy, and fails on a full disk.
 
 use std::{sync::Arc, thread};
 
-use super::{
-    Inner, RocksBackend,
-    usage::{Deletions, Reclaimable},
-};
+use super::{Inner, RocksBackend, usage::Deletions};
 use crate::{
     error::Fault,
     storage::{Backend as _, Disk as _, Done, OsDisk},
-    sync::{MutexGuard, lock},
+    sync::lock,
     table::Table,
     types::{Revision, SubRevision},
 };
@@ -25,66 +26,74 @@ const DELETED_MIN: u64 = 1 << 20;
 /// No rewrite is put off unless the disk has room for so many copies of the backend: one for the rewrite, and one for writes meanwhile.
 const ROOM_COPIES_MIN: u64 = 2;
 
+/// The work of the thread that rewrites files.
+#[derive(Default)]
+pub(super) struct Rewrites {
+    is_running: bool,
+    /// The callers who wait for the next defragmentation.
+    defragmentations: Vec<Done>,
+    /// The deleted rows to free once no view reads them. Later deletions are not added while these wait, so overlapping views
+    /// can't put the rewrite off for ever.
+    scheduled: Option<Deletions>,
+}
+
 impl RocksBackend {
     pub(super) fn start_defragmentation(&self, done: Done) -> Result<(), Fault> {
         self.check_room()?;
-        let mut waiting = self.inner.waiting_for_defragmentation();
-        if waiting.is_none() {
-            self.start_thread(None)?;
+        let mut rewrites = lock(&self.inner.rewrites);
+        if !rewrites.is_running {
+            self.start_thread(&mut rewrites, None)?;
         }
-        waiting.get_or_insert_default().push(done);
+        rewrites.defragmentations.push(done);
         Ok(())
     }
 
     /// Frees the space of the revisions that a compaction to `compacted` has deleted, if that is worth it. Returns at
-    /// once.
+    /// once. The caller repeats the call, because a rewrite may have to wait for views.
     pub(crate) fn reclaim(&self, compacted: Revision) -> Result<(), Fault> {
         let end = SubRevision { main: compacted.next(), sub: 0 }.to_key(false);
-        let mut waiting = self.inner.waiting_for_defragmentation();
-        if waiting.is_none() && self.is_rewrite_due(&end, || self.room())? {
+        let mut rewrites = lock(&self.inner.rewrites);
+        if !rewrites.is_running && self.schedule(&mut rewrites, &end, self.room())? {
             self.check_room()?;
-            self.start_thread(Some(end))?;
-            *waiting = Some(Vec::new());
+            self.start_thread(&mut rewrites, Some(end))?;
         }
         Ok(())
     }
 
-    /// Whether the files with deleted revisions, which are all before the key `end`, should be rewritten now. `room` gives the
-    /// free bytes of the disk.
-    fn is_rewrite_due(&self, end: &[u8], room: impl FnOnce() -> Result<u64, Fault>) -> Result<bool, Fault> {
+    /// Schedules the deleted revisions, which are all before the key `end`, if they are worth a rewrite on a disk with `room`
+    /// free bytes. Returns whether scheduled ones can be freed now.
+    fn schedule(&self, rewrites: &mut Rewrites, end: &[u8], room: u64) -> Result<bool, Fault> {
         let (usage, database) = (self.inner.usage()?, self.inner.database());
-        let (bytes, mut deletions) = (usage.deleted(), usage.deletions());
-        let sequence = deletions.sequence;
-        if deletions.due.is_none() && bytes >= DELETED_MIN {
-            let is_due = room()? < ROOM_COPIES_MIN * database.allocated()?
-                || deletions.weighed.replace(sequence) != Some(sequence)
-                    && self.frees_half(deletions.first_key.as_deref(), end)?;
-            deletions.due = is_due.then_some(Reclaimable { sequence, bytes });
+        if rewrites.scheduled.is_none()
+            && usage.deleted() >= DELETED_MIN
+            && (room < ROOM_COPIES_MIN * database.allocated()? || self.frees_half(end)?)
+        {
+            rewrites.scheduled = Some(usage.take_deletions());
         }
-        Ok(deletions.due.is_some_and(|due| !database.has_view_before(due.sequence)))
+        Ok(rewrites.scheduled.as_ref().is_some_and(|deletions| self.inner.can_free(deletions)))
     }
 
-    /// Whether half of the rows are deleted in the files that a rewrite from the key `start` to `end` reads.
-    fn frees_half(&self, start: Option<&[u8]>, end: &[u8]) -> Result<bool, Fault> {
+    /// Whether half of the rows are deleted in the files that a rewrite up to the key `end` reads.
+    fn frees_half(&self, end: &[u8]) -> Result<bool, Fault> {
         let (usage, database) = (self.inner.usage()?, self.inner.database());
-        let files = database.files_of(Table::Rev)?;
-        let untouched =
-            files.filter(|file| file.end_key.as_deref() < start || file.start_key.as_deref() >= Some(end));
+        let start = usage.first_deleted_key();
+        let untouched = database.files_of(Table::Rev)?.filter(|file| {
+            file.end_key.as_deref() < start.as_deref() || file.start_key.as_deref() >= Some(end)
+        });
         // The sizes of the files are compressed, so they give only the share of all rows that a rewrite reads.
         let share =
             1.0 - untouched.map(|file| file.size as f64).sum::<f64>() / database.allocated()?.max(1) as f64;
         Ok(2.0 * usage.deleted() as f64 >= share * (usage.bytes() + usage.deleted()) as f64)
     }
 
-    /// The free bytes of the backend's disk.
-    fn room(&self) -> Result<u64, Fault> {
-        let path = self.path();
-        OsDisk.room(path).map_err(|error| Fault::io(format!("statfs {}", path.display()), error))
+    /// The free bytes of the backend's disk. A file system that does not tell is taken to have enough.
+    fn room(&self) -> u64 {
+        OsDisk.room(self.path()).unwrap_or(u64::MAX)
     }
 
     /// Refuses a rewrite that may fill the disk, which would stop the member.
     fn check_room(&self) -> Result<(), Fault> {
-        let (path, room) = (self.path(), self.room()?);
+        let (path, room) = (self.path(), self.room());
         let needed = self.inner.database().allocated()?.min(self.size_in_use()?);
         if room >= needed {
             return Ok(());
@@ -96,69 +105,50 @@ impl RocksBackend {
         )))
     }
 
-    /// Rewrites the revisions before the key `end`, if that is given, and then defragments for whoever has asked.
-    fn start_thread(&self, end: Option<Vec<u8>>) -> Result<(), Fault> {
+    /// Starts a thread that rewrites files until no work is left. If `end` is given, all scheduled rows are before that key.
+    fn start_thread(&self, rewrites: &mut Rewrites, end: Option<Vec<u8>>) -> Result<(), Fault> {
         let inner = Arc::clone(&self.inner);
         let work = move || {
-            if let Some(end) = end {
-                inner.rewrite_revisions(&end);
-            }
-            inner.defragment();
+            let mut end = end;
+            while inner.rewrite(end.take().as_deref()) {}
         };
         let started = thread::Builder::new().name("defragment".into()).spawn(work);
+        rewrites.is_running = started.is_ok();
         started.map(drop).map_err(|error| Fault::io("spawn the compaction thread", error))
     }
 }
 
 impl Inner {
-    /// Ignores that a thread panicked with the lock: that stops the process anyway.
-    fn waiting_for_defragmentation(&self) -> MutexGuard<'_, Option<Vec<Done>>> {
-        lock(&self.defragmenting)
+    /// Whether no open view still reads the deleted rows.
+    fn can_free(&self, deletions: &Deletions) -> bool {
+        !self.database().has_view_before(deletions.sequence)
     }
 
-    /// Defragments until nobody waits any more. What was deleted before somebody asked is given back to them.
-    fn defragment(&self) {
-        loop {
-            let mut waiting = self.waiting_for_defragmentation();
-            assert!(waiting.is_some(), "concurrent defragmentation");
-            let served = waiting.as_mut().map(std::mem::take).unwrap_or_default();
-            if served.is_empty() {
-                *waiting = None;
-                return;
+    /// Defragments if somebody has asked, or else frees the scheduled rows, which are before the key `end`. Returns false if there
+    /// is nothing to do now. A defragmentation does not wait for views: the rows that they read stay scheduled.
+    fn rewrite(&self, end: Option<&[u8]>) -> bool {
+        let mut rewrites = lock(&self.rewrites);
+        let callers = std::mem::take(&mut rewrites.defragmentations);
+        if !callers.is_empty()
+            && let Some(usage) = &self.usage
+        {
+            rewrites.scheduled = Some(usage.take_deletions().including(rewrites.scheduled.take()));
+        }
+        let freed = rewrites.scheduled.take_if(|deletions| self.can_free(deletions));
+        rewrites.is_running = !callers.is_empty() || freed.is_some();
+        drop(rewrites);
+        match &freed {
+            _ if !callers.is_empty() => {
+                Table::ALL.into_iter().for_each(|table| self.database().compact(table, None, None));
             }
-            drop(waiting);
-            self.rewrite_all();
-            served.into_iter().for_each(|done| done());
+            Some(deletions) => self.database().compact(Table::Rev, deletions.first_key.as_deref(), end),
+            None => return false,
         }
-    }
-
-    fn rewrite_revisions(&self, end: &[u8]) {
-        let Some(usage) = &self.usage else { return };
-        let (mut freed, mut deletions) = (usage.deleted(), usage.deletions());
-        let (start, due) = (deletions.first_key.clone(), deletions.due.take());
-        if self.database().has_view_before(deletions.sequence) {
-            freed = due.map_or(0, |due| due.bytes);
-        } else {
-            *deletions = Deletions::default();
+        if let Some((usage, deletions)) = self.usage.as_ref().zip(freed) {
+            usage.freed(deletions.bytes);
         }
-        drop(deletions);
-        self.database().compact(Table::Rev, start.as_deref(), Some(end));
-        usage.freed(freed);
-    }
-
-    /// It does not wait for views. The rows that they keep are left to [`RocksBackend::reclaim`].
-    fn rewrite_all(&self) {
-        let Some(usage) = &self.usage else { return };
-        let (mut freed, mut deletions) = (usage.deleted(), usage.deletions());
-        if self.database().has_view_before(deletions.sequence) {
-            deletions.due =
-                Some(Reclaimable { sequence: deletions.sequence, bytes: std::mem::take(&mut freed) });
-        } else {
-            *deletions = Deletions::default();
-        }
-        drop(deletions);
-        Table::ALL.into_iter().for_each(|table| self.database().compact(table, None, None));
-        usage.freed(freed);
+        callers.into_iter().for_each(|done| done());
+        true
     }
 }
 
@@ -172,13 +162,16 @@ mod tests {
     use crate::{storage::RocksOptions, table::Batch};
 
     const ROW_BYTES: usize = 512 << 10;
+    const AMPLE_ROOM: u64 = u64::MAX;
 
     fn key(revision: i64) -> Vec<u8> {
         SubRevision { main: Revision(revision), sub: 0 }.to_key(false)
     }
 
-    fn ample_room() -> Result<u64, Fault> {
-        Ok(u64::MAX)
+    /// Does what [`RocksBackend::reclaim`] does on a disk with `room` free bytes, but on this thread. Returns whether it rewrote files.
+    fn reclaim(backend: &RocksBackend, room: u64) -> Result<bool, Fault> {
+        let is_due = backend.schedule(&mut lock(&backend.inner.rewrites), &key(32), room)?;
+        Ok(is_due && backend.inner.rewrite(Some(&key(32))))
     }
 
     /// A backend with the revisions from 0 to 31, four in each file.
@@ -231,10 +224,9 @@ mod tests {
         let (_dir, backend) = filled()?;
         let before = files(&backend);
         delete(&backend, 25..31)?;
-        assert!(backend.is_rewrite_due(&key(32), ample_room)?);
-        backend.inner.rewrite_revisions(&key(32));
+        assert!(reclaim(&backend, AMPLE_ROOM)?);
         assert_eq!((files(&backend).intersection(&before).count(), stored_rows(&backend)), (6, 26));
-        assert!(!backend.is_rewrite_due(&key(32), ample_room)?);
+        assert!(!reclaim(&backend, AMPLE_ROOM)?);
         Ok(())
     }
 
@@ -246,10 +238,9 @@ mod tests {
         drop(backend);
         let backend = RocksBackend::open(dir.path(), &RocksOptions::default())?;
         delete(&backend, 17..31)?;
-        assert!(!backend.is_rewrite_due(&key(32), ample_room)?);
+        assert!(!reclaim(&backend, AMPLE_ROOM)?);
         delete(&backend, 15..17)?;
-        assert!(backend.is_rewrite_due(&key(32), ample_room)?);
-        backend.inner.rewrite_revisions(&key(32));
+        assert!(reclaim(&backend, AMPLE_ROOM)?);
         assert_eq!(stored_rows(&backend), 15);
         Ok(())
     }
@@ -259,11 +250,10 @@ mod tests {
         let (_dir, backend) = filled()?;
         delete(&backend, 0..4)?;
         let stored_bytes = 32 * ROW_BYTES as u64;
-        assert!(!backend.is_rewrite_due(&key(32), || Ok(3 * stored_bytes))?);
-        assert!(backend.is_rewrite_due(&key(32), || Ok(3 * stored_bytes / 2))?);
-        backend.inner.rewrite_revisions(&key(32));
+        assert!(!reclaim(&backend, 3 * stored_bytes)?);
+        assert!(reclaim(&backend, 3 * stored_bytes / 2)?);
         assert_eq!(stored_rows(&backend), 28);
-        assert!(!backend.is_rewrite_due(&key(32), || Ok(0))?);
+        assert!(!reclaim(&backend, 0)?);
         Ok(())
     }
 
@@ -272,13 +262,12 @@ mod tests {
         let (_dir, backend) = filled()?;
         let older = backend.snapshot()?;
         delete(&backend, 0..20)?;
-        assert!(!backend.is_rewrite_due(&key(32), ample_room)?);
+        assert!(!reclaim(&backend, AMPLE_ROOM)?);
         let newer = backend.snapshot()?;
         delete(&backend, 20..30)?;
         for (view, rows) in [(older, 12), (newer, 2)] {
             drop(view);
-            assert!(backend.is_rewrite_due(&key(32), ample_room)?);
-            backend.inner.rewrite_revisions(&key(32));
+            assert!(reclaim(&backend, AMPLE_ROOM)?);
             assert_eq!(stored_rows(&backend), rows);
         }
         Ok(())
@@ -290,11 +279,11 @@ mod tests {
         let older = backend.snapshot()?;
         delete(&backend, 0..3)?;
         let _newer = backend.snapshot()?;
-        backend.inner.rewrite_all();
-        assert_eq!((stored_rows(&backend), backend.is_rewrite_due(&key(32), ample_room)?), (32, false));
+        lock(&backend.inner.rewrites).defragmentations.push(Box::new(|| {}));
+        assert!(backend.inner.rewrite(None));
+        assert_eq!((stored_rows(&backend), reclaim(&backend, AMPLE_ROOM)?), (32, false));
         drop(older);
-        assert!(backend.is_rewrite_due(&key(32), ample_room)?);
-        backend.inner.rewrite_revisions(&key(32));
+        assert!(reclaim(&backend, AMPLE_ROOM)?);
         assert_eq!(stored_rows(&backend), 29);
         Ok(())
     }

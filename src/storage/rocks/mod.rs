@@ -31,6 +31,7 @@ use self_cell::self_cell;
 
 pub use self::database::RocksOptions;
 use self::{
+    compaction::Rewrites,
     database::{Database, Db, SharedOptions},
     usage::Usage,
 };
@@ -62,8 +63,7 @@ struct Inner {
     shared: SharedOptions,
     /// None if the database is read-only.
     usage: Option<Usage>,
-    /// Who waits for the next defragmentation; None while no files are rewritten.
-    defragmenting: Mutex<Option<Vec<Done>>>,
+    rewrites: Mutex<Rewrites>,
     /// Whether newer tables have replaced these.
     replaced: AtomicBool,
 }
@@ -135,8 +135,8 @@ impl RocksBackend {
     }
 
     fn new(database: Database, place: TablesDir, shared: SharedOptions, usage: Option<Usage>) -> Self {
-        let (defragmenting, replaced) = (Mutex::default(), AtomicBool::new(false));
-        let inner = Inner { database: Some(database), place, shared, usage, defragmenting, replaced };
+        let (rewrites, replaced) = (Mutex::default(), AtomicBool::new(false));
+        let inner = Inner { database: Some(database), place, shared, usage, rewrites, replaced };
         Self { inner: Arc::new(inner) }
     }
 

@@ -16,7 +16,7 @@ use crate::{
     error::Fault,
     state::{self, meta::INDEX_KEY},
     storage::{EMPTY_BYTES, row_bytes},
-    sync::{Mutex, MutexGuard, lock},
+    sync::{Mutex, lock},
     table::{Batch, Lengths, Scan, Table, Write},
 };
 
@@ -86,24 +86,24 @@ pub(super) fn is_upgraded(database: &Database) -> Result<bool, Fault> {
     Ok(Count::stored(database)?.is_none_or(|count| count.upgraded))
 }
 
-/// The deletions of revisions since the files were last rewritten.
-#[derive(Clone, Debug, Default)]
+/// Deleted revisions that a rewrite of the table files would free.
+#[derive(Debug, Default)]
 pub(super) struct Deletions {
     /// No deleted row has a lower key.
     pub first_key: Option<Bytes>,
     /// RocksDB's sequence number after the newest deletion. Older views keep deleted rows in the files.
     pub sequence: u64,
-    /// The `sequence` at which it was last decided whether a rewrite is worth its cost.
-    pub weighed: Option<u64>,
-    /// Set once it is. Later deletions don't change it, so overlapping views can't put the rewrite off for ever.
-    pub due: Option<Reclaimable>,
+    /// What [`Usage::deleted`] was when these were taken. It includes earlier deletions that were not freed yet.
+    pub bytes: u64,
 }
 
-/// A rewrite frees so many `bytes` once no view is older than `sequence`.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Reclaimable {
-    pub sequence: u64,
-    pub bytes: u64,
+impl Deletions {
+    /// Adds the deletions that were taken before these, and not freed.
+    pub fn including(self, earlier: Option<Self>) -> Self {
+        let Some(earlier) = earlier else { return self };
+        let first_key = self.first_key.into_iter().chain(earlier.first_key).min();
+        Self { first_key, sequence: self.sequence.max(earlier.sequence), ..self }
+    }
 }
 
 /// The count of a database that is open for writing. All writes go through it.
@@ -136,13 +136,19 @@ impl Usage {
         EMPTY_BYTES + self.rows.load(Ordering::Relaxed)
     }
 
-    /// Bytes of deleted revisions that are still in the table files.
+    /// Bytes of deleted revisions that no rewrite has freed yet. RocksDB's own compactions may have freed some of them.
     pub fn deleted(&self) -> u64 {
         lock(&self.count).deleted
     }
 
-    pub fn deletions(&self) -> MutexGuard<'_, Deletions> {
-        lock(&self.deletions)
+    /// The lowest key that was deleted since [`Usage::take_deletions`].
+    pub fn first_deleted_key(&self) -> Option<Bytes> {
+        lock(&self.deletions).first_key.clone()
+    }
+
+    /// Hands the deletions since the last call over to a rewrite.
+    pub fn take_deletions(&self) -> Deletions {
+        Deletions { bytes: self.deleted(), ..std::mem::take(&mut lock(&self.deletions)) }
     }
 
     /// Notes that a rewrite of the files has dropped deleted revisions.
@@ -192,7 +198,7 @@ impl Usage {
             count.deleted += deleted;
         })?;
         if let Some(key) = first_deleted {
-            let mut deletions = self.deletions();
+            let mut deletions = lock(&self.deletions);
             deletions.first_key = deletions.first_key.take().into_iter().chain([key]).min();
             deletions.sequence = database.db.latest_sequence_number();
         }
