@@ -18,7 +18,7 @@ use hyper::{
 };
 use tokio::task::AbortHandle;
 
-use super::{Proxy, Stream, Tls, http2::turn::Turns, request_error, timed_io::TimedIo};
+use super::{Proxy, Stream, Tls, request_error, timed_io::TimedIo, turn::Turns};
 use crate::membership::urls::Scheme;
 
 /// The way to an HTTP server. As in Go, an HTTP proxy gets requests without TLS to forward, and is asked for a tunnel

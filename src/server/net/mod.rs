@@ -51,6 +51,7 @@ mod tls;
 mod trust;
 #[cfg(not(madsim))]
 mod tunnel;
+mod turn;
 
 pub(crate) use http_client::{HttpConnection, Route, send_once};
 #[doc(hidden)]

@@ -15,7 +15,6 @@ mod request;
 mod response;
 mod socket;
 pub(crate) mod timeout;
-pub(super) mod turn;
 
 use std::{
     future::{Future, poll_fn},
@@ -39,7 +38,8 @@ use hyper::{
 };
 use tokio::sync::watch;
 
-use self::{socket::Socket, turn::Turns};
+use self::socket::Socket;
+use super::turn::Turns;
 use super::{tasks::unconstrained, timed_io::TimedIo};
 use crate::{
     server::limits::Limit,
