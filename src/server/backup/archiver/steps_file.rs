@@ -29,3 +29,36 @@ pub(super) fn write(disk: &impl Disk, paths: &Paths, steps: &VecDeque<ClockStep>
     let lines: String = steps.iter().map(|step| format!("{}\n", Fact::Step(*step))).collect();
     StagedFile::replace(disk, &paths.member, NAME, lines.as_bytes())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::{
+        archive::UnixMillis,
+        storage::MemDisk,
+        types::{Index, NodeId},
+    };
+
+    #[test]
+    fn a_power_loss_keeps_the_written_steps_and_brings_back_no_removed_ones() -> io::Result<()> {
+        let (disk, paths) = (MemDisk::default(), Paths::new(Path::new("/data"), None));
+        disk.create_dir_all(&paths.member)?;
+        ["/", "/data"].into_iter().try_for_each(|dir| disk.sync_dir(Path::new(dir)))?;
+        let step = ClockStep {
+            member: NodeId(1),
+            after: Index(7),
+            number: 0,
+            time: UnixMillis(9_000),
+            millis: -5_000,
+        };
+        for steps in [VecDeque::from([step]), VecDeque::new()] {
+            write(&disk, &paths, &steps)?;
+            // Only what was synced survives.
+            disk.crash(|_| 0);
+            assert_eq!(read(&disk, &paths), steps);
+        }
+        Ok(())
+    }
+}
