@@ -58,13 +58,14 @@ fn sent_between(history: &History, from: Micros, to: Micros) -> impl Iterator<It
     since.iter().take_while(move |sent| sent.at <= to)
 }
 
-/// Whether a snapshot was sent to a member between two moments. As in etcd, it does not respond to a proposal whose entry it
-/// gets that way.
+/// Whether a member was sent a snapshot between two moments that may cover an entry proposed in between. As in etcd, it does not
+/// respond to a proposal whose entry it gets that way.
 pub fn gets_snapshot(history: &History, member: u32, from: Micros, to: Micros) -> bool {
     let at = |node: u64| history.ups.iter().any(|up| (up.node, up.member) == (node, member));
-    let mut during = sent_between(history, from, to);
-    Excuse::EntryInSnapshot
-        .applies(during.any(|sent| matches!(sent.fact, Fact::Snapshot { .. }) && at(sent.to)))
+    // Such an entry comes after all that any member had applied before.
+    let is_new = |index: u64| history.applied.iter().all(|batch| batch.at >= from || batch.index < index);
+    let covers = |sent: &MessageFact| matches!(sent.fact, Fact::Snapshot { last, .. } if is_new(last.index));
+    Excuse::EntryInSnapshot.applies(sent_between(history, from, to).any(|sent| covers(sent) && at(sent.to)))
 }
 
 /// Whether a leadership transfer has timed out whose target had to catch up first.
