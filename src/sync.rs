@@ -7,7 +7,10 @@ use std::{
     cell::Cell,
     ops::{Deref, DerefMut},
     panic::Location,
-    sync::{self as std_sync, LockResult, TryLockResult},
+    sync::{
+        self as std_sync, LockResult, TryLockResult,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 pub(crate) use std::sync::{PoisonError, TryLockError};
@@ -132,28 +135,60 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// [`std::sync::RwLock`], which like [`lock`] ignores a holder's panic.
+/// [`std::sync::RwLock`], which like [`lock`] ignores a holder's panic, and at which no reader overtakes a waiting writer.
+///
+/// The standard lock only wakes a writer when the last reader leaves. A reader that works in chunks takes the lock again before the
+/// writer has been scheduled. On a busy machine, saving the key index would so hold up the apply worker for seconds.
 #[derive(Debug, Default)]
-pub(crate) struct RwLock<T>(std_sync::RwLock<T>);
+pub(crate) struct RwLock<T> {
+    lock: std_sync::RwLock<T>,
+    /// A writer holds this while it waits, and new readers queue here.
+    turnstile: std_sync::Mutex<()>,
+    /// Spares readers the turnstile while no writer holds it.
+    has_waiting_writer: AtomicBool,
+}
 
 impl<T> RwLock<T> {
     pub const fn new(value: T) -> Self {
-        Self(std_sync::RwLock::new(value))
+        Self {
+            lock: std_sync::RwLock::new(value),
+            turnstile: std_sync::Mutex::new(()),
+            has_waiting_writer: AtomicBool::new(false),
+        }
     }
 
     #[cfg_attr(debug_assertions, track_caller)]
     pub fn read(&self) -> RwLockReadGuard<'_, T> {
-        Section::enter().around(self.0.read()).unwrap_or_else(PoisonError::into_inner)
+        let section = Section::enter();
+        if self.has_waiting_writer.load(Relaxed) {
+            drop(self.turnstile.lock());
+        }
+        section.around(self.lock.read()).unwrap_or_else(PoisonError::into_inner)
     }
 
     #[cfg_attr(debug_assertions, track_caller)]
     pub fn write(&self) -> RwLockWriteGuard<'_, T> {
-        Section::enter().around(self.0.write()).unwrap_or_else(PoisonError::into_inner)
+        let section = Section::enter();
+        let guard = match self.lock.try_write() {
+            Ok(guard) => Ok(guard),
+            Err(TryLockError::Poisoned(poisoned)) => Err(poisoned),
+            Err(TryLockError::WouldBlock) => self.wait_to_write(),
+        };
+        section.around(guard).unwrap_or_else(PoisonError::into_inner)
+    }
+
+    #[cold]
+    fn wait_to_write(&self) -> LockResult<std_sync::RwLockWriteGuard<'_, T>> {
+        let _turnstile = self.turnstile.lock();
+        self.has_waiting_writer.store(true, Relaxed);
+        let guard = self.lock.write();
+        self.has_waiting_writer.store(false, Relaxed);
+        guard
     }
 
     #[cfg_attr(debug_assertions, track_caller)]
     pub fn try_write(&self) -> TryLockResult<RwLockWriteGuard<'_, T>> {
-        Section::enter().around_try(self.0.try_write())
+        Section::enter().around_try(self.lock.try_write())
     }
 }
 
@@ -179,5 +214,22 @@ mod tests {
         let (line, ()) = (line!(), drop(lock(&LOCK)));
         observe_locks(None);
         assert_eq!(TOLD.take(), [(Some(line), true), (None, true)]);
+    }
+
+    #[test]
+    #[allow(clippy::disallowed_methods, reason = "the order of real threads is under test")]
+    fn a_reader_that_locks_again_does_not_overtake_a_waiting_writer() {
+        let lock = RwLock::new(0);
+        for written in 1..=100 {
+            let first_chunk = lock.read();
+            std::thread::scope(|scope| {
+                scope.spawn(|| *lock.write() = written);
+                while !lock.has_waiting_writer.load(Relaxed) {
+                    std::thread::yield_now();
+                }
+                drop(first_chunk);
+                assert_eq!(*lock.read(), written);
+            });
+        }
     }
 }
