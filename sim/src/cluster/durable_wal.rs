@@ -79,9 +79,9 @@ impl DurableWal {
         if self.tail.is_none_or(|tail| tail.file != file) {
             return Vec::new();
         }
-        let (mut rest, mut records) = (Bytes::from(disk.durable_bytes(file, self.offset)), Vec::new());
-        while let Some((len, record)) = self.frame(&rest) {
-            (self.offset, self.chain, rest) = (self.offset + len as u64, record.crc, rest.slice(len..));
+        let mut records = Vec::new();
+        while let Some((len, record)) = self.frame(disk, file) {
+            (self.offset, self.chain) = (self.offset + len as u64, record.crc);
             records.extend(decode(record));
         }
         records
@@ -99,12 +99,14 @@ impl DurableWal {
         records
     }
 
-    /// The record that `bytes` begin with, and the length of its frame. None at the end of what is whole.
-    fn frame(&self, bytes: &Bytes) -> Option<(usize, Frame)> {
+    /// The next record in `file`, and the length of its frame. None at the end of what is whole.
+    fn frame(&self, disk: &MemDisk, file: u64) -> Option<(usize, Frame)> {
+        let read =
+            |bytes| Some(disk.durable_bytes_up_to(file, self.offset, bytes)).filter(|all| all.len() == bytes);
         // The highest byte says how much padding follows.
-        let len = (u64::from_le_bytes(*bytes.first_chunk()?) << 8 >> 8) as usize;
-        let whole = Some(8 + len.next_multiple_of(8)).filter(|whole| len > 0 && *whole <= bytes.len())?;
-        let record = Frame::decode(bytes.slice(8..8 + len)).ok()?;
+        let len = (u64::from_le_bytes(*read(8)?.first_chunk()?) << 8 >> 8) as usize;
+        let whole = Some(8 + len.next_multiple_of(8)).filter(|_| len > 0)?;
+        let record = Frame::decode(Bytes::from(read(whole)?).slice(8..8 + len)).ok()?;
         let chain = crc32c::crc32c_append(self.chain, &record.data);
         (record.crc == chain || self.offset == 0 && record.kind == CRC).then_some((whole, record))
     }

@@ -60,17 +60,17 @@ impl FileNode {
         lens.rfind(|(_, len)| *len > 0).map_or(0, |(start, len)| start + len as u64)
     }
 
-    /// The durable bytes from `offset` on, up to the first sector that was never written.
-    pub(super) fn durable_from(&self, offset: u64) -> Vec<u8> {
+    /// At most `bytes_max` durable bytes from `offset` on, up to the first sector that was never written.
+    pub(super) fn durable_from(&self, offset: u64, bytes_max: usize) -> Vec<u8> {
         let mut bytes = Vec::new();
         for (number, sector) in self.durable.range(offset / SECTOR..) {
             let at = offset + bytes.len() as u64;
-            if *number != at / SECTOR {
+            if *number != at / SECTOR || bytes.len() >= bytes_max {
                 break;
             }
             bytes.extend_from_slice(&sector[(at % SECTOR) as usize..]);
         }
-        bytes.truncate(self.durable_len.saturating_sub(offset) as usize);
+        bytes.truncate(bytes_max.min(self.durable_len.saturating_sub(offset) as usize));
         bytes
     }
 

@@ -95,8 +95,13 @@ impl MemDisk {
 
     /// The durable bytes of a file from `offset` on, up to the first sector that was never written.
     pub fn durable_bytes(&self, file: u64, offset: u64) -> Vec<u8> {
+        self.durable_bytes_up_to(file, offset, usize::MAX)
+    }
+
+    /// The first `bytes_max` of [`MemDisk::durable_bytes`].
+    pub fn durable_bytes_up_to(&self, file: u64, offset: u64, bytes_max: usize) -> Vec<u8> {
         match self.inner().nodes.get(&file) {
-            Some(Node::File(file)) => file.durable_from(offset),
+            Some(Node::File(file)) => file.durable_from(offset, bytes_max),
             Some(Node::Dir(_)) | None => Vec::new(),
         }
     }
