@@ -25,6 +25,7 @@ use crate::{
     runtime::{MemoryBudget, Part, Runtime},
     server::{
         Handle, Running,
+        api::{Api, Destination},
         managed::{Manager, Transport},
     },
     state::QuotaChange,
@@ -60,7 +61,19 @@ pub async fn audit<R: Runtime>(
 }
 
 pub async fn audit_node<R: Runtime>(member: &Handle<R>) -> Result<bool, Refusal> {
-    member.audit_node().await
+    member.audit_node().await.map(|waiting| waiting.is_some())
+}
+
+/// The name and the amount of each resource that a member and its `api` hold for requests in flight.
+pub async fn resources<R: Runtime>(
+    member: &Handle<R>,
+    api: &Api<Handle<R>>,
+) -> Result<Vec<(&'static str, usize)>, Refusal> {
+    let mut held = member.resources().await?;
+    if let Destination::Router(grpc) = &api.0 {
+        held.push(("bytes of the memory budget", grpc.router.services().budget.used()));
+    }
+    Ok(held)
 }
 
 pub use crate::server::managed::request::ForceCommand;

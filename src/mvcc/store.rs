@@ -297,6 +297,12 @@ impl<T: Tables> Store<T> {
         View { now: index.published, compacted: index.compacted, pending: None }
     }
 
+    /// How many revisions readers keep from being compacted.
+    #[cfg(feature = "internals")]
+    pub(crate) fn pinned_revisions(&self) -> usize {
+        lock(&self.pins).readers.len()
+    }
+
     /// Keeps what a reader at `revision` needs. `index` shows that the caller still has the lock under which it took
     /// its view, so no compaction came in between.
     pub(super) fn pin(&self, index: &KeyIndex, revision: Revision) -> Pin<'_> {

@@ -69,6 +69,12 @@ impl<W> Leases<W> {
         }
     }
 
+    /// How many requests for renewals wait until a checkpoint is cleared.
+    #[cfg(feature = "internals")]
+    pub fn held_renewals(&self) -> usize {
+        self.held.len()
+    }
+
     /// The leases that have a checkpoint.
     pub fn checkpointed(&self) -> impl Iterator<Item = LeaseId> {
         self.checkpointed.iter().copied()

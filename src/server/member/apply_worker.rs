@@ -62,14 +62,14 @@ impl<R: Runtime> Applier<R> {
                 }
                 #[cfg(feature = "internals")]
                 ApplyJob::AuditNode(done) => {
-                    let mut was_audited = false;
+                    let mut waiting = None;
                     if !self.failed {
                         self.driver.inspect(|node| {
                             node.audit(&self.machine);
-                            was_audited = true;
+                            waiting = Some(node.waiting_requests());
                         });
                     }
-                    let _ = done.send(was_audited);
+                    let _ = done.send(waiting);
                 }
                 ApplyJob::Look(look) => {
                     self.guarded(|a| a.apply(&std::mem::take(&mut run)));

@@ -68,6 +68,12 @@ impl BlockingPool {
         Self { waiting, workers }
     }
 
+    /// How many jobs wait for a worker.
+    #[cfg(feature = "internals")]
+    pub fn queued(&self) -> usize {
+        lock(&self.waiting).jobs
+    }
+
     /// Calls `step` until it returns a value. Stops calling it if the caller no longer waits.
     ///
     /// # Errors

@@ -33,6 +33,12 @@ impl<T> DeferredReads<T> {
         Self(Mutex::default())
     }
 
+    /// How many requests wait.
+    #[cfg(feature = "internals")]
+    pub fn expected(&self) -> usize {
+        lock(&self.0).len()
+    }
+
     pub fn expect(&self, id: u64) -> Expected<'_, T> {
         lock(&self.0).insert(id, None);
         Expected(self, id)

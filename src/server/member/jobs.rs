@@ -79,9 +79,9 @@ pub(crate) enum ApplyJob<R: Runtime> {
     Install(Snapshot),
     /// Call this function with the state, between two runs of entries.
     Look(Look<R>),
-    /// Compare the node's copies with the state.
+    /// Compare the node's copies with the state, and reply with the number of requests that wait in the node.
     #[cfg(feature = "internals")]
-    AuditNode(oneshot::Sender<bool>),
+    AuditNode(oneshot::Sender<Option<usize>>),
 }
 
 /// A function that reads the state machine.

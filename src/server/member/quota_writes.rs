@@ -74,6 +74,15 @@ pub(super) enum Obstacle {
 }
 
 impl QuotaWrites {
+    /// Under how many prefixes a write is counted as in flight, or has its turn.
+    #[cfg(feature = "internals")]
+    pub fn reservations(&self) -> usize {
+        let is_used = |prefix: &&InFlight| {
+            prefix.adds != Amount::default() || !prefix.sizes.is_empty() || prefix.turn.0.used() > 0
+        };
+        lock(&self.by_prefix).values().filter(is_used).count()
+    }
+
     /// Counts a write as in flight under all its quotas, or under none.
     pub fn reserve(
         self: &Arc<Self>,

@@ -91,6 +91,12 @@ fn memory_of(events: &[Event]) -> usize {
 }
 
 impl Audience {
+    /// The memory of the events that wait for the hub.
+    #[cfg(feature = "internals")]
+    pub fn backlog(&self) -> usize {
+        self.backlog.load(SeqCst)
+    }
+
     fn set(&self, there: bool) {
         self.is_there.store(there, SeqCst);
         fence(SeqCst);

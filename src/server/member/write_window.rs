@@ -55,6 +55,12 @@ impl WriteWindow {
         }
     }
 
+    /// The bytes that writes hold, in the window and in flight.
+    #[cfg(feature = "internals")]
+    pub fn held_bytes(&self) -> usize {
+        self.slots.used() + self.in_flight_max as usize - self.in_flight.available_permits()
+    }
+
     /// Admits a small write from its connection's allowance.
     pub fn skip_queue(&self, connection: &Connection, price: usize) -> Option<Admitted> {
         let slot = self.slots.take_allowance(connection, price + instalment(connection))?;

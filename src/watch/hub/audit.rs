@@ -2,9 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use super::{Hub, Queued, Revision, WatchKey};
+use super::{Hub, Lane, Queued, Revision, WatchKey};
 
 impl Hub {
+    /// The bytes of the events that are queued for streams, or on their way to clients.
+    pub(crate) fn held_bytes(&self) -> usize {
+        let queued: usize = self.streams.values().map(|stream| stream.queued_bytes).sum();
+        queued + Lane::ALL.into_iter().map(|lane| self.ledger.bytes(lane)).sum::<usize>()
+    }
+
     /// Panics if something derived is wrong, or if the hub has streams and is not yet at the store's `revision`.
     pub(crate) fn audit(&self, revision: Revision) {
         assert!(

@@ -1,4 +1,4 @@
-//! Compares what a member holds in memory with what its backend gives, for the simulator.
+//! Audits for the simulator: compares what a member holds in memory with its backend, and lists what it holds for requests.
 
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use crate::{
     },
     state::{AlarmKind, Machine},
     table::Tables,
+    watch::Hub,
 };
 
 impl<R: Runtime> Handle<R> {
@@ -36,10 +37,26 @@ impl<R: Runtime> Handle<R> {
         Ok(())
     }
 
-    /// Panics if the node differs from the state machine. Returns false if the node was locked, and so not audited.
-    pub(crate) async fn audit_node(&self) -> Result<bool, Refusal> {
+    /// Panics if the node differs from the state machine. Returns how many requests wait in the node; None if the node was
+    /// locked, and so not audited.
+    pub(crate) async fn audit_node(&self) -> Result<Option<usize>, Refusal> {
         let (done, audited) = oneshot::channel();
         self.shared.applier.send(ApplyJob::AuditNode(done)).map_err(|_| Refusal::Stopped)?;
         audited.await.map_err(|_| Refusal::Stopped)
+    }
+
+    /// The name and the amount of each resource that the member holds for requests in flight.
+    pub(crate) async fn resources(&self) -> Result<Vec<(&'static str, usize)>, Refusal> {
+        let shared = &self.shared;
+        Ok(vec![
+            ("requests in the node", self.audit_node().await?.unwrap_or(1)),
+            ("bytes of watch events", self.look_at_hub(Hub::held_bytes).await?),
+            ("bytes of events for the watch hub", shared.audience.backlog()),
+            ("bytes of the write window", shared.window.held_bytes()),
+            ("quota reservations", shared.quota_writes.reservations()),
+            ("deferred reads", shared.deferred.expected()),
+            ("queued reads", shared.readers.pieces.queued() + shared.readers.wholes.queued()),
+            ("pinned revisions", shared.state().store().pinned_revisions()),
+        ])
     }
 }
