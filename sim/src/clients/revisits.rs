@@ -17,6 +17,7 @@ use super::{
     names::key,
     sessions::{proclaim, queue_for, resign, unlock},
     stream::{Reading, Wanted, keep_watching},
+    workload::{Setup, Workload},
 };
 use crate::{
     base::{
@@ -26,7 +27,7 @@ use crate::{
     cluster::world::World,
     drivers::host::{Host, Process},
     history::{Call, History, Micros as Time, Op, Reply},
-    plan::{Extra, Moment, Plan},
+    plan::{Extra, Moment},
 };
 
 /// Each revisit has a client of its own, with a number from here on.
@@ -65,41 +66,36 @@ pub(crate) struct Revisits<H: Host> {
     clients: u32,
 }
 
-impl<H: Host> Revisits<H> {
-    /// Starts the revisits of the fault phase, and a last round at `last`.
-    pub fn start(world: &World<H>, plan: &Plan, last: Micros) -> Self {
-        let rng = Rng::of(plan.seed, "revisits");
-        let this = Self { world: world.clone(), rng: rng.clone(), clients: plan.clients.len() as u32 };
-        if world.has(Extra::Revisits) {
-            let (this, calm_from) = (this.clone(), plan.calm_from);
-            let work = async move {
-                let round = |_| async {
-                    this.world.until(rng.between(calm_from / 3, calm_from)).await;
-                    this.revisit(this.world.addresses()).await;
-                };
-                let rounds = join_all((0..rng.log_between(4, 24)).map(round));
-                futures_util::future::join(rounds, this.follow_recoveries(calm_from)).await;
-                this.world.until(last).await;
-                this.last_round().await;
+impl<H: Host> Workload<H> for Revisits<H> {
+    fn start(&Setup { world, plan, .. }: &Setup<'_, H>) -> Option<Self> {
+        world.has(Extra::Revisits).then_some(())?;
+        let (rng, calm_from) = (Rng::of(plan.seed, "revisits"), plan.calm_from);
+        let revisits = Self { world: world.clone(), rng: rng.clone(), clients: plan.clients.len() as u32 };
+        let this = revisits.clone();
+        let work = async move {
+            let round = |_| async {
+                this.world.until(rng.between(calm_from / 3, calm_from)).await;
+                this.revisit(this.world.addresses()).await;
             };
-            world.host.spawn(Process::WORLD, Box::pin(work));
-        }
-        this
+            let rounds = join_all((0..rng.log_between(4, 24)).map(round));
+            futures_util::future::join(rounds, this.follow_recoveries(calm_from)).await;
+        };
+        world.host.spawn(Process::WORLD, Box::pin(work));
+        Some(revisits)
     }
 
     /// Revisits on all members, once they are back from their faults.
-    pub async fn last_round(&self) {
+    async fn check(self) {
         let (world, due) = (&self.world, self.world.host.now() + READY_WITHIN);
-        if !world.has(Extra::Revisits) {
-            return;
-        }
         let is_ready = |member| world.handle(member).is_some_and(|handle| handle.leader().borrow().is_some());
         while world.host.now() < due && !world.living().into_iter().all(is_ready) {
             world.host.sleep(LOOK_EVERY).await;
         }
         join_all((0..LAST).map(|_| self.revisit(world.living()))).await;
     }
+}
 
+impl<H: Host> Revisits<H> {
     async fn follow_recoveries(&self, until: Micros) {
         let (world, mut seen) = (&self.world, 0);
         while world.host.now() < until {

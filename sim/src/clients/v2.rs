@@ -10,7 +10,10 @@ use kontiki::{
     v2::{Error, ErrorCode, Event, KEYS, Method, Request, Timestamp},
 };
 
-use super::client::Client;
+use super::{
+    client::Client,
+    workload::{Setup, Workload},
+};
 use crate::{
     base::{
         lock::lock,
@@ -52,10 +55,14 @@ pub(crate) fn are_in<H: Host>(world: &World<H>, seed: u64) -> bool {
     !world.has(Extra::EarlyEnd) && (seed % 7 == 3 || world.has(Extra::EveryOption) && seed % 3 == 2)
 }
 
-/// Starts the clients, if the run has them.
-pub(crate) fn start<H: Host>(world: &World<H>, plan: &Plan, end: Micros) {
-    if are_in(world, plan.seed) {
-        world.host.spawn(Process::WORLD, Box::pin(run(world.clone(), plan.clone(), end)));
+/// The workload of the v2 API.
+pub(crate) struct V2Clients;
+
+impl<H: Host> Workload<H> for V2Clients {
+    fn start(&Setup { world, plan, settled_at, .. }: &Setup<'_, H>) -> Option<Self> {
+        are_in(world, plan.seed).then_some(())?;
+        world.host.spawn(Process::WORLD, Box::pin(run(world.clone(), plan.clone(), settled_at)));
+        Some(Self)
     }
 }
 

@@ -60,6 +60,10 @@ impl<H: Host> Nemesis<H> {
         if let Err(fault) = restore(&new, address, &file) {
             return world.fail(format!("backup/whole: it can't be restored: {fault}"));
         }
+        // The new cluster's own counts are dropped with it.
+        if new.probe.counts().contains_key("power lost in a restore") {
+            world.probe.count("restore with each power loss");
+        }
         let kept =
             new.copy_of_tables(address).and_then(|tables| quota_rows(&tables).ok()).unwrap_or_default();
         for (prefix, limits) in quotas().iter().filter(|quota| quotas_before.get(quota.0) == Some(quota.1)) {

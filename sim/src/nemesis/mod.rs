@@ -7,6 +7,7 @@
 mod atlas;
 mod backups;
 mod flaws;
+mod lost_responses;
 mod operators;
 mod rot;
 mod takeover;
@@ -99,11 +100,15 @@ impl<H: Host> Nemesis<H> {
 
     /// Sets all faults of a plan to go.
     pub fn unleash(&self, plan: &Plan) {
-        if self.world.has(Extra::Aftershocks) {
+        if self.world.has(Extra::Aftershocks) || self.world.planned_loss.is_some() {
             self.world.begin_aftershocks(Rng::of(plan.seed, "aftershocks"), plan.calm_from);
         }
-        if self.world.has(Extra::Takeovers) {
+        // The run before a planned power loss has enumerated the takeovers' own.
+        if self.world.has(Extra::Takeovers) && self.world.planned_loss.is_none() {
             self.plan_takeovers(plan);
+        }
+        if self.world.has(Extra::LostResponses) {
+            self.plan_lost_responses(plan);
         }
         if self.world.has(Extra::EtcdSnapshots) && !self.world.has(Extra::Transport) {
             self.world.net.send_etcd_snapshots(true);

@@ -109,7 +109,9 @@ impl<H: Host> Nemesis<H> {
             world
                 .probe
                 .event(|| Event::Fault { member, text: "its directory is taken over from etcd".into() });
-            match stopped.take_over(&self.rng, &|what| world.probe.count(what)) {
+            match stopped
+                .take_over(&self.rng, world.enumerates_power_losses(), &|what| world.probe.count(what))
+            {
                 Ok(tables) => world.set_tables(member, tables),
                 Err(fault) => judged("kept", fault),
             }
@@ -139,6 +141,17 @@ fn attempt(disk: &MemDisk, paths: &Paths, tables: &MemBackend) -> Result<(), Fau
     let open = |dir: &Path| disk.create_dir_all(dir).map(|()| tables.clone()).map_err(failed);
     let staged = takeover.stage(open, |_, _| Err(io::ErrorKind::Unsupported.into()));
     takeover.finish(staged).map(drop)
+}
+
+/// A takeover without an interruption. It has to be durable, and to leave nothing of etcd's databases but a placeholder.
+fn complete(disk: &MemDisk, paths: &Paths, tables: &MemBackend) -> Result<(), Fault> {
+    attempt(disk, paths, tables)?;
+    let durable = durable(disk);
+    demand(!Takeover::is_due(&durable, paths), || "a power loss takes it back".into())?;
+    let left = databases_in(&durable, paths)?;
+    let is_placeholder =
+        matches!(&left[..], [(name, text)] if name == "db" && text.starts_with(b"Kontiki placeholder"));
+    demand(is_placeholder, || "the placeholder is not all that is left of etcd's databases".into())
 }
 
 /// What is left of a disk if the power goes now, and nothing survives that need not.
@@ -182,8 +195,14 @@ impl Stopped {
         )
     }
 
-    /// Makes the directory etcd's, and takes it over until that succeeds. Returns the new tables.
-    fn take_over(&self, rng: &Rng, count: &dyn Fn(&'static str)) -> Result<MemBackend, Fault> {
+    /// Makes the directory etcd's, and takes it over until that succeeds. Returns the new tables. If it `enumerates`, copies of the
+    /// disk first lose power at each operation.
+    fn take_over(
+        &self,
+        rng: &Rng,
+        enumerates: bool,
+        count: &dyn Fn(&'static str),
+    ) -> Result<MemBackend, Fault> {
         let Self { disk, paths, .. } = self;
         let databases = self.leave_as_etcd(rng, count)?;
         let found = interchange::inspect(disk, paths)?;
@@ -192,41 +211,51 @@ impl Stopped {
         let trial = disk.fork();
         attempt(&trial, paths, &MemBackend::new())?;
         let operations = trial.operations() - disk.operations();
-        let mut interruptions = rng.below(INTERRUPTIONS_MAX + 1);
-        loop {
-            let tables = MemBackend::new();
-            if interruptions == 0 {
-                attempt(disk, paths, &tables)?;
-                let durable = durable(disk);
-                demand(!Takeover::is_due(&durable, paths), || "a power loss takes it back".into())?;
-                let left = databases_in(&durable, paths)?;
-                let is_placeholder = matches!(&left[..], [(name, text)] if name == "db" && text.starts_with(b"Kontiki placeholder"));
-                demand(is_placeholder, || {
-                    "the placeholder is not all that is left of etcd's databases".into()
-                })?;
-            } else {
-                interruptions -= 1;
-                count("takeover interrupted");
-                // The last steps are few, and decide.
-                let operation = if rng.chance(500_000) {
-                    rng.below(operations)
+        // Takes `disk` over, with so many `interruptions` first, and judges what each attempt leaves.
+        let finish = |disk: &MemDisk,
+                      interruptions: u64,
+                      interrupt: &dyn Fn(&MemBackend) -> Result<(), Fault>| {
+            let mut interruptions = 0..interruptions;
+            loop {
+                let tables = MemBackend::new();
+                if interruptions.next().is_some() {
+                    interrupt(&tables)?
                 } else {
-                    operations - rng.log_between(1, operations)
-                };
-                self.interrupt(rng, operation, &tables)?;
+                    complete(disk, paths, &tables)?
+                }
+                self.has_the_log(disk, paths)?;
+                if Takeover::is_due(disk, paths) {
+                    demand(databases_in(disk, paths)? == databases, || "etcd's database has changed".into())?;
+                    continue;
+                }
+                let (disk, old) = (durable(disk), Paths::new(&paths.data.join(OLD), None));
+                self.has_the_log(&disk, &old)?;
+                demand(databases_in(&disk, &old)? == databases, || format!("{OLD} lacks etcd's database"))?;
+                same(OLD, &interchange::inspect(&disk, &old)?.handed, &found.handed)?;
+                let tables = tables.crash(0);
+                return self.contents.are_in(&tables).map(|()| tables);
             }
-            self.has_the_log(disk, paths)?;
-            if Takeover::is_due(disk, paths) {
-                demand(databases_in(disk, paths)? == databases, || "etcd's database has changed".into())?;
-                continue;
-            }
-            let (disk, old) = (durable(disk), Paths::new(&paths.data.join(OLD), None));
-            self.has_the_log(&disk, &old)?;
-            demand(databases_in(&disk, &old)? == databases, || format!("{OLD} lacks etcd's database"))?;
-            same(OLD, &interchange::inspect(&disk, &old)?.handed, &found.handed)?;
-            let tables = tables.crash(0);
-            return self.contents.are_in(&tables).map(|()| tables);
+        };
+        for operation in (0..operations).filter(|_| enumerates) {
+            count("power lost in a takeover");
+            let copy = disk.fork();
+            finish(&copy, 1, &|tables| {
+                copy.crash_at(copy.operations() + operation);
+                let _ = attempt(&copy, paths, tables);
+                copy.crash(|choices| rng.below(choices));
+                Ok(())
+            })?;
         }
+        finish(disk, rng.below(INTERRUPTIONS_MAX + 1), &|tables| {
+            count("takeover interrupted");
+            // The last steps are few, and decide.
+            let operation = if rng.chance(500_000) {
+                rng.below(operations)
+            } else {
+                operations - rng.log_between(1, operations)
+            };
+            self.interrupt(rng, operation, tables)
+        })
     }
 
     /// A takeover meets a fault in one of its operations.

@@ -66,39 +66,70 @@ pub enum Extra {
     Relay,
     /// At the end, the leader's backend is damaged while followers lag.
     DamagedLeader,
+    /// Clients move money between accounts, and no read may show a part of a transfer.
+    Bank,
+    /// For a while, a member serves its clients' requests, but its responses are lost.
+    LostResponses,
+    /// At the end, an operator asks for changes that would endanger the cluster.
+    UnsafeRequests,
+    /// The run is repeated with a power loss at each disk operation of each restarted member. Takeovers and restores lose
+    /// power at each of their operations, too.
+    EveryPowerLoss,
+    /// The run exercises the state machine and the API alone. It ends without the checks of elections and failovers.
+    Dense,
 }
 
-/// In how many of a million seeds each extra is drawn.
-pub(crate) const SHARES: &[(Extra, u32)] = &[
-    (Extra::Holds, 500_000),
-    (Extra::Priorities, 400_000),
-    (Extra::WholeApi, 400_000),
-    (Extra::Rude, 500_000),
-    (Extra::Retries, 400_000),
-    (Extra::Aftershocks, 400_000),
-    (Extra::Takeovers, 150_000),
+/// Options that a seed may draw, each with its chance in a million. The others name a kind of run, or belong to one.
+type Options = &'static [(Extra, u32)];
+
+/// How tasks are interleaved.
+const SCHEDULERS: Options = &[(Extra::Holds, 500_000), (Extra::Priorities, 400_000)];
+
+/// How members are configured, and how closely they are audited.
+const CONFIGURATIONS: Options = &[
     (Extra::EtcdSnapshots, 200_000),
-    (Extra::ForceNewCluster, 200_000),
     (Extra::Transport, 500_000),
-    (Extra::Proxy, 160_000),
     (Extra::SmallLimits, 250_000),
-    (Extra::SlowDisks, 200_000),
-    (Extra::Quotas, 200_000),
-    (Extra::EveryOption, 600_000),
-    (Extra::Revisits, 500_000),
-    (Extra::VariedFaults, 900_000),
     (Extra::Knobs, 600_000),
     (Extra::Audits, 800_000),
     (Extra::TableFiles, 600_000),
     (Extra::Relay, 750_000),
+];
+
+/// What clients and operators do beyond the plan's steps.
+const WORKLOADS: Options = &[
+    (Extra::WholeApi, 400_000),
+    (Extra::Rude, 500_000),
+    (Extra::Retries, 400_000),
+    (Extra::ForceNewCluster, 200_000),
+    (Extra::Proxy, 160_000),
+    (Extra::Quotas, 200_000),
+    (Extra::EveryOption, 600_000),
+    (Extra::Revisits, 500_000),
+    (Extra::VariedFaults, 900_000),
+    (Extra::UnsafeRequests, 100_000),
+    (Extra::Bank, 50_000),
+];
+
+/// What goes wrong beyond the plan's faults. A plan without faults gets none of these.
+const FAULTS: Options = &[
+    (Extra::Aftershocks, 400_000),
+    (Extra::Takeovers, 150_000),
+    (Extra::SlowDisks, 200_000),
     (Extra::DamagedLeader, 120_000),
+    (Extra::LostResponses, 100_000),
 ];
 
 impl Extra {
+    /// All options that a seed may draw, each with its chance in a million.
+    pub(crate) fn shares() -> Vec<(Self, u32)> {
+        [SCHEDULERS, CONFIGURATIONS, WORKLOADS, FAULTS].concat()
+    }
+
     /// The extras of a seed.
     pub(crate) fn drawn(seed: u64) -> BTreeSet<Self> {
-        let drawn = |(extra, share): &&(Self, u32)| Rng::of(seed, &format!("extra {extra:?}")).chance(*share);
-        SHARES.iter().filter(drawn).map(|(extra, _)| *extra).collect()
+        let drawn = |(extra, share): &(Self, u32)| Rng::of(seed, &format!("extra {extra:?}")).chance(*share);
+        Self::shares().into_iter().filter(drawn).map(|(extra, _)| extra).collect()
     }
 }
 
@@ -123,13 +154,7 @@ impl Scenario {
     /// A plan with the extras of its seed. One without faults gets none that is a fault.
     pub fn drawn(plan: Plan) -> Self {
         let mut extras = Extra::drawn(plan.seed);
-        extras.retain(|extra| {
-            !plan.faults.is_empty()
-                || !matches!(
-                    extra,
-                    Extra::Aftershocks | Extra::Takeovers | Extra::SlowDisks | Extra::DamagedLeader
-                )
-        });
+        extras.retain(|extra| !plan.faults.is_empty() || FAULTS.iter().all(|(fault, _)| fault != extra));
         Self { extras, plan }
     }
 }

@@ -69,6 +69,8 @@ pub(crate) enum Feature {
     Leases,
     Turns,
     Auth,
+    /// Users, leases, watches and compactions, all on the same keys. Only dense worlds have it.
+    Shared,
 }
 
 impl Feature {
@@ -84,12 +86,20 @@ impl Feature {
             Self::Leases => &[0, 0, 2, 4, 5, 8, 8, 9, 10, 10, 11, 12, 18, 19],
             Self::Turns => &[15, 17, 17, 17, 17, 19],
             Self::Auth => &[0, 0, 2, 4, 5, 8, 9, 10, 11, 13, 17, 19, 20, 20, 20, 21],
+            Self::Shared => &[0, 0, 0, 2, 2, 4, 5, 7, 8, 9, 11, 13, 13, 19, 20, 20, 21],
         }
     }
 }
 
-/// The steps of the clients of a tiny world, who are all at the same few things.
-pub(crate) fn crowd(rng: &Rng, knobs: &Knobs, calm_from: Micros, feature: Feature) -> Vec<Vec<Step>> {
+/// The steps of the clients of a tiny or dense world, who all use the same few things. Together they take `steps_max` steps at
+/// most, and a sixth of that at least.
+pub(crate) fn crowd(
+    rng: &Rng,
+    knobs: &Knobs,
+    calm_from: Micros,
+    feature: Feature,
+    steps_max: u64,
+) -> Vec<Vec<Step>> {
     let weighted = |kind: &u8| std::iter::repeat_n(*kind, rng.log_between(1, 6) as usize);
     let leased = if feature == Feature::Leases { 700_000 } else { *rng.pick(&[0, 0, 250_000]) };
     let scale = Scale {
@@ -116,7 +126,7 @@ pub(crate) fn crowd(rng: &Rng, knobs: &Knobs, calm_from: Micros, feature: Featur
         scale,
     };
     let count = rng.between(2, 6);
-    let each = rng.log_between(40, 240) / count;
+    let each = rng.log_between(steps_max / 6, steps_max) / count;
     // They begin when there may be a leader, and come in bursts: a pause, and some steps close upon each other.
     let (begin, burst) = (2 * knobs.tick_ms * knobs.election_ticks * MS, rng.between(1, 8));
     let pause = calm_from.saturating_sub(begin) / each.max(1);

@@ -18,36 +18,35 @@ mod watchers;
 
 use std::sync::Arc;
 
-use futures_util::{
-    FutureExt as _,
-    future::{join, join_all},
-};
+use futures_util::future::{join, join_all};
 use tokio::sync::oneshot;
 
 use self::{instance::Proxies, site::Site};
 use crate::{
     base::{lock::lock, rng::Rng},
     check::timeline_with_ledger,
-    clients::client::Passwords,
+    clients::workload::{Setup, Workload},
     cluster::world::World,
     drivers::host::{Host, Process},
     history::History,
-    plan::{Extra, Plan},
+    plan::Extra,
 };
 
-/// Starts the proxies of a run, if it has any. What it returns waits until they have been examined.
-pub(crate) fn begin<H: Host>(
-    world: &World<H>,
-    plan: &Plan,
-    passwords: &Passwords,
-) -> impl Future<Output = ()> + use<H> {
-    let (running, examined) = oneshot::channel();
-    if world.has(Extra::Proxy) {
-        let rng = Rng::of(plan.seed, "proxy");
-        let site = Arc::new(Site::draw(world.clone(), plan, passwords.clone(), rng));
-        world.host.spawn(Process::WORLD, Box::pin(run(site, running)));
+/// The workload of a run with [`Extra::Proxy`]. The channel closes when the proxies have been examined.
+pub(crate) struct ProxyClients(oneshot::Receiver<()>);
+
+impl<H: Host> Workload<H> for ProxyClients {
+    fn start(&Setup { world, plan, ref passwords, .. }: &Setup<'_, H>) -> Option<Self> {
+        world.has(Extra::Proxy).then_some(())?;
+        let (running, examined) = oneshot::channel();
+        let site = Site::draw(world.clone(), plan, passwords.clone(), Rng::of(plan.seed, "proxy"));
+        world.host.spawn(Process::WORLD, Box::pin(run(Arc::new(site), running)));
+        Some(Self(examined))
     }
-    examined.map(drop)
+
+    async fn check(self) {
+        let _ = self.0.await;
+    }
 }
 
 async fn run<H: Host>(site: Arc<Site<H>>, running: oneshot::Sender<()>) {

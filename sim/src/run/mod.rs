@@ -16,10 +16,14 @@ mod failover;
 mod forced;
 mod leaderless;
 mod liveness;
+mod power_losses;
 mod quiet;
+mod resources;
 mod settings;
 mod slow_disks;
 pub(crate) mod stuck;
+mod unsafe_requests;
+mod workloads;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -41,18 +45,13 @@ use crate::{
     },
     check::{self, Excuse},
     clients::{
-        api,
         client::{Client, Passwords},
-        quotas,
-        revisits::Revisits,
-        stream::{Reading, Wanted, keep_watching},
-        v2,
-        worker::{Shared, Worker},
+        workload::Setup,
     },
     cluster::{
         knobs,
         probe::{Event, Traced},
-        world::{End, World},
+        world::{End, Loss, PlannedLoss, World},
     },
     drivers::{
         AnyHost, holds,
@@ -77,9 +76,6 @@ const LEASES_AFTER: Micros = 16_000_000;
 
 /// How often messages are counted.
 const REST_LOOKED_AT: Micros = 50_000;
-
-/// The way to lose a member in which it still sends, and hears nobody: see [`World::lose`].
-const ONLY_SENDS: u64 = 4;
 
 /// What came of a run.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -115,6 +111,14 @@ impl Verdict {
     pub fn is_clean(&self) -> bool {
         self.violations.is_empty()
     }
+
+    /// Whether the run had an event, a call's outcome or an excuse, by its name in the summary of `sim run`.
+    #[doc(hidden)]
+    pub fn reaches(&self, name: &str) -> bool {
+        let excuse = Excuse::ALL.iter().find(|excuse| format!("{excuse:?}") == name);
+        let count = self.counts.get(excuse.map_or(name, |excuse| excuse.key())).or(self.outcomes.get(name));
+        count.is_some_and(|count| *count > 0)
+    }
 }
 
 /// Runs a plan on the event loop, with the extras of its seed.
@@ -132,15 +136,28 @@ pub(crate) fn storm_with_history(scenario: &Scenario) -> Verdict {
     on_event_loop(scenario, false, true)
 }
 
-fn on_event_loop(Scenario { plan, extras }: &Scenario, keep_trace: bool, keep_history: bool) -> Verdict {
-    if extras.contains(&Extra::Managed) {
-        return of_managed(plan.seed);
+fn on_event_loop(scenario: &Scenario, keep_trace: bool, keep_history: bool) -> Verdict {
+    if scenario.extras.contains(&Extra::Managed) {
+        of_managed(scenario.plan.seed)
+    } else if scenario.extras.contains(&Extra::EveryPowerLoss) {
+        power_losses::enumerate(|loss| once_on_event_loop(scenario, loss, keep_trace, keep_history))
+    } else {
+        once_on_event_loop(scenario, None, keep_trace, keep_history)
     }
+}
+
+fn once_on_event_loop(
+    Scenario { plan, extras }: &Scenario,
+    loss: Option<Arc<PlannedLoss>>,
+    keep_trace: bool,
+    keep_history: bool,
+) -> Verdict {
     let began = cpu_time();
     Excuse::take_counts();
     let executor = Executor::new();
     let host = AnyHost::EventLoop(executor.clone());
-    let world = World::with_extras(host, plan.knobs.clone(), plan.seed, extras.clone(), keep_trace);
+    let mut world = World::with_extras(host, plan.knobs.clone(), plan.seed, extras.clone(), keep_trace);
+    world.planned_loss = loss;
     let order = if plan.knobs.drawn_order { Order::Drawn } else { Order::Turn };
     let rng = Rng::of(plan.seed, "order");
     let (running, main_plan) = (world.clone(), plan.clone());
@@ -241,6 +258,7 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
         return disaster::run(world, plan).await;
     }
     futures_util::future::join(phases(world, plan), forced::force_new_cluster(world, plan)).await;
+    resources::examine(world).await;
 }
 
 async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
@@ -259,14 +277,8 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     let end = plan.calm_from + SETTLE + CALM;
     let nemesis = Nemesis::new(world.clone(), plan);
     nemesis.unleash(plan);
-    // Still open when the run ends.
-    witness(world, plan, end + SETTLE);
-    let passwords = start_clients(world, plan);
-    api::start(world, plan);
-    quotas::start(world, plan, end);
-    let proxies = proxy::begin(world, plan, &passwords);
-    v2::start(world, plan, plan.calm_from + SETTLE);
-    let revisits = Revisits::start(world, plan, plan.calm_from + SETTLE - PATIENCE);
+    let (passwords, settled_at) = (Passwords::default(), plan.calm_from + SETTLE);
+    let mut checks = workloads::start(&Setup { world, plan, passwords, settled_at, ends_at: end });
     let lost = Lost::draw(plan, !world.has(Extra::EarlyEnd));
     let all: Vec<Address> = (1..=plan.knobs.members).collect();
     world.until(lost.from).await;
@@ -276,15 +288,16 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     world.net.heal(Link { late: 0, twice: 0, echoes: 0, ..plan.knobs.link });
     // What a fault has just let go of is done before it is judged.
     world.until(plan.calm_from + 1_000).await;
-    gone.iter().for_each(|member| world.lose(*member, lost.how));
+    gone.iter().for_each(|member| world.lose_by(*member, lost.how));
     // Who votes is known for sure if nobody changed it, or else when the last change is over.
     if !plan.changes_members() && gone.is_empty() {
         lost.go(world, &all);
     }
     heal(world);
     if world.has(Extra::EarlyEnd) {
-        proxies.await;
-        revisits.last_round().await;
+        for check in checks.drain(..) {
+            check.await;
+        }
     }
     if world.has(Extra::EarlyEnd) && early_end::comes_to_rest(world, plan).await {
         if nemesis.is_done() {
@@ -306,6 +319,9 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     world.until(plan.calm_from + SETTLE - PATIENCE).await;
     stop_those_left_behind(world);
     stir(world);
+    for check in checks {
+        check.await;
+    }
     world.until(plan.calm_from + SETTLE).await;
     phase("judged");
     examine(world, plan, &lost, end).await;
@@ -315,28 +331,16 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
 async fn examine_early<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost) {
     let can_elect = !lost.disturbs_elections(plan);
     match () {
+        () if world.has(Extra::Dense) => {}
         () if quiet::is_in_early(world, plan) => quiet::examine(world, plan).await,
         () if plan.changes_members() => {}
+        () if world.has(Extra::UnsafeRequests) => unsafe_requests::examine(world, plan).await,
         () if can_elect && damaged_leader::is_in(world) => damaged_leader::examine(world, plan).await,
         () if can_elect && endpoint::is_in(world, plan) => endpoint::examine(world, plan).await,
         () if slow_disks::are_in(world) => slow_disks::examine(world, plan).await,
         () if can_elect => failover::examine(world, plan).await,
         () => {}
     }
-}
-
-/// Starts the clients of the plan, and returns the passwords that they share.
-fn start_clients<H: Host>(world: &World<H>, plan: &Plan) -> Passwords {
-    let (shared, passwords) = (Arc::new(Shared::default()), Passwords::default());
-    for (steps, number) in plan.clients.iter().zip(1..) {
-        let client = Client::new(world.clone(), number, plan.knobs.patience)
-            .knowing(passwords.clone())
-            .certified(number <= plan.knobs.certified);
-        let worker = Worker::new(world.clone(), client, plan, shared.clone());
-        let work = worker.work(steps.clone());
-        world.host.spawn(Process::WORLD, Box::pin(work));
-    }
-    passwords
 }
 
 /// The cluster has had its time to settle. Now it has to show what it can, until `end` at least.
@@ -423,28 +427,11 @@ async fn without_rest<H: Host>(world: &World<H>) {
     }
 }
 
-/// One watch over everything, which tells the oracles what happened at each revision.
-fn witness<H: Host>(world: &World<H>, plan: &Plan, until: Micros) {
-    let client = Client::new(world.clone(), 0, PATIENCE).as_root();
-    let create = pb::WatchCreateRequest {
-        key: vec![0].into(),
-        range_end: vec![0].into(),
-        start_revision: 1,
-        progress_notify: true,
-        prev_kv: true,
-        ..Default::default()
-    };
-    let rng = Rng::of(plan.seed, "witness");
-    let reading = Reading { until, slow: 0, slow_until: 0, ask_progress: 1_000_000 };
-    let watching = keep_watching(world.clone(), client, rng, 1, vec![Wanted::new(create)], reading);
-    world.host.spawn(Process::WORLD, Box::pin(watching));
-}
-
 /// Who stays lost when all other faults are healed: a cluster has to live on with what is left of it.
 struct Lost {
     rng: Rng,
     any: bool,
-    how: u64,
+    how: Loss,
     /// From when on: in the storm, while all others still have faults, or at its end.
     from: Micros,
 }
@@ -452,7 +439,7 @@ struct Lost {
 impl Lost {
     fn draw(plan: &Plan, may_be: bool) -> Self {
         let rng = Rng::of(plan.seed, "lost");
-        let (any, how) = (rng.chance(400_000) && may_be, rng.below(6));
+        let (any, how) = (rng.chance(400_000) && may_be, *rng.pick(&Loss::ALL));
         let early = !plan.changes_members() && rng.chance(500_000);
         let from = if early { rng.between(plan.calm_from / 3, plan.calm_from) } else { plan.calm_from };
         Self { rng, any, how, from }
@@ -461,7 +448,7 @@ impl Lost {
     /// Whether somebody who hears nobody campaigns for ever, in higher and higher terms. Those who have a leader do not
     /// listen. But while the leadership is handed over there is none: then such a campaign may end the handover.
     fn disturbs_elections(&self, plan: &Plan) -> bool {
-        Excuse::DeafCampaigner.applies(self.any && self.how == ONLY_SENDS && !plan.knobs.pre_vote)
+        Excuse::DeafCampaigner.applies(self.any && self.how == Loss::OnlySends && !plan.knobs.pre_vote)
     }
 
     /// Some members are lost for good, but never so many that the others could not go on. Gives them.
@@ -483,7 +470,7 @@ impl Lost {
             let leader = world.leader().and_then(|leader| sound.iter().position(|member| *member == leader));
             let at = leader.filter(|_| self.rng.chance(500_000));
             let member = sound.remove(at.unwrap_or_else(|| self.rng.below(sound.len() as u64) as usize));
-            world.lose(member, self.how);
+            world.lose_by(member, self.how);
             gone.push(member);
         }
         gone

@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 use sim::{plan::swarm::Swarm, run};
 
 /// Seeds that must be clean.
-const SEEDS: u64 = 60;
+const SEEDS: u64 = 256;
 
 /// The part of all revisions that the oracles have to judge with certainty: that nothing was found in the rest says little.
 const JUDGED_MIN: f64 = 0.9;
@@ -28,6 +28,31 @@ fn seeds_are_clean() {
     assert_eq!(done.status.code(), Some(0), "{:#}", said["failed"]);
     let judged = said["revisions_judged"].as_f64().expect("a share");
     assert!(judged >= JUDGED_MIN, "{judged} of all revisions were judged");
+}
+
+/// Runs the command, which has to find no violation, and returns how often each event happened.
+fn events_of(arguments: &str) -> serde_json::Value {
+    let done =
+        sim(&["run", "--keep-going", "--json"].into_iter().chain(arguments.split(' ')).collect::<Vec<_>>());
+    let mut said: serde_json::Value = serde_json::from_slice(&done.stdout).expect("nothing but JSON");
+    assert_eq!(done.status.code(), Some(0), "{:#}", said["failed"]);
+    said["happened"].take()
+}
+
+#[test]
+fn replicas_of_dense_worlds_lag_restart_and_get_snapshots() {
+    let events = events_of("--worlds dense --members 3 --seeds 0..60");
+    for event in
+        ["messages held", "kill", "backend replaced by a snapshot", "memory audited", "resources judged"]
+    {
+        assert!(events[event].is_u64(), "{event}: {events:#}");
+    }
+}
+
+#[test]
+fn unsafe_requests_are_refused() {
+    let events = events_of("--worlds tiny --fair-weather --steps 10 --with unsafe_requests --seeds 0..16");
+    assert!(events["unsafe request refused"].as_u64() > Some(10), "{events:#}");
 }
 
 #[test]

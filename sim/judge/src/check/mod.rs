@@ -30,6 +30,8 @@
 pub mod api;
 pub mod auth;
 pub mod backup;
+#[doc(hidden)]
+pub mod bank;
 mod excuses;
 pub mod kv;
 pub mod lease;

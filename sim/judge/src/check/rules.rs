@@ -254,6 +254,22 @@ const WORDS: &[(&str, &str)] = &[
         "The same seed gives the same run. Here two runs differ, so something leaks into the simulator.",
     ),
     (
+        "bank",
+        "A transaction is atomic, so no read shows half of a transfer. Here money appeared or vanished.",
+    ),
+    (
+        "resources",
+        "A member at rest holds nothing for requests. Here a pool, permit or reservation was never released.",
+    ),
+    (
+        "unsafe",
+        "A member refuses a change that would endanger the cluster, with etcd's error. Here it did not.",
+    ),
+    (
+        "restore",
+        "After a power loss, a restore has left a whole data directory or none. Here it left a part.",
+    ),
+    (
         "quota",
         "Each member keeps the quotas of prefixes, counts their use exactly, and refuses only writes that exceed them.",
     ),

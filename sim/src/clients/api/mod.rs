@@ -15,7 +15,10 @@ use kontiki::{server::api::MemberApi as _, wire::etcdserverpb as pb};
 
 use self::requests::Requests;
 pub(crate) use self::streams::{Incoming, back_up, fetch_backup};
-use super::client::{Client, Metadata, WANTS_LEADER};
+use super::{
+    client::{Client, Metadata, WANTS_LEADER},
+    workload::{Setup, Workload},
+};
 use crate::{
     base::{
         rng::Rng,
@@ -23,7 +26,7 @@ use crate::{
     },
     cluster::world::World,
     drivers::host::{Host, Process},
-    plan::{Extra, Plan},
+    plan::Extra,
 };
 
 /// The client's number in traces. The users whom it adds have the next two.
@@ -59,43 +62,48 @@ const WEIGHTS: [(Step, u64); 7] = [
     (Step::Idle, 2),
 ];
 
-/// Starts the client, if the run of this plan has it.
-pub(crate) fn start<H: Host>(world: &World<H>, plan: &Plan) {
-    if !world.has(Extra::WholeApi) {
-        return;
-    }
-    let rng = Rng::of(plan.seed, "api client");
-    let requests = Requests::new(rng.clone(), plan.knobs.request_bytes_max);
-    let client = Client::new(world.clone(), NUMBER, PATIENCE).as_root();
-    let api = Arc::new(ApiClient {
-        world: world.clone(),
-        client,
-        rng: rng.clone(),
-        requests,
-        until: plan.calm_from,
-    });
-    let steps =
-        WEIGHTS.iter().flat_map(|(step, most)| std::iter::repeat_n(*step, rng.between(1, *most) as usize));
-    let mut steps: Vec<Step> = steps.collect();
-    // Only with small chunks has a range several parts.
-    if plan.knobs.tuning.chunk_keys_max <= SMALL_CHUNK.0 || plan.knobs.tuning.chunk_bytes_max <= SMALL_CHUNK.1
-    {
-        steps.extend([Step::RangeStream; 20]);
-    }
-    for _ in 0..rng.log_between(STEPS.0, STEPS.1) {
-        let (api, step, at) = (api.clone(), *rng.pick(&steps), rng.below(plan.calm_from));
-        let work = async move {
-            api.world.until(at).await;
-            api.step(step).await;
-        };
-        world.host.spawn(Process::WORLD, Box::pin(work));
-    }
-    if plan.knobs.auth {
-        let api = api.clone();
-        world.host.spawn(Process::WORLD, Box::pin(async move { _ = api.add_users().await }));
-    }
-    if rng.chance(400_000) {
-        world.host.spawn(Process::WORLD, Box::pin(async move { api.hold_an_election().await }));
+/// The workload of a run with [`Extra::WholeApi`].
+pub(crate) struct WholeApi;
+
+impl<H: Host> Workload<H> for WholeApi {
+    fn start(&Setup { world, plan, .. }: &Setup<'_, H>) -> Option<Self> {
+        world.has(Extra::WholeApi).then_some(())?;
+        let rng = Rng::of(plan.seed, "api client");
+        let requests = Requests::new(rng.clone(), plan.knobs.request_bytes_max);
+        let client = Client::new(world.clone(), NUMBER, PATIENCE).as_root();
+        let api = Arc::new(ApiClient {
+            world: world.clone(),
+            client,
+            rng: rng.clone(),
+            requests,
+            until: plan.calm_from,
+        });
+        let steps = WEIGHTS
+            .iter()
+            .flat_map(|(step, most)| std::iter::repeat_n(*step, rng.between(1, *most) as usize));
+        let mut steps: Vec<Step> = steps.collect();
+        // Only with small chunks has a range several parts.
+        if plan.knobs.tuning.chunk_keys_max <= SMALL_CHUNK.0
+            || plan.knobs.tuning.chunk_bytes_max <= SMALL_CHUNK.1
+        {
+            steps.extend([Step::RangeStream; 20]);
+        }
+        for _ in 0..rng.log_between(STEPS.0, STEPS.1) {
+            let (api, step, at) = (api.clone(), *rng.pick(&steps), rng.below(plan.calm_from));
+            let work = async move {
+                api.world.until(at).await;
+                api.step(step).await;
+            };
+            world.host.spawn(Process::WORLD, Box::pin(work));
+        }
+        if plan.knobs.auth {
+            let api = api.clone();
+            world.host.spawn(Process::WORLD, Box::pin(async move { _ = api.add_users().await }));
+        }
+        if rng.chance(400_000) {
+            world.host.spawn(Process::WORLD, Box::pin(async move { api.hold_an_election().await }));
+        }
+        Some(Self)
     }
 }
 

@@ -164,7 +164,8 @@ impl<H: Host> ApiClient<H> {
                 self.world.host.sleep(EVICTED_AFTER).await;
                 return None;
             } else if stalls {
-                return std::future::pending().await;
+                self.world.until_clients_leave().await;
+                return None;
             }
             self.world.host.sleep(if self.world.host.now() < self.until { pause } else { 0 }).await;
         };

@@ -11,7 +11,10 @@ use futures_util::future::join_all;
 use kontiki::{internals, server::api::MemberApi as _, wire::etcdserverpb as pb};
 
 use self::oracles::{Acknowledged, Change, Record};
-use super::client::Client;
+use super::{
+    client::Client,
+    workload::{Setup, Workload},
+};
 use crate::{
     base::{lock::lock, rng::Rng, units::Micros},
     cluster::{probe::Event, truth::QuotaLimits, world::World},
@@ -19,7 +22,7 @@ use crate::{
         host::{Host, Process},
         reach::{Options, Rpc},
     },
-    plan::{Extra, Plan},
+    plan::Extra,
 };
 
 /// The client's number in traces.
@@ -47,26 +50,29 @@ struct Quotas<H: Host> {
     record: Mutex<Record>,
 }
 
-/// Starts the operator and the client, if the run has them. The oracles run until `end`.
-pub(crate) fn start<H: Host>(world: &World<H>, plan: &Plan, end: Micros) {
-    if !world.has(Extra::Quotas) {
-        return;
+/// The workload of a run with [`Extra::Quotas`]. Its oracles run all the time.
+pub(crate) struct QuotaClients;
+
+impl<H: Host> Workload<H> for QuotaClients {
+    fn start(&Setup { world, plan, ends_at, .. }: &Setup<'_, H>) -> Option<Self> {
+        world.has(Extra::Quotas).then_some(())?;
+        let quotas = Arc::new(Quotas {
+            world: world.clone(),
+            client: Client::new(world.clone(), NUMBER, TIMEOUT).as_root(),
+            rng: Rng::of(plan.seed, "quotas"),
+            calm_from: plan.calm_from,
+            changes_members: plan.changes_members(),
+            record: Mutex::default(),
+        });
+        for _ in 0..quotas.rng.between(4, 20) {
+            let quotas = quotas.clone();
+            world.host.spawn(Process::WORLD, Box::pin(async move { quotas.change_any().await }));
+        }
+        let writer = quotas.clone();
+        world.host.spawn(Process::WORLD, Box::pin(async move { writer.fill().await }));
+        world.host.spawn(Process::WORLD, Box::pin(async move { quotas.judge(ends_at).await }));
+        Some(Self)
     }
-    let quotas = Arc::new(Quotas {
-        world: world.clone(),
-        client: Client::new(world.clone(), NUMBER, TIMEOUT).as_root(),
-        rng: Rng::of(plan.seed, "quotas"),
-        calm_from: plan.calm_from,
-        changes_members: plan.changes_members(),
-        record: Mutex::default(),
-    });
-    for _ in 0..quotas.rng.between(4, 20) {
-        let quotas = quotas.clone();
-        world.host.spawn(Process::WORLD, Box::pin(async move { quotas.change_any().await }));
-    }
-    let writer = quotas.clone();
-    world.host.spawn(Process::WORLD, Box::pin(async move { writer.fill().await }));
-    world.host.spawn(Process::WORLD, Box::pin(async move { quotas.judge(end).await }));
 }
 
 impl<H: Host> Quotas<H> {

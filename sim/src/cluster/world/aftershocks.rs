@@ -6,9 +6,11 @@
 //!
 //! None of them destroys what is durable, so they overlap freely with all other faults.
 
+use std::sync::{Arc, atomic::Ordering::Relaxed};
+
 use kontiki::storage::{EIO, ENOSPC, MemDisk};
 
-use super::{End, World};
+use super::{End, PlannedLoss, World};
 use crate::{
     base::{
         rng::Rng,
@@ -44,7 +46,7 @@ pub(super) struct Aftershocks {
     together: u32,
     left: u64,
     /// All are over by then, and their members have been started.
-    until: Micros,
+    pub until: Micros,
 }
 
 /// Where an aftershock strikes.
@@ -60,7 +62,9 @@ enum Point {
 
 /// An aftershock that waits in a disk.
 pub(super) struct Armed {
-    operation: u64,
+    pub operation: u64,
+    /// Set if it is a planned power loss.
+    pub planned: Option<Arc<PlannedLoss>>,
 }
 
 impl Armed {
@@ -68,10 +72,12 @@ impl Armed {
         disk.operations() > self.operation
     }
 
-    /// The process is gone. Whether its machine lost the power is for its end to say.
+    /// The process is gone. Unless the loss was planned, its end decides whether its machine lost the power.
     pub fn disarm(self, disk: &MemDisk) {
-        if self.has_struck(disk) {
-            disk.revive();
+        match &self.planned {
+            _ if !self.has_struck(disk) => {}
+            Some(loss) => loss.has_struck.store(true, Relaxed),
+            None => disk.revive(),
         }
         disk.heal();
     }
@@ -100,6 +106,9 @@ impl<H: Host> World<H> {
             rng: rng.clone(),
             until,
         });
+        if self.planned_loss.is_some() {
+            return;
+        }
         if rng.chance(300_000) {
             self.addresses().into_iter().for_each(|address| self.follow_start(address));
         }
@@ -125,6 +134,9 @@ impl<H: Host> World<H> {
 
     /// A member's process has just been started, and has done nothing yet.
     pub(super) fn follow_start(&self, address: Address) {
+        if let Some(loss) = &self.planned_loss {
+            return self.arm_planned_loss(address, loss);
+        }
         let repairs = self.slot(address, |slot| slot.health.damaged) == Some(true);
         self.follow(
             address,
@@ -151,7 +163,7 @@ impl<H: Host> World<H> {
             Point::Output(..) => {}
         }
         if let Point::Operation(after) | Point::Error(after, _) = point {
-            slot.armed = Some(Armed { operation: done + after });
+            slot.armed = Some(Armed { operation: done + after, planned: None });
         }
         self.host
             .spawn(Process::WORLD, Box::pin(self.clone().strike(address, process, point, shocks.clone())));
@@ -205,14 +217,19 @@ impl<H: Host> World<H> {
         if let Point::Output(skip, output) = point {
             return drop(self.moments.next_output(address, output, skip).await);
         }
+        self.wait_until_struck(address, process).await;
+        if matches!(point, Point::Error(..)) {
+            // A member that goes on after the error has the time to promise something.
+            self.host.sleep(rng.log_between(DOWN.0, DOWN.1)).await;
+        }
+    }
+
+    /// Waits until a member's disk has come to the armed operation, or its process has ended.
+    pub(super) async fn wait_until_struck(&self, address: Address, process: Process) {
         let mut pause = LOOK_EVERY.0;
         while self.process(address) == Some(process) && !self.is_struck(address) {
             self.host.sleep(pause).await;
             pause = LOOK_EVERY.1.min(2 * pause);
-        }
-        if matches!(point, Point::Error(..)) {
-            // A member that goes on after the error has the time to promise something.
-            self.host.sleep(rng.log_between(DOWN.0, DOWN.1)).await;
         }
     }
 }

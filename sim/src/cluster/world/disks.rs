@@ -49,7 +49,8 @@ impl<H: Host> World<H> {
         };
         // Its members must not draw the request ids that their logs have already.
         let rng = Rng::of(self.seed ^ self.host.now(), "beside");
-        Self { hasher: self.hasher.clone(), rng, ..self.with_same_checks(knobs, self.seed, None) }
+        let (hasher, planned_loss) = (self.hasher.clone(), self.planned_loss.clone());
+        Self { hasher, planned_loss, rng, ..self.with_same_checks(knobs, self.seed, None) }
     }
 
     /// Another world on the same host, with this one's trace, whose `members` use the shipped transport. Their promises
@@ -62,9 +63,11 @@ impl<H: Host> World<H> {
         Self { probe: self.probe.clone(), ..world }
     }
 
-    /// Another world on the same host, with `extra`, and with audits and table files if this world has them.
+    /// Another world on the same host, with `extra`, and with audits, table files and enumerated power losses if this world has them.
     pub(super) fn with_same_checks(&self, knobs: Knobs, seed: u64, extra: Option<Extra>) -> Self {
-        let kept = [Extra::Audits, Extra::TableFiles].into_iter().filter(|extra| self.has(*extra));
+        let kept = [Extra::Audits, Extra::TableFiles, Extra::EveryPowerLoss]
+            .into_iter()
+            .filter(|extra| self.has(*extra));
         Self::with_extras(self.host.clone(), knobs, seed, kept.chain(extra).collect(), false)
     }
 
@@ -108,7 +111,12 @@ impl<H: Host> World<H> {
         let me = founders.members().find(|member| member.name == name(address)).map(|member| member.id);
         let (disk, tables, me) = (MemDisk::new(), MemBackend::new(), me.unwrap_or_default());
         let member = NewMember { data: DATA.into(), wal: None, founders, me, bump };
-        make_member(&disk, &member, backup, |_| Ok(tables.clone()))?;
+        let restore =
+            |disk: &MemDisk, tables: &MemBackend| make_member(disk, &member, backup, |_| Ok(tables.clone()));
+        restore(&disk, &tables)?;
+        if self.enumerates_power_losses() {
+            self.lose_power_in_restores(&disk, &tables, restore);
+        }
         self.add_slot(address, cluster, false);
         self.slot(address, |slot| (slot.disk, slot.tables) = (disk, tables));
         Ok(())

@@ -12,9 +12,11 @@ mod endpoint;
 mod ends;
 mod flags;
 mod ledger;
+mod losses;
 mod notes;
 mod order;
 mod peer;
+mod planned_loss;
 mod power_losses;
 mod promises;
 pub(crate) mod recovery;
@@ -40,9 +42,10 @@ use kontiki::{
     types::NodeId,
 };
 
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 pub use self::ends::End;
+pub(crate) use self::{losses::Loss, planned_loss::PlannedLoss};
 use self::{peer::Peer, secrets::Remembering};
 
 use super::{
@@ -62,7 +65,7 @@ use crate::{
         fiber::atomically,
         lock::lock,
         rng::Rng,
-        units::{Address, CLIENTS, Micros, PEER_PORT, address_of, peer_url},
+        units::{Address, Micros, PEER_PORT, address_of, peer_url},
     },
     check,
     drivers::host::{Host, Process},
@@ -95,6 +98,10 @@ pub struct World<H: Host> {
     pub(crate) observer: Observer,
     /// What was seen of each process of a gRPC proxy.
     pub(crate) proxies: Arc<Mutex<Vec<Arc<Mutex<check::proxy::Observer>>>>>,
+    /// Set in the runs that enumerate power losses. It takes the place of the aftershocks.
+    pub(crate) planned_loss: Option<Arc<PlannedLoss>>,
+    /// Has no permits. It is closed when the clients that stall for good have to leave.
+    leaving: Arc<Semaphore>,
     seed: u64,
     extras: Arc<BTreeSet<Extra>>,
     hasher: Arc<Remembering>,
@@ -225,6 +232,8 @@ impl<H: Host> World<H> {
             knobs: Arc::new(knobs),
             observer,
             proxies: Arc::default(),
+            planned_loss: None,
+            leaving: Arc::new(Semaphore::new(0)),
             seed,
             extras: Arc::new(extras),
             hasher: Arc::default(),
@@ -243,6 +252,11 @@ impl<H: Host> World<H> {
     /// Whether the run has an extra.
     pub(crate) fn has(&self, extra: Extra) -> bool {
         self.extras.contains(&extra)
+    }
+
+    /// Whether takeovers and restores lose power at each of their operations, on copies of the disk.
+    pub(crate) fn enumerates_power_losses(&self) -> bool {
+        self.has(Extra::EveryPowerLoss) && self.planned_loss.is_none()
     }
 
     fn lock(&self) -> MutexGuard<'_, State<H>> {
@@ -398,28 +412,6 @@ impl<H: Host> World<H> {
     /// The term that the member at an address is in, if it serves.
     pub fn term(&self, address: Address) -> Option<u64> {
         self.handle(address).map(|handle| handle.header().term.0)
-    }
-
-    /// It is lost for good, in one of six ways: it is down, cut off, stands still, its disk never answers again, or it
-    /// only sends or only hears.
-    pub fn lose(&self, address: Address, how: u64) {
-        self.probe.count("member lost for good");
-        self.probe.event(|| Event::Fault { member: address, text: format!("lost for good, way {how}") });
-        self.give_up(address);
-        match how {
-            0 => return self.crash(address, End::Power),
-            1 | 4 | 5 => {}
-            2 => self.process(address).into_iter().for_each(|process| self.host.pause(process, true)),
-            _ => self.pace(address).into_iter().for_each(|pace| pace.stall(Micros::MAX / 2)),
-        }
-        for other in self.addresses().into_iter().filter(|other| *other != address).chain([CLIENTS]) {
-            if matches!(how, 1 | 5) || other == CLIENTS {
-                self.net.set_link(address, other, |link| link.cut = true);
-            }
-            if matches!(how, 1 | 4) || other == CLIENTS {
-                self.net.set_link(other, address, |link| link.cut = true);
-            }
-        }
     }
 
     /// It is counted on again.
@@ -583,6 +575,16 @@ impl<H: Host> World<H> {
                 return;
             }
         }
+    }
+
+    /// Tells the clients that stall for good to close their streams, so that members can release what these hold.
+    pub(crate) fn let_clients_leave(&self) {
+        self.leaving.close();
+    }
+
+    /// Waits for [`Self::let_clients_leave`].
+    pub(crate) async fn until_clients_leave(&self) {
+        drop(self.leaving.acquire().await);
     }
 
     /// Moves on when a time has come.

@@ -40,6 +40,7 @@ impl<H: Host> World<H> {
                 Change::Flushed => return world.moments.come(Moment::Flushes, address),
                 Change::NotFlushed => return world.demand_stop(address),
                 Change::Replaced => {
+                    world.probe.count("backend replaced by a snapshot");
                     world.note_install(address, incarnation);
                     world.audit(address);
                     return world.moments.come(Moment::Installs, address);

@@ -1,16 +1,19 @@
 //! Tries power losses on copies of members' disks. The run itself goes on untouched.
 
 use kontiki::{
+    error::Fault,
     raft::Entry,
     server::member::read_as_a_start,
-    storage::{DiskEvent, MemBackend, MemDisk, Paths},
+    storage::{Disk as _, DiskEvent, MemBackend, MemDisk, Paths},
 };
 
 use super::{DATA, World};
 use crate::{
     base::{rng::Rng, units::Address},
     check::Excuse,
+    cluster::contents::{Contents, same},
     drivers::host::Host,
+    plan::Extra,
 };
 
 /// A power loss is tried at about so many occasions of each kind, and then ever more seldom: a recovery costs as much as
@@ -66,6 +69,9 @@ impl<H: Host> World<H> {
     /// A start could read what a power loss now would leave. It would find all that is durable by the WAL's records, and
     /// nothing that was not written.
     pub(super) fn try_power_loss(&self, address: Address, node: u64, occasion: Occasion) {
+        if self.has(Extra::Dense) {
+            return Excuse::PowerLossUntried.count();
+        }
         let turn = u64::from(self.probe.turn(occasion.kind()));
         let rng = Rng::of(self.seed.wrapping_add(turn << 32), occasion.kind());
         if Excuse::PowerLossUntried.applies(rng.below(1 + turn / TRIED_AT_FIRST) > 0) {
@@ -108,5 +114,38 @@ impl<H: Host> World<H> {
             }
         };
         self.fail(format!("disk/power-loss: if member {address} lost its power at {}, {wrong}", self.time()));
+    }
+
+    /// Repeats the `restore` that has made `disk` and `tables`, with a power loss at each operation and one after the last. Either
+    /// the data directory is whole then, or a second restore makes it so. A restore that has succeeded needs no second one.
+    pub(super) fn lose_power_in_restores(
+        &self,
+        disk: &MemDisk,
+        tables: &MemBackend,
+        restore: impl Fn(&MemDisk, &MemBackend) -> Result<(), Fault>,
+    ) {
+        let (paths, rng) = (Paths::new(DATA.as_ref(), None), Rng::of(self.seed, "power losses in a restore"));
+        let judge = |operation: u64| {
+            let (copy, mut restored) = (MemDisk::new(), MemBackend::new());
+            copy.crash_at(operation);
+            let has_succeeded = restore(&copy, &restored).is_ok();
+            copy.crash(|choices| if has_succeeded { 0 } else { rng.below(choices) });
+            if !has_succeeded && !copy.exists(&paths.member).unwrap_or(true) {
+                restored = MemBackend::new();
+                restore(&copy, &restored)?;
+            }
+            let restored = restored.crash(0);
+            let log = read_as_a_start(&copy, &paths, &restored)?;
+            same("the log", &log, &read_as_a_start(&disk.fork(), &paths, tables)?)?;
+            Contents::of(tables)?.are_in(&restored)
+        };
+        for operation in 0..=disk.operations() {
+            self.probe.count("power lost in a restore");
+            self.fail_if(
+                judge(operation)
+                    .err()
+                    .map(|fault| format!("restore/power-loss: in operation {operation}: {fault}")),
+            );
+        }
     }
 }

@@ -3,8 +3,10 @@
 //! **Swarm testing**: each run has its own mix. Of all kinds of faults, steps and options a run takes a drawn few, with
 //! drawn rates, since much that is rare shows only where something else is missing or frequent.
 
+mod dense;
 mod faults;
 mod mutate;
+mod recoveries;
 mod tiny;
 mod tuning;
 mod upkeep;
@@ -96,6 +98,20 @@ impl Swarm {
         };
         let plan = Plan { seed, knobs, faults: Vec::new(), clients: Vec::new(), calm_from: 0 };
         Scenario::new(plan, [Extra::ArchiveLife])
+    }
+
+    /// The dense world of a seed: a very short run of the state machine and the API, in which consensus costs little.
+    pub fn dense(&self, seed: u64) -> Scenario {
+        let rng = Rng::of(seed, "dense");
+        let members = if self.members > 0 { self.members } else { *rng.pick(&[1, 1, 1, 3, 3]) };
+        dense::world(&rng, seed, knobs(&rng, members), !self.fair_weather)
+    }
+
+    /// A run that is repeated with a power loss at each disk operation of a procedure. By `turn`, that is a snapshot install, a
+    /// repair, a forced start, or a takeover and a restore.
+    pub fn power_losses(&self, seed: u64, turn: u64) -> Scenario {
+        let rng = Rng::of(seed, "power losses");
+        recoveries::world(&rng, seed, turn, knobs(&rng, 3))
     }
 
     /// The tiny world of a seed: a short run in which all clients are at the same few things.

@@ -3,7 +3,7 @@
 use super::faults;
 use crate::{
     base::{rng::Rng, units::Micros},
-    plan::{Plan, Scenario, Step, scenario::SHARES, workload::clients},
+    plan::{Extra, Plan, Scenario, Step, workload::clients},
 };
 
 /// A mutant has at most so many faults, and a client so many steps: generations must not grow without end.
@@ -23,9 +23,9 @@ pub(crate) fn mutate(rng: &Rng, mut scenario: Scenario) -> Scenario {
             // The same plan with other delays, orders and holds.
             0 => scenario.plan.seed = rng.bits() >> 16,
             1 => {
-                let (extra, _) = rng.pick(SHARES);
-                if !scenario.extras.remove(extra) {
-                    scenario.extras.insert(*extra);
+                let (extra, _) = *rng.pick(&Extra::shares());
+                if !scenario.extras.remove(&extra) {
+                    scenario.extras.insert(extra);
                 }
             }
             2..6 => change_faults(rng, &mut scenario.plan),

@@ -11,6 +11,9 @@ use crate::{
     },
 };
 
+/// How many steps all clients together take at most.
+const STEPS_MAX: u64 = 240;
+
 /// A tiny world without faults. Its fault phase lasts `stormy` at most.
 pub(super) fn world(rng: &Rng, seed: u64, mut knobs: Knobs, stormy: Micros) -> Scenario {
     let feature = *rng.pick(&Feature::ALL);
@@ -24,7 +27,7 @@ pub(super) fn world(rng: &Rng, seed: u64, mut knobs: Knobs, stormy: Micros) -> S
         _ => rng.between(600_000, 2_500_000),
     };
     let calm_from = (2 * election + busy).min(stormy);
-    let clients = crowd(rng, &knobs, calm_from, feature);
+    let clients = crowd(rng, &knobs, calm_from, feature, STEPS_MAX);
     let mut scenario = Scenario::drawn(Plan { seed, knobs, faults: Vec::new(), clients, calm_from });
     for (extra, share) in [(Extra::Holds, 700_000), (Extra::EarlyEnd, 950_000)] {
         scenario.extras.extend(rng.chance(share).then_some(extra));

@@ -3,6 +3,7 @@
 //! Exit codes: 0 for nothing wrong, 1 for a violation, 2 for a command that could not be carried out.
 
 mod explore;
+mod mix;
 mod report;
 mod run;
 mod shrink;

@@ -17,6 +17,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::{
+    mix::Worlds,
     source::{Driver, Source, SwarmArguments},
     text,
 };
@@ -210,6 +211,8 @@ struct Totals {
     simulated: Duration,
     ran: Duration,
     judged: Duration,
+    /// The seeds and the CPU time of each kind of world.
+    kinds: BTreeMap<Worlds, (u64, Duration)>,
     counts: BTreeMap<String, u64>,
     excuses: BTreeMap<Excuse, u64>,
     outcomes: BTreeMap<String, u64>,
@@ -223,7 +226,9 @@ struct Totals {
 }
 
 impl Totals {
-    fn add(&mut self, seed: u64, mut verdict: Verdict) {
+    fn add(&mut self, seed: u64, kind: Worlds, mut verdict: Verdict) {
+        let (seeds, cpu) = self.kinds.entry(kind).or_default();
+        (*seeds, *cpu) = (*seeds + 1, *cpu + verdict.took.0 + verdict.took.1);
         self.runs += 1;
         self.simulated += verdict.simulated;
         self.ran += verdict.took.0;
@@ -258,6 +263,19 @@ impl Totals {
 
     fn cpu(&self) -> Duration {
         self.ran + self.judged
+    }
+
+    /// Prints each kind of world with its speed and its share of the CPU time.
+    fn print_kinds(&self) {
+        let describe = |(kind, (seeds, cpu)): (&Worlds, &(u64, Duration))| {
+            let (share, speed) =
+                (100.0 * cpu.div_duration_f64(self.cpu()), *seeds as f64 / cpu.as_secs_f64());
+            (
+                format!("{}: {share:.0} % of the CPU time, {speed:.1} seeds per CPU second", kind.name()),
+                *seeds,
+            )
+        };
+        text::table("worlds", self.kinds.iter().map(describe));
     }
 
     /// Simulated seconds for each second of a processor.
@@ -327,7 +345,7 @@ impl Run {
                                     stop.fetch_or(!run.keep_going, Relaxed);
                                 }
                                 let mut totals = lock(totals);
-                                totals.add(seed, verdict);
+                                totals.add(seed, run.swarm.kind(seed).0, verdict);
                                 bar.set_message(totals.line());
                                 let spent =
                                     run.cpu_seconds.is_some_and(|most| totals.cpu().as_secs() >= most);
@@ -372,6 +390,9 @@ impl Run {
     fn print(&self, totals: &Totals, took: Duration) -> anyhow::Result<()> {
         let per_second = totals.speed();
         if self.json {
+            let kinds = totals.kinds.iter().map(|(kind, (seeds, cpu))| {
+                (kind.name(), serde_json::json!({"seeds": seeds, "cpu_seconds": cpu.as_secs_f64()}))
+            });
             let failed: Vec<_> = totals
                 .failed
                 .iter()
@@ -392,6 +413,7 @@ impl Run {
                 "runs": totals.runs,
                 "seconds": took.as_secs_f64(),
                 "cpu_seconds": {"runs": totals.ran.as_secs_f64(), "oracles": totals.judged.as_secs_f64()},
+                "worlds": kinds.collect::<BTreeMap<_, _>>(),
                 "simulated_seconds": totals.simulated.as_secs_f64(),
                 "simulated_per_real": per_second,
                 "undecided": totals.undecided,
@@ -424,6 +446,7 @@ impl Run {
             totals.undecided
         );
         if totals.runs > 1 {
+            totals.print_kinds();
             text::table("events", totals.counts.iter().map(|(what, n)| (what.clone(), *n)));
             text::table("calls", totals.outcomes.iter().map(|(what, n)| (what.clone(), *n)));
         }

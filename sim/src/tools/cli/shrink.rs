@@ -17,10 +17,11 @@ use super::{
 use crate::{
     check::rules,
     plan::{Plan, Scenario},
+    run::Verdict,
     tools::shrink,
 };
 
-/// Minimizes a failing run.
+/// Minimizes a failing run, or a clean one that reaches a situation.
 #[derive(Debug, Args)]
 pub struct Shrink {
     #[command(flatten)]
@@ -31,6 +32,9 @@ pub struct Shrink {
     /// Time limit in seconds.
     #[arg(long, default_value_t = 300)]
     budget: u64,
+    /// Keep this event or excuse of `run`'s summary in a clean run, instead of a violation. The file names it, as a pinned plan must.
+    #[arg(long, value_name = "EVENT")]
+    reaching: Vec<String>,
 }
 
 impl Shrink {
@@ -39,12 +43,22 @@ impl Shrink {
     pub fn execute(self) -> anyhow::Result<ExitCode> {
         let scenario = self.source.scenario()?;
         let first = once(self.source.driver(), &scenario)?;
-        let Some(violation) = first.violations.first() else {
-            println!("nothing is wrong: there is nothing to shrink");
-            return Ok(ExitCode::from(2));
-        };
-        let rule = rules::of(violation);
-        println!("{} events break {rule}: {violation}", shrink::events(&scenario.plan));
+        let rule = first.violations.first().map(|violation| rules::of(violation));
+        let is_kept = |verdict: &Verdict| match &rule {
+            Some(rule) => rules::is_broken(rule, &verdict.violations),
+            None => verdict.is_clean(),
+        } && self.reaching.iter().all(|event| verdict.reaches(event));
+        match (&rule, first.violations.first()) {
+            _ if !is_kept(&first) => anyhow::bail!("the run does not reach all of {:?}", self.reaching),
+            (Some(rule), Some(violation)) => {
+                println!("{} events break {rule}: {violation}", shrink::events(&scenario.plan))
+            }
+            _ if self.reaching.is_empty() => {
+                println!("nothing is wrong: there is nothing to shrink");
+                return Ok(ExitCode::from(2));
+            }
+            _ => {}
+        }
         let (began, budget) = (Instant::now(), Duration::from_secs(self.budget));
         let bar =
             ProgressBar::new_spinner().with_style(ProgressStyle::with_template("{spinner} {elapsed} {msg}")?);
@@ -54,7 +68,7 @@ impl Shrink {
                 return None;
             }
             match once(self.source.driver(), scenario) {
-                Ok(verdict) => Some(rules::is_broken(&rule, &verdict.violations)),
+                Ok(verdict) => Some(is_kept(&verdict)),
                 Err(error) => {
                     broken = Some(error);
                     None
@@ -86,7 +100,11 @@ impl Shrink {
     ) -> anyhow::Result<ExitCode> {
         let small = &scenario.plan;
         let out = self.out.clone().unwrap_or_else(|| format!("seed-{}.small.json", plan.seed).into());
-        source::write(&out, &serde_json::to_string_pretty(scenario)?)?;
+        let mut file = serde_json::to_value(scenario)?;
+        if !self.reaching.is_empty() {
+            file["reaches"] = self.reaching.clone().into();
+        }
+        source::write(&out, &serde_json::to_string_pretty(&file)?)?;
         println!(
             "{} of {} events are left after {runs} runs in {:.0} s: {} faults, {} steps of {} clients, {} members, extras {}",
             shrink::events(small),

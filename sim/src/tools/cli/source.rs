@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::Context;
 
-use super::explore::Trial;
+use super::{explore::Trial, mix::Worlds};
 use crate::{
     base::rng::Rng,
     plan::{
@@ -26,34 +26,6 @@ pub enum Driver {
     Whole,
 }
 
-/// Which worlds seeds stand for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Worlds {
-    /// A large one for every eighth seed, a disaster for every 32nd, a life, managed membership and a short exploration for every 64th
-    /// each, and tiny ones for the others.
-    Mixed,
-    /// Long runs with many keys and features.
-    Large,
-    /// Short runs in which all clients are at the same few things.
-    Tiny,
-    /// Faults that hit any number of members: the cluster may stop, but destroys no copy.
-    Disasters,
-    /// Lives of a backup's archive, with several clusters.
-    Lives,
-}
-
-/// Of mixed worlds, one in so many is large.
-const LARGE_EACH: u64 = 8;
-
-/// Of mixed worlds, one in so many is a disaster.
-const DISASTER_EACH: u64 = 32;
-
-/// Of so many mixed worlds, one is the life of an archive, one has managed membership, and one is explored.
-const RARE_EACH: u64 = 64;
-const LIFE: u64 = 61;
-const MANAGED: u64 = 29;
-const EXPLORED: u64 = 45;
-
 /// How many runs the exploration of a seed has.
 const EXPLORED_RUNS: usize = 12;
 
@@ -63,7 +35,7 @@ pub struct SwarmArguments {
     /// The executor that runs the server.
     #[arg(long, value_enum, default_value_t = Driver::Storm)]
     driver: Driver,
-    /// The size of the worlds.
+    /// The kind of simulated cluster.
     #[arg(long, value_enum, default_value_t = Worlds::Mixed)]
     worlds: Worlds,
     /// Maximum length of the fault phase, in virtual seconds.
@@ -78,6 +50,14 @@ pub struct SwarmArguments {
     /// Inject no faults.
     #[arg(long)]
     fair_weather: bool,
+    /// Give each world these extras, besides those that its seed draws.
+    #[arg(long, value_delimiter = ',', value_parser = extra, value_name = "EXTRA")]
+    with: Vec<Extra>,
+}
+
+/// Parses the name that an extra has in a plan's file.
+fn extra(name: &str) -> serde_json::Result<Extra> {
+    serde_json::from_value(name.into())
 }
 
 impl Default for SwarmArguments {
@@ -89,6 +69,7 @@ impl Default for SwarmArguments {
             steps: 1_000,
             members: 0,
             fair_weather: false,
+            with: Vec::new(),
         }
     }
 }
@@ -99,29 +80,40 @@ impl SwarmArguments {
         self.driver
     }
 
-    fn is_standard(&self) -> bool {
-        self.worlds == Worlds::Mixed && !self.fair_weather && self.members == 0
+    /// Whether a kind of world can run with the other arguments.
+    fn is_possible(&self, kind: Worlds) -> Result<(), &'static str> {
+        let is_fixed = self.fair_weather || self.members > 0;
+        match kind {
+            Worlds::Disasters | Worlds::Managed | Worlds::Explored | Worlds::PowerLosses if is_fixed => {
+                Err("these worlds draw their members and faults: omit --members and --fair-weather")
+            }
+            Worlds::Lives | Worlds::Managed | Worlds::Explored | Worlds::PowerLosses
+                if self.driver != Driver::Storm =>
+            {
+                Err("these worlds run only on --driver storm")
+            }
+            _ => Ok(()),
+        }
     }
 
-    fn is_rare(&self, seed: u64, kind: u64) -> bool {
-        self.is_standard() && self.driver == Driver::Storm && seed % RARE_EACH == kind
+    /// The kind of a seed's world, and how many seeds of that kind come before it.
+    pub(super) fn kind(&self, seed: u64) -> (Worlds, u64) {
+        let is_standard = |kind| kind != Worlds::Lives || !self.fair_weather && self.members == 0;
+        match self.worlds {
+            Worlds::Mixed => Worlds::of_mixed(seed, self.driver == Driver::Whole, |kind| {
+                self.is_possible(kind).is_ok() && is_standard(kind)
+            }),
+            kind => (kind, seed),
+        }
     }
 
     /// What a seed means under them, and the CPU time that it took to find out. An explored seed means the first mutant of its
     /// plan that fails, or else the last.
     pub(super) fn explored(&self, seed: u64) -> anyhow::Result<(Scenario, Duration)> {
-        let is_fixed = self.fair_weather || self.members > 0;
-        anyhow::ensure!(
-            !is_fixed || self.worlds != Worlds::Disasters,
-            "a disaster draws its members and faults: omit --members and --fair-weather"
-        );
-        anyhow::ensure!(
-            self.driver == Driver::Storm || self.worlds != Worlds::Lives,
-            "lives run only on --driver storm"
-        );
+        self.is_possible(self.worlds).map_err(anyhow::Error::msg)?;
         let (mut scenario, mut cpu) = (self.scenario(seed), Duration::ZERO);
         let (mut corpus, rng) = (Corpus::default(), Rng::of(seed, "explore"));
-        for _ in (0..EXPLORED_RUNS).filter(|_| self.is_rare(seed, EXPLORED)) {
+        for _ in (0..EXPLORED_RUNS).filter(|_| self.kind(seed).0 == Worlds::Explored) {
             let trial = Trial::of(&scenario)?;
             cpu += trial.cpu();
             if !trial.verdict.is_clean() {
@@ -135,28 +127,25 @@ impl SwarmArguments {
 
     /// The plan that a seed draws under them.
     pub fn scenario(&self, seed: u64) -> Scenario {
-        if self.worlds == Worlds::Disasters || self.is_standard() && seed % DISASTER_EACH == DISASTER_EACH - 1
-        {
-            return self.swarm().disaster(seed);
-        }
-        if self.worlds == Worlds::Lives || self.is_rare(seed, LIFE) {
-            let mut life = self.swarm().archive_life(seed);
-            life.extras.insert(Extra::Audits);
-            life.extras.extend(Extra::drawn(seed).take(&Extra::Knobs));
-            return life;
-        }
-        if self.is_rare(seed, MANAGED) {
-            return Scenario::new(self.swarm().empty(seed), [Extra::Managed]);
-        }
-        let large = match self.worlds {
-            Worlds::Mixed => seed.is_multiple_of(LARGE_EACH),
-            worlds => worlds == Worlds::Large,
+        let swarm = self.swarm();
+        let mut scenario = match self.kind(seed) {
+            (Worlds::Mixed | Worlds::Dense, _) => swarm.dense(seed),
+            (Worlds::Tiny | Worlds::Explored, _) => swarm.tiny(seed),
+            (Worlds::Large, _) => Scenario::drawn(swarm.plan(seed)),
+            (Worlds::Disasters, _) => swarm.disaster(seed),
+            (Worlds::Managed, _) => Scenario::new(swarm.empty(seed), [Extra::Managed]),
+            (Worlds::PowerLosses, turn) => swarm.power_losses(seed, turn),
+            (Worlds::Lives, _) => {
+                let mut life = swarm.archive_life(seed);
+                life.extras.insert(Extra::Audits);
+                life.extras.extend(Extra::drawn(seed).take(&Extra::Knobs));
+                life
+            }
         };
-        let mut scenario =
-            if large { Scenario::drawn(self.swarm().plan(seed)) } else { self.swarm().tiny(seed) };
         if self.fair_weather {
             scenario.extras.remove(&Extra::Holds);
         }
+        scenario.extras.extend(&self.with);
         scenario
     }
 
@@ -177,13 +166,9 @@ impl SwarmArguments {
         if self.driver == Driver::Whole {
             said.push_str(" --driver whole");
         }
-        said.push_str(match self.worlds {
-            Worlds::Mixed => "",
-            Worlds::Large => " --worlds large",
-            Worlds::Tiny => " --worlds tiny",
-            Worlds::Disasters => " --worlds disasters",
-            Worlds::Lives => " --worlds lives",
-        });
+        if self.worlds != usual.worlds {
+            said.push_str(&format!(" --worlds {}", self.worlds.name()));
+        }
         for (name, value, usual) in [
             ("stormy", self.stormy, usual.stormy),
             ("steps", self.steps, usual.steps),
@@ -195,6 +180,9 @@ impl SwarmArguments {
         }
         if self.fair_weather {
             said.push_str(" --fair-weather");
+        }
+        for extra in &self.with {
+            said.push_str(&format!(" --with {}", serde_json::json!(extra).as_str().unwrap_or_default()));
         }
         said
     }

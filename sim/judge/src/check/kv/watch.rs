@@ -362,7 +362,9 @@ impl Walk<'_> {
             self.log.responses.iter().find_map(|(_, response)| response.header.as_ref()).map(|h| h.member_id);
         let lives =
             settings.calm_nodes.is_empty() || member.is_some_and(|id| settings.calm_nodes.contains(&id));
-        if self.canceled || self.log.ended.is_some() || !lives {
+        // The last checks of a run go on after its end, and may stop just when a watch has been created.
+        let is_after_the_end = self.log.responses.first().is_some_and(|(at, _)| *at > settings.ended);
+        if self.canceled || self.log.ended.is_some() || !lives || is_after_the_end {
             return;
         }
         self.unanswered(settings, calm.after(settings.settle_max), ahead);

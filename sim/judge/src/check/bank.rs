@@ -1,0 +1,41 @@
+//! The oracle of the bank workload: money only moves between accounts, so each read of all accounts sums to zero.
+
+use kontiki::wire::etcdserverpb as pb;
+
+use super::{
+    kv::types::Kv,
+    violation::{Violation, violation},
+};
+use crate::history::{Call, History, Op, Reply};
+
+/// The accounts' keys. A value begins with the balance, and an account without a key has a balance of zero.
+pub const KEYS: [&str; 3] = ["bank/a", "bank/b", "bank/c"];
+
+/// The request that reads all accounts.
+pub fn read_all(serializable: bool) -> pb::RangeRequest {
+    pb::RangeRequest { key: "bank/".into(), range_end: "bank0".into(), serializable, ..Default::default() }
+}
+
+/// The mod revision and the balance of each account in a response to [`read_all`]. None if the response is malformed.
+pub fn accounts(response: &pb::RangeResponse) -> Option<[(i64, i64); KEYS.len()]> {
+    let mut accounts = [(0, 0); KEYS.len()];
+    for raw in &response.kvs {
+        let kv = Kv::from_raw(raw)?;
+        let balance = str::from_utf8(&kv.value).ok()?.split(' ').next()?.parse().ok()?;
+        accounts[KEYS.iter().position(|key| *key == kv.key)?] = (kv.mod_revision, balance);
+    }
+    Some(accounts)
+}
+
+/// Reports each read of all accounts that shows a part of a transfer.
+pub fn check(history: &History) -> Vec<Violation> {
+    let judge = |op: &Op| {
+        let (Call::Range(request), Some(Reply::Range(response))) = (&op.call, op.outcome.reply()) else {
+            return None;
+        };
+        (*request == read_all(request.serializable)).then_some(())?;
+        let total = accounts(response).map(|all| all.iter().map(|(_, balance)| balance).sum::<i64>());
+        (total != Some(0)).then(|| violation("bank/total", format!("the balances sum to {total:?}"), &[op]))
+    };
+    history.ops.iter().filter_map(judge).collect()
+}

@@ -1,0 +1,24 @@
+//! A member serves its clients' requests, but its responses are lost. The tutorial builds this fault.
+
+use super::Nemesis;
+use crate::{
+    base::{rng::Rng, units::CLIENTS},
+    drivers::host::Host,
+    plan::Plan,
+};
+
+impl<H: Host> Nemesis<H> {
+    /// Cuts the link from a drawn member to the clients, at a drawn time and for up to two seconds.
+    pub(super) fn plan_lost_responses(&self, plan: &Plan) {
+        let (nemesis, rng) = (self.clone(), Rng::of(plan.seed, "lost responses"));
+        self.spawn(async move {
+            let world = &nemesis.world;
+            world.until(rng.below(nemesis.calm_from)).await;
+            let Some(member) = world.anywhere(&rng) else { return };
+            world.probe.count("responses lost");
+            world.net.set_link(member, CLIENTS, |link| link.cut = true);
+            nemesis.wait(rng.log_between(1_000, 2_000_000)).await;
+            world.net.set_link(member, CLIENTS, |link| link.cut = false);
+        });
+    }
+}

@@ -1,0 +1,142 @@
+//! Dense worlds: runs of the apply worker, the readers, the cache, the watch hub and the handlers, in which consensus costs little.
+//!
+//! Most bugs of MVCC, watches, leases and authorization need no election. So links and disks are perfect and fast, ticks are rare,
+//! and no fault hits the leader of three. What remains is a script for the log: when a replica gets its entries and in which
+//! batches, whether it needs a snapshot, and when it restarts. Clients crowd on a few keys meanwhile, and each queue and cache may
+//! hold as little as one item.
+
+use kontiki::server::settings::Tuning;
+
+use super::{MS, SECOND, tiny};
+use crate::{
+    base::{rng::Rng, units::Micros},
+    plan::{
+        Extra, Fault, Knobs, Plan, Scenario, Timed, Who,
+        link::Link,
+        workload::{Feature, crowd},
+    },
+};
+
+/// How many steps all clients together take at most.
+const STEPS_MAX: u64 = 120;
+
+/// The scenario options that concern the state machine and the API, each with its chance in a million.
+const OPTIONS: [(Extra, u32); 12] = [
+    (Extra::Holds, 600_000),
+    (Extra::Priorities, 300_000),
+    (Extra::Knobs, 700_000),
+    (Extra::Audits, 600_000),
+    (Extra::Rude, 400_000),
+    (Extra::Retries, 200_000),
+    (Extra::Revisits, 300_000),
+    (Extra::EveryOption, 400_000),
+    (Extra::WholeApi, 150_000),
+    (Extra::Quotas, 50_000),
+    (Extra::Bank, 50_000),
+    (Extra::EtcdSnapshots, 100_000),
+];
+
+const FEATURES: [Feature; 10] = [
+    Feature::Keys,
+    Feature::History,
+    Feature::History,
+    Feature::Watches,
+    Feature::Watches,
+    Feature::Leases,
+    Feature::Turns,
+    Feature::Auth,
+    Feature::Shared,
+    Feature::Shared,
+];
+
+/// `usual` has the settings that a dense world does not choose itself. Unless it is `scripted`, it has no faults.
+pub(super) fn world(rng: &Rng, seed: u64, usual: Knobs, scripted: bool) -> Scenario {
+    let feature = *rng.pick(&FEATURES);
+    let auth = feature == Feature::Auth || feature == Feature::Shared && rng.chance(700_000);
+    let knobs = Knobs { auth, certified: u32::from(auth && rng.chance(300_000)), ..settings(rng, usual) };
+    // Leases last a second at least, and have to expire while clients still use them.
+    let busy = match feature {
+        Feature::Leases | Feature::Turns | Feature::Shared => rng.between(SECOND, 3 * SECOND),
+        Feature::Keys | Feature::History | Feature::Watches | Feature::Auth => rng.between(100 * MS, SECOND),
+    };
+    let begin = elected(&knobs);
+    let clients = crowd(rng, &knobs, begin + busy, feature, STEPS_MAX);
+    let events = if scripted { rng.below(2 + u64::from(knobs.members)) } else { 0 };
+    let mut faults: Vec<_> =
+        (0..events).map(|_| Timed { at: begin + rng.below(busy), what: event(rng, &knobs, busy) }).collect();
+    faults.sort_by_key(|fault| fault.at);
+    let mut plan = Plan { seed, knobs, faults, clients, calm_from: begin + busy };
+    tiny::set_up_users_first(&mut plan, Micros::MAX);
+    let options = OPTIONS.into_iter().filter(|(_, chance)| rng.chance(*chance)).map(|(option, _)| option);
+    Scenario::new(plan, options.chain([Extra::Dense, Extra::EarlyEnd]))
+}
+
+/// By when the first leader is elected.
+pub(super) const fn elected(knobs: &Knobs) -> Micros {
+    2 * knobs.tick_ms * knobs.election_ticks * MS
+}
+
+/// Cheap consensus, a short log, and small limits.
+pub(super) fn settings(rng: &Rng, usual: Knobs) -> Knobs {
+    let small =
+        |limit: usize, most: u64| if rng.chance(500_000) { rng.log_between(1, most) as usize } else { limit };
+    let production = Tuning::default();
+    let tuning = Tuning {
+        values_bytes_max: small(production.values_bytes_max, 512),
+        unread_bytes_max: small(production.unread_bytes_max, 512),
+        chunk_keys_max: small(production.chunk_keys_max, 3),
+        chunk_bytes_max: small(production.chunk_bytes_max, 256),
+        committed_bytes_max: small(production.committed_bytes_max, 1_024),
+        run_entries_max: small(production.run_entries_max, 8),
+        history_revisions_max: small(production.history_revisions_max, 8),
+        history_bytes_max: small(production.history_bytes_max, 1_024),
+        stream_bytes_max: small(production.stream_bytes_max, 4_096),
+        frames_max: small(production.frames_max, 8),
+        fragment_bytes_max: small(production.fragment_bytes_max, 512),
+        snapshot_frame_bytes_max: small(production.snapshot_frame_bytes_max, 4_096),
+        ..production
+    };
+    let sync = (10, 200);
+    Knobs {
+        tick_ms: 250,
+        election_ticks: 4,
+        pre_vote: true,
+        drift_ppm: 0,
+        link: Link { delay: (10, 200), ..Link::default() },
+        sync,
+        keeper: (sync.0, rng.log_between(sync.1, 100 * MS)),
+        lag: (0, *rng.pick(&[0, 0, MS, 20 * MS])),
+        snapshot_entries: rng.log_between(5, if usual.members < 3 { 200 } else { 20 }),
+        catchup_entries: rng.log_between(1, 8),
+        compaction_batch: rng.log_between(1, 8) as usize,
+        compaction_pause_ms: *rng.pick(&[0, 1, 10]),
+        watch_progress_ms: rng.log_between(250, 5_000),
+        watch_queue_max: small(256, 8),
+        segment_bytes: rng.log_between(4 << 10, 32 << 10),
+        lease_checkpoint_ms: rng.log_between(300, 3_000),
+        token_ttl: usual.token_ttl.min(2),
+        patience: rng.log_between(100 * MS, 2 * SECOND),
+        quota_bytes: if rng.chance(30_000) { rng.log_between(2_000, 8_000) } else { 0 },
+        tuning,
+        ..usual
+    }
+}
+
+/// One event of the log's script, in a fault phase that is `busy` for so long.
+fn event(rng: &Rng, knobs: &Knobs, busy: Micros) -> Fault {
+    let who = if knobs.members < 3 { Who::Leader } else { Who::Follower };
+    let span = rng.between(busy / 16, busy / 2);
+    match rng.below(if knobs.members < 3 { 2 } else { 6 }) {
+        // The replica restarts, and replays its log.
+        0 => Fault::Crash { who, power: rng.chance(500_000), down: rng.log_between(MS, span) },
+        // It applies nothing, and then all at once.
+        1 => Fault::Stall { who, span },
+        // It serves from an old state, and then gets its entries in a burst or spread out.
+        2 | 3 => {
+            let spread = *rng.pick(&[0, span / 4]);
+            Fault::Hold { who, inbound: true, outbound: false, span, bulk: false, spread }
+        }
+        // It misses its entries, and gets them again or, from a short log, a snapshot.
+        _ => Fault::Isolate { who, inbound: true, outbound: false, span },
+    }
+}

@@ -1,0 +1,50 @@
+//! Short runs in which one procedure with a bounded number of disk operations happens, to lose power at each of them.
+
+use super::{MS, SECOND, dense};
+use crate::{
+    base::rng::Rng,
+    plan::{
+        Extra, Fault, Knobs, Plan, Scenario, Timed, Who,
+        workload::{Feature, crowd},
+    },
+};
+
+/// How many steps all clients together take at most. They are over before the procedure begins.
+const STEPS_MAX: u64 = 24;
+
+/// By `turn`, the procedure is a snapshot install, a repair, a forced start, or a takeover and a restore. `usual` has the settings that this does not choose itself.
+pub(super) fn world(rng: &Rng, seed: u64, turn: u64, usual: Knobs) -> Scenario {
+    let knobs = Knobs {
+        auth: false,
+        quota_bytes: 0,
+        snapshot_entries: 5,
+        catchup_entries: 1,
+        segment_bytes: 2_048,
+        wals_max: 1,
+        lag: (0, 0),
+        keeper: (10, 200),
+        tuning: usual.tuning,
+        ..dense::settings(rng, usual.clone())
+    };
+    let (begin, who) = (dense::elected(&knobs), Who::Follower);
+    let written = begin + 300 * MS;
+    // With these writes, the log outgrows what the leader keeps for a follower, and what the WAL keeps.
+    let burst = Fault::Rush { who: Who::Leader, pause: 8 * MS, span: 250 * MS, looks: false, leases: false };
+    let at = |at, what| vec![Timed { at: begin, what: burst.clone() }, Timed { at, what }];
+    let (faults, options): (_, &[Extra]) = match turn % 4 {
+        0 => {
+            let forms: [&[Extra]; 4] =
+                [&[], &[Extra::EtcdSnapshots], &[Extra::Transport], &[Extra::Transport, Extra::TableFiles]];
+            (at(begin, Fault::Crash { who, power: true, down: written - begin }), *rng.pick(&forms))
+        }
+        1 if rng.chance(750_000) => (at(written, Fault::LoseTables { who, down: MS }), &[]),
+        // An even `file` is the WAL's last segment.
+        1 => (at(written, Fault::Rot { who, file: 0, offset: rng.below(512), mask: 1, down: MS }), &[]),
+        2 => (Vec::new(), &[Extra::ForceNewCluster]),
+        _ => (at(written, Fault::Backup { who, pause: 0 }), &[Extra::Takeovers]),
+    };
+    let clients = crowd(rng, &knobs, written, Feature::Keys, STEPS_MAX);
+    let plan = Plan { seed, knobs, faults, clients, calm_from: written + 3 * SECOND };
+    let always = [Extra::EveryPowerLoss, Extra::Dense, Extra::EarlyEnd, Extra::Audits];
+    Scenario::new(plan, options.iter().copied().chain(always))
+}

@@ -1,0 +1,36 @@
+//! Loses power at every disk operation of a repair, a snapshot install or a forced start, instead of waiting for luck.
+//!
+//! Each of these begins with a member's restart. A run is deterministic, so repeating it gives a copy of the disk and of all else
+//! at that operation. The member then recovers among its peers, under all oracles. Takeovers and restores need no peers: they
+//! copy the disk alone, in the first run.
+
+use std::sync::Arc;
+
+use super::Verdict;
+use crate::cluster::world::PlannedLoss;
+
+/// Calls `run` without a power loss, and then with each, until one fails. Returns the last verdict, with the counts and the CPU
+/// time of all.
+pub(super) fn enumerate(run: impl Fn(Option<Arc<PlannedLoss>>) -> Verdict) -> Verdict {
+    let (mut last, mut loss) = (run(None), PlannedLoss::new(0, 0));
+    while last.is_clean() {
+        let earlier = std::mem::replace(&mut last, run(Some(loss.clone())));
+        last.hash = last.hash.wrapping_add(earlier.hash.rotate_left(1));
+        last.simulated += earlier.simulated;
+        last.took = (last.took.0 + earlier.took.0, last.took.1 + earlier.took.1);
+        let counts = earlier
+            .counts
+            .into_iter()
+            .chain(loss.has_struck().then(|| ("power lost in a restart".into(), 1)));
+        counts.for_each(|(what, count)| *last.counts.entry(what).or_default() += count);
+        let place =
+            format!(" (with a power loss in operation {} of restart {})", loss.operation, loss.restart);
+        last.violations.iter_mut().for_each(|violation| violation.push_str(&place));
+        loss = match (loss.was_armed(), loss.has_struck()) {
+            (true, true) => PlannedLoss::new(loss.restart, loss.operation + 1),
+            (true, false) => PlannedLoss::new(loss.restart + 1, 0),
+            (false, _) => break,
+        };
+    }
+    last
+}

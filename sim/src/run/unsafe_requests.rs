@@ -1,0 +1,148 @@
+//! The rule `unsafe/refused`: an operator asks a healthy cluster for changes that would endanger it, and each has to be refused
+//! with etcd's error. The other simulated operators ask only for what should succeed.
+
+use kontiki::{error::Refusal, server::api::MemberApi as _, wire::etcdserverpb as pb};
+
+use super::{
+    availability::{election, is_steady, leads},
+    liveness::{PATIENCE, votes_and_serves},
+};
+use crate::{
+    base::{
+        rng::Rng,
+        units::{Address, Micros, peer_url},
+    },
+    check::{Excuse, api::refusals::STRANGER},
+    clients::client::Client,
+    cluster::world::{End, World},
+    drivers::host::Host,
+    history::{Call, Op, Outcome, Reply},
+    plan::Plan,
+};
+
+/// Addresses at which no member ever starts.
+const ABSENT: [Address; 2] = [180, 181];
+
+/// How long a peer has to be connected before `--strict-reconfig-check` counts it as healthy, with a margin for slow clocks.
+const HEALTHY_AFTER: Micros = 6_000_000;
+
+/// After so long, and some election timeouts, a member has noticed that a peer is gone, also if its connection stays open.
+const NOTICED_AFTER: Micros = 12_000_000;
+
+/// The last thing that happens in a run.
+pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
+    let (voters, serve) = (world.voters(), votes_and_serves(world));
+    let is_whole = voters.iter().all(|voter| serve.contains(voter)) && world.excused().is_empty();
+    let Some((leader, term)) = leads(world).filter(|_| is_whole && is_steady(&plan.knobs)) else { return };
+    if world.handle(leader).is_some_and(|handle| handle.members().len() > voters.len()) {
+        return;
+    }
+    let client = Client::new(world.clone(), Op::OPERATOR, PATIENCE).as_root();
+    let operator =
+        Operator { world, client, rng: Rng::of(plan.seed, "unsafe requests"), voters, leader, term };
+    let finished = match operator.rng.below(if plan.knobs.strict_reconfig_check { 5 } else { 2 }) {
+        0 => operator.name_wrong_members().await,
+        1 => operator.rely_on_an_absent_learner().await,
+        _ => operator.endanger_the_quorum().await,
+    };
+    Excuse::UnfinishedCheck.applies(finished.is_none());
+}
+
+/// Each check returns None if a call had an unknown outcome, or the leader has changed.
+struct Operator<'a, H: Host> {
+    world: &'a World<H>,
+    client: Client<H>,
+    rng: Rng,
+    /// The voters that run.
+    voters: Vec<Address>,
+    leader: Address,
+    term: u64,
+}
+
+fn add(url: String, is_learner: bool) -> pb::MemberAddRequest {
+    pb::MemberAddRequest { peer_ur_ls: vec![url], is_learner }
+}
+
+impl<H: Host> Operator<'_, H> {
+    fn voter(&self) -> Address {
+        *self.rng.pick(&self.voters)
+    }
+
+    fn id(&self, member: Address) -> Option<u64> {
+        self.world.id(member).map(|id| id.0)
+    }
+
+    /// Sends `call` to `member`, which has to refuse it with the `expected` error.
+    async fn demand(&self, member: Address, call: impl Into<Call>, expected: Refusal) -> Option<()> {
+        let call = call.into();
+        // The member has to know of the changes before.
+        self.client.call(member, pb::MemberListRequest { linearizable: true }).await.reply()?;
+        let outcome = self.client.call(member, call.clone()).await;
+        (leads(self.world) == Some((self.leader, self.term))).then_some(())?;
+        match &outcome {
+            Outcome::Refused { message, .. } | Outcome::Unknown(message)
+                if *message == expected.to_string() =>
+            {
+                self.world.probe.count("unsafe request refused");
+                return Some(());
+            }
+            Outcome::Unknown(_) => {}
+            Outcome::Ok(_) | Outcome::Refused { .. } => self.world.fail(format!(
+                "unsafe/refused: member {member} responds {outcome:?} to {call:?}, and not \"{expected}\""
+            )),
+        }
+        None
+    }
+
+    async fn name_wrong_members(&self) -> Option<()> {
+        let (voter, leader) = (self.voter(), self.leader);
+        let id = self.id(voter)?;
+        self.demand(self.voter(), pb::MemberPromoteRequest { id }, Refusal::MemberNotLearner).await?;
+        self.demand(self.voter(), pb::MemberPromoteRequest { id: STRANGER }, Refusal::MemberNotFound).await?;
+        self.demand(self.voter(), pb::MemberRemoveRequest { id: STRANGER }, Refusal::MemberNotFound).await?;
+        self.demand(leader, pb::MoveLeaderRequest { target_id: STRANGER }, Refusal::BadLeaderTransferee)
+            .await?;
+        if voter != leader {
+            self.demand(voter, pb::MoveLeaderRequest { target_id: id }, Refusal::NotLeader).await?;
+            let update = pb::MemberUpdateRequest { id, peer_ur_ls: vec![self.world.peer_url(leader)] };
+            self.demand(self.voter(), update, Refusal::PeerUrlExists).await?;
+        }
+        Some(())
+    }
+
+    async fn rely_on_an_absent_learner(&self) -> Option<()> {
+        if self.world.knobs.strict_reconfig_check {
+            self.world.host.sleep(HEALTHY_AFTER).await;
+        }
+        let added = self.client.call(self.leader, add(peer_url(ABSENT[0]), true)).await;
+        let Reply::MemberAdd(pb::MemberAddResponse { member: Some(pb::Member { id, .. }), .. }) =
+            *added.reply()?
+        else {
+            return None;
+        };
+        self.demand(self.voter(), pb::MemberPromoteRequest { id }, Refusal::LearnerNotReady).await?;
+        self.demand(self.leader, pb::MoveLeaderRequest { target_id: id }, Refusal::BadLeaderTransferee)
+            .await?;
+        self.demand(self.leader, add(peer_url(ABSENT[1]), true), Refusal::TooManyLearners).await?;
+        self.demand(self.leader, add(self.world.peer_url(self.voter()), false), Refusal::PeerUrlExists).await
+    }
+
+    /// With a bare quorum left of an odd number of voters, one more or one less would leave none.
+    async fn endanger_the_quorum(mut self) -> Option<()> {
+        let count = self.voters.len();
+        if count == 1 {
+            let remove = pb::MemberRemoveRequest { id: self.id(self.leader)? };
+            return self.demand(self.leader, remove, Refusal::NotEnoughStartedMembers).await;
+        }
+        if count.is_multiple_of(2) {
+            return self.name_wrong_members().await;
+        }
+        let (leader, world) = (self.leader, self.world);
+        let followers = self.voters.extract_if(.., |voter| *voter != leader);
+        followers.take(count / 2).for_each(|follower| world.crash(follower, End::Kill));
+        world.host.sleep(NOTICED_AFTER + 4 * election(&world.knobs)).await;
+        self.demand(self.voter(), add(peer_url(ABSENT[0]), false), Refusal::Unhealthy).await?;
+        self.demand(self.voter(), pb::MemberRemoveRequest { id: self.id(self.voter())? }, Refusal::Unhealthy)
+            .await
+    }
+}

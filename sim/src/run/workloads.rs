@@ -1,0 +1,35 @@
+//! The list of workloads.
+
+use crate::{
+    clients::{
+        api::WholeApi,
+        bank::Bank,
+        planned::{PlannedClients, Witness},
+        quotas::QuotaClients,
+        revisits::Revisits,
+        v2::V2Clients,
+        workload::{Setup, Workload},
+    },
+    drivers::host::{Host, Work},
+    proxy::ProxyClients,
+};
+
+/// Starts the workloads that the run has. Returns their checks, which do nothing until they are awaited.
+pub(super) fn start<H: Host>(setup: &Setup<'_, H>) -> Vec<Work> {
+    // The order decides the numbers of the tasks. With a new workload at the end, pinned plans keep their meaning.
+    let checks = [
+        start_one::<Witness, H>(setup),
+        start_one::<PlannedClients, H>(setup),
+        start_one::<WholeApi, H>(setup),
+        start_one::<QuotaClients, H>(setup),
+        start_one::<ProxyClients, H>(setup),
+        start_one::<V2Clients, H>(setup),
+        start_one::<Revisits<H>, H>(setup),
+        start_one::<Bank<H>, H>(setup),
+    ];
+    checks.into_iter().flatten().collect()
+}
+
+fn start_one<W: Workload<H>, H: Host>(setup: &Setup<'_, H>) -> Option<Work> {
+    W::start(setup).map(|workload| Box::pin(async move { workload.check().await }) as Work)
+}
