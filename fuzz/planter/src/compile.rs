@@ -29,41 +29,38 @@ pub enum Outcome {
 const NOT_CONSTANT: &str = "E0015";
 
 /// Builds the tests that `cargo test ARGUMENTS` runs.
-pub fn compile(folder: &Path, arguments: &[String], places: &Places) -> anyhow::Result<Outcome> {
-    if places.is_empty() {
-        return cargo(folder, &["test", "--no-run"], arguments, places);
-    }
+pub fn tests(folder: &Path, arguments: &[String], places: &Places) -> anyhow::Result<Outcome> {
     // To check is cheaper than to build, and finds all.
-    match cargo(folder, &["check", "--lib"], &[], places)? {
-        Outcome::Built(_) => cargo(folder, &["test", "--no-run"], arguments, places),
-        refused @ Outcome::Refused(_) => Ok(refused),
+    if !places.is_empty()
+        && let refused @ Outcome::Refused(_) = run(cargo(folder).args(["check", "--lib"]), places)?
+    {
+        return Ok(refused);
     }
+    run(cargo(folder).args(["test", "--no-run"]).args(arguments), places)
 }
 
 /// Builds the simulator, apart from the tests: with madsim nearly every crate is another.
-pub fn simulator(folder: &Path) -> anyhow::Result<Binary> {
+pub fn simulator(folder: &Path, places: &Places) -> anyhow::Result<Outcome> {
     let target = PathBuf::from(std::env::var("CARGO_TARGET_DIR")? + "-sim");
-    let output = Command::new("cargo")
-        .args(["build", "--quiet", "--profile", "sim", "-p", "sim"])
-        .current_dir(folder)
-        .env("CARGO_TARGET_DIR", &target)
-        .env("RUSTFLAGS", "--cfg madsim")
-        .output()?;
-    if !output.status.success() {
-        bail!("the simulator does not compile:\n{}", String::from_utf8_lossy(&output.stderr));
-    }
-    Ok(Binary { name: "sim".into(), path: target.join("sim/sim") })
+    let mut build = cargo(folder);
+    build.args(["build", "--profile", "sim", "-p", "sim"]);
+    Ok(match run(build.env("CARGO_TARGET_DIR", &target).env("RUSTFLAGS", "--cfg madsim"), places)? {
+        Outcome::Built(_) => {
+            Outcome::Built(vec![Binary { name: "sim".into(), path: target.join("sim/sim") }])
+        }
+        refused @ Outcome::Refused(_) => refused,
+    })
 }
 
-fn cargo(folder: &Path, command: &[&str], more: &[String], places: &Places) -> anyhow::Result<Outcome> {
-    let output = Command::new("cargo")
-        .args(command)
-        .arg("--message-format=json")
-        .args(more)
-        .current_dir(folder)
-        .stderr(Stdio::null())
-        .output()
-        .context("cargo can't be run")?;
+fn cargo(folder: &Path) -> Command {
+    let mut cargo = Command::new("cargo");
+    cargo.current_dir(folder).stderr(Stdio::null());
+    cargo
+}
+
+/// Runs a command of cargo, and finds the test binaries or the refused mutants in its messages.
+fn run(cargo: &mut Command, places: &Places) -> anyhow::Result<Outcome> {
+    let output = cargo.arg("--message-format=json").output().context("cargo can't be run")?;
     let (mut binaries, mut refused, mut strange) = (Vec::new(), BTreeSet::new(), Vec::new());
     for line in output.stdout.split(|byte| *byte == b'\n').filter(|line| line.starts_with(b"{")) {
         let line: Value = serde_json::from_slice(line)?;

@@ -8,10 +8,11 @@
 //!                                  └─────────┘
 //! ```
 //!
-//! Usage: `planter [--again] [--seeds N] [--seconds N] CRATE REPORT [ARGUMENTS OF cargo test]...`, with the list of mutants on standard input. It
-//! changes the crate's source, so that must be a copy. A line of the report is a mutant's name and what became of it. With
-//! `--again`, what is planted stays, and those that survived by the report are shown to the tests as they are now.
-//! `--seeds` of the simulator judge before the tests do. Seeds and tests get so many `--seconds` each for a mutant.
+//! Usage: `planter [--again] [--simulator] [--seeds N] [--seconds N] CRATE REPORT [ARGUMENTS OF cargo test]...`, with the list of mutants on
+//! standard input. It changes the crate's source, so that must be a copy. A line of the report is a mutant's name and what became of
+//! it. With `--again`, what is planted stays, and those that survived by the report are shown to the tests as they are now.
+//! `--seeds` of the simulator judge before the tests do. With `--simulator`, it judges alone, and runs seeds until its time is spent.
+//! Seeds and tests get so many `--seconds` each for a mutant.
 //!
 //! Left out: mutants of constants and of constant functions, where nothing can be switched at run time, and of functions
 //! that return an `impl Trait`. They are reported as `left`; cargo-mutants itself can try them.
@@ -19,9 +20,10 @@
 mod compile;
 mod judge;
 mod plant;
+mod simulate;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet},
     fmt,
     fs::{self, OpenOptions},
     io::Write as _,
@@ -115,7 +117,7 @@ fn known(folder: &Path, report: &str, mutants: &[Mutant]) -> anyhow::Result<BTre
 /// Plants, and takes out what does not compile, until the rest does. Gives the test binaries.
 fn build(
     folder: &Path,
-    arguments: &[String],
+    compile: impl Fn(&compile::Places) -> anyhow::Result<compile::Outcome>,
     mutants: &[Mutant],
     fates: &mut BTreeMap<usize, Fate>,
 ) -> anyhow::Result<Vec<compile::Binary>> {
@@ -131,7 +133,7 @@ fn build(
     fs::write(root, with_switch)?;
     loop {
         let places = write_planted(folder, &sources, mutants, fates)?;
-        match compile::compile(folder, arguments, &places)? {
+        match compile(&places)? {
             compile::Outcome::Built(binaries) => return Ok(binaries),
             compile::Outcome::Refused(refused) => {
                 eprintln!("{} mutants do not compile", refused.len());
@@ -145,45 +147,59 @@ fn build(
 
 fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1).peekable();
-    let again = arguments.next_if(|argument| argument == "--again").is_some();
+    let again = arguments.next_if_eq("--again").is_some();
+    let simulates = arguments.next_if_eq("--simulator").is_some();
     let mut number =
         |flag| arguments.next_if_eq(flag).and_then(|_| arguments.next()).map(|n| n.parse::<u64>());
     let seeds = number("--seeds").transpose()?;
     let patience = number("--seconds").transpose()?.map_or(Duration::MAX, Duration::from_secs);
     let (Some(folder), Some(report)) = (arguments.next(), arguments.next()) else {
         bail!(
-            "usage: planter [--again] [--seeds N] [--seconds N] CRATE REPORT [ARGUMENTS OF cargo test]... <MUTANTS"
+            "usage: planter [--again] [--simulator] [--seeds N] [--seconds N] CRATE REPORT [ARGUMENTS OF cargo test]... <MUTANTS"
         );
     };
     let arguments: Vec<String> = arguments.collect();
     let folder = Path::new(&folder);
     let mutants: Vec<Mutant> = serde_json::from_reader(std::io::stdin().lock())?;
+    let compile = |places: &compile::Places| match simulates {
+        true => compile::simulator(folder, places),
+        false => compile::tests(folder, &arguments, places),
+    };
     let (mut fates, binaries);
     if again {
         fates = known(folder, &fs::read_to_string(&report).unwrap_or_default(), &mutants)?;
-        binaries = match compile::compile(folder, &arguments, &BTreeMap::new())? {
+        binaries = match compile(&BTreeMap::new())? {
             compile::Outcome::Built(binaries) => binaries,
             compile::Outcome::Refused(_) => bail!("no mutant is planted"),
         };
     } else {
         let _ = fs::remove_file(&report);
         fates = BTreeMap::new();
-        binaries = build(folder, &arguments, &mutants, &mut fates)?;
+        binaries = build(folder, compile, &mutants, &mut fates)?;
     }
+    let open: Vec<usize> = (0..mutants.len()).filter(|n| !fates.contains_key(n)).collect();
     let mut out = OpenOptions::new().create(true).append(true).open(&report)?;
-    let mut juries = Vec::new();
-    if let Some(seeds) = seeds {
-        juries.push(Jury::of_seeds(folder, &compile::simulator(folder)?, seeds)?);
-    }
-    juries.push(Jury::of_tests(folder, &binaries)?);
-    for (n, mutant) in mutants.iter().enumerate() {
-        if let Entry::Vacant(open) = fates.entry(n) {
-            let fate = open.insert(judge(&mut juries, n, mutant, patience)?);
-            writeln!(out, "{}: {fate}", mutant.name)?;
-            if !matches!(fate, Fate::Caught(_)) {
-                eprintln!("{n} of {}: {}: {fate}", mutants.len(), mutant.name);
-            }
+    let mut record = |n: usize, fate: Fate| {
+        writeln!(out, "{}: {fate}", mutants[n].name)?;
+        if !matches!(fate, Fate::Caught(_)) {
+            eprintln!("{n} of {}: {}: {fate}", mutants.len(), mutants[n].name);
         }
+        fates.insert(n, fate);
+        anyhow::Ok(())
+    };
+    if simulates {
+        anyhow::ensure!(patience < Duration::MAX, "--simulator needs --seconds");
+        simulate::judge(folder, &binaries[0], &open, patience, record)?;
+    } else {
+        let mut juries = Vec::new();
+        if let Some(seeds) = seeds {
+            let compile::Outcome::Built(simulator) = compile::simulator(folder, &BTreeMap::new())? else {
+                bail!("the simulator does not compile");
+            };
+            juries.push(Jury::of_seeds(folder, &simulator[0], seeds)?);
+        }
+        juries.push(Jury::of_tests(folder, &binaries)?);
+        open.into_iter().try_for_each(|n| record(n, judge(&mut juries, n, &mutants[n], patience)?))?;
     }
     conclude(&report, &mutants, &fates)
 }
@@ -225,7 +241,10 @@ fn conclude(report: &str, mutants: &[Mutant], fates: &BTreeMap<usize, Fate>) -> 
              {left} left"
         );
     }
-    if fates.values().any(|fate| matches!(fate, Fate::Survives { .. })) {
+    let total = |column: usize| table.values().map(|row| row[column]).sum::<usize>();
+    let (detected, survivors) = (total(0) + total(2), total(1));
+    println!("{detected} of {} mutants are detected", detected + survivors);
+    if survivors > 0 {
         std::process::exit(1);
     }
     Ok(())
