@@ -1,4 +1,4 @@
-//! Plans that once broke a promise, cut down to what it took: they mean the same whatever the swarm draws since.
+//! Regressions: plans that once failed. Each has to stay clean, and to reach the events that make its situation.
 #![allow(clippy::disallowed_methods, reason = "reads the fixtures")]
 
 use std::{
@@ -6,11 +6,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, de::DeserializeOwned};
 use sim::{
     managed,
-    plan::{Extra, swarm::Swarm},
-    run,
+    plan::{Extra, Scenario, swarm::Swarm},
+    run::{self, Verdict},
 };
 
 fn fixtures(folder: &str) -> PathBuf {
@@ -22,30 +22,47 @@ fn read<P: DeserializeOwned>(path: &Path) -> P {
     serde_json::from_str(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// Runs each plan of a folder. `run` returns the violations.
-fn stay_clean<P: DeserializeOwned>(folder: &str, run: impl Fn(&P) -> Vec<String>) {
-    let dir = fixtures(folder);
-    let mut count = 0;
-    for file in std::fs::read_dir(&dir).expect("the fixtures") {
-        let path = file.expect("a fixture").path();
-        if path.extension() != Some(OsStr::new("json")) {
-            continue;
+/// A file as `sim shrink --reaching` writes it.
+#[derive(Deserialize)]
+struct Pinned {
+    #[serde(default)]
+    reaches: Vec<String>,
+    #[serde(flatten)]
+    scenario: Scenario,
+}
+
+/// Runs each plan of a folder, and reports all that fail.
+fn stay_clean(folder: &str, run: fn(&Scenario, bool) -> Verdict) {
+    let files = std::fs::read_dir(fixtures(folder))
+        .expect("the fixtures")
+        .map(|file| file.expect("a fixture").path());
+    let plans: Vec<PathBuf> = files.filter(|path| path.extension() == Some(OsStr::new("json"))).collect();
+    assert!(!plans.is_empty(), "there are no plans in {folder}");
+    let judge = |path: &PathBuf| {
+        let (Pinned { reaches, scenario }, name) = (read(path), path.display());
+        let verdict = run(&scenario, false);
+        if !verdict.is_clean() {
+            return Some(format!("{name}: {:?}", verdict.violations));
         }
-        let violations = run(&read(&path));
-        assert!(violations.is_empty(), "{}: {violations:?}", path.display());
-        count += 1;
-    }
-    assert!(count > 0, "there are plans in {}", dir.display());
+        (reaches.is_empty() || !reaches.iter().all(|event| verdict.reaches(event))).then(|| {
+            format!(
+                "{name} must reach its situation, {reaches:?}. It has {:?} {:?}",
+                verdict.counts, verdict.outcomes
+            )
+        })
+    };
+    let failures: Vec<String> = plans.iter().filter_map(judge).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]
-fn what_was_mended_stays_so() {
-    stay_clean("pinned", |plan| run::storm_scenario(plan, false).violations);
+fn pinned_plans_reach_their_situations_and_stay_clean() {
+    stay_clean("pinned", run::storm_scenario);
 }
 
 #[test]
-fn what_was_mended_on_madsim_stays_so() {
-    stay_clean("pinned/whole", |plan| run::whole_scenario(plan, false).violations);
+fn pinned_plans_on_madsim_reach_their_situations_and_stay_clean() {
+    stay_clean("pinned/whole", run::whole_scenario);
 }
 
 /// These have failed. Their plans are too large to keep.
@@ -71,7 +88,7 @@ fn pinned_large_worlds_stay_clean() {
         (6_700_488, "rows are slow, and a hundred watches catch up after a restart"),
         (15_532_008, "clients of slow disks write faster than appends of one entry replicate"),
     ] {
-        let verdict = run::storm_scenario(&sim::plan::Scenario::drawn(Swarm::default().plan(seed)), false);
+        let verdict = run::storm_scenario(&Scenario::drawn(Swarm::default().plan(seed)), false);
         assert!(verdict.is_clean(), "{what}: {:?}", verdict.violations);
     }
 }
@@ -107,7 +124,7 @@ fn pinned_disasters_stay_clean() {
 
 #[test]
 fn a_damaged_leader_lets_a_lagging_follower_catch_up() {
-    let mut scenario: sim::plan::Scenario = read(&fixtures("pinned/damaged-leader.json"));
+    let mut scenario: Scenario = read(&fixtures("pinned/damaged-leader.json"));
     for (seed, situation) in
         [(5, "damaged leader: followers lag"), (6, "damaged leader: it has the highest priority")]
     {

@@ -47,7 +47,9 @@ fn reach(seeds: &str, arguments: &[&str]) -> serde_json::Value {
 fn each_method_field_and_enum_value_is_sent_and_answered() {
     let mut missing: Option<BTreeSet<String>> = None;
     for first in (0..SEEDS_MAX).step_by(BATCH as usize) {
-        let report = reach(&format!("{first}..{}", first + BATCH), &[]);
+        // Only runs that don't end early have clients of the v2 API.
+        let worlds = if (first / BATCH).is_multiple_of(2) { "tiny" } else { "large" };
+        let report = reach(&format!("{first}..{}", first + BATCH), &["--worlds", worlds]);
         for (kind, least) in KINDS {
             assert!(report[kind]["of"].as_u64() >= Some(least), "{kind}: {report:#}");
         }
