@@ -11,7 +11,7 @@
 
 use std::{sync::Arc, thread};
 
-use super::{Inner, RocksBackend, usage::Deletions};
+use super::{Inner, Rewrites, RocksBackend, usage::Deletions};
 use crate::{
     error::Fault,
     storage::{Backend as _, Disk as _, Done, OsDisk},
@@ -25,17 +25,6 @@ const DELETED_MIN: u64 = 1 << 20;
 
 /// No rewrite is put off unless the disk has room for so many copies of the backend: one for the rewrite, and one for writes meanwhile.
 const ROOM_COPIES_MIN: u64 = 2;
-
-/// The work of the thread that rewrites files.
-#[derive(Default)]
-pub(super) struct Rewrites {
-    is_running: bool,
-    /// The callers who wait for the next defragmentation.
-    defragmentations: Vec<Done>,
-    /// The deleted rows to free once no view reads them. Later deletions are not added while these wait, so overlapping views
-    /// can't put the rewrite off for ever.
-    scheduled: Option<Deletions>,
-}
 
 impl RocksBackend {
     pub(super) fn start_defragmentation(&self, done: Done) -> Result<(), Fault> {

@@ -31,9 +31,8 @@ use self_cell::self_cell;
 
 pub use self::database::RocksOptions;
 use self::{
-    compaction::Rewrites,
     database::{Database, Db, SharedOptions},
-    usage::Usage,
+    usage::{Deletions, Usage},
 };
 use super::{Backend, Done, OsDisk, tables_dir::TablesDir};
 use crate::{
@@ -66,6 +65,17 @@ struct Inner {
     rewrites: Mutex<Rewrites>,
     /// Whether newer tables have replaced these.
     replaced: AtomicBool,
+}
+
+/// The work of the thread that rewrites files, in `compaction`.
+#[derive(Default)]
+struct Rewrites {
+    is_running: bool,
+    /// The callers who wait for the next defragmentation.
+    defragmentations: Vec<Done>,
+    /// The deleted rows to free once no view reads them. Later deletions are not added while these wait, so overlapping views
+    /// can't put the rewrite off for ever.
+    scheduled: Option<Deletions>,
 }
 
 fn current(home: &Path) -> Result<TablesDir, Fault> {
