@@ -92,6 +92,21 @@ test_timeout_of_defrag() {
     wait $!
 }
 
+# A member that stops releases its WAL before its backend.
+test_defrag_waits_for_the_lock_of_the_backend() {
+    local holder
+    start_cluster 1
+    stop 1
+    python3 -uc 'import fcntl, signal; fcntl.lockf(0, fcntl.LOCK_EX); print("locked"); signal.pause()' \
+        <>data1/member/kontiki/LOCK >holder.log &
+    holder=$!
+    eventually has_text holder.log locked
+    etcdutl defrag --data-dir data1 --timeout 5m 2>defrag.log &
+    eventually has_text defrag.log "waiting for etcd"
+    kill "$holder"
+    wait $!
+}
+
 test_commands_without_their_tool() {
     local word
     start_cluster 1

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
-use rustix::fs::{CWD, FlockOperation, RenameFlags, fcntl_lock, renameat_with};
+use rustix::{
+    fs::{CWD, FlockOperation, RenameFlags, fcntl_lock, renameat_with},
+    io::Errno,
+};
 
 use super::{
     alarms::warn_of_alarms,
@@ -31,6 +34,9 @@ const BATCH_BYTES: usize = 1 << 20;
 /// How often a backup is begun before it fails.
 const BACKUP_TRIES: usize = 4;
 
+/// How often `defrag` tries the locks of a running server.
+const LOCK_POLL: Duration = Duration::from_millis(50);
+
 fn open_tables(dir: &Path) -> Result<RocksBackend, Fault> {
     RocksBackend::open(dir, &Default::default())
 }
@@ -50,33 +56,41 @@ fn kontikis_paths(flags: &Flags) -> Result<Paths, Failure> {
     Err(failed(text))
 }
 
-/// Waits until no server uses the directory. A `timeout` of zero means no limit.
-fn wait_for_server(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
+/// Whether a server holds the lock of the newest WAL segment or that of the backend. It takes and releases them one after the other.
+fn is_in_use(paths: &Paths) -> Result<bool, Failure> {
     let cannot =
         |error: std::io::Error| failed(format!("lock {}: {}", paths.wal.display(), go::io_text(&error)));
     let names = OsDisk.list(&paths.wal).map_err(cannot)?;
     let newest = names.iter().rfind(|name| name.ends_with(".wal"));
     let newest = newest.ok_or_else(|| failed(format!("no WAL found in {}", paths.wal.display())))?;
-    let open = std::fs::OpenOptions::new().read(true).open(paths.wal.join(newest));
-    let file = open.map_err(cannot)?;
-    if fcntl_lock(&file, FlockOperation::NonBlockingLockShared).is_err() {
-        tell!(
-            "waiting for etcd to close and release its lock on {:?}. To defrag a running etcd instance, omit --data-dir.",
-            paths.backend.display().to_string()
-        );
-        let limit = if timeout.is_zero() { Duration::MAX } else { timeout };
-        return fail::block_on(async {
-            let lock = tokio::task::spawn_blocking(move || fcntl_lock(&file, FlockOperation::LockShared));
-            match tokio::time::timeout(limit, lock).await {
-                Ok(Ok(locked)) => locked.map_err(|error| cannot(error.into())),
-                Ok(Err(error)) => Err(cannot(error.into())),
-                Err(_) => {
-                    Err(failed(format!("timeout: {} is still in use by a server", paths.data.display())))
-                }
-            }
-        });
+    let segment = std::fs::OpenOptions::new().read(true).open(paths.wal.join(newest)).map_err(cannot)?;
+    match fcntl_lock(&segment, FlockOperation::NonBlockingLockShared) {
+        Ok(()) => Ok(matches!(RocksBackend::lock_shared(&paths.backend), Err(Fault::Refused(_)))),
+        Err(Errno::AGAIN | Errno::ACCESS) => Ok(true),
+        Err(error) => Err(cannot(error.into())),
     }
-    Ok(())
+}
+
+/// Waits until no server uses the directory. A `timeout` of zero means no limit.
+///
+/// It polls, because a running server moves on to new WAL segments, and to a new backend after a snapshot.
+fn wait_for_server(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
+    if !is_in_use(paths)? {
+        return Ok(());
+    }
+    tell!(
+        "waiting for etcd to close and release its lock on {:?}. To defrag a running etcd instance, omit --data-dir.",
+        paths.backend.display().to_string()
+    );
+    let released = async {
+        while is_in_use(paths)? {
+            tokio::time::sleep(LOCK_POLL).await;
+        }
+        Ok(())
+    };
+    let limit = if timeout.is_zero() { Duration::MAX } else { timeout };
+    let timed_out = |_| failed(format!("timeout: {} is still in use by a server", paths.data.display()));
+    fail::block_on(async { tokio::time::timeout(limit, released).await.map_err(timed_out)? })
 }
 
 /// `defrag` writes the tables anew, without what was overwritten or deleted, and replaces the old ones.
