@@ -42,7 +42,7 @@ impl RocksBackend {
     pub(crate) fn reclaim(&self, compacted: Revision) -> Result<(), Fault> {
         let end = SubRevision { main: compacted.next(), sub: 0 }.to_key(false);
         let mut rewrites = lock(&self.inner.rewrites);
-        if !rewrites.is_running && self.schedule(&mut rewrites, &end, self.room())? {
+        if !rewrites.is_running && self.schedule(&mut rewrites, &end, || self.room())? {
             self.check_room()?;
             self.start_thread(&mut rewrites, Some(end))?;
         }
@@ -51,13 +51,15 @@ impl RocksBackend {
 
     /// Schedules the deleted revisions, which are all before the key `end`, if they are worth a rewrite on a disk with `room`
     /// free bytes. Returns whether scheduled ones can be freed now.
-    fn schedule(&self, rewrites: &mut Rewrites, end: &[u8], room: u64) -> Result<bool, Fault> {
+    fn schedule(&self, rewrites: &mut Rewrites, end: &[u8], room: impl Fn() -> u64) -> Result<bool, Fault> {
         let (usage, database) = (self.inner.usage()?, self.inner.database());
-        if rewrites.scheduled.is_none()
-            && usage.deleted() >= DELETED_MIN
-            && (room < ROOM_COPIES_MIN * database.allocated()? || self.frees_half(end)?)
-        {
-            rewrites.scheduled = Some(usage.take_deletions());
+        if rewrites.scheduled.is_none() && usage.deleted() >= DELETED_MIN {
+            // To list the files takes time, so it is done only after new deletions.
+            let sequence = usage.last_deletion();
+            let is_new = rewrites.weighed_at.replace(sequence) != Some(sequence);
+            if room() < ROOM_COPIES_MIN * database.allocated()? || is_new && self.frees_half(end)? {
+                rewrites.scheduled = Some(usage.take_deletions());
+            }
         }
         Ok(rewrites.scheduled.as_ref().is_some_and(|deletions| self.inner.can_free(deletions)))
     }
@@ -159,7 +161,7 @@ mod tests {
 
     /// Does what [`RocksBackend::reclaim`] does on a disk with `room` free bytes, but on this thread. Returns whether it rewrote files.
     fn reclaim(backend: &RocksBackend, room: u64) -> Result<bool, Fault> {
-        let is_due = backend.schedule(&mut lock(&backend.inner.rewrites), &key(32), room)?;
+        let is_due = backend.schedule(&mut lock(&backend.inner.rewrites), &key(32), || room)?;
         Ok(is_due && backend.inner.rewrite(Some(&key(32))))
     }
 

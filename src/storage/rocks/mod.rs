@@ -76,6 +76,8 @@ struct Rewrites {
     /// The deleted rows to free once no view reads them. Later deletions are not added while these wait, so overlapping views
     /// can't put the rewrite off for ever.
     scheduled: Option<Deletions>,
+    /// What [`Usage::last_deletion`] was when the gain of a rewrite was last compared with its cost.
+    weighed_at: Option<u64>,
 }
 
 fn current(home: &Path) -> Result<TablesDir, Fault> {

@@ -146,6 +146,11 @@ impl Usage {
         lock(&self.deletions).first_key.clone()
     }
 
+    /// RocksDB's sequence number after the newest deletion since [`Usage::take_deletions`]; 0 if there was none.
+    pub fn last_deletion(&self) -> u64 {
+        lock(&self.deletions).sequence
+    }
+
     /// Hands the deletions since the last call over to a rewrite.
     pub fn take_deletions(&self) -> Deletions {
         Deletions { bytes: self.deleted(), ..std::mem::take(&mut lock(&self.deletions)) }
