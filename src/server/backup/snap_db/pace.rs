@@ -12,7 +12,8 @@ const BYTES_PER_SECOND: u64 = 256 << 10;
 /// The backups take at most one part in so many of a core's time.
 const CPU_PARTS: u32 = 100;
 
-/// While there is no backup at all, [`BYTES_PER_SECOND`] delays the next by no more than this.
+/// While there is no backup at all, [`BYTES_PER_SECOND`] delays the next by no more than this for each GiB or part of one.
+/// The CPU time of a first backup is not known beforehand, and this wait keeps it near the limit of [`CPU_PARTS`].
 const PLACEHOLDER_WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// A store up to this size is backed up at a clean stop.
@@ -51,7 +52,7 @@ impl Facts {
     pub fn step(&self) -> Step {
         let mut wait = Duration::from_millis(self.bytes() * 1000 / BYTES_PER_SECOND);
         if self.backup_bytes.is_none() {
-            wait = wait.min(PLACEHOLDER_WAIT_MAX);
+            wait = wait.min(PLACEHOLDER_WAIT_MAX * self.store_bytes.div_ceil(1024 * MIB) as u32);
         }
         let is_due = !self.is_current
             && if self.is_last {
@@ -104,6 +105,7 @@ mod tests {
             ..Facts::default()
         };
         let early = Facts { age: seconds(4095), ..due };
+        let large = Facts { store_bytes: 8192 * MIB, backup_bytes: None, free_bytes: 40_000 * MIB, ..due };
         let tiny = Facts {
             store_bytes: 9000,
             backup_bytes: Some(30_000),
@@ -123,6 +125,8 @@ mod tests {
             (Facts { backup_bytes: Some(500 * MIB), ..early }, Step::Discard),
             (Facts { backup_bytes: None, age: seconds(599), ..due }, Step::Discard),
             (Facts { backup_bytes: None, age: seconds(600), ..due }, Step::Write),
+            (Facts { age: seconds(4799), ..large }, Step::Discard),
+            (Facts { age: seconds(4800), ..large }, Step::Write),
             (Facts { free_bytes: 4000 * MIB, ..early }, Step::Keep),
             (Facts { free_bytes: 4000 * MIB, ..due }, Step::FreeSpace),
             (Facts { free_bytes: 3000 * MIB, is_current: true, ..due }, Step::FreeSpace),
