@@ -24,6 +24,9 @@ use crate::error::Fault;
 
 const LOST_AND_FOUND: &str = "lost+found";
 
+/// The file in `DATA/restore.part` whose lock tells a command at work from the remains of an interrupted one.
+const LOCK: &str = "lock";
+
 /// Ends the name of a file while it is copied from another file system.
 const COPYING: &str = ".part";
 
@@ -67,14 +70,21 @@ impl<'d, D: Disk> Target<'d, D> {
         let ancestors = self.directories().into_iter().flat_map(Path::ancestors);
         let missing: BTreeSet<_> =
             ancestors.filter(|dir| matches!(self.disk.exists(dir), Ok(false))).collect();
-        let filled = self.discard().map_err(fault).and_then(|()| {
+        let Some(lock) = self.lock().transpose() else {
+            return Err(Fault::Refused(format!(
+                "another command is creating a member in {}",
+                self.paths.data.display()
+            )));
+        };
+        let filled = lock.and_then(|_lock| {
+            self.discard().map_err(fault)?;
             let staged = self.stage()?;
             let built = build(&staged)?;
             self.publish(&staged).map_err(fault)?;
             Ok(built)
         });
         // What can't be removed now does no harm. The first error is the one to report.
-        let _ = self.discard();
+        let _ = self.discard().and_then(|()| self.disk.remove_dir_all(&self.paths.restoring));
         if filled.is_err() {
             for dir in missing.into_iter().rev() {
                 if self.disk.list(dir).is_ok_and(|names| names.is_empty()) {
@@ -83,6 +93,14 @@ impl<'d, D: Disk> Target<'d, D> {
             }
         }
         filled
+    }
+
+    /// Takes the lock of the staging directories. None if another process has it.
+    fn lock(&self) -> Result<Option<D::File>, Fault> {
+        let fault = |error| Fault::io(format!("create {}", self.paths.data.display()), error);
+        self.disk.create_dir_all(&self.paths.restoring).map_err(fault)?;
+        let mut file = self.disk.open(&self.paths.restoring.join(LOCK), OpenMode::Create).map_err(fault)?;
+        Ok(file.try_lock().map_err(fault)?.then_some(file))
     }
 
     fn directories(&self) -> [&Path; 5] {
@@ -126,15 +144,20 @@ impl<'d, D: Disk> Target<'d, D> {
         Ok(stranded)
     }
 
-    /// Removes the stranded files, and then the staging directories that identify them.
+    /// Removes the stranded files, and then the staging directories that identify them. The lock stays, with its directory.
     fn discard(&self) -> io::Result<()> {
         for file in self.stranded()? {
             self.disk.remove_file(&file)?;
             sync_parent(self.disk, &file)?;
         }
-        for dir in [&self.paths.wal, &self.paths.member, &self.paths.data] {
-            let staging = dir.join(Paths::RESTORING);
-            if self.disk.exists(&staging)? {
+        let Paths { wal, member, restoring, .. } = &self.paths;
+        for staging in [wal.join(Paths::RESTORING), member.join(Paths::RESTORING), restoring.join("member")] {
+            if staging == *restoring {
+                // The WAL's directory is the data directory, so its files are beside the lock.
+                let mut files =
+                    names(self.disk, &staging)?.into_iter().filter(|name| name != LOCK && name != "member");
+                files.try_for_each(|name| self.disk.remove_file(&staging.join(name)))?;
+            } else if self.disk.exists(&staging)? {
                 self.disk.remove_dir_all(&staging)?;
             }
         }

@@ -92,19 +92,53 @@ test_timeout_of_defrag() {
     wait $!
 }
 
+# hold_lock FILE: starts a process that keeps a write lock of the file.
+hold_lock() {
+    python3 -uc 'import fcntl, signal; fcntl.lockf(0, fcntl.LOCK_EX); print("locked"); signal.pause()' <>"$1" >holder.log &
+    eventually has_text holder.log locked
+}
+
 # A member that stops releases its WAL before its backend.
 test_defrag_waits_for_the_lock_of_the_backend() {
     local holder
     start_cluster 1
     stop 1
-    python3 -uc 'import fcntl, signal; fcntl.lockf(0, fcntl.LOCK_EX); print("locked"); signal.pause()' \
-        <>data1/member/kontiki/LOCK >holder.log &
+    hold_lock data1/member/kontiki/LOCK
     holder=$!
-    eventually has_text holder.log locked
     etcdutl defrag --data-dir data1 --timeout 5m 2>defrag.log &
     eventually has_text defrag.log "waiting for etcd"
     kill "$holder"
     wait $!
+}
+
+test_defrags_take_turns() {
+    local run runs=()
+    start_cluster 1
+    ctl 1 put key value
+    for run in 1 2 3 4 5 6; do
+        etcdutl defrag --data-dir data1 2>"defrag$run.log" &
+        runs+=($!)
+        eventually has_text "defrag$run.log" "waiting for etcd"
+    done
+    stop 1
+    for run in "${runs[@]}"; do wait "$run"; done
+    refused flock data1/member etcdutl --timeout 100ms defrag --data-dir data1
+    has_text said "in use by a server or another defrag"
+    start_cluster 1
+    [ "$(ctl 1 get key --print-value-only)" = value ]
+}
+
+test_restore_leaves_a_running_restore_alone() {
+    start_cluster 1
+    ctl 1 snapshot save backup.db
+    mkdir -p restored/restore.part/member
+    hold_lock restored/restore.part/lock
+    refused etcdutl snapshot restore backup.db --data-dir restored
+    has_text said "another command is creating a member"
+    [ -d restored/restore.part/member ]
+    kill $!
+    eventually etcdutl snapshot restore backup.db --data-dir restored
+    [ "$(ls restored)" = member ]
 }
 
 test_commands_without_their_tool() {

@@ -1,6 +1,14 @@
 //! `import` and `export`: convert a stopped member's data directory from etcd to Kontiki, and back.
 
-use std::path::{Path, PathBuf};
+use std::{
+    fs::File,
+    path::{Path, PathBuf},
+};
+
+use rustix::{
+    fs::{FlockOperation, flock},
+    io::Errno,
+};
 
 use super::{member_paths, stopped::Stopped, verify::check_newest_snapshot, wal_dir};
 use crate::{
@@ -21,7 +29,21 @@ pub fn failed(text: String) -> Failure {
     Failure::new(Exit::Error, text)
 }
 
+/// Locks the directory `dir` until the result is dropped. None if another command has it, and `operation` does not wait.
+pub(super) fn lock_directory(dir: &Path, operation: FlockOperation) -> Result<Option<File>, Fault> {
+    let fault = |error| Fault::io(format!("lock {}", dir.display()), error);
+    let file = File::options().read(true).open(dir).map_err(fault)?;
+    match flock(&file, operation) {
+        // A file system without locks must not prevent a salvage.
+        Ok(()) | Err(Errno::NOLCK | Errno::NOSYS | Errno::OPNOTSUPP) => Ok(Some(file)),
+        Err(Errno::AGAIN) => Ok(None),
+        Err(error) => Err(fault(error.into())),
+    }
+}
+
 /// A temporary directory. Dropping this removes it, also if old data was swapped into its place.
+///
+/// Its name is fixed, so the caller has to hold its parent with [`lock_directory`].
 pub struct Staging(pub PathBuf);
 
 impl Staging {

@@ -1,6 +1,6 @@
 //! `defrag`, `backup` and `migrate`: make a stopped member's directory smaller, copy it, or leave it as it is.
 
-use std::{collections::BTreeMap, path::Path, time::Duration};
+use std::{collections::BTreeMap, fs::File, path::Path, time::Duration};
 
 use rustix::{
     fs::{CWD, FlockOperation, RenameFlags, fcntl_lock, renameat_with},
@@ -9,7 +9,7 @@ use rustix::{
 
 use super::{
     alarms::warn_of_alarms,
-    directory::{Staging, failed},
+    directory::{Staging, failed, lock_directory},
     events::{self, Field},
     member_paths,
     stopped::Stopped,
@@ -63,7 +63,7 @@ fn is_in_use(paths: &Paths) -> Result<bool, Failure> {
     let names = OsDisk.list(&paths.wal).map_err(cannot)?;
     let newest = names.iter().rfind(|name| name.ends_with(".wal"));
     let newest = newest.ok_or_else(|| failed(format!("no WAL found in {}", paths.wal.display())))?;
-    let segment = std::fs::OpenOptions::new().read(true).open(paths.wal.join(newest)).map_err(cannot)?;
+    let segment = File::options().read(true).open(paths.wal.join(newest)).map_err(cannot)?;
     match fcntl_lock(&segment, FlockOperation::NonBlockingLockShared) {
         Ok(()) => Ok(matches!(RocksBackend::lock_shared(&paths.backend), Err(Fault::Refused(_)))),
         Err(Errno::AGAIN | Errno::ACCESS) => Ok(true),
@@ -71,38 +71,52 @@ fn is_in_use(paths: &Paths) -> Result<bool, Failure> {
     }
 }
 
-/// Waits until no server uses the directory. A `timeout` of zero means no limit.
+/// Waits until no server uses the directory and no other `defrag` works in `parent`, and returns the lock of `parent`. A `timeout` of
+/// zero means no limit.
 ///
 /// It polls, because a running server moves on to new WAL segments, and to a new backend after a snapshot.
-fn wait_for_server(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
-    if !is_in_use(paths)? {
-        return Ok(());
+fn wait_for_turn(paths: &Paths, parent: &Path, timeout: Duration) -> Result<Option<File>, Failure> {
+    let try_lock = || match lock_directory(parent, FlockOperation::NonBlockingLockExclusive)? {
+        Some(lock) if !is_in_use(paths)? => Ok::<_, Failure>(Some(lock)),
+        _ => Ok(None),
+    };
+    let mut lock = try_lock()?;
+    if lock.is_some() {
+        return Ok(lock);
     }
     tell!(
         "waiting for etcd to close and release its lock on {:?}. To defrag a running etcd instance, omit --data-dir.",
         paths.backend.display().to_string()
     );
     let released = async {
-        while is_in_use(paths)? {
+        while lock.is_none() {
             tokio::time::sleep(LOCK_POLL).await;
+            lock = try_lock()?;
         }
         Ok(())
     };
     let limit = if timeout.is_zero() { Duration::MAX } else { timeout };
-    let timed_out = |_| failed(format!("timeout: {} is still in use by a server", paths.data.display()));
-    fail::block_on(async { tokio::time::timeout(limit, released).await.map_err(timed_out)? })
+    let timed_out = |_| {
+        failed(format!("timeout: {} is still in use by a server or another defrag", paths.data.display()))
+    };
+    fail::block_on(async { tokio::time::timeout(limit, released).await.map_err(timed_out)? })?;
+    Ok(lock)
 }
 
 /// `defrag` writes the tables anew, without what was overwritten or deleted, and replaces the old ones.
 pub fn defrag(flags: &Flags) -> Outcome {
     let paths = kontikis_paths(flags)?;
-    wait_for_server(&paths, flags.duration("timeout"))?;
+    let path = paths.backend.display().to_string();
+    let cannot_replace = |error: std::io::Error| failed(format!("replace {path}: {}", go::io_text(&error)));
+    // If it is a link, the new files go to the disk that it leads to.
+    let backend = OsDisk.resolve(&paths.backend).map_err(cannot_replace)?;
+    let parent = backend.parent().unwrap_or(&paths.member);
+    let _turn = wait_for_turn(&paths, parent, flags.duration("timeout"))?;
     let member = Stopped::open(&paths)?;
     // The old files are deleted, so they must hold nothing that is not copied.
     RocksBackend::check_manifest(&paths.backend)?;
     member.log()?;
     let Some(old) = member.backend() else { return Ok(()) };
-    let path = paths.backend.display().to_string();
     let tell = |message: &str, size: u64, used: u64| {
         let fields = [
             ("path", Field::Text(&path)),
@@ -114,10 +128,7 @@ pub fn defrag(flags: &Flags) -> Outcome {
         events::info("utl/offline.rs", message, &fields);
     };
     tell("defragmenting", old.size()?, old.size_in_use()?);
-    let cannot_replace = |error: std::io::Error| failed(format!("replace {path}: {}", go::io_text(&error)));
-    // If it is a link, the new files go to the disk that it leads to.
-    let backend = OsDisk.resolve(&paths.backend).map_err(cannot_replace)?;
-    let staging = Staging::new(backend.parent().unwrap_or(&paths.member))?;
+    let staging = Staging::new(parent)?;
     let new = open_tables(&staging.0)?;
     for batch in Rows::new(&old.snapshot()?, BATCH_BYTES) {
         new.write(batch?)?;

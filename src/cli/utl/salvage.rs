@@ -2,9 +2,11 @@
 
 use std::{fmt::Write as _, path::Path};
 
+use rustix::fs::FlockOperation;
+
 use super::{
     alarms::warn_of_alarms,
-    directory::{Staging, failed},
+    directory::{Staging, failed, lock_directory},
     log, member_paths,
 };
 use crate::{
@@ -35,13 +37,14 @@ pub fn salvage(flags: &Flags) -> Outcome {
             flags.text("output")
         )));
     }
+    let fault = |error| Fault::io(format!("write {}", output.display()), error);
+    let place = OsDisk.place_of_new_file(output).map_err(fault)?;
+    let _turn = lock_directory(&place.with_file_name("."), FlockOperation::LockExclusive)?;
     if output.exists() {
         return Err(failed(format!("{} already exists: specify a new file", output.display())));
     }
     let _lock = RocksBackend::lock_shared(&paths.backend)?;
     let log = wal::salvage(&OsDisk, &paths)?;
-    let fault = |error| Fault::io(format!("write {}", output.display()), error);
-    let place = OsDisk.place_of_new_file(output).map_err(fault)?;
     let scratch = Staging::beside(&place)?;
     let mut damage = log.damage.clone();
     let Some(saved) = best(&paths, &log, &scratch.0, &mut damage) else {

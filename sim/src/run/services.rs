@@ -1,0 +1,63 @@
+//! The rule `liveness/served`: a healthy cluster responds to each kind of request.
+//!
+//! During the faults any call may time out, so the other oracles would accept a method that never succeeds.
+
+use kontiki::wire::etcdserverpb as pb;
+
+use super::{availability::leader_of_healthy, liveness::PATIENCE};
+use crate::{
+    base::rng::Rng,
+    clients::client::{Client, ROOT},
+    cluster::world::World,
+    drivers::host::Host,
+    history::Call,
+    plan::Plan,
+};
+
+const CLIENT: u32 = 913;
+
+/// No other client grants a lease with this id.
+const LEASE: i64 = 0x5e12_1ce5;
+
+/// A single attempt may get no response, if its entry reaches the member in a snapshot.
+const ATTEMPTS: usize = 3;
+
+/// Sends each request to a random voter. The other oracles judge the contents of the responses.
+pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
+    let (rng, voters) = (Rng::of(plan.seed, "services"), world.voters());
+    if !rng.chance(200_000) || leader_of_healthy(world).is_none() {
+        return;
+    }
+    let client = Client::new(world.clone(), CLIENT, PATIENCE).as_root();
+    let calls: [Call; _] = [
+        pb::LeaseGrantRequest { ttl: 60, id: LEASE }.into(),
+        pb::PutRequest { key: "served".into(), lease: LEASE, ..Default::default() }.into(),
+        pb::LeaseKeepAliveRequest { id: LEASE }.into(),
+        pb::LeaseTimeToLiveRequest { id: LEASE, keys: true }.into(),
+        pb::TxnRequest::default().into(),
+        pb::DeleteRangeRequest { key: "served".into(), prev_kv: true, ..Default::default() }.into(),
+        pb::LeaseRevokeRequest { id: LEASE }.into(),
+        pb::StatusRequest {}.into(),
+        pb::HashRequest {}.into(),
+        pb::DefragmentRequest {}.into(),
+        pb::AlarmRequest::default().into(),
+        pb::MemberListRequest { linearizable: true }.into(),
+        pb::AuthStatusRequest {}.into(),
+        pb::AuthUserGetRequest { name: ROOT.into() }.into(),
+        pb::AuthRoleListRequest {}.into(),
+    ];
+    for call in calls {
+        let member = *rng.pick(&voters);
+        for attempt in 1.. {
+            let outcome = client.call(member, call.clone()).await;
+            if !outcome.is_unknown() {
+                break;
+            } else if attempt == ATTEMPTS {
+                return world.fail(format!(
+                    "liveness/served: member {member} keeps responding {outcome:?} to {call:?}"
+                ));
+            }
+        }
+    }
+    world.probe.count("each service called");
+}
