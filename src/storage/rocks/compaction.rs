@@ -42,8 +42,14 @@ impl RocksBackend {
     pub(crate) fn reclaim(&self, compacted: Revision) -> Result<(), Fault> {
         let end = SubRevision { main: compacted.next(), sub: 0 }.to_key(false);
         let mut rewrites = lock(&self.inner.rewrites);
-        if !rewrites.is_running && self.schedule(&mut rewrites, &end, || self.room())? {
+        if rewrites.is_running {
+            return Ok(());
+        }
+        let is_due = self.schedule(&mut rewrites, &end, || self.room())?;
+        if rewrites.scheduled.is_some() {
             self.check_room()?;
+        }
+        if is_due {
             self.start_thread(&mut rewrites, Some(end))?;
         }
         Ok(())
