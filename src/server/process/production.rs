@@ -86,7 +86,8 @@ impl Production {
 
     pub(super) fn rocks_options(&self) -> RocksOptions {
         // Larger memtables make nothing faster, and take longer to flush. Smaller ones make too many files.
-        const WRITE_BUFFER_MAX: usize = 64 << 20;
+        // A large store doubles this size, and then three memtables fill their share.
+        const WRITE_BUFFER_MAX: usize = 32 << 20;
         const WRITE_BUFFER_MIN: usize = 2 << 20;
         RocksOptions {
             block_cache_max: self.memory.share(Part::BlockCache),

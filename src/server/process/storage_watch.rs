@@ -75,6 +75,9 @@ impl StorageWatch {
         let (tables, store) = (state.tables(), state.store());
         tables.check_present()?;
         tables.check()?;
+        if let Err(error) = tables.grow_memtables() {
+            tracing::warn!(%error, "failed to enlarge the memtables");
+        }
         let quota = handle.settings().limits.quota_bytes_max;
         handle.stats().quota_allowance.set(self.grace.allowance(tables, quota)?);
         if store.compaction_finished() < store.compacted() {

@@ -63,7 +63,7 @@ impl RocksOptions {
 /// The options and the block cache, which all databases of a member share.
 #[derive(Clone)]
 pub(super) struct SharedOptions {
-    options: RocksOptions,
+    pub options: RocksOptions,
     pub cache: Cache,
 }
 
@@ -188,6 +188,13 @@ impl Database {
         self.db.compact_range_cf_opt(self.family(table), start, end, &options);
     }
 
+    /// Sets the size of the next memtables of the revisions.
+    pub fn set_memtable_bytes(&self, bytes: usize) -> Result<(), Fault> {
+        let set =
+            self.db.set_options_cf(self.family(Table::Rev), &[("write_buffer_size", &bytes.to_string())]);
+        set.map_err(|error| self.fault("set the options of", error))
+    }
+
     /// Returns the error of a flush or compaction that failed since the database was opened.
     pub fn check(&self) -> Result<(), Fault> {
         // RocksDB forgets an error from which it has recovered, such as a full disk, but it keeps the count. The count is
@@ -295,6 +302,8 @@ fn db_options(options: &RocksOptions) -> Options {
     db.set_allow_concurrent_memtable_write(false);
     db.set_max_background_jobs(options.background_jobs_max);
     db.set_max_open_files(options.open_files_max);
+    // Each shard has its part of that limit. With the default of 64, some close files while the others have room.
+    db.set_table_cache_num_shard_bits(2);
     // The default of 16 reserves 128 MiB for stacks, which `RLIMIT_DATA` counts.
     db.set_max_file_opening_threads(options.background_jobs_max);
     db.set_paranoid_checks(true);

@@ -41,6 +41,9 @@ use crate::{
     table::{Batch, Lengths, OneMoment, RowFn, Table, Tables},
 };
 
+/// A store is large once it would fill so many memtables.
+const LARGE_STORE_MEMTABLES: u64 = 32;
+
 /// Tables in a directory of RocksDB. Clones share it; it is closed when the last one is dropped.
 #[derive(Clone)]
 pub struct RocksBackend {
@@ -65,6 +68,8 @@ struct Inner {
     rewrites: Mutex<Rewrites>,
     /// Whether newer tables have replaced these.
     replaced: AtomicBool,
+    /// Whether [`RocksBackend::grow_memtables`] has doubled the memtables.
+    has_grown: AtomicBool,
 }
 
 /// The work of the thread that rewrites files, in `compaction`.
@@ -147,8 +152,8 @@ impl RocksBackend {
     }
 
     fn new(database: Database, place: TablesDir, shared: SharedOptions, usage: Option<Usage>) -> Self {
-        let (rewrites, replaced) = (Mutex::default(), AtomicBool::new(false));
-        let inner = Inner { database: Some(database), place, shared, usage, rewrites, replaced };
+        let (rewrites, replaced, has_grown) = Default::default();
+        let inner = Inner { database: Some(database), place, shared, usage, rewrites, replaced, has_grown };
         Self { inner: Arc::new(inner) }
     }
 
@@ -175,6 +180,17 @@ impl RocksBackend {
             memtables: database.sum(properties::SIZE_ALL_MEM_TABLES)?,
             table_indexes: database.sum(properties::ESTIMATE_TABLE_READERS_MEM)?,
         })
+    }
+
+    /// Doubles the memtables of the revisions, once, if the store is large. Each memtable becomes a file, and reads are much slower when
+    /// not all files can stay open. A small store saves the memory instead.
+    pub(crate) fn grow_memtables(&self) -> Result<(), Fault> {
+        let bytes = self.inner.shared.options.write_buffer_max;
+        let is_large = self.size_in_use()? >= LARGE_STORE_MEMTABLES * bytes as u64;
+        if is_large && !self.inner.has_grown.swap(true, Ordering::Relaxed) {
+            self.inner.database().set_memtable_bytes(2 * bytes)?;
+        }
+        Ok(())
     }
 
     /// Fails if the file that names the database's MANIFEST is gone.
@@ -391,5 +407,32 @@ impl Backend for RocksBackend {
 
     fn check(&self) -> Result<(), Fault> {
         self.inner.database().check()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_store_keeps_more_rows_in_a_memtable() -> Result<(), Fault> {
+        const MEMTABLE_ROWS: u64 = 16;
+        const ROW_BYTES: usize = 32 << 10;
+        let dir = tempfile::tempdir().expect("a directory");
+        let options =
+            RocksOptions { write_buffer_max: MEMTABLE_ROWS as usize * ROW_BYTES, ..Default::default() };
+        let backend = RocksBackend::open(dir.path(), &options)?;
+        let large = LARGE_STORE_MEMTABLES * MEMTABLE_ROWS;
+        let mut rows_in_memtable = Vec::new();
+        for row in 0..large + 5 * MEMTABLE_ROWS {
+            let mut batch = Batch::default();
+            batch.put(Table::Rev, row.to_be_bytes().to_vec(), vec![0; ROW_BYTES]);
+            backend.write(batch)?;
+            backend.grow_memtables()?;
+            rows_in_memtable.push(backend.inner.database().sum(properties::NUM_ENTRIES_ACTIVE_MEM_TABLE)?);
+        }
+        let grown_at = rows_in_memtable.iter().position(|rows| *rows > 3 * MEMTABLE_ROWS / 2);
+        assert!(grown_at >= Some(large as usize), "{rows_in_memtable:?}");
+        Ok(())
     }
 }
