@@ -64,16 +64,17 @@ pub async fn audit_node<R: Runtime>(member: &Handle<R>) -> Result<bool, Refusal>
     member.audit_node().await.map(|waiting| waiting.is_some())
 }
 
-/// The name and the amount of each resource that a member and its `api` hold for requests in flight.
+/// The name and the amount of each resource that a member and its `api` hold for requests in flight. None if they can't be
+/// read now.
 pub async fn resources<R: Runtime>(
     member: &Handle<R>,
     api: &Api<Handle<R>>,
-) -> Result<Vec<(&'static str, usize)>, Refusal> {
+) -> Option<Vec<(&'static str, usize)>> {
     let mut held = member.resources().await?;
     if let Destination::Router(grpc) = &api.0 {
         held.push(("bytes of the memory budget", grpc.router.services().budget.used()));
     }
-    Ok(held)
+    Some(held)
 }
 
 pub use crate::server::managed::request::ForceCommand;

@@ -2,11 +2,14 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{Account, Entry, KeyIndex, weight};
+use super::{Account, Entry, KeyIndex, Size, weight};
 use crate::{
     error::Fault,
-    mvcc::Store,
-    table::{Table, Tables},
+    mvcc::{
+        Store,
+        survey::{Sizes, Walk},
+    },
+    table::{Scan, Table, Tables},
     types::Revision,
 };
 
@@ -22,6 +25,9 @@ impl<T: Tables> Store<T> {
             (fresh.revision(), fresh.compacted()),
             "derived/revisions"
         );
+        if is_compacted {
+            fresh.audit_survey()?;
+        }
         let (index, loaded) = (self.index(), fresh.index());
         index.audit_entries(&loaded, is_compacted);
         index.audit_sums(&loaded);
@@ -33,6 +39,23 @@ impl<T: Tables> Store<T> {
                 "derived/value"
             );
         }
+        Ok(())
+    }
+
+    /// Panics unless the sizes that a walk over the index reports are those of the rows.
+    fn audit_survey(&self) -> Result<(), Fault> {
+        let (mut walk, mut reported) = (Walk::under(b""), Sizes::default());
+        while walk.step(self, |key| reported += key.sizes) {}
+        let (mut rows, mut bytes) = (0, 0);
+        self.tables.scan(Table::Rev, b"", None, &mut |_, row| {
+            (rows, bytes) = (rows + 1, bytes + Size::of(row.len()).bytes());
+            Ok(Scan::Continue)
+        })?;
+        assert_eq!(
+            (reported.keys + reported.history_revisions, reported.all_bytes()),
+            (rows, bytes),
+            "derived/sizes"
+        );
         Ok(())
     }
 }
@@ -61,7 +84,7 @@ impl KeyIndex {
 
     fn audit_sums(&self, fresh: &Self) {
         assert_eq!(
-            self.held,
+            self.held(),
             self.from(b"").map(|entry| weight(entry.bytes())).sum::<usize>(),
             "derived/cached-bytes"
         );

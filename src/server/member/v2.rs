@@ -172,6 +172,12 @@ impl V2Member {
         Ok((start_index, events))
     }
 
+    /// The bytes of the events that wait for watchers.
+    #[cfg(feature = "internals")]
+    pub fn queued_bytes(&self) -> usize {
+        self.queued_bytes.load(Relaxed)
+    }
+
     pub fn count_read(&self, succeeded: bool) {
         lock(&self.stats).count(Action::Get, succeeded);
     }

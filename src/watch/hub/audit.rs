@@ -62,5 +62,15 @@ impl Hub {
             self.idle.keys().all(|key| watch_of(key).is_some()),
             "derived/watches: an ended watch gets progress"
         );
+        self.audit_reports();
+    }
+
+    /// Panics unless the metrics and the list of lagging watches agree with each other.
+    fn audit_reports(&self) {
+        let (all, worst) = (self.lags(self.revision, usize::MAX), self.lags(self.revision, 1));
+        let lagging = all.watches.iter().filter(|watch| watch.lacks <= self.revision).count();
+        assert_eq!(self.watches(), (all.watches.len(), self.behind.len()), "derived/lags");
+        assert_eq!((all.count, all.lagging), (all.watches.len() as u64, lagging as u64), "derived/lags");
+        assert!(worst.watches.iter().eq(all.watches.first()), "derived/lags");
     }
 }

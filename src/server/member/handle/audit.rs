@@ -45,15 +45,18 @@ impl<R: Runtime> Handle<R> {
         audited.await.map_err(|_| Refusal::Stopped)
     }
 
-    /// The name and the amount of each resource that the member holds for requests in flight.
-    pub(crate) async fn resources(&self) -> Result<Vec<(&'static str, usize)>, Refusal> {
+    /// The name and the amount of each resource that the member holds for requests in flight. None if the member stops, or
+    /// another thread has locked its node.
+    pub(crate) async fn resources(&self) -> Option<Vec<(&'static str, usize)>> {
         let shared = &self.shared;
-        Ok(vec![
-            ("requests in the node", self.audit_node().await?.unwrap_or(1)),
-            ("bytes of watch events", self.look_at_hub(Hub::held_bytes).await?),
+        Some(vec![
+            ("requests in the node", self.audit_node().await.ok()??),
+            ("bytes of watch events", self.look_at_hub(Hub::held_bytes).await.ok()?),
             ("bytes of events for the watch hub", shared.audience.backlog()),
             ("bytes of the write window", shared.window.held_bytes()),
             ("quota reservations", shared.quota_writes.reservations()),
+            ("v2 watchers", shared.v2.stats().watchers as usize),
+            ("bytes of v2 events", shared.v2.queued_bytes()),
             ("deferred reads", shared.deferred.expected()),
             ("queued reads", shared.readers.pieces.queued() + shared.readers.wholes.queued()),
             ("pinned revisions", shared.state().store().pinned_revisions()),
