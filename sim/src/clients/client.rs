@@ -38,6 +38,9 @@ use crate::{
 /// The user who may do everything.
 pub const ROOT: &str = "root";
 
+/// The timeout of the clients that check whether members are alive.
+pub(crate) const PATIENCE: Micros = 7_000_000;
+
 /// Keys and values that a client sends with each request.
 pub(crate) type Metadata = &'static [(&'static str, &'static str)];
 

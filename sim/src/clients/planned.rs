@@ -5,20 +5,15 @@ use std::sync::Arc;
 use kontiki::wire::etcdserverpb as pb;
 
 use super::{
-    client::Client,
+    client::{Client, PATIENCE},
     stream::{Reading, Wanted, keep_watching},
     worker::{Shared, Worker},
     workload::{Setup, Workload},
 };
 use crate::{
-    base::{rng::Rng, units::Micros},
+    base::rng::Rng,
     drivers::host::{Host, Process},
 };
-
-const WITNESS_TIMEOUT: Micros = 7_000_000;
-
-/// The witness stays open for so long after the run's planned end, because the last checks may take that long.
-const WITNESS_OVERTIME: Micros = 30_000_000;
 
 /// One client for each list of steps in the plan.
 pub(crate) struct PlannedClients;
@@ -41,8 +36,8 @@ impl<H: Host> Workload<H> for PlannedClients {
 pub(crate) struct Witness;
 
 impl<H: Host> Workload<H> for Witness {
-    fn start(&Setup { world, plan, ends_at, .. }: &Setup<'_, H>) -> Option<Self> {
-        let client = Client::new(world.clone(), 0, WITNESS_TIMEOUT).as_root();
+    fn start(&Setup { world, plan, settled_at, ends_at, .. }: &Setup<'_, H>) -> Option<Self> {
+        let client = Client::new(world.clone(), 0, PATIENCE).as_root();
         let create = pb::WatchCreateRequest {
             key: vec![0].into(),
             range_end: vec![0].into(),
@@ -52,8 +47,9 @@ impl<H: Host> Workload<H> for Witness {
             ..Default::default()
         };
         let rng = Rng::of(plan.seed, "witness");
-        let reading =
-            Reading { until: ends_at + WITNESS_OVERTIME, slow: 0, slow_until: 0, ask_progress: 1_000_000 };
+        // The last checks may go on for as long as the cluster had to settle.
+        let until = ends_at + (settled_at - plan.calm_from);
+        let reading = Reading { until, slow: 0, slow_until: 0, ask_progress: 1_000_000 };
         let watching = keep_watching(world.clone(), client, rng, 1, vec![Wanted::new(create)], reading);
         world.host.spawn(Process::WORLD, Box::pin(watching));
         Some(Self)

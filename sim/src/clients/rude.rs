@@ -33,7 +33,7 @@ impl<H: Host> Worker<H> {
     /// From far less than a commit takes to an election timeout.
     pub(super) fn moment(&self) -> Micros {
         let knobs = &self.world.knobs;
-        self.rng.log_between(100, knobs.tick_ms * knobs.election_ticks * 1_000)
+        self.rng.log_between(100, knobs.election())
     }
 
     /// The client, who may give up this time before its call can have been answered.

@@ -49,20 +49,31 @@ const PATIENCE: Micros = 3_000_000;
 /// In the liveness phase the store is read this often, for so long, and then emptied.
 const READ_EVERY: Micros = 500_000;
 const READ_FOR: Micros = 15_000_000;
+/// In a run with [`Extra::V2`], the pauses and the time for reading are so many times shorter.
+const HASTE: Micros = 12;
+/// Such a run is judged so long after its faults.
+const JUDGED_AFTER: Micros = 6_000_000;
 
 /// Whether the run of a seed has v2 clients. The others show that the v2 store is idle when it is not used.
 pub(crate) fn are_in<H: Host>(world: &World<H>, seed: u64) -> bool {
-    !world.has(Extra::EarlyEnd) && (seed % 7 == 3 || world.has(Extra::EveryOption) && seed % 3 == 2)
+    world.has(Extra::V2)
+        || !world.has(Extra::EarlyEnd) && (seed % 7 == 3 || world.has(Extra::EveryOption) && seed % 3 == 2)
 }
 
-/// The workload of the v2 API.
-pub(crate) struct V2Clients;
+/// The workload of the v2 API, with the time that a short run has to wait for its verdict.
+pub(crate) struct V2Clients<H: Host>(World<H>, Micros);
 
-impl<H: Host> Workload<H> for V2Clients {
+impl<H: Host> Workload<H> for V2Clients<H> {
     fn start(&Setup { world, plan, settled_at, .. }: &Setup<'_, H>) -> Option<Self> {
         are_in(world, plan.seed).then_some(())?;
-        world.host.spawn(Process::WORLD, Box::pin(run(world.clone(), plan.clone(), settled_at)));
-        Some(Self)
+        let early = plan.calm_from + JUDGED_AFTER;
+        let end = if world.has(Extra::V2) { early } else { settled_at };
+        world.host.spawn(Process::WORLD, Box::pin(run(world.clone(), plan.clone(), end)));
+        Some(Self(world.clone(), early))
+    }
+
+    async fn check(self) {
+        self.0.until(self.1).await;
     }
 }
 
@@ -72,9 +83,13 @@ async fn run<H: Host>(world: World<H>, plan: Plan, end: Micros) {
         Fault::WallJump { by_ms, .. } => by_ms.max(0),
         _ => 0,
     });
-    let clients = Clients { world, plan: &plan, ahead_ms: jumps.sum(), ops: Arc::default() };
+    let haste = if world.has(Extra::V2) { HASTE } else { 1 };
+    let clients = Clients { world, plan: &plan, haste, ahead_ms: jumps.sum(), ops: Arc::default() };
     let work = async {
         join_all((0..CLIENTS).map(|number| clients.work(number))).await;
+        if clients.world.has(Extra::V2) {
+            clients.wake_watchers().await;
+        }
         clients.read_and_empty().await;
     };
     tokio::select! {
@@ -90,6 +105,8 @@ async fn run<H: Host>(world: World<H>, plan: Plan, end: Micros) {
 struct Clients<'a, H: Host> {
     world: World<H>,
     plan: &'a Plan,
+    /// 1, or [`HASTE`].
+    haste: Micros,
     /// How far a member's wall clock may be ahead.
     ahead_ms: i64,
     ops: Arc<Mutex<Vec<V2Op>>>,
@@ -100,7 +117,7 @@ impl<H: Host> Clients<'_, H> {
         let rng = Rng::of(self.plan.seed, &format!("v2 client {number}"));
         let mut last = None;
         for step in 0.. {
-            self.world.host.sleep(rng.log_between(PAUSE.0, PAUSE.1)).await;
+            self.world.host.sleep(rng.log_between(PAUSE.0, PAUSE.1) / self.haste).await;
             if self.world.host.now() >= self.plan.calm_from {
                 return;
             }
@@ -236,12 +253,35 @@ impl<H: Host> Clients<'_, H> {
         }
     }
 
+    /// Demands that a write wakes all that watch its key. The witness would find a lost event in the history, after its timeout.
+    async fn wake_watchers(&self) {
+        let (world, path) = (&self.world, format!("{TOP}/woken"));
+        // A snapshot ends the watches of a follower.
+        let Some(leader) = world.leader() else { return };
+        let term = world.term(leader);
+        let (mut watch, mut put) = (Request::new(Method::Get, &path), Request::new(Method::Put, &path));
+        (watch.wait, put.value) = (true, "woken".into());
+        let write = async {
+            world.host.sleep(READ_EVERY).await;
+            let written = self.call_at(CLIENTS, leader, put).await;
+            world.host.sleep(READ_EVERY).await;
+            matches!(written, Some(Ok(_)))
+        };
+        tokio::select! {
+            biased;
+            _ = join_all((0..CLIENTS).map(|number| self.call_at(number, leader, watch.clone()))) => {}
+            true = write => if world.term(leader) == term {
+                world.fail(format!("v2/watch: a write at member {leader} has not woken all its watchers"));
+            }
+        }
+    }
+
     /// Shows what survived the faults and that keys expire. Then deletes all keys, so that the log comes to rest.
     async fn read_and_empty(&self) {
         let rng = Rng::of(self.plan.seed, "v2 reader");
         let mut read = Request::new(Method::Get, TOP);
         (read.recursive, read.hidden) = (true, self.world.has(Extra::EveryOption));
-        while self.world.host.now() < self.plan.calm_from + READ_FOR {
+        while self.world.host.now() < self.plan.calm_from + READ_FOR / self.haste {
             for quorum in [true, false] {
                 read.quorum = quorum;
                 self.call(0, &rng, read.clone()).await;

@@ -100,11 +100,10 @@ impl<H: Host> Nemesis<H> {
 
     /// Sets all faults of a plan to go.
     pub fn unleash(&self, plan: &Plan) {
-        if self.world.has(Extra::Aftershocks) || self.world.planned_loss.is_some() {
+        if self.world.has(Extra::Aftershocks) {
             self.world.begin_aftershocks(Rng::of(plan.seed, "aftershocks"), plan.calm_from);
         }
-        // The run before a planned power loss has enumerated the takeovers' own.
-        if self.world.has(Extra::Takeovers) && self.world.planned_loss.is_none() {
+        if self.world.has(Extra::Takeovers) {
             self.plan_takeovers(plan);
         }
         if self.world.has(Extra::LostResponses) {

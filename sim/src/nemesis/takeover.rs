@@ -33,7 +33,7 @@ use crate::{
         world::{DATA, End},
     },
     drivers::host::Host,
-    plan::Plan,
+    plan::{Extra, Plan},
 };
 
 /// How often a takeover is interrupted at most.
@@ -110,7 +110,7 @@ impl<H: Host> Nemesis<H> {
                 .probe
                 .event(|| Event::Fault { member, text: "its directory is taken over from etcd".into() });
             match stopped
-                .take_over(&self.rng, world.enumerates_power_losses(), &|what| world.probe.count(what))
+                .take_over(&self.rng, world.has(Extra::EveryPowerLoss), &|what| world.probe.count(what))
             {
                 Ok(tables) => world.set_tables(member, tables),
                 Err(fault) => judged("kept", fault),

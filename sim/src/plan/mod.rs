@@ -129,6 +129,16 @@ pub struct Knobs {
 }
 
 impl Knobs {
+    /// The shortest election timeout.
+    pub(crate) const fn election(&self) -> Micros {
+        self.tick_ms * self.election_ticks * 1_000
+    }
+
+    /// By when a cluster without faults has its first leader.
+    pub(crate) const fn first_leader_by(&self) -> Micros {
+        2 * self.election()
+    }
+
     /// How long a token lasts.
     pub const fn token_life(&self) -> Duration {
         Duration::from_secs(if self.token_ttl == 0 { 3_600 } else { self.token_ttl })

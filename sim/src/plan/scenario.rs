@@ -77,6 +77,10 @@ pub enum Extra {
     EveryPowerLoss,
     /// The run exercises the state machine and the API alone. It ends without the checks of elections and failovers.
     Dense,
+    /// A run that ends early has clients of the v2 API.
+    V2,
+    /// At the end of a run that ends early, members come to differ.
+    Divergence,
 }
 
 /// Options that a seed may draw, each with its chance in a million. The others name a kind of run, or belong to one.

@@ -128,7 +128,7 @@ pub(crate) fn crowd(
     let count = rng.between(2, 6);
     let each = rng.log_between(steps_max / 6, steps_max) / count;
     // They begin when there may be a leader, and come in bursts: a pause, and some steps close upon each other.
-    let (begin, burst) = (2 * knobs.tick_ms * knobs.election_ticks * MS, rng.between(1, 8));
+    let (begin, burst) = (knobs.first_leader_by(), rng.between(1, 8));
     let pause = calm_from.saturating_sub(begin) / each.max(1);
     let client = |_| {
         let user = somebody(rng, scale).filter(|_| knobs.auth);

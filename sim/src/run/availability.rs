@@ -35,14 +35,9 @@ const READERS: usize = 3;
 /// How long a compaction and the reads before it may need just for their rows, if it is to be answered in time.
 const COMPACTION_MAX: Micros = 4_500_000;
 
-/// How long an election takes at least to be called for.
-pub(super) const fn election(knobs: &Knobs) -> Micros {
-    knobs.tick_ms * knobs.election_ticks * 1_000
-}
-
 /// All faults have just ended, and most members are there: soon one of them takes a write.
 pub(super) async fn writes_soon<H: Host>(world: World<H>, plan: Plan) {
-    let election = election(&plan.knobs);
+    let election = plan.knobs.election();
     let began = world.host.now();
     let until = began + SOON.0 * election + SOON.1;
     let client = Client::new(world.clone(), 907, (2 * election).max(1_000_000)).as_root();
@@ -63,8 +58,15 @@ pub(super) async fn writes_soon<H: Host>(world: World<H>, plan: Plan) {
 /// Whether nothing but a mistake can cost a leader its place.
 pub(super) fn is_steady(knobs: &Knobs) -> bool {
     let slowest = 2 * knobs.link.delay.1 + knobs.sync.1;
-    let is_steady = knobs.link.loss == 0 && slowest * 4 < election(knobs) && knobs.drift_ppm <= 20_000;
+    let is_steady = knobs.link.loss == 0 && slowest * 4 < knobs.election() && knobs.drift_ppm <= 20_000;
     !Excuse::UnsteadyCluster.applies(!is_steady)
+}
+
+/// The leader and its term, if the cluster is steady, all voters serve, and no disk has an injected fault.
+pub(super) fn leader_of_healthy<H: Host>(world: &World<H>) -> Option<(Address, u64)> {
+    let serving = votes_and_serves(world);
+    let is_whole = world.voters().iter().all(|voter| serving.contains(voter)) && world.excused().is_empty();
+    leads(world).filter(|_| is_whole && is_steady(&world.knobs))
 }
 
 /// The last thing that happens: the leader is asked to stop. It transfers leadership, so another leads
@@ -92,7 +94,7 @@ pub(super) async fn lead_under_load<H: Host>(world: &World<H>, plan: &Plan) {
     let put = |n| pb::PutRequest { key: format!("peace{n:03}").into(), ..Default::default() };
     let success = (0..KEYS).map(|n| pb::RequestOp { request: Some(Request::RequestPut(put(n))) }).collect();
     client.call(leader, pb::TxnRequest { success, ..Default::default() }).await;
-    let until = world.host.now() + 6 * election(knobs) + 500_000;
+    let until = world.host.now() + 6 * knobs.election() + 500_000;
     for _ in 0..READERS {
         let reading = read_all(world.clone(), client.clone(), leader, until);
         world.host.spawn(Process::WORLD, Box::pin(reading));
@@ -114,7 +116,7 @@ async fn read_little<H: Host>(world: &World<H>, client: &Client<H>, member: Addr
     let range = pb::RangeRequest { key: "peace".into(), range_end, serializable: true, ..Default::default() };
     let long_read = Time(KEYS as Micros * knobs.read + 2 * knobs.link.delay.1);
     while world.host.now() < until {
-        world.host.sleep(election(knobs)).await;
+        world.host.sleep(knobs.election()).await;
         let began = world.time();
         client.call_once(member, range.clone().into()).await;
         let took = world.time().since(began);
@@ -139,7 +141,7 @@ async fn compact_under_a_reader<H: Host>(world: &World<H>, client: &Client<H>, m
         return Excuse::SlowCompaction.count();
     }
     world.probe.count("compaction under a reader");
-    let reading = read_all(world.clone(), client.clone(), member, world.host.now() + election(&world.knobs));
+    let reading = read_all(world.clone(), client.clone(), member, world.host.now() + world.knobs.election());
     world.host.spawn(Process::WORLD, Box::pin(reading));
     let put = client.call(member, pb::PutRequest { key: "peace000".into(), ..Default::default() }).await;
     if let Some(header) = put.reply().and_then(Reply::header) {

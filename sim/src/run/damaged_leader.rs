@@ -8,7 +8,7 @@ use std::time::Duration;
 use kontiki::{server::api::MemberApi as _, wire::etcdserverpb as pb};
 
 use super::{
-    availability::{election, is_steady, leads},
+    availability::{is_steady, leads},
     liveness::{PATIENCE, votes_and_serves},
 };
 use crate::{
@@ -90,7 +90,7 @@ async fn leadership_moves_for_good<H: Host>(world: &World<H>, damaged: Address) 
         return world.fail(format!("liveness/damaged-leader: member {damaged} still leads"));
     }
     let before = leads(world);
-    world.host.sleep(STAYS_AWAY * election(&world.knobs)).await;
+    world.host.sleep(STAYS_AWAY * world.knobs.election()).await;
     if leads(world) != before {
         world.fail(format!("liveness/damaged-leader: the leader and term {before:?} have changed again"));
     }

@@ -35,6 +35,15 @@ const CHECKED_WITHIN: Micros = 90_000_000;
 
 const LOOK_EVERY: Micros = 1_000_000;
 
+/// Ends the run with one of the checks of this module.
+pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
+    match Rng::of(plan.seed, "divergence").below(4) {
+        0 => from_a_newer_version(world).await,
+        1 if may_split(world) => no_majority_agrees(world, plan).await,
+        _ => one_is_apart(world, plan).await,
+    }
+}
+
 /// The voters that are up.
 fn serving<H: Host>(world: &World<H>) -> Vec<Address> {
     votes_and_serves(world).into_iter().filter(|member| world.handle(*member).is_some()).collect()

@@ -5,10 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use futures_util::future::{join, join_all};
 use kontiki::wire::etcdserverpb as pb;
 
-use super::{
-    availability::{election, is_steady, leads},
-    liveness::votes_and_serves,
-};
+use super::availability::{leader_of_healthy, leads};
 use crate::{
     base::{
         rng::Rng,
@@ -33,11 +30,9 @@ const MOVES_WITHIN: Micros = 16;
 /// The last thing that happens in a run.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let (knobs, rng) = (&plan.knobs, Rng::of(plan.seed, "failover"));
-    let (mut followers, serve) = (world.voters(), votes_and_serves(world));
-    let is_whole = followers.len() >= 3
-        && followers.iter().all(|voter| serve.contains(voter))
-        && world.excused().is_empty();
-    let Some((leader, _)) = leads(world).filter(|_| is_whole && is_steady(knobs) && knobs.pre_vote) else {
+    let mut followers = world.voters();
+    let Some((leader, _)) = leader_of_healthy(world).filter(|_| followers.len() >= 3 && knobs.pre_vote)
+    else {
         return;
     };
     if !followers
@@ -54,7 +49,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let work = async |member: &Address| {
         while !is_over.load(Relaxed) {
             write_and_read(world, &client, *member).await;
-            world.host.sleep(rng.below(if moves { election(knobs) } else { knobs.tick_ms * 2_000 })).await;
+            world.host.sleep(rng.below(if moves { knobs.election() } else { knobs.tick_ms * 2_000 })).await;
         }
     };
     let change = async {
@@ -83,6 +78,7 @@ async fn write_and_read<H: Host>(world: &World<H>, client: &Client<H>, member: A
         let (outcome, ended) = (client.call(member, call).await, world.time());
         if outcome.is_unknown()
             && !world.record(|history| gets_snapshot(history, member, began, ended))
+            && !Excuse::BehindItsRelay.applies(is_put && world.net.has_relayed(member, began.0))
             && !Excuse::FullQueue.applies(is_put && world.net.has_dropped(member, value.as_bytes()))
         {
             world.fail(format!(
@@ -116,7 +112,7 @@ async fn prefer<H: Host>(world: &World<H>, member: Address) {
     let (Some(id), Some((_, term))) = (world.id(member), leads(world)) else { return };
     world.probe.count("failover: a follower got a higher priority");
     world.net.set_leader_priority(id, 1);
-    world.host.sleep(MOVES_WITHIN * election(&world.knobs)).await;
+    world.host.sleep(MOVES_WITHIN * world.knobs.election()).await;
     if let now = leads(world)
         && now != Some((member, term + 1))
     {

@@ -144,8 +144,7 @@ impl<H: Host> Cut<'_, H> {
     /// Whether the member comes to have a leader, or none, within so many election timeouts.
     async fn comes_to(&self, has_leader: bool, elections: Micros) -> bool {
         let (knobs, mut leader) = (&self.world.knobs, self.handle.leader().clone());
-        let timeout =
-            self.world.host.sleep(elections * knobs.tick_ms * knobs.election_ticks * 1_000 + 1_000_000);
+        let timeout = self.world.host.sleep(elections * knobs.election() + 1_000_000);
         tokio::select! {
             biased;
             _ = leader.wait_for(|leader| leader.is_some() == has_leader) => true,

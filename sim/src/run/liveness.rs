@@ -7,6 +7,7 @@ use kontiki::{
     wire::etcdserverpb as pb,
 };
 
+pub(super) use crate::clients::client::PATIENCE;
 use crate::{
     base::{
         rng::Rng,
@@ -19,9 +20,6 @@ use crate::{
     history::{Call, Micros as Time, Op, Outcome, Reply},
     plan::{Extra, Plan},
 };
-
-/// How long those wait for an answer who prove that members are alive.
-pub(super) const PATIENCE: Micros = 7_000_000;
 
 /// Within what time a member that was stopped in the liveness phase is back.
 pub(super) const RESTART_MAX: Micros = 3_000_000;
@@ -101,7 +99,7 @@ pub(super) async fn hand_to_the_lost<H: Host>(world: &World<H>, plan: &Plan) {
     let asking = client.patient(1_000_000);
     let ask = async move { drop(asking.call(leader, pb::MoveLeaderRequest { target_id: id.0 }).await) };
     world.host.spawn(Process::WORLD, Box::pin(ask));
-    let (began, election) = (world.host.now(), plan.knobs.tick_ms * plan.knobs.election_ticks * 1_000);
+    let (began, election) = (world.host.now(), plan.knobs.election());
     world.until(began + 2 * election).await;
     write_and_read(world, plan, &client, leader).await;
 }
@@ -127,7 +125,7 @@ pub(super) async fn outlive_a_leader<H: Host>(world: &World<H>, plan: &Plan) {
         world.start(heir);
         world.until(world.host.now() + RESTART_MAX).await;
         // Without it the leader may have had no quorum. Then members know none until they have elected one.
-        let until = world.host.now() + ELECTIONS_MAX * plan.knobs.tick_ms * plan.knobs.election_ticks * 1_000;
+        let until = world.host.now() + ELECTIONS_MAX * plan.knobs.election();
         while world.leader().is_none() && world.host.now() < until {
             world.host.sleep(LOOK_EVERY).await;
         }

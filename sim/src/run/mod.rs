@@ -19,6 +19,7 @@ mod liveness;
 mod power_losses;
 mod quiet;
 mod resources;
+mod services;
 mod settings;
 mod slow_disks;
 pub(crate) mod stuck;
@@ -140,7 +141,9 @@ fn on_event_loop(scenario: &Scenario, keep_trace: bool, keep_history: bool) -> V
     if scenario.extras.contains(&Extra::Managed) {
         of_managed(scenario.plan.seed)
     } else if scenario.extras.contains(&Extra::EveryPowerLoss) {
-        power_losses::enumerate(|loss| once_on_event_loop(scenario, loss, keep_trace, keep_history))
+        power_losses::enumerate(scenario, |scenario, loss| {
+            once_on_event_loop(scenario, loss, keep_trace, keep_history)
+        })
     } else {
         once_on_event_loop(scenario, None, keep_trace, keep_history)
     }
@@ -331,9 +334,10 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
 async fn examine_early<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost) {
     let can_elect = !lost.disturbs_elections(plan);
     match () {
-        () if world.has(Extra::Dense) => {}
+        () if world.has(Extra::Dense) => services::examine(world, plan).await,
         () if quiet::is_in_early(world, plan) => quiet::examine(world, plan).await,
         () if plan.changes_members() => {}
+        () if world.has(Extra::Divergence) => divergence::examine(world, plan).await,
         () if world.has(Extra::UnsafeRequests) => unsafe_requests::examine(world, plan).await,
         () if can_elect && damaged_leader::is_in(world) => damaged_leader::examine(world, plan).await,
         () if can_elect && endpoint::is_in(world, plan) => endpoint::examine(world, plan).await,

@@ -7,14 +7,26 @@
 use std::sync::Arc;
 
 use super::Verdict;
-use crate::cluster::world::PlannedLoss;
+use crate::{
+    cluster::world::PlannedLoss,
+    plan::{Extra, Scenario},
+};
 
 /// Calls `run` without a power loss, and then with each, until one fails. Returns the last verdict, with the counts and the CPU
 /// time of all.
-pub(super) fn enumerate(run: impl Fn(Option<Arc<PlannedLoss>>) -> Verdict) -> Verdict {
-    let (mut last, mut loss) = (run(None), PlannedLoss::new(0, 0));
+pub(super) fn enumerate(
+    scenario: &Scenario,
+    run: impl Fn(&Scenario, Option<Arc<PlannedLoss>>) -> Verdict,
+) -> Verdict {
+    let (mut last, mut loss) = (run(scenario, None), PlannedLoss::new(0, 0));
+    let kept = scenario
+        .extras
+        .iter()
+        .copied()
+        .filter(|extra| ![Extra::EveryPowerLoss, Extra::Takeovers].contains(extra));
+    let repeated = Scenario::new(scenario.plan.clone(), kept.chain([Extra::Aftershocks]));
     while last.is_clean() {
-        let earlier = std::mem::replace(&mut last, run(Some(loss.clone())));
+        let earlier = std::mem::replace(&mut last, run(&repeated, Some(loss.clone())));
         last.hash = last.hash.wrapping_add(earlier.hash.rotate_left(1));
         last.simulated += earlier.simulated;
         last.took = (last.took.0 + earlier.took.0, last.took.1 + earlier.took.1);

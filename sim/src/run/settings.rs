@@ -20,7 +20,7 @@ pub(super) fn of<H: Host>(world: &World<H>, plan: &Plan, settle: Micros, end: Mi
     let sound = |member: &u32| world.id(*member).is_some() && !excused.contains(member);
     let calm_members: Vec<u32> = world.living().into_iter().filter(sound).collect();
     let calm_nodes = calm_members.iter().filter_map(|member| world.id(*member)).map(|id| id.0).collect();
-    let election = plan.knobs.tick_ms * plan.knobs.election_ticks * 1_000;
+    let election = plan.knobs.election();
     // At worst all leases that there ever were end at once, and wait for their turn.
     let granted = world
         .record(|history| history.ops.iter().filter(|op| matches!(op.call, Call::LeaseGrant(_))).count());

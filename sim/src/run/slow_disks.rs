@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 use kontiki::wire::etcdserverpb as pb;
 
 use super::{
-    availability::{election, is_steady, leads},
+    availability::{is_steady, leads},
     liveness::votes_and_serves,
 };
 use crate::{
@@ -44,7 +44,7 @@ pub(super) fn are_in<H: Host>(world: &World<H>) -> bool {
 
 /// The last thing that happens in a run.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
-    let (rng, election) = (Rng::of(plan.seed, "slow disks"), election(&plan.knobs));
+    let (rng, election) = (Rng::of(plan.seed, "slow disks"), plan.knobs.election());
     // Without pre-vote, a member that times out ends the election whose votes are still being synced.
     let slowest = if plan.knobs.pre_vote { 4 * election } else { election };
     let sync = rng.between(election / 4, slowest.min(SYNC_MAX));

@@ -4,8 +4,8 @@
 use kontiki::{error::Refusal, server::api::MemberApi as _, wire::etcdserverpb as pb};
 
 use super::{
-    availability::{election, is_steady, leads},
-    liveness::{PATIENCE, votes_and_serves},
+    availability::{leader_of_healthy, leads},
+    liveness::PATIENCE,
 };
 use crate::{
     base::{
@@ -31,9 +31,8 @@ const NOTICED_AFTER: Micros = 12_000_000;
 
 /// The last thing that happens in a run.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
-    let (voters, serve) = (world.voters(), votes_and_serves(world));
-    let is_whole = voters.iter().all(|voter| serve.contains(voter)) && world.excused().is_empty();
-    let Some((leader, term)) = leads(world).filter(|_| is_whole && is_steady(&plan.knobs)) else { return };
+    let Some((leader, term)) = leader_of_healthy(world) else { return };
+    let voters = world.voters();
     if world.handle(leader).is_some_and(|handle| handle.members().len() > voters.len()) {
         return;
     }
@@ -140,7 +139,7 @@ impl<H: Host> Operator<'_, H> {
         let (leader, world) = (self.leader, self.world);
         let followers = self.voters.extract_if(.., |voter| *voter != leader);
         followers.take(count / 2).for_each(|follower| world.crash(follower, End::Kill));
-        world.host.sleep(NOTICED_AFTER + 4 * election(&world.knobs)).await;
+        world.host.sleep(NOTICED_AFTER + 4 * world.knobs.election()).await;
         self.demand(self.voter(), add(peer_url(ABSENT[0]), false), Refusal::Unhealthy).await?;
         self.demand(self.voter(), pb::MemberRemoveRequest { id: self.id(self.voter())? }, Refusal::Unhealthy)
             .await

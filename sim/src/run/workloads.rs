@@ -23,7 +23,7 @@ pub(super) fn start<H: Host>(setup: &Setup<'_, H>) -> Vec<Work> {
         start_one::<WholeApi, H>(setup),
         start_one::<QuotaClients, H>(setup),
         start_one::<ProxyClients, H>(setup),
-        start_one::<V2Clients, H>(setup),
+        start_one::<V2Clients<H>, H>(setup),
         start_one::<Revisits<H>, H>(setup),
         start_one::<Bank<H>, H>(setup),
     ];

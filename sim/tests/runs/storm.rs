@@ -50,6 +50,14 @@ fn replicas_of_dense_worlds_lag_restart_and_get_snapshots() {
 }
 
 #[test]
+fn dense_worlds_call_each_service_and_run_the_scripted_checks() {
+    let events = events_of("--worlds dense --members 3 --with v2,divergence --seeds 0..30");
+    for event in ["each service called", "v2 response judged", "member with another state"] {
+        assert!(events[event].is_u64(), "{event}: {events:#}");
+    }
+}
+
+#[test]
 fn unsafe_requests_are_refused() {
     let events = events_of("--worlds tiny --fair-weather --steps 10 --with unsafe_requests --seeds 0..16");
     assert!(events["unsafe request refused"].as_u64() > Some(10), "{events:#}");

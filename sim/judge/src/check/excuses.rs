@@ -152,9 +152,10 @@ excuses! {
     UnreachedPeers: "a member that is forced in error begins a second cluster unless it reaches its peers",
     NoFaultsForPods: "pods that have all lost their volumes bootstrap anew unless a peer reaches them",
 
-    // The relay. New excuses come last, so that the released ones keep their numbers.
+    // New excuses come last, so that the released ones keep their numbers.
     RelayedCall: "another member may have served the call, so its own member's state does not judge the response",
     BehindItsRelay: "a member that has lost its relay target may lack what it has acknowledged, or have a write in doubt",
+    NotAtRest: "the resources of a member are judged only while it serves and has a leader",
 }
 
 thread_local! {
@@ -162,6 +163,11 @@ thread_local! {
 }
 
 impl Excuse {
+    /// Whether it holds a fault back. All other excuses relax a check.
+    pub fn withholds_fault(self) -> bool {
+        (Self::KeepMajority..=Self::NoFaultsForPods).contains(&self)
+    }
+
     /// Counts one use of the excuse.
     pub fn count(self) {
         COUNTS.with_borrow_mut(|counts| *counts.entry(self).or_default() += 1);

@@ -223,6 +223,7 @@ const WORDS: &[(&str, &str)] = &[
         "liveness/soon",
         "Once a quorum is healthy and connected, the cluster accepts writes again. Here it accepted none.",
     ),
+    ("liveness/served", "A healthy cluster responds to each kind of request. Here one kind kept failing."),
     (
         "liveness/leader",
         "Without faults a leader keeps its leadership, under any read load. Here it lost it.",

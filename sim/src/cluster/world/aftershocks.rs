@@ -36,9 +36,20 @@ const DOWN: (Micros, Micros) = (100, 200_000);
 /// Within so many operations of its disk one strikes: about those of a restart, of a bootstrap, and of a repair.
 const OPERATIONS: [u64; 6] = [20, 20, 20, 40, 40, 100];
 
-/// How a run's aftershocks are.
+/// Which aftershocks a run has.
 #[derive(Clone)]
-pub(super) struct Aftershocks {
+pub(super) enum Aftershocks {
+    Drawn(Drawn),
+    /// One power loss, unless the moment `until` comes first.
+    Planned {
+        loss: Arc<PlannedLoss>,
+        until: Micros,
+    },
+}
+
+/// Aftershocks at random points.
+#[derive(Clone)]
+pub(super) struct Drawn {
     rng: Rng,
     /// How often a start is followed by one, in a million.
     chance: u32,
@@ -46,7 +57,7 @@ pub(super) struct Aftershocks {
     together: u32,
     left: u64,
     /// All are over by then, and their members have been started.
-    pub until: Micros,
+    until: Micros,
 }
 
 /// Where an aftershock strikes.
@@ -83,7 +94,7 @@ impl Armed {
     }
 }
 
-impl Aftershocks {
+impl Drawn {
     /// A point among the next `operations` of a disk, or one behind an output.
     fn point(&self, operations: u64) -> Point {
         let rng = &self.rng;
@@ -99,16 +110,17 @@ impl Aftershocks {
 impl<H: Host> World<H> {
     /// Members have aftershocks from now until a moment. In some runs so have those that have just been started.
     pub(crate) fn begin_aftershocks(&self, rng: Rng, until: Micros) {
-        self.lock().aftershocks = Some(Aftershocks {
+        if let Some(loss) = self.planned_loss.clone() {
+            self.lock().aftershocks = Some(Aftershocks::Planned { loss, until });
+            return;
+        }
+        self.lock().aftershocks = Some(Aftershocks::Drawn(Drawn {
             chance: *rng.pick(&[300_000, 550_000, 800_000]),
             together: *rng.pick(&[0, 100_000, 500_000]),
             left: rng.between(SHOCKS_MAX.0, SHOCKS_MAX.1),
             rng: rng.clone(),
             until,
-        });
-        if self.planned_loss.is_some() {
-            return;
-        }
+        }));
         if rng.chance(300_000) {
             self.addresses().into_iter().for_each(|address| self.follow_start(address));
         }
@@ -134,8 +146,9 @@ impl<H: Host> World<H> {
 
     /// A member's process has just been started, and has done nothing yet.
     pub(super) fn follow_start(&self, address: Address) {
-        if let Some(loss) = &self.planned_loss {
-            return self.arm_planned_loss(address, loss);
+        let shocks = self.lock().aftershocks.clone();
+        if let Some(Aftershocks::Planned { loss, until }) = shocks {
+            return self.arm_planned_loss(address, &loss, until);
         }
         let repairs = self.slot(address, |slot| slot.health.damaged) == Some(true);
         self.follow(
@@ -148,7 +161,9 @@ impl<H: Host> World<H> {
     fn follow(&self, address: Address, operations: impl FnOnce(&Rng) -> u64) {
         let mut state = self.lock();
         let state = &mut *state;
-        let (Some(shocks), Some(slot)) = (&mut state.aftershocks, state.slots.get_mut(&address)) else {
+        let (Some(Aftershocks::Drawn(shocks)), Some(slot)) =
+            (&mut state.aftershocks, state.slots.get_mut(&address))
+        else {
             return;
         };
         let Some(process) = slot.process.filter(|_| slot.armed.is_none() && !slot.given_up) else { return };
@@ -177,8 +192,8 @@ impl<H: Host> World<H> {
     }
 
     /// Ends a process at its point, unless it has ended before, and starts the next.
-    async fn strike(self, address: Address, process: Process, point: Point, shocks: Aftershocks) {
-        let Aftershocks { rng, together, until, .. } = shocks;
+    async fn strike(self, address: Address, process: Process, point: Point, shocks: Drawn) {
+        let Drawn { rng, together, until, .. } = shocks;
         tokio::select! {
             biased;
             () = self.host.sleep_until(until.min(self.host.now() + WAIT_MAX)) => {}

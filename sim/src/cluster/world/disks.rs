@@ -114,7 +114,7 @@ impl<H: Host> World<H> {
         let restore =
             |disk: &MemDisk, tables: &MemBackend| make_member(disk, &member, backup, |_| Ok(tables.clone()));
         restore(&disk, &tables)?;
-        if self.enumerates_power_losses() {
+        if self.has(Extra::EveryPowerLoss) {
             self.lose_power_in_restores(&disk, &tables, restore);
         }
         self.add_slot(address, cluster, false);

@@ -23,7 +23,7 @@ impl<H: Host> World<H> {
         let Some(process) = self.process(address).filter(|_| self.has(Extra::Relay)) else {
             return Api::new(handle.clone());
         };
-        let election = self.knobs.tick_ms * self.knobs.election_ticks * 1_000;
+        let election = self.knobs.election();
         let endpoint = Endpoint::new(handle.clone(), self.net.relay_links(address, election));
         self.host.spawn(process, Box::pin(endpoint.clone().monitor()));
         let api = endpoint.api();

@@ -254,11 +254,6 @@ impl<H: Host> World<H> {
         self.extras.contains(&extra)
     }
 
-    /// Whether takeovers and restores lose power at each of their operations, on copies of the disk.
-    pub(crate) fn enumerates_power_losses(&self) -> bool {
-        self.has(Extra::EveryPowerLoss) && self.planned_loss.is_none()
-    }
-
     fn lock(&self) -> MutexGuard<'_, State<H>> {
         lock(&self.state)
     }

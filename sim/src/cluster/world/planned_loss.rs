@@ -7,7 +7,7 @@ use std::sync::{
 
 use super::{End, World, aftershocks::Armed};
 use crate::{
-    base::units::Address,
+    base::units::{Address, Micros},
     cluster::probe::Event,
     drivers::host::{Host, Process},
 };
@@ -41,8 +41,7 @@ impl PlannedLoss {
 
 impl<H: Host> World<H> {
     /// A member's process has just been started. If it is the planned one, its disk will lose power, unless the faults end first.
-    pub(super) fn arm_planned_loss(&self, address: Address, loss: &Arc<PlannedLoss>) {
-        let until = self.lock().aftershocks.as_ref().map_or(0, |shocks| shocks.until);
+    pub(super) fn arm_planned_loss(&self, address: Address, loss: &Arc<PlannedLoss>, until: Micros) {
         let armed = self.slot(address, |slot| {
             let is_restart = self.host.now() < until && (slot.id.is_some() || slot.existing || slot.forced);
             (is_restart && loss.restarts.fetch_add(1, Relaxed) == loss.restart).then_some(())?;

@@ -125,6 +125,12 @@ impl<H: Host> World<H> {
         restore: impl Fn(&MemDisk, &MemBackend) -> Result<(), Fault>,
     ) {
         let (paths, rng) = (Paths::new(DATA.as_ref(), None), Rng::of(self.seed, "power losses in a restore"));
+        let (Ok(log), Ok(contents)) = (read_as_a_start(&disk.fork(), &paths, tables), Contents::of(tables))
+        else {
+            return self.fail(
+                "restore/power-loss: the restored directory can't be read even without a power loss".into(),
+            );
+        };
         let judge = |operation: u64| {
             let (copy, mut restored) = (MemDisk::new(), MemBackend::new());
             copy.crash_at(operation);
@@ -135,9 +141,8 @@ impl<H: Host> World<H> {
                 restore(&copy, &restored)?;
             }
             let restored = restored.crash(0);
-            let log = read_as_a_start(&copy, &paths, &restored)?;
-            same("the log", &log, &read_as_a_start(&disk.fork(), &paths, tables)?)?;
-            Contents::of(tables)?.are_in(&restored)
+            same("the log", &read_as_a_start(&copy, &paths, &restored)?, &log)?;
+            contents.are_in(&restored)
         };
         for operation in 0..=disk.operations() {
             self.probe.count("power lost in a restore");

@@ -26,7 +26,7 @@ impl<H: Host> World<H> {
                 state.failures.push(wrong);
             }
         };
-        let election = self.knobs.tick_ms * self.knobs.election_ticks * 1_000;
+        let election = self.knobs.election();
         self.net.use_transport(Rng::of(self.seed, "transport"), election, Box::new(on_violation));
     }
 }

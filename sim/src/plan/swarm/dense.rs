@@ -21,7 +21,7 @@ use crate::{
 const STEPS_MAX: u64 = 120;
 
 /// The scenario options that concern the state machine and the API, each with its chance in a million.
-const OPTIONS: [(Extra, u32); 12] = [
+const OPTIONS: [(Extra, u32); 13] = [
     (Extra::Holds, 600_000),
     (Extra::Priorities, 300_000),
     (Extra::Knobs, 700_000),
@@ -31,9 +31,19 @@ const OPTIONS: [(Extra, u32); 12] = [
     (Extra::Revisits, 300_000),
     (Extra::EveryOption, 400_000),
     (Extra::WholeApi, 150_000),
-    (Extra::Quotas, 50_000),
+    (Extra::Quotas, 100_000),
     (Extra::Bank, 50_000),
     (Extra::EtcdSnapshots, 100_000),
+    (Extra::V2, 50_000),
+];
+
+/// The options that choose a scripted check for the end of a run. Without any, it is that of a failover.
+const CHECKS: [(Extra, u32); 5] = [
+    (Extra::Divergence, 250_000),
+    (Extra::UnsafeRequests, 150_000),
+    (Extra::DamagedLeader, 100_000),
+    (Extra::Relay, 600_000),
+    (Extra::VariedFaults, 900_000),
 ];
 
 const FEATURES: [Feature; 10] = [
@@ -59,7 +69,7 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: Knobs, scripted: bool) -> Scena
         Feature::Leases | Feature::Turns | Feature::Shared => rng.between(SECOND, 3 * SECOND),
         Feature::Keys | Feature::History | Feature::Watches | Feature::Auth => rng.between(100 * MS, SECOND),
     };
-    let begin = elected(&knobs);
+    let begin = knobs.first_leader_by();
     let clients = crowd(rng, &knobs, begin + busy, feature, STEPS_MAX);
     let events = if scripted { rng.below(2 + u64::from(knobs.members)) } else { 0 };
     let mut faults: Vec<_> =
@@ -67,13 +77,14 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: Knobs, scripted: bool) -> Scena
     faults.sort_by_key(|fault| fault.at);
     let mut plan = Plan { seed, knobs, faults, clients, calm_from: begin + busy };
     tiny::set_up_users_first(&mut plan, Micros::MAX);
-    let options = OPTIONS.into_iter().filter(|(_, chance)| rng.chance(*chance)).map(|(option, _)| option);
-    Scenario::new(plan, options.chain([Extra::Dense, Extra::EarlyEnd]))
-}
-
-/// By when the first leader is elected.
-pub(super) const fn elected(knobs: &Knobs) -> Micros {
-    2 * knobs.tick_ms * knobs.election_ticks * MS
+    let draw = |options: &[(Extra, u32)]| -> Vec<Extra> {
+        options.iter().filter(|(_, chance)| rng.chance(*chance)).map(|(option, _)| *option).collect()
+    };
+    let mut options = draw(&OPTIONS);
+    // The scripted checks need a healthy cluster, and this is the cheapest one.
+    let has_check = scripted && rng.chance(if plan.knobs.members < 3 { 50_000 } else { 250_000 });
+    options.extend(if has_check { draw(&CHECKS) } else { vec![Extra::Dense] });
+    Scenario::new(plan, options.into_iter().chain([Extra::EarlyEnd]))
 }
 
 /// Cheap consensus, a short log, and small limits.
@@ -129,7 +140,7 @@ fn event(rng: &Rng, knobs: &Knobs, busy: Micros) -> Fault {
     match rng.below(if knobs.members < 3 { 2 } else { 6 }) {
         // The replica restarts, and replays its log.
         0 => Fault::Crash { who, power: rng.chance(500_000), down: rng.log_between(MS, span) },
-        // It applies nothing, and then all at once.
+        // Its disk stalls, so it applies nothing, and then all at once.
         1 => Fault::Stall { who, span },
         // It serves from an old state, and then gets its entries in a burst or spread out.
         2 | 3 => {

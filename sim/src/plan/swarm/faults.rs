@@ -54,7 +54,7 @@ struct Mood {
 
 impl Mood {
     fn of(rng: &Rng, knobs: &Knobs, calm_from: Micros) -> Self {
-        let election = knobs.tick_ms * knobs.election_ticks * MS;
+        let election = knobs.election();
         let narrow = rng.chance(400_000);
         let kinds: Vec<u64> = if narrow {
             (0..rng.between(1, 3)).map(|_| rng.below(KINDS)).collect()
@@ -486,7 +486,7 @@ fn weather(rng: &Rng, knobs: &Knobs) -> Link {
         delay: (50, rng.log_between(1_000, knobs.tick_ms * MS * 3)),
         late: rate(500_000, 200_000),
         echoes: rate(300_000, 500_000),
-        echo_after: echo_after(rng, knobs.tick_ms * knobs.election_ticks * MS),
+        echo_after: echo_after(rng, knobs.election()),
         ..Link::default()
     }
 }

@@ -206,7 +206,7 @@ fn threads(rng: &Rng, knobs: &mut Knobs) {
     if rng.chance(150_000) {
         // Small stores stand for large ones: little is read at once, nothing is in memory, and a row takes long. All
         // keys take more than an election timeout then.
-        let election = knobs.tick_ms * knobs.election_ticks * MS;
+        let election = knobs.election();
         knobs.read = rng.between(election / 400, election / 100);
         let tuning = &mut knobs.tuning;
         (tuning.values_bytes_max, tuning.unread_bytes_max) = (1, 1);

@@ -20,7 +20,7 @@ pub(super) fn world(rng: &Rng, seed: u64, mut knobs: Knobs, stormy: Micros) -> S
     knobs.auth = feature == Feature::Auth;
     shrink_limits(rng, &mut knobs);
     knobs.certified = u32::from(knobs.auth && rng.chance(300_000));
-    let election = knobs.tick_ms * knobs.election_ticks * 1_000;
+    let election = knobs.election();
     // Leases last a second at least, and have to end while clients still use them.
     let busy = match feature {
         Feature::Leases | Feature::Turns => rng.between(2_000_000, 4_000_000),
@@ -42,7 +42,7 @@ pub(super) fn set_up_users_first(plan: &mut Plan, stormy: Micros) {
     let Some((admin, others)) = plan.clients.split_last_mut().filter(|_| knobs.auth) else { return };
     let setup = admin.iter().take_while(|step| !matches!(step.action, Action::Auth(AuthStep::Enable)));
     let commit = 3 * knobs.link.delay.1 + knobs.sync.1;
-    let elected = 2 * knobs.tick_ms * knobs.election_ticks * 1_000;
+    let elected = knobs.first_leader_by();
     let done = elected + setup.skip(1).map(|step| step.wait + commit).sum::<Micros>();
     let done = done.min(stormy - plan.calm_from);
     admin[0].wait = elected;

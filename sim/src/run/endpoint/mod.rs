@@ -9,10 +9,7 @@ mod stop;
 
 use kontiki::wire::etcdserverpb as pb;
 
-use super::{
-    availability::{election, is_steady, leads},
-    liveness::votes_and_serves,
-};
+use super::availability::leader_of_healthy;
 use crate::{
     base::{
         rng::Rng,
@@ -43,14 +40,13 @@ fn checks_one_server(plan: &Plan) -> bool {
 
 /// The last thing that happens in a run.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
-    let (voters, serve) = (world.voters(), votes_and_serves(world));
-    let is_whole = voters.iter().all(|voter| serve.contains(voter)) && world.excused().is_empty();
-    let Some((leader, _)) = leads(world).filter(|_| is_whole && is_steady(&plan.knobs)) else { return };
+    let Some((leader, _)) = leader_of_healthy(world) else { return };
+    let voters = world.voters();
     let check = Check {
         world,
         client: Client::new(world.clone(), CLIENT, CALL_TIMEOUT).as_root(),
         rng: Rng::of(plan.seed, "endpoint"),
-        election: election(&plan.knobs),
+        election: plan.knobs.election(),
         leader,
         followers: voters.iter().copied().filter(|voter| *voter != leader).collect(),
     };

@@ -29,7 +29,7 @@ const MIX: [(Worlds, u64, u64); 7] = [
     (Worlds::PowerLosses, 1_024, 509),
     (Worlds::Lives, 512, 253),
     (Worlds::Explored, 512, 381),
-    (Worlds::Managed, 256, 29),
+    (Worlds::Managed, 64, 29),
     (Worlds::Disasters, 64, 31),
     (Worlds::Large, 64, 0),
     (Worlds::Tiny, 8, 2),

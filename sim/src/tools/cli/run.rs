@@ -72,6 +72,9 @@ pub struct Run {
     /// Print which methods, request fields and enum values of the API the clients sent.
     #[arg(long)]
     reach: bool,
+    /// Name each seed that reaches all these events or excuses of the summary, on standard error.
+    #[arg(long, value_name = "EVENT")]
+    reaching: Vec<String>,
     /// Stop after this many CPU seconds.
     #[arg(long)]
     cpu_seconds: Option<u64>,
@@ -381,6 +384,9 @@ impl Run {
         let run = || once(self.swarm.driver(), &scenario);
         let mut verdict = run()?;
         verdict.took.0 += explored;
+        if !self.reaching.is_empty() && self.reaching.iter().all(|event| verdict.reaches(event)) {
+            eprintln!("seed {seed} reaches {:?}", self.reaching);
+        }
         if self.twice {
             verdict.violations.extend(differ(verdict.hash, run()?.hash));
         }
@@ -450,8 +456,15 @@ impl Run {
             text::table("events", totals.counts.iter().map(|(what, n)| (what.clone(), *n)));
             text::table("calls", totals.outcomes.iter().map(|(what, n)| (what.clone(), *n)));
         }
-        let used = totals.excuses.iter().filter(|(_, n)| **n > 0);
-        text::table("excuses", used.map(|(excuse, n)| (format!("{excuse:?}: {}", excuse.reason()), *n)));
+        for (title, withholds_fault) in
+            [("excuses: relaxed checks", false), ("excuses: withheld faults", true)]
+        {
+            let used = totals
+                .excuses
+                .iter()
+                .filter(|(excuse, n)| **n > 0 && excuse.withholds_fault() == withholds_fault);
+            text::table(title, used.map(|(excuse, n)| (format!("{excuse:?}: {}", excuse.reason()), *n)));
+        }
         if self.coverage {
             totals.coverage.print();
         }

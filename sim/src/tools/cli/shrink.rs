@@ -48,16 +48,12 @@ impl Shrink {
             Some(rule) => rules::is_broken(rule, &verdict.violations),
             None => verdict.is_clean(),
         } && self.reaching.iter().all(|event| verdict.reaches(event));
-        match (&rule, first.violations.first()) {
-            _ if !is_kept(&first) => anyhow::bail!("the run does not reach all of {:?}", self.reaching),
-            (Some(rule), Some(violation)) => {
-                println!("{} events break {rule}: {violation}", shrink::events(&scenario.plan))
-            }
-            _ if self.reaching.is_empty() => {
-                println!("nothing is wrong: there is nothing to shrink");
-                return Ok(ExitCode::from(2));
-            }
-            _ => {}
+        anyhow::ensure!(is_kept(&first), "the run does not reach all of {:?}", self.reaching);
+        if let Some(rule) = &rule {
+            println!("{} events break {rule}: {}", shrink::events(&scenario.plan), first.violations[0]);
+        } else if self.reaching.is_empty() {
+            println!("nothing is wrong: there is nothing to shrink");
+            return Ok(ExitCode::from(2));
         }
         let (began, budget) = (Instant::now(), Duration::from_secs(self.budget));
         let bar =

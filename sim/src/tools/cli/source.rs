@@ -87,6 +87,7 @@ impl SwarmArguments {
             Worlds::Disasters | Worlds::Managed | Worlds::Explored | Worlds::PowerLosses if is_fixed => {
                 Err("these worlds draw their members and faults: omit --members and --fair-weather")
             }
+            Worlds::Lives if is_fixed && self.worlds == Worlds::Mixed => Err("lives draw their own faults"),
             Worlds::Lives | Worlds::Managed | Worlds::Explored | Worlds::PowerLosses
                 if self.driver != Driver::Storm =>
             {
@@ -98,11 +99,10 @@ impl SwarmArguments {
 
     /// The kind of a seed's world, and how many seeds of that kind come before it.
     pub(super) fn kind(&self, seed: u64) -> (Worlds, u64) {
-        let is_standard = |kind| kind != Worlds::Lives || !self.fair_weather && self.members == 0;
         match self.worlds {
-            Worlds::Mixed => Worlds::of_mixed(seed, self.driver == Driver::Whole, |kind| {
-                self.is_possible(kind).is_ok() && is_standard(kind)
-            }),
+            Worlds::Mixed => {
+                Worlds::of_mixed(seed, self.driver == Driver::Whole, |kind| self.is_possible(kind).is_ok())
+            }
             kind => (kind, seed),
         }
     }

@@ -174,11 +174,10 @@ impl Scratch {
             .current_dir(self.tree())
             .env("CARGO_TARGET_DIR", &target)
             .env("RUSTFLAGS", "--cfg madsim")
-            // A patch changes few lines: in small units, most of what was compiled before it serves again. What is
-            // built so runs nearly as fast, and is built in a fifth of the time.
-            .env("CARGO_INCREMENTAL", "1")
-            .env("CARGO_PROFILE_SIM_CODEGEN_UNITS", "256")
-            .env("CARGO_PROFILE_SIM_DEBUG", "0")
+            .args(
+                ["kontiki", "judge", "sim"]
+                    .map(|own| format!("--config=profile.sim.package.{own}.debug=false")),
+            )
             .output()
             .context("run cargo")?;
         if !built.status.success() {

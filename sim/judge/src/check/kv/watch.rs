@@ -362,9 +362,10 @@ impl Walk<'_> {
             self.log.responses.iter().find_map(|(_, response)| response.header.as_ref()).map(|h| h.member_id);
         let lives =
             settings.calm_nodes.is_empty() || member.is_some_and(|id| settings.calm_nodes.contains(&id));
-        // The last checks of a run go on after its end, and may stop just when a watch has been created.
-        let is_after_the_end = self.log.responses.first().is_some_and(|(at, _)| *at > settings.ended);
-        if self.canceled || self.log.ended.is_some() || !lives || is_after_the_end {
+        // The history goes on after `ended`, with new faults. Liveness is judged as of that moment.
+        let is_open = self.log.responses.first().is_none_or(|(created, _)| *created <= settings.ended)
+            && self.log.ended.is_none_or(|closed| closed > settings.ended);
+        if self.canceled || !is_open || !lives {
             return;
         }
         self.unanswered(settings, calm.after(settings.settle_max), ahead);
