@@ -44,6 +44,9 @@ pub fn simulator(folder: &Path, places: &Places) -> anyhow::Result<Outcome> {
     let target = PathBuf::from(std::env::var("CARGO_TARGET_DIR")? + "-sim");
     let mut build = cargo(folder);
     build.args(["build", "--profile", "sim", "-p", "sim"]);
+    build.args(
+        ["kontiki", "judge", "sim"].map(|own| format!("--config=profile.sim.package.{own}.debug=false")),
+    );
     Ok(match run(build.env("CARGO_TARGET_DIR", &target).env("RUSTFLAGS", "--cfg madsim"), places)? {
         Outcome::Built(_) => {
             Outcome::Built(vec![Binary { name: "sim".into(), path: target.join("sim/sim") }])

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     fs,
+    os::unix::process::ExitStatusExt as _,
     path::Path,
     process::{Command, Output, Stdio},
     sync::{Mutex, mpsc},
@@ -15,8 +16,8 @@ use serde_json::Value;
 
 use crate::{Fate, compile::Binary};
 
-/// The exit code of `timeout` for a command that it had to end.
-const TIMED_OUT: i32 = 124;
+/// The signal that ends a process at its limit of CPU time.
+const SIGXCPU: i32 = 24;
 
 /// Gives each of the `mutants` to a run of so much CPU time, as many at once as there are cores, and passes its fate to `record`.
 pub fn judge(
@@ -40,7 +41,7 @@ pub fn judge(
         let output = run(simulator, &mutant.to_string(), budget)?;
         anyhow::Ok(match output.status.code() {
             Some(0) => Fate::Survives { passed: 1, of: 1 },
-            Some(TIMED_OUT) => Fate::TimedOut("the simulator".into()),
+            None if output.status.signal() == Some(SIGXCPU) => Fate::TimedOut("the simulator".into()),
             _ => Fate::Caught(describe(&output)),
         })
     };
@@ -54,10 +55,11 @@ pub fn judge(
     })
 }
 
-/// Runs seeds with the mutant that is `alive`. A seed that never ends gets five times the `budget`.
+/// Runs seeds with the mutant that is `alive`. A seed that never ends gets three times the `budget`, in CPU time, so
+/// that a busy machine does not raise the score. The simulator itself ends a run whose time stands still.
 fn run(simulator: &Binary, alive: &str, budget: Duration) -> anyhow::Result<Output> {
-    let mut command = Command::new("timeout");
-    command.arg((5 * budget.as_secs()).to_string()).arg(&simulator.path);
+    let mut command = Command::new("prlimit");
+    command.arg("--core=0").arg(format!("--cpu={}:", 3 * budget.as_secs())).arg(&simulator.path);
     command.args(["run", "--seeds", "0..", "--json", "--cpu-seconds", &budget.as_secs().to_string()]);
     command.env("MUTANT", alive).stderr(Stdio::null()).output().context("run the simulator")
 }
