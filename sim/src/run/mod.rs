@@ -337,6 +337,7 @@ async fn examine_early<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost) {
         () if world.has(Extra::Dense) => services::examine(world, plan).await,
         () if quiet::is_in_early(world, plan) => quiet::examine(world, plan).await,
         () if plan.changes_members() => {}
+        () if plan.knobs.read > 0 => availability::lead_under_load(world, plan).await,
         () if world.has(Extra::Divergence) => divergence::examine(world, plan).await,
         () if world.has(Extra::UnsafeRequests) => unsafe_requests::examine(world, plan).await,
         () if can_elect && damaged_leader::is_in(world) => damaged_leader::examine(world, plan).await,

@@ -7,7 +7,7 @@
 
 use kontiki::server::settings::Tuning;
 
-use super::{MS, SECOND, tiny};
+use super::{MS, SECOND, slow_rows, tiny};
 use crate::{
     base::{rng::Rng, units::Micros},
     plan::{
@@ -84,6 +84,17 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: Knobs, scripted: bool) -> Scena
     // The scripted checks need a healthy cluster, and this is the cheapest one.
     let has_check = scripted && rng.chance(if plan.knobs.members < 3 { 50_000 } else { 250_000 });
     options.extend(if has_check { draw(&CHECKS) } else { vec![Extra::Dense] });
+    if has_check && rng.chance(150_000) {
+        slow_rows(rng, &mut plan.knobs);
+    } else if scripted && rng.chance(30_000) {
+        // Backups overlap with each other, and with the clients' writes.
+        let (start, pause) = (plan.calm_from - busy, rng.between(busy / 16, busy / 2));
+        let backup =
+            |pause| Timed { at: start + rng.below(busy), what: Fault::Backup { who: Who::Leader, pause } };
+        plan.faults.extend([pause, pause, 1].map(backup));
+        plan.faults.sort_by_key(|fault| fault.at);
+        plan.knobs.tuning.backup_piece_bytes_max = 4_096;
+    }
     Scenario::new(plan, options.into_iter().chain([Extra::EarlyEnd]))
 }
 

@@ -204,14 +204,17 @@ fn threads(rng: &Rng, knobs: &mut Knobs) {
         knobs.stops = (often.0, rng.log_between(MS, often.1));
     }
     if rng.chance(150_000) {
-        // Small stores stand for large ones: little is read at once, nothing is in memory, and a row takes long. All
-        // keys take more than an election timeout then.
-        let election = knobs.election();
-        knobs.read = rng.between(election / 400, election / 100);
-        let tuning = &mut knobs.tuning;
-        (tuning.values_bytes_max, tuning.unread_bytes_max) = (1, 1);
-        tuning.chunk_keys_max = tuning.chunk_keys_max.min(4);
+        slow_rows(rng, knobs);
     }
+}
+
+/// Small stores stand for large ones: little is read at once, nothing is in memory, and a row takes long. All keys take more than an
+/// election timeout then.
+fn slow_rows(rng: &Rng, knobs: &mut Knobs) {
+    knobs.read = rng.between(knobs.election() / 400, knobs.election() / 100);
+    let tuning = &mut knobs.tuning;
+    (tuning.values_bytes_max, tuning.unread_bytes_max) = (1, 1);
+    tuning.chunk_keys_max = tuning.chunk_keys_max.min(4);
 }
 
 /// Now and then watches are to hear of their progress as often as members look at all, or more often.

@@ -281,6 +281,19 @@ impl Totals {
         text::table("worlds", self.kinds.iter().map(describe));
     }
 
+    /// Prints the excuses that were used: first the relaxed checks, then the withheld faults.
+    fn print_excuses(&self) {
+        for (title, withholds_fault) in
+            [("excuses: relaxed checks", false), ("excuses: withheld faults", true)]
+        {
+            let used = self
+                .excuses
+                .iter()
+                .filter(|(excuse, n)| **n > 0 && excuse.withholds_fault() == withholds_fault);
+            text::table(title, used.map(|(excuse, n)| (format!("{excuse:?}: {}", excuse.reason()), *n)));
+        }
+    }
+
     /// Simulated seconds for each second of a processor.
     fn speed(&self) -> f64 {
         self.simulated.as_secs_f64() / self.ran.as_secs_f64().max(1e-9)
@@ -456,15 +469,7 @@ impl Run {
             text::table("events", totals.counts.iter().map(|(what, n)| (what.clone(), *n)));
             text::table("calls", totals.outcomes.iter().map(|(what, n)| (what.clone(), *n)));
         }
-        for (title, withholds_fault) in
-            [("excuses: relaxed checks", false), ("excuses: withheld faults", true)]
-        {
-            let used = totals
-                .excuses
-                .iter()
-                .filter(|(excuse, n)| **n > 0 && excuse.withholds_fault() == withholds_fault);
-            text::table(title, used.map(|(excuse, n)| (format!("{excuse:?}: {}", excuse.reason()), *n)));
-        }
+        totals.print_excuses();
         if self.coverage {
             totals.coverage.print();
         }
