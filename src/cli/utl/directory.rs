@@ -34,7 +34,7 @@ pub(super) fn lock_directory(dir: &Path, operation: FlockOperation) -> Result<Op
     let fault = |error| Fault::io(format!("lock {}", dir.display()), error);
     let file = File::options().read(true).open(dir).map_err(fault)?;
     match flock(&file, operation) {
-        // A file system without locks must not prevent a salvage.
+        // On a file system without locks, the command works alone as far as it can tell.
         Ok(()) | Err(Errno::NOLCK | Errno::NOSYS | Errno::OPNOTSUPP) => Ok(Some(file)),
         Err(Errno::AGAIN) => Ok(None),
         Err(error) => Err(fault(error.into())),

@@ -39,7 +39,8 @@ pub fn salvage(flags: &Flags) -> Outcome {
     }
     let fault = |error| Fault::io(format!("write {}", output.display()), error);
     let place = OsDisk.place_of_new_file(output).map_err(fault)?;
-    let _turn = lock_directory(&place.with_file_name("."), FlockOperation::LockExclusive)?;
+    // A directory that may only be written can't be locked. That must not prevent a salvage.
+    let _turn = lock_directory(&place.with_file_name("."), FlockOperation::LockExclusive).ok();
     if output.exists() {
         return Err(failed(format!("{} already exists: specify a new file", output.display())));
     }
