@@ -1,6 +1,9 @@
 //! Counts what this member's writes in flight may add under each quota.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
 use bytes::Bytes;
 use tokio::sync::Notify;
@@ -17,6 +20,8 @@ use crate::{
 pub(super) struct QuotaWrites {
     by_prefix: Mutex<BTreeMap<Bytes, InFlight>>,
     pub released: Notify,
+    /// Set once this process has applied all that was committed when it started.
+    pub caught_up: OnceLock<()>,
 }
 
 #[derive(Default)]

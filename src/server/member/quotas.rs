@@ -50,6 +50,11 @@ impl<R: Runtime> Handle<R> {
         connection: &Connection,
         admit: impl Fn() -> F,
     ) -> Result<Admitted, WriteError> {
+        // While a member replays its log, its earlier writes count neither as used nor as in flight.
+        if self.shared.quota_writes.caught_up.get().is_none() {
+            self.catch_up().await?;
+            let _ = self.shared.quota_writes.caught_up.set(());
+        }
         let (mut has_caught_up, mut turn, mut compaction_checks) = (false, None, 0);
         loop {
             // The slot comes first, because a write may grow while it waits: an update may become a creation.
