@@ -57,6 +57,17 @@ pub(super) async fn comes_to_rest<H: Host>(world: &World<H>, plan: &Plan) -> boo
     rests
 }
 
+/// Waits until no member relays its clients. A member goes on with that for a while after it has recovered, and the scripted
+/// checks need healthy ones.
+pub(super) async fn wait_for_relays<H: Host>(world: &World<H>) {
+    let until = world.host.now() + WITHIN;
+    let relays = |member| world.net.has_relayed(member, world.host.now());
+    while world.host.now() < until && world.living().into_iter().any(relays) {
+        world.probe.count("relay: outlasted the faults");
+        world.host.sleep(LOOK_EVERY).await;
+    }
+}
+
 /// Whether each member that is counted on takes a write, has no lease left, and has done its background work.
 async fn is_idle<H: Host>(world: &World<H>, client: &Client<H>) -> bool {
     let members = votes_and_serves(world);

@@ -101,7 +101,12 @@ pub(super) async fn cut_off<H: Host>(
             Some(_) => continue,
             None => None,
         };
-        stream.fail_if("api/has-leader", streams::cut(&outages, ended, Time(leaderless_max), Time(slack)));
+        // A stream stays open while its member has a relay target.
+        let wrong = streams::cut(&outages, ended, Time(leaderless_max), Time(slack));
+        stream.fail_if(
+            "api/has-leader",
+            wrong.filter(|_| !Excuse::RelayedCall.applies(world.net.has_relayed(member, began))),
+        );
     }
     Some(())
 }

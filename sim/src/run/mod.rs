@@ -332,6 +332,9 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
 
 /// The last check of a run that ends early.
 async fn examine_early<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost) {
+    if world.has(Extra::Relay) {
+        early_end::wait_for_relays(world).await;
+    }
     let can_elect = !lost.disturbs_elections(plan);
     match () {
         () if world.has(Extra::Dense) => services::examine(world, plan).await,

@@ -4,7 +4,7 @@ use futures_util::future::join;
 use kontiki::wire::etcdserverpb as pb;
 
 use super::Check;
-use crate::{base::units::Address, drivers::host::Host, history::Call};
+use crate::{base::units::Address, drivers::host::Host, history::Call, plan::Extra};
 
 const KEY: &str = "endpoint/order";
 
@@ -24,7 +24,9 @@ impl<H: Host> Check<'_, H> {
         let stalled = if is_relayed { self.followers.clone() } else { vec![self.leader] };
         self.set_links(member, &stalled, |link| link.held = true);
         // A member that is not told when a client leaves takes the two writes for concurrent ones.
-        let patience = if self.rng.chance(500_000) || !H::CANCELS_CALLS {
+        // Unlike the shipped transport, the network of single messages reorders two proposals on the member's own link.
+        let may_reorder = !is_relayed && !self.world.has(Extra::Transport);
+        let patience = if self.rng.chance(500_000) || !H::CANCELS_CALLS || may_reorder {
             self.client.patience
         } else {
             self.rng.between(1, 2 * self.election)
