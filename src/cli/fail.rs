@@ -84,7 +84,7 @@ pub fn exec_text(program: &str, error: &io::Error) -> String {
 }
 
 /// Runs a command on a runtime of its own.
-pub fn block_on(command: impl Future<Output = Outcome>) -> Outcome {
+pub fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

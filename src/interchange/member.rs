@@ -37,10 +37,6 @@ pub struct NewMember {
 impl NewMember {
     /// Refuses a data directory or a WAL directory that is not empty.
     pub fn check_target(&self, disk: &impl Disk) -> Result<(), Fault> {
-        self.target(disk).map(drop)
-    }
-
-    fn target<'d, D: Disk>(&self, disk: &'d D) -> Result<Target<'d, D>, Fault> {
         let target = Target::new(disk, &self.data, self.wal.as_deref())?;
         if !target.is_data_dir_vacant() {
             let data = self.data.display().to_string();
@@ -51,7 +47,7 @@ impl NewMember {
                 let wal = wal.display().to_string();
                 Err(Fault::Refused(format!("wal-dir {wal:?} exists, and is not empty or could not be read")))
             }
-            _ => Ok(target),
+            _ => Ok(()),
         }
     }
 
@@ -83,10 +79,11 @@ pub(crate) fn make_member_with<D: Disk, B: Backend>(
     open: impl FnOnce(&Path) -> Result<B, Fault>,
     add: impl FnOnce(&Paths) -> std::io::Result<()>,
 ) -> Result<(), Fault> {
-    member.target(disk)?.fill(|staged| {
+    let write = |staged: &Paths| {
         build(disk, member, staged, source, open)?;
         add(staged).map_err(|error| Fault::io(format!("write to {}", staged.member.display()), error))
-    })
+    };
+    Target::new(disk, &member.data, member.wal.as_deref())?.fill(|| member.check_target(disk), write)
 }
 
 /// Writes the member's backend, WAL and snapshot file; durable on return.

@@ -6,6 +6,7 @@ pub(crate) mod device;
 mod disk;
 mod frames_file;
 pub(crate) mod index_file;
+pub(crate) mod lock_file;
 mod mem;
 mod mem_disk;
 #[cfg(not(madsim))]

@@ -19,13 +19,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Disk, DiskFile as _, OpenMode, Paths, SnapDb, sync_parent};
+use super::{Disk, DiskFile as _, OpenMode, Paths, SnapDb, lock_file::LockFile, sync_parent};
 use crate::error::Fault;
 
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// The file in `DATA/restore.part` whose lock tells a command at work from the remains of an interrupted one.
-const LOCK: &str = "lock";
+/// The file in the data directory whose lock tells a command at work from the remains of an interrupted one.
+const LOCK: &str = "restore.lock";
 
 /// Ends the name of a file while it is copied from another file system.
 const COPYING: &str = ".part";
@@ -63,28 +63,32 @@ impl<'d, D: Disk> Target<'d, D> {
         self.is_vacant(&self.paths.wal)
     }
 
-    /// Has `build` make a member in the paths that it gets, and puts that into place. The caller has checked that the
-    /// place is vacant. If this fails, it removes what it made. After a crash, the next call does that.
-    pub fn fill<T>(&self, build: impl FnOnce(&Paths) -> Result<T, Fault>) -> Result<T, Fault> {
+    /// Has `build` make a member in the paths that it gets, and puts that into place, unless `check_vacant` refuses. If this
+    /// fails, it removes what it made. After a crash, the next call does that.
+    pub fn fill<T>(
+        &self,
+        check_vacant: impl Fn() -> Result<(), Fault>,
+        build: impl FnOnce(&Paths) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        // An occupied directory does not even get the lock file.
+        check_vacant()?;
         let fault = |error| Fault::io(format!("create {}", self.paths.member.display()), error);
         let ancestors = self.directories().into_iter().flat_map(Path::ancestors);
         let missing: BTreeSet<_> =
             ancestors.filter(|dir| matches!(self.disk.exists(dir), Ok(false))).collect();
-        let Some(lock) = self.lock().transpose() else {
-            return Err(Fault::Refused(format!(
-                "another command is creating a member in {}",
-                self.paths.data.display()
-            )));
-        };
-        let filled = lock.and_then(|_lock| {
-            self.discard().map_err(fault)?;
-            let staged = self.stage()?;
-            let built = build(&staged)?;
-            self.publish(&staged).map_err(fault)?;
-            Ok(built)
+        let filled = self.lock().and_then(|_lock| {
+            // Another command may have finished since the first check.
+            check_vacant()?;
+            let filled = self.discard().map_err(fault).and_then(|()| {
+                let staged = self.stage()?;
+                let built = build(&staged)?;
+                self.publish(&staged).map_err(fault)?;
+                Ok(built)
+            });
+            // What can't be removed now does no harm. The first error is the one to report.
+            let _ = self.discard();
+            filled
         });
-        // What can't be removed now does no harm. The first error is the one to report.
-        let _ = self.discard().and_then(|()| self.disk.remove_dir_all(&self.paths.restoring));
         if filled.is_err() {
             for dir in missing.into_iter().rev() {
                 if self.disk.list(dir).is_ok_and(|names| names.is_empty()) {
@@ -95,12 +99,14 @@ impl<'d, D: Disk> Target<'d, D> {
         filled
     }
 
-    /// Takes the lock of the staging directories. None if another process has it.
-    fn lock(&self) -> Result<Option<D::File>, Fault> {
-        let fault = |error| Fault::io(format!("create {}", self.paths.data.display()), error);
-        self.disk.create_dir_all(&self.paths.restoring).map_err(fault)?;
-        let mut file = self.disk.open(&self.paths.restoring.join(LOCK), OpenMode::Create).map_err(fault)?;
-        Ok(file.try_lock().map_err(fault)?.then_some(file))
+    /// Keeps other commands out of the staging directories, or refuses if one is at work in them.
+    fn lock(&self) -> Result<LockFile<D>, Fault> {
+        let data = &self.paths.data;
+        let fault = |error| Fault::io(format!("create {}", data.display()), error);
+        self.disk.create_dir_all(data).map_err(fault)?;
+        LockFile::try_acquire(self.disk, &data.join(LOCK)).map_err(fault)?.ok_or_else(|| {
+            Fault::Refused(format!("another command is creating a member in {}", data.display()))
+        })
     }
 
     fn directories(&self) -> [&Path; 5] {
@@ -115,7 +121,7 @@ impl<'d, D: Disk> Target<'d, D> {
         let leads_on = |entry: PathBuf| self.directories().iter().any(|dir| dir.starts_with(&entry));
         names.iter().all(|name| {
             let entry = dir.join(name);
-            [LOST_AND_FOUND, Paths::RESTORING].contains(&name.as_str())
+            [LOST_AND_FOUND, Paths::RESTORING, LOCK].contains(&name.as_str())
                 || (dir == self.paths.data && is_kept(name))
                 || stranded.contains(&entry)
                 || self.disk.resolve(&entry).is_ok_and(leads_on)
@@ -144,20 +150,15 @@ impl<'d, D: Disk> Target<'d, D> {
         Ok(stranded)
     }
 
-    /// Removes the stranded files, and then the staging directories that identify them. The lock stays, with its directory.
+    /// Removes the stranded files, and then the staging directories that identify them.
     fn discard(&self) -> io::Result<()> {
         for file in self.stranded()? {
             self.disk.remove_file(&file)?;
             sync_parent(self.disk, &file)?;
         }
-        let Paths { wal, member, restoring, .. } = &self.paths;
-        for staging in [wal.join(Paths::RESTORING), member.join(Paths::RESTORING), restoring.join("member")] {
-            if staging == *restoring {
-                // The WAL's directory is the data directory, so its files are beside the lock.
-                let mut files =
-                    names(self.disk, &staging)?.into_iter().filter(|name| name != LOCK && name != "member");
-                files.try_for_each(|name| self.disk.remove_file(&staging.join(name)))?;
-            } else if self.disk.exists(&staging)? {
+        let Paths { wal, member, data, .. } = &self.paths;
+        for staging in [wal, member, data].map(|dir| dir.join(Paths::RESTORING)) {
+            if self.disk.exists(&staging)? {
                 self.disk.remove_dir_all(&staging)?;
             }
         }

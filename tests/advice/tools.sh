@@ -122,8 +122,10 @@ test_defrags_take_turns() {
     done
     stop 1
     for run in "${runs[@]}"; do wait "$run"; done
-    refused flock data1/member etcdutl --timeout 100ms defrag --data-dir data1
+    hold_lock data1/member/handover.lock
+    refused etcdutl --timeout 100ms defrag --data-dir data1
     has_text said "in use by a server or another defrag"
+    kill $!
     start_cluster 1
     [ "$(ctl 1 get key --print-value-only)" = value ]
 }
@@ -132,13 +134,26 @@ test_restore_leaves_a_running_restore_alone() {
     start_cluster 1
     ctl 1 snapshot save backup.db
     mkdir -p restored/restore.part/member
-    hold_lock restored/restore.part/lock
+    hold_lock restored/restore.lock
     refused etcdutl snapshot restore backup.db --data-dir restored
     has_text said "another command is creating a member"
     [ -d restored/restore.part/member ]
     kill $!
     eventually etcdutl snapshot restore backup.db --data-dir restored
     [ "$(ls restored)" = member ]
+}
+
+test_salvage_leaves_a_running_salvage_alone() {
+    start_cluster 1
+    stop 1
+    mkdir saved.db.salvage.part
+    hold_lock saved.db.salvage.lock
+    refused etcdutl salvage --data-dir data1 --output saved.db
+    has_text said "another command is writing saved.db"
+    [ -d saved.db.salvage.part ]
+    kill $!
+    eventually etcdutl salvage --data-dir data1 --output saved.db
+    [ "$(echo saved.db*)" = saved.db ]
 }
 
 test_commands_without_their_tool() {

@@ -1,14 +1,6 @@
 //! `import` and `export`: convert a stopped member's data directory from etcd to Kontiki, and back.
 
-use std::{
-    fs::File,
-    path::{Path, PathBuf},
-};
-
-use rustix::{
-    fs::{FlockOperation, flock},
-    io::Errno,
-};
+use std::path::{Path, PathBuf};
 
 use super::{member_paths, stopped::Stopped, verify::check_newest_snapshot, wal_dir};
 use crate::{
@@ -19,9 +11,9 @@ use crate::{
         progress,
     },
     error::Fault,
-    go, interchange,
+    interchange,
     server::takeover::convert,
-    storage::{Disk as _, OsDisk, placement::Target},
+    storage::{Disk as _, OsDisk, lock_file::LockFile, placement::Target},
 };
 
 /// Makes a failure with exit code 1.
@@ -29,54 +21,34 @@ pub fn failed(text: String) -> Failure {
     Failure::new(Exit::Error, text)
 }
 
-/// Locks the directory `dir` until the result is dropped. None if another command has it, and `operation` does not wait.
-pub(super) fn lock_directory(dir: &Path, operation: FlockOperation) -> Result<Option<File>, Fault> {
-    let fault = |error| Fault::io(format!("lock {}", dir.display()), error);
-    let file = File::options().read(true).open(dir).map_err(fault)?;
-    match flock(&file, operation) {
-        // On a file system without locks, the command works alone as far as it can tell.
-        Ok(()) | Err(Errno::NOLCK | Errno::NOSYS | Errno::OPNOTSUPP) => Ok(Some(file)),
-        Err(Errno::AGAIN) => Ok(None),
-        Err(error) => Err(fault(error.into())),
-    }
+/// A temporary directory with a fixed name, which one command has at a time. Dropping this removes it, also if old data was swapped
+/// into its place.
+pub struct Staging {
+    pub path: PathBuf,
+    _lock: LockFile<OsDisk>,
 }
 
-/// A temporary directory. Dropping this removes it, also if old data was swapped into its place.
-///
-/// Its name is fixed, so the caller has to hold its parent with [`lock_directory`].
-pub struct Staging(pub PathBuf);
-
 impl Staging {
-    /// Removes what an earlier try has left.
-    pub fn new(dir: &Path) -> Result<Self, Failure> {
-        Self::at(dir.join("handover.part"))
-    }
-
-    /// Makes an empty directory beside the file that is to be made in it.
-    pub fn beside(file: &Path) -> Result<Self, Failure> {
-        let mut path = file.as_os_str().to_owned();
-        path.push(".salvage.part");
-        let staging = Self::at(path.into())?;
-        OsDisk
-            .create_dir_all(&staging.0)
-            .map_err(|error| Fault::io(format!("create {}", staging.0.display()), error))?;
-        Ok(staging)
-    }
-
-    fn at(path: PathBuf) -> Result<Self, Failure> {
+    /// Takes the directory `path`, and empties it of what an interrupted command has left. None if another command has it.
+    pub fn try_new(path: PathBuf) -> Result<Option<Self>, Fault> {
+        let fault = |error| Fault::io(format!("create {}", path.display()), error);
+        let Some(lock) = LockFile::try_acquire(&OsDisk, &path.with_extension("lock")).map_err(fault)? else {
+            return Ok(None);
+        };
         if path.exists() {
             OsDisk
                 .remove_dir_all(&path)
-                .map_err(|error| failed(format!("remove {}: {}", path.display(), go::io_text(&error))))?;
+                .map_err(|error| Fault::io(format!("remove {}", path.display()), error))?;
         }
-        Ok(Self(path))
+        OsDisk.create_dir_all(&path).map_err(fault)?;
+        Ok(Some(Self { path, _lock: lock }))
     }
 }
 
 impl Drop for Staging {
     fn drop(&mut self) {
         // If this fails, the next try removes the directory.
-        let _ = OsDisk.remove_dir_all(&self.0);
+        let _ = OsDisk.remove_dir_all(&self.path);
     }
 }
 
@@ -95,16 +67,18 @@ pub fn export(flags: &Flags) -> Outcome {
         return Err(failed(format!("{} is not a Kontiki data directory", data.display())));
     }
     let target = Target::new(&OsDisk, output, None)?;
-    if !target.is_member_vacant() {
-        return Err(failed(format!("{} already contains a member", output.display())));
-    }
+    let check_vacant = || match target.is_member_vacant() {
+        true => Ok(()),
+        false => Err(Fault::Refused(format!("{} already contains a member", output.display()))),
+    };
+    check_vacant()?;
     let member = Stopped::open(&from)?;
     let meter = progress::meter();
     let step = meter.step("exporting", member.bytes());
     let log = member.log()?;
     check_newest_snapshot(&from, &log.snapshot_records)?;
     let tables = meter.count(member.flushed());
-    let handed = target.fill(|to| interchange::hand_over(&OsDisk, &from, to, &tables))?;
+    let handed = target.fill(check_vacant, |to| interchange::hand_over(&OsDisk, &from, to, &tables))?;
     drop(step);
     emit(format!("etcd can start on {}: {handed}.\n", output.display()).into())
 }

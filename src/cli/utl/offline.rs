@@ -9,7 +9,7 @@ use rustix::{
 
 use super::{
     alarms::warn_of_alarms,
-    directory::{Staging, failed, lock_directory},
+    directory::{Staging, failed},
     events::{self, Field},
     member_paths,
     stopped::Stopped,
@@ -57,6 +57,8 @@ fn kontikis_paths(flags: &Flags) -> Result<Paths, Failure> {
 }
 
 /// Whether a server holds the lock of the newest WAL segment or that of the backend. It takes and releases them one after the other.
+///
+/// Unlike `wal::check_unused`, this tries shared locks, which disturb no command that reads the directory.
 fn is_in_use(paths: &Paths) -> Result<bool, Failure> {
     let cannot =
         |error: std::io::Error| failed(format!("lock {}: {}", paths.wal.display(), go::io_text(&error)));
@@ -71,36 +73,35 @@ fn is_in_use(paths: &Paths) -> Result<bool, Failure> {
     }
 }
 
-/// Waits until no server uses the directory and no other `defrag` works in `parent`, and returns the lock of `parent`. A `timeout` of
-/// zero means no limit.
+/// Waits until no server uses the directory and no other `defrag` works in `parent`, and returns a staging directory there. A
+/// `timeout` of zero means no limit.
 ///
 /// It polls, because a running server moves on to new WAL segments, and to a new backend after a snapshot.
-fn wait_for_turn(paths: &Paths, parent: &Path, timeout: Duration) -> Result<Option<File>, Failure> {
-    let try_lock = || match lock_directory(parent, FlockOperation::NonBlockingLockExclusive)? {
-        Some(lock) if !is_in_use(paths)? => Ok::<_, Failure>(Some(lock)),
-        _ => Ok(None),
+fn wait_for_turn(paths: &Paths, parent: &Path, timeout: Duration) -> Result<Staging, Failure> {
+    let try_turn = || match is_in_use(paths)? {
+        true => Ok::<_, Failure>(None),
+        false => Ok(Staging::try_new(parent.join("handover.part"))?),
     };
-    let mut lock = try_lock()?;
-    if lock.is_some() {
-        return Ok(lock);
+    if let Some(staging) = try_turn()? {
+        return Ok(staging);
     }
     tell!(
         "waiting for etcd to close and release its lock on {:?}. To defrag a running etcd instance, omit --data-dir.",
         paths.backend.display().to_string()
     );
     let released = async {
-        while lock.is_none() {
+        loop {
             tokio::time::sleep(LOCK_POLL).await;
-            lock = try_lock()?;
+            if let Some(staging) = try_turn()? {
+                return Ok(staging);
+            }
         }
-        Ok(())
     };
     let limit = if timeout.is_zero() { Duration::MAX } else { timeout };
     let timed_out = |_| {
         failed(format!("timeout: {} is still in use by a server or another defrag", paths.data.display()))
     };
-    fail::block_on(async { tokio::time::timeout(limit, released).await.map_err(timed_out)? })?;
-    Ok(lock)
+    fail::block_on(async { tokio::time::timeout(limit, released).await.map_err(timed_out)? })
 }
 
 /// `defrag` writes the tables anew, without what was overwritten or deleted, and replaces the old ones.
@@ -111,7 +112,7 @@ pub fn defrag(flags: &Flags) -> Outcome {
     // If it is a link, the new files go to the disk that it leads to.
     let backend = OsDisk.resolve(&paths.backend).map_err(cannot_replace)?;
     let parent = backend.parent().unwrap_or(&paths.member);
-    let _turn = wait_for_turn(&paths, parent, flags.duration("timeout"))?;
+    let staging = wait_for_turn(&paths, parent, flags.duration("timeout"))?;
     let member = Stopped::open(&paths)?;
     // The old files are deleted, so they must hold nothing that is not copied.
     RocksBackend::check_manifest(&paths.backend)?;
@@ -128,8 +129,7 @@ pub fn defrag(flags: &Flags) -> Outcome {
         events::info("utl/offline.rs", message, &fields);
     };
     tell("defragmenting", old.size()?, old.size_in_use()?);
-    let staging = Staging::new(parent)?;
-    let new = open_tables(&staging.0)?;
+    let new = open_tables(&staging.path)?;
     for batch in Rows::new(&old.snapshot()?, BATCH_BYTES) {
         new.write(batch?)?;
     }
@@ -138,9 +138,9 @@ pub fn defrag(flags: &Flags) -> Outcome {
     let (size, used) = (new.size()?, new.size_in_use()?);
     drop(new);
     OsDisk
-        .give_to_owner_of(&backend, &staging.0)
-        .map_err(|error| failed(format!("chown {}: {}", staging.0.display(), go::io_text(&error))))?;
-    renameat_with(CWD, &staging.0, CWD, &backend, RenameFlags::EXCHANGE)
+        .give_to_owner_of(&backend, &staging.path)
+        .map_err(|error| failed(format!("chown {}: {}", staging.path.display(), go::io_text(&error))))?;
+    renameat_with(CWD, &staging.path, CWD, &backend, RenameFlags::EXCHANGE)
         .map_err(std::io::Error::from)
         .and_then(|()| OsDisk.sync_parent(&backend))
         .map_err(cannot_replace)?;

@@ -2,11 +2,9 @@
 
 use std::{fmt::Write as _, path::Path};
 
-use rustix::fs::FlockOperation;
-
 use super::{
     alarms::warn_of_alarms,
-    directory::{Staging, failed, lock_directory},
+    directory::{Staging, failed},
     log, member_paths,
 };
 use crate::{
@@ -39,23 +37,26 @@ pub fn salvage(flags: &Flags) -> Outcome {
     }
     let fault = |error| Fault::io(format!("write {}", output.display()), error);
     let place = OsDisk.place_of_new_file(output).map_err(fault)?;
-    // A directory that may only be written can't be locked. That must not prevent a salvage.
-    let _turn = lock_directory(&place.with_file_name("."), FlockOperation::LockExclusive).ok();
-    if output.exists() {
-        return Err(failed(format!("{} already exists: specify a new file", output.display())));
-    }
+    let check_new = || match output.exists() {
+        true => Err(failed(format!("{} already exists: specify a new file", output.display()))),
+        false => Ok(()),
+    };
+    check_new()?;
+    let scratch = Staging::try_new(place.with_added_extension("salvage.part"))?
+        .ok_or_else(|| failed(format!("another command is writing {}", output.display())))?;
+    // Another salvage may have finished since the first check.
+    check_new()?;
     let _lock = RocksBackend::lock_shared(&paths.backend)?;
     let log = wal::salvage(&OsDisk, &paths)?;
-    let scratch = Staging::beside(&place)?;
     let mut damage = log.damage.clone();
-    let Some(saved) = best(&paths, &log, &scratch.0, &mut damage) else {
+    let Some(saved) = best(&paths, &log, &scratch.path, &mut damage) else {
         return Err(failed(format!(
             "nothing can be salvaged from {}:\n{}",
             data.display(),
             damage.join("\n")
         )));
     };
-    let part = scratch.0.join("backup");
+    let part = scratch.path.join("backup");
     interchange::write_database(OsDisk.open(&part, OpenMode::Truncate).map_err(fault)?, &saved.tables)?;
     interchange::append_checksum(
         OsDisk.open(&part, OpenMode::Write).map_err(fault)?,

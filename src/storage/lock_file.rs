@@ -1,0 +1,64 @@
+//! A lock that keeps two commands from working on the same temporary files.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use rustix::io::Errno;
+
+use super::{Disk, DiskFile as _, OpenMode, remove_durably};
+
+/// An exclusive lock among processes. Dropping it removes its file; one that a crash has left is simply locked again.
+pub(crate) struct LockFile<D: Disk> {
+    disk: D,
+    path: PathBuf,
+    /// Closing either handle would release the lock.
+    _handles: [D::File; 2],
+}
+
+impl<D: Disk> LockFile<D> {
+    /// Creates and locks the file `path`. None if another process has the lock. On a file system without locks it always succeeds.
+    pub fn try_acquire(disk: &D, path: &Path) -> io::Result<Option<Self>> {
+        let mut locked = disk.open(path, OpenMode::Create)?;
+        let is_locked = locked.try_lock().or_else(|error| match Errno::from_io_error(&error) {
+            Some(Errno::NOLCK | Errno::NOSYS | Errno::OPNOTSUPP) => Ok(true),
+            _ => Err(error),
+        })?;
+        if !is_locked {
+            return Ok(None);
+        }
+        // The previous holder may have removed the file after it was opened here. A lock on that file would exclude nobody.
+        let named = match disk.open(path, OpenMode::Read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            named => named?,
+        };
+        let is_in_place = named.identity() == locked.identity();
+        Ok(is_in_place.then(|| Self { disk: disk.clone(), path: path.to_owned(), _handles: [locked, named] }))
+    }
+}
+
+impl<D: Disk> Drop for LockFile<D> {
+    fn drop(&mut self) {
+        // The handles are closed after this, so the file is never removed under another holder.
+        let _ = remove_durably(&self.disk, &self.path);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::MemDisk;
+
+    #[test]
+    fn the_lock_has_one_holder_and_leaves_no_file() -> io::Result<()> {
+        let (disk, path) = (MemDisk::new(), Path::new("lock"));
+        let held = LockFile::try_acquire(&disk, path)?;
+        assert!(held.is_some() && LockFile::try_acquire(&disk, path)?.is_none());
+        assert!(disk.exists(path)?, "a refused process leaves the holder's file alone");
+        drop(held);
+        assert!(!disk.exists(path)?);
+        assert!(LockFile::try_acquire(&disk, path)?.is_some());
+        Ok(())
+    }
+}
