@@ -5,6 +5,7 @@
 
 use std::{
     future::Future,
+    ops::RangeInclusive,
     panic::AssertUnwindSafe,
     path::Path,
     sync::{Arc, OnceLock},
@@ -32,6 +33,10 @@ use crate::{
     storage::{OsDisk, Paths, RocksBackend, RocksOptions, SyncOption},
     types::{ClusterId, Instant, NodeId},
 };
+
+/// The sizes that a memtable of the revisions may have. Larger ones make nothing faster, and take longer to flush. Smaller ones make
+/// too many files.
+const MEMTABLE_BYTES: RangeInclusive<usize> = 2 << 20..=64 << 20;
 
 /// The runtime of production.
 #[derive(Clone)]
@@ -84,15 +89,16 @@ impl Production {
         Self { reported_version, ..self }
     }
 
+    /// The size of a memtable of the revisions in a large store. Three of them fill their share of the memory budget.
+    pub(super) fn memtable_bytes_max(&self) -> usize {
+        (self.memory.share(Part::Memtables) / 3).clamp(*MEMTABLE_BYTES.start(), *MEMTABLE_BYTES.end())
+    }
+
     pub(super) fn rocks_options(&self) -> RocksOptions {
-        // Larger memtables make nothing faster, and take longer to flush. Smaller ones make too many files.
-        // A large store doubles this size, and then three memtables fill their share.
-        const WRITE_BUFFER_MAX: usize = 32 << 20;
-        const WRITE_BUFFER_MIN: usize = 2 << 20;
         RocksOptions {
             block_cache_max: self.memory.share(Part::BlockCache),
-            write_buffer_max: (self.memory.share(Part::Memtables) / 6)
-                .clamp(WRITE_BUFFER_MIN, WRITE_BUFFER_MAX),
+            // Memtables start at half their size, which saves memory while the store is small.
+            write_buffer_max: (self.memtable_bytes_max() / 2).max(*MEMTABLE_BYTES.start()),
             open_files_max: table_files_max(),
             ..RocksOptions::default()
         }

@@ -75,7 +75,7 @@ impl StorageWatch {
         let (tables, store) = (state.tables(), state.store());
         tables.check_present()?;
         tables.check()?;
-        if let Err(error) = tables.grow_memtables() {
+        if let Err(error) = tables.grow_memtables(handle.runtime().memtable_bytes_max()) {
             tracing::warn!(%error, "failed to enlarge the memtables");
         }
         let quota = handle.settings().limits.quota_bytes_max;

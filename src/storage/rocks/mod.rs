@@ -68,7 +68,7 @@ struct Inner {
     rewrites: Mutex<Rewrites>,
     /// Whether newer tables have replaced these.
     replaced: AtomicBool,
-    /// Whether [`RocksBackend::grow_memtables`] has doubled the memtables.
+    /// Whether [`RocksBackend::grow_memtables`] has enlarged the memtables.
     has_grown: AtomicBool,
 }
 
@@ -182,13 +182,13 @@ impl RocksBackend {
         })
     }
 
-    /// Doubles the memtables of the revisions, once, if the store is large. Each memtable becomes a file, and reads are much slower when
-    /// not all files can stay open. A small store saves the memory instead.
-    pub(crate) fn grow_memtables(&self) -> Result<(), Fault> {
-        let bytes = self.inner.shared.options.write_buffer_max;
-        let is_large = self.size_in_use()? >= LARGE_STORE_MEMTABLES * bytes as u64;
+    /// Enlarges the memtables of the revisions to `bytes`, once, if the store is large. Each memtable becomes a file, and reads are much
+    /// slower when not all files can stay open. A small store saves the memory instead.
+    pub(crate) fn grow_memtables(&self, bytes: usize) -> Result<(), Fault> {
+        let initial = self.inner.shared.options.write_buffer_max;
+        let is_large = self.size_in_use()? >= LARGE_STORE_MEMTABLES * initial as u64;
         if is_large && !self.inner.has_grown.swap(true, Ordering::Relaxed) {
-            self.inner.database().set_memtable_bytes(2 * bytes)?;
+            self.inner.database().set_memtable_bytes(bytes)?;
         }
         Ok(())
     }
@@ -428,7 +428,7 @@ mod tests {
             let mut batch = Batch::default();
             batch.put(Table::Rev, row.to_be_bytes().to_vec(), vec![0; ROW_BYTES]);
             backend.write(batch)?;
-            backend.grow_memtables()?;
+            backend.grow_memtables(2 * options.write_buffer_max)?;
             rows_in_memtable.push(backend.inner.database().sum(properties::NUM_ENTRIES_ACTIVE_MEM_TABLE)?);
         }
         let grown_at = rows_in_memtable.iter().position(|rows| *rows > 3 * MEMTABLE_ROWS / 2);
