@@ -57,15 +57,19 @@ pub(super) async fn comes_to_rest<H: Host>(world: &World<H>, plan: &Plan) -> boo
     rests
 }
 
-/// Waits until no member relays its clients. A member goes on with that for a while after it has recovered, and the scripted
-/// checks need healthy ones.
-pub(super) async fn wait_for_relays<H: Host>(world: &World<H>) {
+/// Waits until no member relays its clients, and returns whether that has come about. A member goes on relaying for a while after it
+/// has recovered, and the scripted checks need healthy ones.
+pub(super) async fn relays_end<H: Host>(world: &World<H>) -> bool {
     let until = world.host.now() + WITHIN;
     let relays = |member| world.net.has_relayed(member, world.host.now());
-    while world.host.now() < until && world.living().into_iter().any(relays) {
+    while world.living().into_iter().any(relays) {
+        if Excuse::UnfinishedCheck.applies(world.host.now() >= until) {
+            return false;
+        }
         world.probe.count("relay: outlasted the faults");
         world.host.sleep(LOOK_EVERY).await;
     }
+    true
 }
 
 /// Whether each member that is counted on takes a write, has no lease left, and has done its background work.

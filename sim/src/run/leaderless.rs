@@ -101,12 +101,12 @@ pub(super) async fn cut_off<H: Host>(
             Some(_) => continue,
             None => None,
         };
-        // A stream stays open while its member has a relay target.
-        let wrong = streams::cut(&outages, ended, Time(leaderless_max), Time(slack));
-        stream.fail_if(
-            "api/has-leader",
-            wrong.filter(|_| !Excuse::RelayedCall.applies(world.net.has_relayed(member, began))),
-        );
+        let (max, slack) = (Time(leaderless_max), Time(slack));
+        // A stream may stay open while its member has a relay target. That is no reason to end it early.
+        let may_be_late =
+            !streams::is_early(&outages, ended, max, slack) && world.net.has_relayed(member, began);
+        let wrong = streams::cut(&outages, ended, max, slack);
+        stream.fail_if("api/has-leader", wrong.filter(|_| !Excuse::RelayedCall.applies(may_be_late)));
     }
     Some(())
 }

@@ -332,8 +332,8 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
 
 /// The last check of a run that ends early.
 async fn examine_early<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost) {
-    if world.has(Extra::Relay) {
-        early_end::wait_for_relays(world).await;
+    if world.has(Extra::Relay) && !early_end::relays_end(world).await {
+        return;
     }
     let can_elect = !lost.disturbs_elections(plan);
     match () {

@@ -5,7 +5,7 @@
 use std::{cell::RefCell, collections::BTreeMap};
 
 macro_rules! excuses {
-    ($($name:ident: $reason:literal,)*) => {
+    ($($name:ident $($withheld:ident)?: $reason:literal,)*) => {
         /// A check that is not made in full, or a fault that is not injected.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[non_exhaustive]
@@ -21,6 +21,13 @@ macro_rules! excuses {
             pub const fn key(self) -> &'static str {
                 match self {
                     $(Self::$name => concat!("excuse: ", stringify!($name)),)*
+                }
+            }
+
+            /// Whether it holds a fault back. All other excuses relax a check.
+            pub fn withholds_fault(self) -> bool {
+                match self {
+                    $(Self::$name => stringify!($($withheld)?) == "withholds",)*
                 }
             }
 
@@ -139,18 +146,18 @@ excuses! {
     RestoreInsideBatch: "leases and users are known only at the ends of batches",
 
     // Faults that are held back.
-    KeepMajority: "a majority must keep its data and stay up; disasters go beyond that",
-    KeepWalEnd: "damage spares the newest WAL batch, where it looks like a crash; disasters do not",
-    AlreadyDamaged: "a damaged member is not damaged again, promoted or forced, and its peers don't move",
-    RareChecks: "with the default interval, no check would find hidden damage within the run",
-    OneOperator: "another operator is changing this member, or the run has only one operator",
-    UnknownToPeers: "a member can't move or lose its disk before its peers have learned of each other",
-    NoTakeover: "etcd would not have left this directory, or lacks its checkpoints or v2 keys",
-    NoForcedCopy: "the member or copy to be forced is not admitted yet, is removed, or has a damaged snapshot file",
-    OthersStopped: "a forced member refuses only the members that it knows, and gives way to those of another history",
-    NoRevival: "members are removed to bootstrap again only if all serve one history, and a sound one can stay",
-    UnreachedPeers: "a member that is forced in error begins a second cluster unless it reaches its peers",
-    NoFaultsForPods: "pods that have all lost their volumes bootstrap anew unless a peer reaches them",
+    KeepMajority withholds: "a majority must keep its data and stay up; disasters go beyond that",
+    KeepWalEnd withholds: "damage spares the newest WAL batch, where it looks like a crash; disasters do not",
+    AlreadyDamaged withholds: "a damaged member is not damaged again, promoted or forced, and its peers don't move",
+    RareChecks withholds: "with the default interval, no check would find hidden damage within the run",
+    OneOperator withholds: "another operator is changing this member, or the run has only one operator",
+    UnknownToPeers withholds: "a member can't move or lose its disk before its peers have learned of each other",
+    NoTakeover withholds: "etcd would not have left this directory, or lacks its checkpoints or v2 keys",
+    NoForcedCopy withholds: "the member or copy to be forced is not admitted yet, is removed, or has a damaged snapshot file",
+    OthersStopped withholds: "a forced member refuses only the members that it knows, and gives way to those of another history",
+    NoRevival withholds: "members are removed to bootstrap again only if all serve one history, and a sound one can stay",
+    UnreachedPeers withholds: "a member that is forced in error begins a second cluster unless it reaches its peers",
+    NoFaultsForPods withholds: "pods that have all lost their volumes bootstrap anew unless a peer reaches them",
 
     // New excuses come last, so that the released ones keep their numbers.
     RelayedCall: "another member may have served the call, so its own member's state does not judge the response",
@@ -163,11 +170,6 @@ thread_local! {
 }
 
 impl Excuse {
-    /// Whether it holds a fault back. All other excuses relax a check.
-    pub fn withholds_fault(self) -> bool {
-        (Self::KeepMajority..=Self::NoFaultsForPods).contains(&self)
-    }
-
     /// Counts one use of the excuse.
     pub fn count(self) {
         COUNTS.with_borrow_mut(|counts| *counts.entry(self).or_default() += 1);

@@ -74,12 +74,30 @@ pub fn cut(
     leaderless_max: Micros,
     slack: Micros,
 ) -> Option<String> {
-    /// Timers round to milliseconds.
-    const ROUNDING: Micros = Micros::from_millis(2);
     let due = |from: Micros| from.after(leaderless_max);
     let long = outages.iter().find(|(from, to)| due(*from).after(slack).after(slack) <= *to);
     let late =
         long.is_some_and(|(from, _)| ended.is_none_or(|ended| ended > due(*from).after(slack).after(slack)));
+    (late || is_early(outages, ended, leaderless_max, slack)).then(|| {
+        let ended = ended.map_or("did not end".to_owned(), |at| format!("ended at {at}"));
+        let outages: Vec<String> = outages.iter().map(|(from, to)| format!("from {from} to {to}")).collect();
+        format!(
+            "it may go {leaderless_max} without a leader, had none {}, and {ended}",
+            outages.join(" and ")
+        )
+    })
+}
+
+/// Whether such a stream has ended before any outage had lasted for `leaderless_max`. The arguments are those of [`cut`].
+#[doc(hidden)]
+pub fn is_early(
+    outages: &[(Micros, Micros)],
+    ended: Option<Micros>,
+    leaderless_max: Micros,
+    slack: Micros,
+) -> bool {
+    /// Timers round to milliseconds.
+    const ROUNDING: Micros = Micros::from_millis(2);
     let mut merged: Vec<(Micros, Micros)> = Vec::new();
     for &(from, to) in outages {
         match merged.last_mut() {
@@ -87,14 +105,7 @@ pub fn cut(
             _ => merged.push((from, to)),
         }
     }
-    let early = ended
-        .is_some_and(|ended| merged.iter().all(|(from, to)| due(*from) > ended.min(*to).after(ROUNDING)));
-    (late || early).then(|| {
-        let ended = ended.map_or("did not end".to_owned(), |at| format!("ended at {at}"));
-        let outages: Vec<String> = outages.iter().map(|(from, to)| format!("from {from} to {to}")).collect();
-        format!(
-            "it may go {leaderless_max} without a leader, had none {}, and {ended}",
-            outages.join(" and ")
-        )
+    ended.is_some_and(|ended| {
+        merged.iter().all(|(from, to)| from.after(leaderless_max) > ended.min(*to).after(ROUNDING))
     })
 }
