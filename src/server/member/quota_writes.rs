@@ -11,15 +11,18 @@ use tokio::sync::Notify;
 use super::quota_rules::{Excess, fits_share};
 use crate::{
     mvcc::{Amount, Growth, QUOTAS_MAX},
+    raft::{Entry, Payload},
     server::api::{Connection, Permit, Pool, Resource},
     sync::{Mutex, lock},
+    types::Index,
 };
 
 /// This member's writes in flight under the prefixes with quotas.
-#[derive(Default)]
 pub(super) struct QuotaWrites {
     by_prefix: Mutex<BTreeMap<Bytes, InFlight>>,
     pub released: Notify,
+    /// The index of the last command that the WAL had when this process started.
+    pub replay_end: Index,
     /// Set once this process has applied all that was committed when it started.
     pub caught_up: OnceLock<()>,
 }
@@ -79,6 +82,13 @@ pub(super) enum Obstacle {
 }
 
 impl QuotaWrites {
+    /// For a member that starts with this `log`.
+    pub fn new(log: &[Entry]) -> Self {
+        let last_command = log.iter().rfind(|entry| matches!(entry.payload, Payload::Command(_)));
+        let replay_end = last_command.map_or(Index(0), |entry| entry.index);
+        Self { by_prefix: Mutex::default(), released: Notify::new(), replay_end, caught_up: OnceLock::new() }
+    }
+
     /// Under how many prefixes a write is counted as in flight, or has its turn.
     #[cfg(feature = "internals")]
     pub fn reservations(&self) -> usize {

@@ -186,7 +186,7 @@ impl<R: Runtime> Handle<R> {
         }
         let price = || fixed + write_cost::of_visits(self.shared.state().store(), &entry.command);
         let admit = || self.admit(&entry.user, &request.connection, price);
-        if !self.shared.state().store().has_quotas() || request.skips_prefix_quotas {
+        if request.skips_prefix_quotas || !self.may_meet_quotas(&entry.command) {
             return Ok(admit().await?);
         }
         Box::pin(self.in_time(self.within_quotas(entry, &request.connection, admit))).await?

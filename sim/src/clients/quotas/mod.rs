@@ -144,7 +144,15 @@ impl<H: Host> Quotas<H> {
             return self.client.call(member, delete).await.reply().map(drop);
         }
         let process = world.process(member);
-        let has_quota = internals::quotas(&world.handle(member)?).iter().any(|quota| quota.0 == STEADY);
+        let handle = world.handle(member)?;
+        let (id, knows_quota) =
+            (handle.header().member, internals::quotas(&handle).iter().any(|quota| quota.0 == STEADY));
+        drop(handle);
+        let has_quota = {
+            let bound = &mut lock(&self.record).bound;
+            bound.extend(knows_quota.then_some(id));
+            bound.contains(&id)
+        };
         let value = format!("quota {number:012}").into();
         self.client
             .call(member, pb::PutRequest { key: key(number), value, ..Default::default() })

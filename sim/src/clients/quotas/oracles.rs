@@ -16,6 +16,7 @@ use kontiki::{
     server::api::MemberApi as _,
     storage::MemBackend,
     table::{Scan, Table, Tables as _},
+    types::NodeId,
 };
 use prost::Message as _;
 
@@ -64,6 +65,8 @@ pub(super) struct Record {
     pub changes: Vec<Change>,
     /// The keys of acknowledged puts whose member had the steady quota.
     pub admitted: BTreeSet<Bytes>,
+    /// The members that have applied the steady quota. It binds them after a restart, too, while they replay their logs.
+    pub bound: BTreeSet<NodeId>,
 }
 
 impl Record {
