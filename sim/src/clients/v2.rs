@@ -267,12 +267,15 @@ impl<H: Host> Clients<'_, H> {
             world.host.sleep(READ_EVERY).await;
             matches!(written, Some(Ok(_)))
         };
-        tokio::select! {
-            biased;
-            _ = join_all((0..CLIENTS).map(|number| self.call_at(number, leader, watch.clone()))) => {}
-            true = write => if world.term(leader) == term {
-                world.fail(format!("v2/watch: a write at member {leader} has not woken all its watchers"));
-            }
+        let watches = join_all((0..CLIENTS).map(|number| self.call_at(number, leader, watch.clone())));
+        let mut are_woken = false;
+        let watching = async {
+            are_woken = watches.await.iter().all(Option::is_some);
+            std::future::pending().await
+        };
+        let is_written = tokio::select! { biased; never = watching => never, written = write => written };
+        if is_written && !are_woken && world.term(leader) == term {
+            world.fail(format!("v2/watch: a write at member {leader} has not woken all its watchers"));
         }
     }
 
