@@ -1,6 +1,6 @@
 //! The simulator's command: `run`, `replay`, and the tools for a failing seed.
 
-use std::process::ExitCode;
+use std::{process::ExitCode, sync::Arc};
 
 use clap::{Parser, Subcommand};
 use sim::tools::{cli, managed::Managed};
@@ -24,6 +24,9 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    // Ends quietly when the reader of the output has left, as `head` does. Rust would ignore the signal, and panic.
+    let _ =
+        signal_hook::flag::register_conditional_default(signal_hook::consts::SIGPIPE, Arc::new(true.into()));
     let done = match Arguments::parse().command {
         Command::Plans(command) => command.execute(),
         Command::Explore(explore) => explore.execute(),
