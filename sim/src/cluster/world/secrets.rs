@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use kontiki::server::settings::{Bcrypt, PasswordHasher, TokenSigner};
+use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::base::lock::lock;
 
@@ -22,22 +23,33 @@ impl TokenSigner for PlainSigner {
     }
 }
 
-/// Bcrypt, at the least cost that it has, which remembers what it has hashed: to compare takes as long as to hash, and
-/// is done more often. What is stored is what members store.
+/// Stands in for bcrypt, which would take a tenth of a dense world's time, and tells the oracles the password of each hash that it
+/// makes. Its hashes are as long as bcrypt's. Those that clients send are real, and are compared by bcrypt.
 #[derive(Debug, Default)]
 pub(super) struct Remembering(pub Mutex<BTreeMap<String, String>>);
 
-const BCRYPT: Bcrypt = Bcrypt(4);
+const PREFIX: &str = "$simulation$";
+
+fn quick_hash(password: &str, salt: u64) -> String {
+    format!("{PREFIX}{salt:016x}{:032x}", xxh3_128_with_seed(password.as_bytes(), salt))
+}
+
+/// The salt of a hash, unless it is bcrypt's.
+fn salt_of(hash: &[u8]) -> Option<u64> {
+    u64::from_str_radix(str::from_utf8(hash).ok()?.strip_prefix(PREFIX)?.get(..16)?, 16).ok()
+}
 
 impl PasswordHasher for Remembering {
     fn hash(&self, password: &str, salt: [u8; 16]) -> String {
-        let hash = BCRYPT.hash(password, salt);
+        let hash = quick_hash(password, u128::from_be_bytes(salt) as u64);
         lock(&self.0).insert(hash.clone(), password.to_owned());
         hash
     }
 
     fn matches(&self, password: &str, hash: &[u8]) -> bool {
-        let known = std::str::from_utf8(hash).ok().and_then(|hash| lock(&self.0).get(hash).cloned());
-        known.map_or_else(|| BCRYPT.matches(password, hash), |known| known == password)
+        match salt_of(hash) {
+            Some(salt) => quick_hash(password, salt).as_bytes() == hash,
+            None => Bcrypt(4).matches(password, hash),
+        }
     }
 }
