@@ -75,7 +75,7 @@ pub enum Extra {
     /// The run is repeated with a power loss at each disk operation of each restarted member. Takeovers and restores lose
     /// power at each of their operations, too.
     EveryPowerLoss,
-    /// The run exercises the state machine and the API alone. It ends without the checks of elections and failovers.
+    /// The run exercises one part of the server. It tries no power losses on copies, and ends without the costly scripted checks.
     Dense,
     /// A run that ends early has clients of the v2 API.
     V2,

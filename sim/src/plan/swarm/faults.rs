@@ -105,7 +105,18 @@ impl Mood {
 
 /// The faults of a run, by time.
 pub fn faults(rng: &Rng, knobs: &Knobs, calm_from: Micros) -> Vec<Timed<Fault>> {
-    let mood = Mood::of(rng, knobs, calm_from);
+    draw(rng, knobs, calm_from, Mood::of(rng, knobs, calm_from), RUSHES_MAX)
+}
+
+/// Faults of one to four kinds that come every election timeout or two, with few request bursts.
+pub(super) fn concentrated(rng: &Rng, knobs: &Knobs, calm_from: Micros) -> Vec<Timed<Fault>> {
+    let growth = GROWTH.into_iter().filter(|_| knobs.members < 3);
+    let kinds = (0..rng.between(1, 4)).map(|_| rng.below(KINDS)).chain(growth).collect();
+    let pause = rng.log_between(knobs.election() / 2, 2 * knobs.election());
+    draw(rng, knobs, calm_from, Mood { kinds, pause, rush: 0, ..Mood::of(rng, knobs, calm_from) }, 2)
+}
+
+fn draw(rng: &Rng, knobs: &Knobs, calm_from: Micros, mood: Mood, rushes_max: usize) -> Vec<Timed<Fault>> {
     let mut faults = Vec::new();
     if mood.kinds.is_empty() {
         return faults;
@@ -130,14 +141,14 @@ pub fn faults(rng: &Rng, knobs: &Knobs, calm_from: Micros) -> Vec<Timed<Fault>> 
             // With a burst of its own, a fault needs no other.
             let presses = matches!(what, Fault::Rush { .. });
             let pressed = !presses && rng.chance(mood.rush);
-            if rushes == RUSHES_MAX && presses {
+            if rushes == rushes_max && presses {
                 continue;
             }
-            if rushes < RUSHES_MAX && pressed {
+            if rushes < rushes_max && pressed {
                 // Before it, so that both mean the same member.
                 faults.push(Timed { at: at + after, what: rush(rng, &mood, target(&what)) });
             }
-            rushes = RUSHES_MAX.min(rushes + usize::from(presses || pressed));
+            rushes = rushes_max.min(rushes + usize::from(presses || pressed));
             faults.push(Timed { at: at + after + 1, what });
         }
     }

@@ -3,6 +3,7 @@
 //! **Swarm testing**: each run has its own mix. Of all kinds of faults, steps and options a run takes a drawn few, with
 //! drawn rates, since much that is rare shows only where something else is missing or frequent.
 
+mod consensus;
 mod dense;
 mod faults;
 mod mutate;
@@ -105,6 +106,13 @@ impl Swarm {
         let rng = Rng::of(seed, "dense");
         let members = if self.members > 0 { self.members } else { *rng.pick(&[1, 1, 1, 3, 3]) };
         dense::world(&rng, seed, knobs(&rng, members), !self.fair_weather)
+    }
+
+    /// The consensus world of a seed: a short run of Raft, membership and storage, in which clients cost little.
+    pub(crate) fn consensus(&self, seed: u64) -> Scenario {
+        let rng = Rng::of(seed, "consensus");
+        let members = if self.members > 0 { self.members } else { *rng.pick(&[1, 2, 3, 3, 3, 3, 3, 5]) };
+        consensus::world(&rng, seed, knobs(&rng, members), !self.fair_weather)
     }
 
     /// A run that is repeated with a power loss at each disk operation of a procedure. By `turn`, that is a snapshot install, a

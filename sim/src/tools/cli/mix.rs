@@ -7,6 +7,8 @@ pub(super) enum Worlds {
     Mixed,
     /// Very short runs of the state machine and the API, in which consensus costs little.
     Dense,
+    /// Short runs of Raft, membership and storage under frequent faults, in which clients cost little.
+    Consensus,
     /// Short runs in which all clients use the same few things, under any fault.
     Tiny,
     /// Long runs with many keys and features.
@@ -25,7 +27,7 @@ pub(super) enum Worlds {
 
 /// A seed is of the first kind with `seed % period == remainder`, or else dense. The periods give each kind the share of the CPU time
 /// that `docs/reference/simulator.md` states; `sim run` prints the shares.
-const MIX: [(Worlds, u64, u64); 7] = [
+const MIX: [(Worlds, u64, u64); 8] = [
     (Worlds::PowerLosses, 1_024, 509),
     (Worlds::Lives, 512, 253),
     (Worlds::Explored, 512, 381),
@@ -33,6 +35,7 @@ const MIX: [(Worlds, u64, u64); 7] = [
     (Worlds::Disasters, 64, 31),
     (Worlds::Large, 64, 0),
     (Worlds::Tiny, 8, 2),
+    (Worlds::Consensus, 8, 4),
 ];
 
 /// The same on madsim, where the others are tiny. That driver adds the network, which a dense world hardly uses.

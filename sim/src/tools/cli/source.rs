@@ -130,6 +130,7 @@ impl SwarmArguments {
         let swarm = self.swarm();
         let mut scenario = match self.kind(seed) {
             (Worlds::Mixed | Worlds::Dense, _) => swarm.dense(seed),
+            (Worlds::Consensus, _) => swarm.consensus(seed),
             (Worlds::Tiny | Worlds::Explored, _) => swarm.tiny(seed),
             (Worlds::Large, _) => Scenario::drawn(swarm.plan(seed)),
             (Worlds::Disasters, _) => swarm.disaster(seed),

@@ -1,0 +1,73 @@
+//! Consensus worlds: runs of Raft, membership, the WAL and recovery, in which clients cost little.
+//!
+//! They are the counterpart of dense worlds. A few plain reads and writes keep the log moving, and the CPU time goes into a handful
+//! of kinds of faults that repeat every election timeout or two. The log is so short that checkpoints and snapshots come as often.
+
+use super::{MS, SECOND, faults, threads, tuning, upkeep};
+use crate::{
+    base::{rng::Rng, units::Address},
+    plan::{
+        Extra, Fault, Knobs, Plan, Scenario, Timed, Who,
+        link::Link,
+        workload::{Feature, crowd},
+    },
+};
+
+/// How many steps the planned clients take at most, beside the steady load.
+const STEPS_MAX: u64 = 24;
+
+/// The scenario options that concern consensus and storage, each with its chance in a million.
+const OPTIONS: [(Extra, u32); 11] = [
+    (Extra::Holds, 500_000),
+    (Extra::Priorities, 300_000),
+    (Extra::Knobs, 400_000),
+    (Extra::Audits, 300_000),
+    (Extra::SmallLimits, 250_000),
+    (Extra::Transport, 250_000),
+    (Extra::TableFiles, 500_000),
+    (Extra::EtcdSnapshots, 100_000),
+    (Extra::Relay, 150_000),
+    (Extra::Aftershocks, 300_000),
+    (Extra::VariedFaults, 900_000),
+];
+
+/// `usual` has the settings that a consensus world does not choose itself. Unless it `has_faults`, only the load runs.
+pub(super) fn world(rng: &Rng, seed: u64, usual: Knobs, has_faults: bool) -> Scenario {
+    let knobs = settings(rng, usual);
+    let (begin, calm_from) = (knobs.first_leader_by(), rng.between(3 * SECOND, 8 * SECOND));
+    let span = calm_from - begin;
+    let who = Who::At(rng.between(1, knobs.members.into()) as Address);
+    let load = Fault::Rush { who, pause: span / 50, span, looks: true, leases: rng.chance(200_000) };
+    let mut faults = vec![Timed { at: begin, what: load }];
+    if has_faults {
+        faults.extend(faults::concentrated(rng, &knobs, calm_from));
+        faults.extend(upkeep::work(rng, &knobs, calm_from).into_iter().filter(|_| rng.chance(300_000)));
+        faults.sort_by_key(|fault| fault.at);
+    }
+    let clients = crowd(rng, &knobs, calm_from, Feature::Keys, STEPS_MAX);
+    let options = OPTIONS.into_iter().filter(|(_, chance)| has_faults && rng.chance(*chance));
+    let options = options.map(|(option, _)| option).chain([Extra::EarlyEnd, Extra::Dense]);
+    Scenario::new(Plan { seed, knobs, faults, clients, calm_from }, options)
+}
+
+/// Few ticks for each election, and a short log.
+fn settings(rng: &Rng, usual: Knobs) -> Knobs {
+    let tick_ms = 100;
+    let (low, high) = usual.link.delay;
+    let mut knobs = Knobs {
+        tick_ms,
+        election_ticks: 5,
+        link: Link { delay: (low, (high * tick_ms / usual.tick_ms).clamp(low, 50 * MS)), ..usual.link },
+        auth: false,
+        snapshot_entries: rng.log_between(3, 30),
+        catchup_entries: rng.log_between(1, 8),
+        segment_bytes: rng.log_between(2_048, 8_192),
+        compaction_pause_ms: 0,
+        watch_progress_ms: 5_000,
+        patience: rng.log_between(300 * MS, 3 * SECOND),
+        tuning: tuning::tuning(rng),
+        ..usual
+    };
+    threads(rng, &mut knobs);
+    Knobs { read: 0, ..knobs }
+}
