@@ -59,11 +59,11 @@ moved! { whole = drivers::whole; }
 pub mod mood {
     use crate::{
         base::{rng::Rng, units::Micros},
-        plan::{Knobs, Step},
+        plan::{ClusterSettings, Step},
     };
 
     /// The steps of all clients of a run.
-    pub fn clients(rng: &Rng, knobs: &Knobs, calm_from: Micros, steps_max: u64) -> Vec<Vec<Step>> {
+    pub fn clients(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, steps_max: u64) -> Vec<Vec<Step>> {
         crate::plan::clients(rng, knobs, calm_from, steps_max)
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use super::threads::Work;
 use crate::{
     base::{lock::lock, units::Micros},
-    plan::Knobs,
+    plan::ClusterSettings,
 };
 
 /// How fast a member's disk and workers are. Clones are the same one.
@@ -30,8 +30,8 @@ struct PaceState {
 
 impl Pace {
     /// A disk and workers as fast as a run's knobs say.
-    pub fn new(knobs: &Knobs) -> Self {
-        let Knobs { sync, keeper, lag, .. } = *knobs;
+    pub fn new(knobs: &ClusterSettings) -> Self {
+        let ClusterSettings { sync, keeper, lag, .. } = *knobs;
         Self(Arc::new(Mutex::new(PaceState {
             sync,
             keeper,

@@ -49,7 +49,7 @@ use crate::{
         AnyHost,
         host::{Host, Process},
     },
-    plan::{Knobs, link::Link, swarm::Swarm},
+    plan::{ClusterSettings, link::Link, swarm::Swarm},
 };
 
 pub(super) const SECOND: Micros = 1_000_000;
@@ -73,7 +73,7 @@ pub(super) struct Pods {
     pub net: Net<AnyHost>,
     pub probe: Probe,
     rng: Rng,
-    knobs: Arc<Knobs>,
+    knobs: Arc<ClusterSettings>,
     state: Arc<Mutex<State>>,
 }
 

@@ -26,7 +26,7 @@ pub struct Plan {
     /// Where all draws during the run come from.
     pub seed: u64,
     /// The cluster and its knobs.
-    pub knobs: Knobs,
+    pub knobs: ClusterSettings,
     /// Faults, by time.
     pub faults: Vec<Timed<Fault>>,
     /// What each client does, one step after the other.
@@ -57,10 +57,14 @@ impl Plan {
 /// What a log write takes on a usual disk, from and to.
 pub const USUAL_DISK: (Micros, Micros) = (500, 2_000);
 
-/// The cluster and its knobs.
+/// The old name of [`ClusterSettings`].
+#[deprecated = "use `ClusterSettings`"]
+pub type Knobs = ClusterSettings;
+
+/// The cluster's size, its members' flags, and the speed of its links and disks. [`Extra::Knobs`] varies constants of the server instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
-pub struct Knobs {
+pub struct ClusterSettings {
     /// Members at the start.
     pub members: u32,
     pub tick_ms: u64,
@@ -128,7 +132,7 @@ pub struct Knobs {
     pub tuning: Tuning,
 }
 
-impl Knobs {
+impl ClusterSettings {
     /// The shortest election timeout.
     pub(crate) const fn election(&self) -> Micros {
         self.tick_ms * self.election_ticks * 1_000

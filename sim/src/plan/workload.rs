@@ -1,8 +1,8 @@
 //! Draws a run's workload: a profile, and from it the steps of each client.
 
 use super::{
-    Action, AuthStep, CompareStep, Knobs, OpStep, PutStep, RangeStep, Rev, SessionsStep, Span, Step,
-    StreamStep, TurnStep, TxnStep, WatchStep,
+    Action, AuthStep, ClusterSettings, CompareStep, OpStep, PutStep, RangeStep, Rev, SessionsStep, Span,
+    Step, StreamStep, TurnStep, TxnStep, WatchStep,
 };
 use crate::base::{
     rng::Rng,
@@ -95,7 +95,7 @@ impl Feature {
 /// most, and a sixth of that at least.
 pub(crate) fn crowd(
     rng: &Rng,
-    knobs: &Knobs,
+    knobs: &ClusterSettings,
     calm_from: Micros,
     feature: Feature,
     steps_max: u64,
@@ -150,7 +150,7 @@ pub(crate) fn crowd(
 }
 
 /// The steps of all clients of a run.
-pub fn clients(rng: &Rng, knobs: &Knobs, calm_from: Micros, steps_max: u64) -> Vec<Vec<Step>> {
+pub fn clients(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, steps_max: u64) -> Vec<Vec<Step>> {
     let count = rng.log_between(1, 12);
     let mut kinds: Vec<u8> = (0..STEP_KINDS)
         .flat_map(|kind| {
@@ -228,7 +228,7 @@ const STEP_KINDS: u8 = 20;
 /// What a run may be about: leases, compaction of keys that come and go, watches behind a compaction, turns.
 const THEMES: [&[u8]; 4] = [&[8, 10, 11, 18, 18], &[0, 0, 4, 7, 16], &[0, 7, 13, 14], &[15, 17, 18]];
 
-fn action(rng: &Rng, knobs: &Knobs, profile: &Profile) -> Action {
+fn action(rng: &Rng, knobs: &ClusterSettings, profile: &Profile) -> Action {
     if knobs.auth && rng.chance(30_000) {
         return match rng.chance(500_000) {
             true => Action::Become { user: somebody(rng, profile.scale) },
@@ -286,7 +286,7 @@ fn action(rng: &Rng, knobs: &Knobs, profile: &Profile) -> Action {
 const OWN_KEYS_MAX: u8 = 6;
 
 /// What a user may do; in `bold` of a million, with one forbidden thing inside.
-fn permitted(rng: &Rng, knobs: &Knobs, profile: &Profile, bold: u32) -> Action {
+fn permitted(rng: &Rng, knobs: &ClusterSettings, profile: &Profile, bold: u32) -> Action {
     let own = Profile { keys: profile.own, single: true, ..profile.clone() };
     if !rng.chance(bold) {
         return action(rng, knobs, &own);

@@ -20,7 +20,7 @@ use crate::{
     cluster::{knobs::is_memory_scarce, world::World},
     drivers::host::{Host, Process},
     history::{Micros as Time, Outcome, Reply},
-    plan::{Knobs, Plan},
+    plan::{ClusterSettings, Plan},
 };
 
 /// Within so many election timeouts, and a while besides, a healthy majority takes a write.
@@ -56,7 +56,7 @@ pub(super) async fn writes_soon<H: Host>(world: World<H>, plan: Plan) {
 }
 
 /// Whether nothing but a mistake can cost a leader its place.
-pub(super) fn is_steady(knobs: &Knobs) -> bool {
+pub(super) fn is_steady(knobs: &ClusterSettings) -> bool {
     let slowest = 2 * knobs.link.delay.1 + knobs.sync.1;
     let is_steady = knobs.link.loss == 0 && slowest * 4 < knobs.election() && knobs.drift_ppm <= 20_000;
     !Excuse::UnsteadyCluster.applies(!is_steady)

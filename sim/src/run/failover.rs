@@ -16,7 +16,7 @@ use crate::{
     cluster::world::{End, World},
     drivers::host::Host,
     history::Call,
-    plan::{Knobs, Plan},
+    plan::{ClusterSettings, Plan},
 };
 
 const CLIENT: u32 = 869;
@@ -65,7 +65,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
 }
 
 /// A message, an fsync and the response.
-const fn round_trip(knobs: &Knobs) -> Micros {
+const fn round_trip(knobs: &ClusterSettings) -> Micros {
     2 * knobs.link.delay.1 + knobs.sync.1
 }
 

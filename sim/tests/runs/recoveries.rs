@@ -13,7 +13,7 @@ use sim::{
         storm::{Executor, Order},
     },
     history::{Outcome, Reply},
-    plan::{Extra, Fault, Knobs, Scenario, Timed, USUAL_DISK, Who, link::Link, swarm::Swarm},
+    plan::{ClusterSettings, Extra, Fault, Scenario, Timed, USUAL_DISK, Who, link::Link, swarm::Swarm},
     run,
 };
 
@@ -25,8 +25,13 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     let usual = Swarm { members, fair_weather: true, ..Swarm::default() }.plan(0).knobs;
-    let knobs =
-        Knobs { tick_ms: 50, sync: USUAL_DISK, link: Link::default(), strict_reconfig_check: false, ..usual };
+    let knobs = ClusterSettings {
+        tick_ms: 50,
+        sync: USUAL_DISK,
+        link: Link::default(),
+        strict_reconfig_check: false,
+        ..usual
+    };
     let executor = Executor::new();
     let world = World::new(AnyHost::EventLoop(executor.clone()), knobs, 0, false);
     executor.run(&Rng::of(0, "order"), Order::Turn, scene(world.clone())).expect("the scene ends");

@@ -29,6 +29,7 @@ use sim::net::{
     SimPeers as _, address_of as _, peer_url as _,
 };
 use sim::panics::caught as _;
+use sim::plan::Knobs as _;
 use sim::probe::{Event as _, Probe as _, Traced as _};
 use sim::report::{EVENTS_MAX as _, Story as _, page as _};
 use sim::rng::Rng as _;

@@ -6,8 +6,8 @@ use std::{path::Path, process::Command};
 use sim::{
     base::units::Micros,
     plan::{
-        Action, Fault, Knobs, Plan, PutStep, RangeStep, Rev, Scenario, Span, Step, Timed, USUAL_DISK, Who,
-        link::Link, swarm::Swarm,
+        Action, ClusterSettings, Fault, Plan, PutStep, RangeStep, Rev, Scenario, Span, Step, Timed,
+        USUAL_DISK, Who, link::Link, swarm::Swarm,
     },
     run,
     tools::report::{self, EVENTS_MAX},
@@ -16,7 +16,7 @@ use sim::{
 /// Three members, two clients, one crash of the leader.
 fn plan() -> Plan {
     let mut plan = Swarm { members: 3, fair_weather: true, ..Swarm::default() }.plan(1);
-    plan.knobs = Knobs {
+    plan.knobs = ClusterSettings {
         tick_ms: 20,
         election_ticks: 10,
         auth: false,

@@ -12,7 +12,7 @@ use crate::{
         bucket::Bucket,
     },
     drivers::host::Host,
-    plan::Knobs,
+    plan::ClusterSettings,
 };
 
 impl<H: Host> World<H> {
@@ -26,7 +26,7 @@ impl<H: Host> World<H> {
     }
 
     /// Another cluster on the same host, with this world's trace. Its members' promises are not judged.
-    pub(crate) fn sibling(&self, knobs: Knobs, seed: u64) -> Self {
+    pub(crate) fn sibling(&self, knobs: ClusterSettings, seed: u64) -> Self {
         let world = self.with_same_checks(knobs, seed, None);
         world.observer.look_away();
         Self { probe: self.probe.clone(), ..world }

@@ -23,7 +23,7 @@ use crate::{
     },
     cluster::{flaw::Flawed, pace::Pace},
     drivers::host::Host,
-    plan::{Extra, Knobs, USUAL_DISK, link::Link},
+    plan::{ClusterSettings, Extra, USUAL_DISK, link::Link},
 };
 
 /// A member's disk while it is not there.
@@ -38,7 +38,7 @@ impl<H: Host> World<H> {
     /// Network and disks are fast there: with slow ones, a lease of one second ends before a client sees its keys.
     #[must_use]
     pub fn beside(&self) -> Self {
-        let knobs = Knobs {
+        let knobs = ClusterSettings {
             members: 0,
             retention_ms: 0,
             quota_bytes: 0,
@@ -57,14 +57,15 @@ impl<H: Host> World<H> {
     /// are not judged.
     pub(crate) fn unobserved(&self, members: u32) -> Self {
         let calm = (*self.beside().knobs).clone();
-        let knobs = Knobs { members, tick_ms: 100, election_ticks: 10, auth: false, stops: (0, 0), ..calm };
+        let knobs =
+            ClusterSettings { members, tick_ms: 100, election_ticks: 10, auth: false, stops: (0, 0), ..calm };
         let world = self.with_same_checks(knobs, self.seed, Some(Extra::Transport));
         world.observer.look_away();
         Self { probe: self.probe.clone(), ..world }
     }
 
     /// Another world on the same host, with `extra`, and with audits, table files and enumerated power losses if this world has them.
-    pub(super) fn with_same_checks(&self, knobs: Knobs, seed: u64, extra: Option<Extra>) -> Self {
+    pub(super) fn with_same_checks(&self, knobs: ClusterSettings, seed: u64, extra: Option<Extra>) -> Self {
         let kept = [Extra::Audits, Extra::TableFiles, Extra::EveryPowerLoss]
             .into_iter()
             .filter(|extra| self.has(*extra));

@@ -70,7 +70,7 @@ use crate::{
     check,
     drivers::host::{Host, Process},
     history::{self, History, MessageFact},
-    plan::{Extra, Flags, Knobs, Moment},
+    plan::{ClusterSettings, Extra, Flags, Moment},
 };
 
 /// A running member, as the world holds it.
@@ -93,7 +93,7 @@ pub struct World<H: Host> {
     /// Draws that the world makes.
     pub rng: Rng,
     /// The cluster's knobs.
-    pub knobs: Arc<Knobs>,
+    pub knobs: Arc<ClusterSettings>,
     /// Judges the promises of members.
     pub(crate) observer: Observer,
     /// What was seen of each process of a gRPC proxy.
@@ -175,14 +175,14 @@ pub fn name(address: Address) -> String {
 /// What a member's process tells of itself; holds no lock of the world while the member's code runs.
 impl<H: Host> World<H> {
     /// A world with `knobs.members` slots, none of which is up.
-    pub fn new(host: H, knobs: Knobs, seed: u64, keep_trace: bool) -> Self {
+    pub fn new(host: H, knobs: ClusterSettings, seed: u64, keep_trace: bool) -> Self {
         Self::with_extras(host, knobs, seed, BTreeSet::new(), keep_trace)
     }
 
     /// Likewise, for a run with extras.
     pub(crate) fn with_extras(
         host: H,
-        knobs: Knobs,
+        knobs: ClusterSettings,
         seed: u64,
         mut extras: BTreeSet<Extra>,
         keep_trace: bool,
@@ -448,7 +448,7 @@ impl<H: Host> World<H> {
     /// Starts the member at an address, unless it runs. What becomes of it shows later.
     pub fn start(&self, address: Address) {
         let bits = self.seed ^ self.rng.bits();
-        let Knobs { stops: (chance, span_max), read, .. } = *self.knobs;
+        let ClusterSettings { stops: (chance, span_max), read, .. } = *self.knobs;
         let stops = Stops::new(Rng::of(bits, "stops"), chance, span_max);
         let roomy = self.lock().roomy;
         let bucket = self.bucket();

@@ -7,7 +7,7 @@ use super::{MS, SECOND, faults, threads, tuning, upkeep};
 use crate::{
     base::{rng::Rng, units::Address},
     plan::{
-        Extra, Fault, Knobs, Plan, Scenario, Timed, Who,
+        ClusterSettings, Extra, Fault, Plan, Scenario, Timed, Who,
         link::Link,
         workload::{Feature, crowd},
     },
@@ -32,7 +32,7 @@ const OPTIONS: [(Extra, u32); 11] = [
 ];
 
 /// `usual` has the settings that a consensus world does not choose itself. Unless it `has_faults`, only the load runs.
-pub(super) fn world(rng: &Rng, seed: u64, usual: Knobs, has_faults: bool) -> Scenario {
+pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults: bool) -> Scenario {
     let knobs = settings(rng, usual);
     let (begin, calm_from) = (knobs.first_leader_by(), rng.between(3 * SECOND, 8 * SECOND));
     let span = calm_from - begin;
@@ -51,10 +51,10 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: Knobs, has_faults: bool) -> Sce
 }
 
 /// Few ticks for each election, and a short log.
-fn settings(rng: &Rng, usual: Knobs) -> Knobs {
+fn settings(rng: &Rng, usual: ClusterSettings) -> ClusterSettings {
     let tick_ms = 100;
     let (low, high) = usual.link.delay;
-    let mut knobs = Knobs {
+    let mut knobs = ClusterSettings {
         tick_ms,
         election_ticks: 5,
         link: Link { delay: (low, (high * tick_ms / usual.tick_ms).clamp(low, 50 * MS)), ..usual.link },
@@ -69,5 +69,5 @@ fn settings(rng: &Rng, usual: Knobs) -> Knobs {
         ..usual
     };
     threads(rng, &mut knobs);
-    Knobs { read: 0, ..knobs }
+    ClusterSettings { read: 0, ..knobs }
 }

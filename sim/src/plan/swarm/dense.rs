@@ -11,7 +11,7 @@ use super::{MS, SECOND, slow_rows, tiny};
 use crate::{
     base::{rng::Rng, units::Micros},
     plan::{
-        Extra, Fault, Knobs, Plan, Scenario, Timed, Who,
+        ClusterSettings, Extra, Fault, Plan, Scenario, Timed, Who,
         link::Link,
         workload::{Feature, crowd},
     },
@@ -60,10 +60,11 @@ const FEATURES: [Feature; 10] = [
 ];
 
 /// `usual` has the settings that a dense world does not choose itself. Unless it is `scripted`, it has no faults.
-pub(super) fn world(rng: &Rng, seed: u64, usual: Knobs, scripted: bool) -> Scenario {
+pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, scripted: bool) -> Scenario {
     let feature = *rng.pick(&FEATURES);
     let auth = feature == Feature::Auth || feature == Feature::Shared && rng.chance(700_000);
-    let knobs = Knobs { auth, certified: u32::from(auth && rng.chance(300_000)), ..settings(rng, usual) };
+    let knobs =
+        ClusterSettings { auth, certified: u32::from(auth && rng.chance(300_000)), ..settings(rng, usual) };
     // Leases last a second at least, and have to expire while clients still use them.
     let busy = match feature {
         Feature::Leases | Feature::Turns | Feature::Shared => rng.between(SECOND, 3 * SECOND),
@@ -99,7 +100,7 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: Knobs, scripted: bool) -> Scena
 }
 
 /// Cheap consensus, a short log, and small limits.
-pub(super) fn settings(rng: &Rng, usual: Knobs) -> Knobs {
+pub(super) fn settings(rng: &Rng, usual: ClusterSettings) -> ClusterSettings {
     let small =
         |limit: usize, most: u64| if rng.chance(500_000) { rng.log_between(1, most) as usize } else { limit };
     let production = Tuning::default();
@@ -119,7 +120,7 @@ pub(super) fn settings(rng: &Rng, usual: Knobs) -> Knobs {
         ..production
     };
     let sync = (10, 200);
-    Knobs {
+    ClusterSettings {
         tick_ms: 250,
         election_ticks: 4,
         pre_vote: true,
@@ -145,7 +146,7 @@ pub(super) fn settings(rng: &Rng, usual: Knobs) -> Knobs {
 }
 
 /// One event of the log's script, in a fault phase that is `busy` for so long.
-fn event(rng: &Rng, knobs: &Knobs, busy: Micros) -> Fault {
+fn event(rng: &Rng, knobs: &ClusterSettings, busy: Micros) -> Fault {
     let who = if knobs.members < 3 { Who::Leader } else { Who::Follower };
     let span = rng.between(busy / 16, busy / 2);
     match rng.below(if knobs.members < 3 { 2 } else { 6 }) {

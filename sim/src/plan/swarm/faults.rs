@@ -12,7 +12,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    plan::{Fault, Knobs, Moment, Timed, Who, link::Link},
+    plan::{ClusterSettings, Fault, Moment, Timed, Who, link::Link},
 };
 
 /// Faults of one run: more would only hide each other.
@@ -53,7 +53,7 @@ struct Mood {
 }
 
 impl Mood {
-    fn of(rng: &Rng, knobs: &Knobs, calm_from: Micros) -> Self {
+    fn of(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Self {
         let election = knobs.election();
         let narrow = rng.chance(400_000);
         let kinds: Vec<u64> = if narrow {
@@ -104,19 +104,25 @@ impl Mood {
 }
 
 /// The faults of a run, by time.
-pub fn faults(rng: &Rng, knobs: &Knobs, calm_from: Micros) -> Vec<Timed<Fault>> {
+pub fn faults(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Vec<Timed<Fault>> {
     draw(rng, knobs, calm_from, Mood::of(rng, knobs, calm_from), RUSHES_MAX)
 }
 
 /// Faults of one to four kinds that come every election timeout or two, with few request bursts.
-pub(super) fn concentrated(rng: &Rng, knobs: &Knobs, calm_from: Micros) -> Vec<Timed<Fault>> {
+pub(super) fn concentrated(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Vec<Timed<Fault>> {
     let growth = GROWTH.into_iter().filter(|_| knobs.members < 3);
     let kinds = (0..rng.between(1, 4)).map(|_| rng.below(KINDS)).chain(growth).collect();
     let pause = rng.log_between(knobs.election() / 2, 2 * knobs.election());
     draw(rng, knobs, calm_from, Mood { kinds, pause, rush: 0, ..Mood::of(rng, knobs, calm_from) }, 2)
 }
 
-fn draw(rng: &Rng, knobs: &Knobs, calm_from: Micros, mood: Mood, rushes_max: usize) -> Vec<Timed<Fault>> {
+fn draw(
+    rng: &Rng,
+    knobs: &ClusterSettings,
+    calm_from: Micros,
+    mood: Mood,
+    rushes_max: usize,
+) -> Vec<Timed<Fault>> {
     let mut faults = Vec::new();
     if mood.kinds.is_empty() {
         return faults;
@@ -156,7 +162,7 @@ fn draw(rng: &Rng, knobs: &Knobs, calm_from: Micros, mood: Mood, rushes_max: usi
 }
 
 /// Repeats some faults of one member on others, up to all. The atlas still decides which damage is carried out.
-pub(super) fn spread(rng: &Rng, knobs: &Knobs, calm_from: Micros, faults: &mut Vec<Timed<Fault>>) {
+pub(super) fn spread(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, faults: &mut Vec<Timed<Fault>>) {
     let (rate, mut more) = (*rng.pick(&[0, 50_000, 200_000, 500_000]), Vec::new());
     for Timed { at, what } in
         faults.iter().filter(|fault| !matches!(fault.what, Fault::Rush { .. }) && rng.chance(rate))
@@ -173,7 +179,7 @@ pub(super) fn spread(rng: &Rng, knobs: &Knobs, calm_from: Micros, faults: &mut V
 }
 
 /// A fault of one of the `usual` kinds, or now and then of any.
-fn following(rng: &Rng, knobs: &Knobs, mood: &Mood, who: Who, usual: &[u64]) -> Fault {
+fn following(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, who: Who, usual: &[u64]) -> Fault {
     let any = rng.chance(250_000).then(|| at_once(rng, knobs, mood, rng.below(KINDS)).pop()).flatten();
     match any.filter(|fault| !matches!(fault, Fault::Trap { .. } | Fault::Rush { .. })) {
         Some(fault) => fault.aimed_at(who).unwrap_or(fault),
@@ -182,7 +188,7 @@ fn following(rng: &Rng, knobs: &Knobs, mood: &Mood, who: Who, usual: &[u64]) -> 
 }
 
 /// Faults that follow `first` on the same member, each while the one before it lasts or right behind its end.
-fn cluster(rng: &Rng, knobs: &Knobs, mood: &Mood, first: &Timed<Fault>) -> Vec<Timed<Fault>> {
+fn cluster(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, first: &Timed<Fault>) -> Vec<Timed<Fault>> {
     let (mut at, mut span) = (first.at, first.what.span());
     let next = |_| {
         at += if rng.chance(300_000) { rng.below(span) } else { span } + rng.log_between(2, mood.election);
@@ -215,7 +221,7 @@ fn rush_along(rng: &Rng, mood: &Mood, fault: &Fault) -> Fault {
 }
 
 /// Any member, the leader above all.
-pub(super) fn who(rng: &Rng, knobs: &Knobs) -> Who {
+pub(super) fn who(rng: &Rng, knobs: &ClusterSettings) -> Who {
     match rng.below(10) {
         0..4 => Who::Leader,
         4..6 => Who::Follower,
@@ -225,7 +231,7 @@ pub(super) fn who(rng: &Rng, knobs: &Knobs) -> Who {
 }
 
 /// One fault, or some of a kind, from now on.
-fn fault(rng: &Rng, knobs: &Knobs, mood: &Mood, kind: u64) -> Vec<Timed<Fault>> {
+fn fault(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, kind: u64) -> Vec<Timed<Fault>> {
     match kind {
         35 => asleep(rng, mood),
         _ => at_once(rng, knobs, mood, kind).into_iter().map(|what| Timed { at: 0, what }).collect(),
@@ -233,7 +239,7 @@ fn fault(rng: &Rng, knobs: &Knobs, mood: &Mood, kind: u64) -> Vec<Timed<Fault>> 
 }
 
 /// One fault, or some that come together.
-fn at_once(rng: &Rng, knobs: &Knobs, mood: &Mood, kind: u64) -> Vec<Fault> {
+fn at_once(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, kind: u64) -> Vec<Fault> {
     match kind {
         14 | 30 | 34 => hand_over(rng, knobs, mood),
         0..17 => vec![plain(rng, knobs, mood, who(rng, knobs), kind)],
@@ -281,7 +287,7 @@ fn at_once(rng: &Rng, knobs: &Knobs, mood: &Mood, kind: u64) -> Vec<Fault> {
 }
 
 /// A disk that does not give back what was written.
-fn damage(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Fault {
+fn damage(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Fault {
     let (who, down) = (who(rng, knobs), mood.down(rng, 2 * SECOND));
     let (one, other) = (rng.below(1 << 20), rng.below(1 << 20));
     if rng.chance(300_000) {
@@ -300,7 +306,7 @@ fn damage(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Fault {
 const WAYS: [(bool, bool); 3] = [(true, true), (true, false), (false, true)];
 
 /// Faults that are one thing.
-fn plain(rng: &Rng, knobs: &Knobs, mood: &Mood, who: Who, kind: u64) -> Fault {
+fn plain(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, who: Who, kind: u64) -> Fault {
     let span = mood.span(rng);
     let down = mood.down(rng, 6 * SECOND);
     // Members that join get the next addresses.
@@ -362,7 +368,7 @@ fn hold(rng: &Rng, who: Who, span: Micros) -> Fault {
 }
 
 /// Links on which messages overtake each other by up to more than an election timeout.
-fn slow(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Link {
+fn slow(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Link {
     let delay = (50, rng.log_between(mood.election / 16, mood.election * 3 / 2));
     Link { delay, ..weather(rng, knobs) }
 }
@@ -381,7 +387,7 @@ fn seesaw(rng: &Rng, mood: &Mood) -> Vec<Fault> {
 }
 
 /// A follower falls behind while clients write, and then hears of it all at once: what it missed, or snapshots.
-fn behind(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Vec<Fault> {
+fn behind(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Vec<Fault> {
     let span = mood.fit(rng, rng.log_between(mood.election, 8 * mood.election));
     let who = if rng.chance(700_000) { Who::Follower } else { who(rng, knobs) };
     let mut faults = vec![press(rng, Who::Leader, span)];
@@ -420,7 +426,7 @@ fn asleep(rng: &Rng, mood: &Mood) -> Vec<Timed<Fault>> {
 }
 
 /// Leadership is handed over; often something happens meanwhile. Or a wall clock jumps.
-fn hand_over(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Vec<Fault> {
+fn hand_over(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Vec<Fault> {
     let who = who(rng, knobs);
     if rng.chance(250_000) {
         // From a step of NTP to a wrong month.
@@ -444,7 +450,7 @@ fn hand_over(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Vec<Fault> {
 }
 
 /// A change of the members; often something happens while it is under way.
-fn change(rng: &Rng, knobs: &Knobs, mood: &Mood, kind: u64) -> Vec<Fault> {
+fn change(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, kind: u64) -> Vec<Fault> {
     let down = mood.down(rng, 6 * SECOND);
     let one = || match kind {
         25 | 26 => Fault::Replace { who: who(rng, knobs), learner: rng.chance(500_000), down },
@@ -476,20 +482,20 @@ fn change(rng: &Rng, knobs: &Knobs, mood: &Mood, kind: u64) -> Vec<Fault> {
     faults
 }
 
-fn trap(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Fault {
+fn trap(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Fault {
     let skip = if rng.chance(700_000) { 0 } else { rng.log_between(1, 20) };
     struck(rng, knobs, mood, *rng.pick(&Moment::ALL), skip)
 }
 
 /// What comes right behind a moment.
-fn struck(rng: &Rng, knobs: &Knobs, mood: &Mood, on: Moment, skip: u64) -> Fault {
+fn struck(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, on: Moment, skip: u64) -> Fault {
     let who = if rng.chance(600_000) { Who::Struck } else { who(rng, knobs) };
     // Crashes most of all; else what parts a member from the others.
     let what = Box::new(following(rng, knobs, mood, who, &[0, 1, 1, 1, 3, 6, 7, 7, 11, 16, 31]));
     Fault::Trap { on, skip, after: rng.log_between(1, 200 * MS), what }
 }
 
-fn weather(rng: &Rng, knobs: &Knobs) -> Link {
+fn weather(rng: &Rng, knobs: &ClusterSettings) -> Link {
     let rate = |odds: u32, max: u64| if rng.chance(odds) { rng.log_between(1_000, max) as u32 } else { 0 };
     Link {
         loss: rate(500_000, 900_000),

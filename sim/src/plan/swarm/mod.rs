@@ -15,7 +15,7 @@ mod upkeep;
 use kontiki::server::settings::Tuning;
 
 pub(crate) use self::mutate::mutate;
-use super::{Extra, Knobs, Plan, Scenario, USUAL_DISK, link::Link, workload::clients};
+use super::{ClusterSettings, Extra, Plan, Scenario, USUAL_DISK, link::Link, workload::clients};
 use crate::base::{rng::Rng, units::Micros};
 
 const MS: Micros = 1_000;
@@ -84,7 +84,7 @@ impl Swarm {
     pub fn archive_life(&self, seed: u64) -> Scenario {
         let rng = Rng::of(seed, "life's knobs");
         let members = if self.members > 0 { self.members } else { *rng.pick(&[1, 3, 3]) };
-        let knobs = Knobs {
+        let knobs = ClusterSettings {
             tick_ms: 200,
             election_ticks: 5,
             snapshot_entries: rng.log_between(10, 200),
@@ -146,7 +146,7 @@ impl Swarm {
     }
 }
 
-fn knobs(rng: &Rng, members: u32) -> Knobs {
+fn knobs(rng: &Rng, members: u32) -> ClusterSettings {
     let tick_ms = *rng.pick(&[10, 50, 100, 100]);
     let sync = (rng.log_between(50, 1_000), rng.log_between(1_000, 20_000));
     // Some logs are short: whoever lags a little needs a snapshot.
@@ -154,7 +154,7 @@ fn knobs(rng: &Rng, members: u32) -> Knobs {
     // Some links are slow for the election timeout, as between distant places.
     let delay_max = if rng.chance(250_000) { tick_ms * 1_500 } else { tick_ms * 250 };
     let election_ticks = rng.between(5, 12);
-    Knobs {
+    ClusterSettings {
         members: if members > 0 {
             members
         } else {
@@ -206,7 +206,7 @@ fn knobs(rng: &Rng, members: u32) -> Knobs {
 }
 
 /// How members' threads overtake each other, and what they wait for.
-fn threads(rng: &Rng, knobs: &mut Knobs) {
+fn threads(rng: &Rng, knobs: &mut ClusterSettings) {
     let often = *rng.pick(&[(20_000, 400 * MS), (200_000, 50 * MS), (1_000_000, 5 * MS)]);
     if rng.chance(600_000) {
         knobs.stops = (often.0, rng.log_between(MS, often.1));
@@ -218,7 +218,7 @@ fn threads(rng: &Rng, knobs: &mut Knobs) {
 
 /// Small stores stand for large ones: little is read at once, nothing is in memory, and a row takes long. All keys take more than an
 /// election timeout then.
-fn slow_rows(rng: &Rng, knobs: &mut Knobs) {
+fn slow_rows(rng: &Rng, knobs: &mut ClusterSettings) {
     knobs.read = rng.between(knobs.election() / 400, knobs.election() / 100);
     let tuning = &mut knobs.tuning;
     (tuning.values_bytes_max, tuning.unread_bytes_max) = (1, 1);
@@ -226,7 +226,7 @@ fn slow_rows(rng: &Rng, knobs: &mut Knobs) {
 }
 
 /// Now and then watches are to hear of their progress as often as members look at all, or more often.
-fn often(rng: &Rng, knobs: &mut Knobs) {
+fn often(rng: &Rng, knobs: &mut ClusterSettings) {
     if rng.chance(150_000) {
         // Tasks that lag must still be able to send them all, or events wait behind a full queue of them.
         knobs.watch_progress_ms = rng.log_between(1, 2 * knobs.tick_ms).max(4 * knobs.lag.1 / MS);

@@ -4,7 +4,7 @@ use super::{MS, SECOND, dense};
 use crate::{
     base::rng::Rng,
     plan::{
-        Extra, Fault, Knobs, Plan, Scenario, Timed, Who,
+        ClusterSettings, Extra, Fault, Plan, Scenario, Timed, Who,
         workload::{Feature, crowd},
     },
 };
@@ -13,8 +13,8 @@ use crate::{
 const STEPS_MAX: u64 = 24;
 
 /// By `turn`, the procedure is a snapshot install, a repair, a forced start, or a takeover and a restore. `usual` has the settings that this does not choose itself.
-pub(super) fn world(rng: &Rng, seed: u64, turn: u64, usual: Knobs) -> Scenario {
-    let knobs = Knobs {
+pub(super) fn world(rng: &Rng, seed: u64, turn: u64, usual: ClusterSettings) -> Scenario {
+    let knobs = ClusterSettings {
         auth: false,
         quota_bytes: 0,
         snapshot_entries: 5,

@@ -6,7 +6,7 @@
 use crate::{
     base::{rng::Rng, units::Micros},
     plan::{
-        Action, AuthStep, Extra, Knobs, Plan, Scenario,
+        Action, AuthStep, ClusterSettings, Extra, Plan, Scenario,
         workload::{Feature, crowd},
     },
 };
@@ -15,7 +15,7 @@ use crate::{
 const STEPS_MAX: u64 = 240;
 
 /// A tiny world without faults. Its fault phase lasts `stormy` at most.
-pub(super) fn world(rng: &Rng, seed: u64, mut knobs: Knobs, stormy: Micros) -> Scenario {
+pub(super) fn world(rng: &Rng, seed: u64, mut knobs: ClusterSettings, stormy: Micros) -> Scenario {
     let feature = *rng.pick(&Feature::ALL);
     knobs.auth = feature == Feature::Auth;
     shrink_limits(rng, &mut knobs);
@@ -52,7 +52,7 @@ pub(super) fn set_up_users_first(plan: &mut Plan, stormy: Micros) {
 }
 
 /// Limits that three keys and a hundred entries reach, and times that fit into a few seconds.
-fn shrink_limits(rng: &Rng, knobs: &mut Knobs) {
+fn shrink_limits(rng: &Rng, knobs: &mut ClusterSettings) {
     let tick_ms = *rng.pick(&[20, 50, 50]);
     let (low, high) = knobs.link.delay;
     knobs.link.delay = (low, (high * tick_ms / knobs.tick_ms).max(low));

@@ -4,14 +4,14 @@
 use super::{MS, SECOND, faults};
 use crate::{
     base::{rng::Rng, units::Micros},
-    plan::{Fault, Flags, Knobs, Timed},
+    plan::{ClusterSettings, Fault, Flags, Timed},
 };
 
 /// What operators do to members.
 const KINDS: [u64; 4] = [0, 0, 1, 2];
 
 /// Some clusters have a quota, or keep little history.
-pub fn knobs(rng: &Rng, knobs: &mut Knobs) {
+pub fn knobs(rng: &Rng, knobs: &mut ClusterSettings) {
     if rng.chance(120_000) {
         knobs.quota_bytes = rng.log_between(2_000, 300_000);
     }
@@ -21,7 +21,7 @@ pub fn knobs(rng: &Rng, knobs: &mut Knobs) {
 }
 
 /// Backups, moves and restarts with other flags, by time.
-pub fn work(rng: &Rng, knobs: &Knobs, calm_from: Micros) -> Vec<Timed<Fault>> {
+pub fn work(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Vec<Timed<Fault>> {
     let mut work = Vec::new();
     if !rng.chance(350_000) {
         return work;

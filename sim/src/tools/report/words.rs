@@ -9,7 +9,7 @@ use crate::{
         types::{Kv, Span, show, show_kv},
     },
     history::{Op, Outcome, Reply, WatchLog},
-    plan::Knobs,
+    plan::ClusterSettings,
 };
 
 /// How much of a request or an answer is shown.
@@ -118,7 +118,7 @@ pub fn hears(response: &pb::WatchResponse) -> String {
 }
 
 /// The knobs that a reader may want to know.
-pub fn knobs(knobs: &Knobs) -> Vec<(String, String)> {
+pub fn knobs(knobs: &ClusterSettings) -> Vec<(String, String)> {
     [
         ("members", knobs.members.to_string()),
         (

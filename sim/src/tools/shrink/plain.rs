@@ -4,10 +4,10 @@ use kontiki::server::settings::Tuning;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use crate::plan::{Knobs, USUAL_DISK, link::Link};
+use crate::plan::{ClusterSettings, USUAL_DISK, link::Link};
 
 /// Something to try on the knobs.
-pub type Change = fn(&mut Knobs);
+pub type Change = fn(&mut ClusterSettings);
 
 /// Makes one knob plain each, the most telling first.
 pub const CHANGES: [(&str, Change); 32] = [

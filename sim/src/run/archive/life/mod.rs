@@ -36,7 +36,7 @@ use crate::{
         AnyHost,
         host::{Host as _, Process},
     },
-    plan::{Extra, Knobs, Plan},
+    plan::{ClusterSettings, Extra, Plan},
 };
 
 const SECOND: Micros = 1_000_000;
@@ -145,7 +145,7 @@ impl Life {
     }
 
     fn empty_world(&self) -> World<AnyHost> {
-        self.world.sibling(Knobs { members: 0, ..(*self.world.knobs).clone() }, self.rng.bits())
+        self.world.sibling(ClusterSettings { members: 0, ..(*self.world.knobs).clone() }, self.rng.bits())
     }
 
     fn now(&self) -> Micros {
