@@ -11,18 +11,18 @@ use tokio::sync::Notify;
 use super::quota_rules::{Excess, fits_share};
 use crate::{
     mvcc::{Amount, Growth, QUOTAS_MAX},
-    raft::{Entry, Payload},
+    raft::{Entry, Payload, Restored},
     server::api::{Connection, Permit, Pool, Resource},
+    state::QuotaChange,
     sync::{Mutex, lock},
-    types::Index,
 };
 
 /// This member's writes in flight under the prefixes with quotas.
 pub(super) struct QuotaWrites {
     by_prefix: Mutex<BTreeMap<Bytes, InFlight>>,
     pub released: Notify,
-    /// The index of the last command that the WAL had when this process started.
-    pub replay_end: Index,
+    /// Whether the WAL had an unapplied change of a quota when this process started.
+    replays_a_quota: bool,
     /// Set once this process has applied all that was committed when it started.
     pub caught_up: OnceLock<()>,
 }
@@ -82,11 +82,22 @@ pub(super) enum Obstacle {
 }
 
 impl QuotaWrites {
-    /// For a member that starts with this `log`.
-    pub fn new(log: &[Entry]) -> Self {
-        let last_command = log.iter().rfind(|entry| matches!(entry.payload, Payload::Command(_)));
-        let replay_end = last_command.map_or(Index(0), |entry| entry.index);
-        Self { by_prefix: Mutex::default(), released: Notify::new(), replay_end, caught_up: OnceLock::new() }
+    /// For a member that starts with the `restored` log.
+    pub fn new(restored: &Restored) -> Self {
+        let changes_a_quota = |entry: &Entry| matches!(&entry.payload, Payload::Command(bytes) if QuotaChange::of(bytes).is_some());
+        let replays_a_quota =
+            restored.entries.iter().filter(|entry| entry.index > restored.applied).any(changes_a_quota);
+        Self {
+            by_prefix: Mutex::default(),
+            released: Notify::new(),
+            replays_a_quota,
+            caught_up: OnceLock::new(),
+        }
+    }
+
+    /// Whether the log may have a quota that the store does not know yet.
+    pub fn awaits_a_quota(&self) -> bool {
+        self.replays_a_quota && self.caught_up.get().is_none()
     }
 
     /// Under how many prefixes a write is counted as in flight, or has its turn.

@@ -43,15 +43,6 @@ impl<R: Runtime> Handle<R> {
         self.submit(id, change.append_to(&request)).await.map(drop)
     }
 
-    /// Whether a write has to be checked against the quotas. While a member replays its log, it may not have reached a quota yet.
-    pub(super) fn may_meet_quotas(&self, write: &Command) -> bool {
-        let writes = &self.shared.quota_writes;
-        // Read first, so that a quota which is applied meanwhile is not missed.
-        let is_replaying = writes.caught_up.get().is_none() && self.applied() < writes.replay_end;
-        matches!(write, Command::Put(_) | Command::Txn(_))
-            && (is_replaying || self.shared.state().store().has_quotas())
-    }
-
     /// Waits until a write has its slot from `admit` and fits its quotas, unless it would exceed one.
     pub(super) async fn within_quotas<F: Future<Output = Result<Admitted, Refusal>>>(
         &self,

@@ -155,7 +155,7 @@ pub(crate) fn start<R: Runtime>(
         window: WriteWindow::new(settings.memory.share(Part::Log) / 4),
         deferred: DeferredReads::new(),
         receipts: Mutex::default(),
-        quota_writes: Arc::new(QuotaWrites::new(&restored.entries)),
+        quota_writes: Arc::new(QuotaWrites::new(&restored)),
         quota_warnings: LogLimit::new("writes over a quota"),
         backup,
         integrity,

@@ -186,7 +186,9 @@ impl<R: Runtime> Handle<R> {
         }
         let price = || fixed + write_cost::of_visits(self.shared.state().store(), &entry.command);
         let admit = || self.admit(&entry.user, &request.connection, price);
-        if request.skips_prefix_quotas || !self.may_meet_quotas(&entry.command) {
+        let has_quotas =
+            self.shared.quota_writes.awaits_a_quota() || self.shared.state().store().has_quotas();
+        if !has_quotas || request.skips_prefix_quotas {
             return Ok(admit().await?);
         }
         Box::pin(self.in_time(self.within_quotas(entry, &request.connection, admit))).await?
