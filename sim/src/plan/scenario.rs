@@ -81,6 +81,8 @@ pub enum Extra {
     V2,
     /// At the end of a run that ends early, members come to differ.
     Divergence,
+    /// At the end of a run that ends early, an operator replaces the leader.
+    RoutineRequests,
 }
 
 /// Options that a seed may draw, each with its chance in a million. The others name a kind of run, or belong to one.

@@ -19,6 +19,7 @@ mod liveness;
 mod power_losses;
 mod quiet;
 mod resources;
+mod routine_requests;
 mod services;
 mod settings;
 mod slow_disks;
@@ -343,6 +344,7 @@ async fn examine_early<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost) {
         () if plan.knobs.read > 0 => availability::lead_under_load(world, plan).await,
         () if world.has(Extra::Divergence) => divergence::examine(world, plan).await,
         () if world.has(Extra::UnsafeRequests) => unsafe_requests::examine(world, plan).await,
+        () if world.has(Extra::RoutineRequests) => routine_requests::examine(world, plan).await,
         () if can_elect && damaged_leader::is_in(world) => damaged_leader::examine(world, plan).await,
         () if can_elect && endpoint::is_in(world, plan) => endpoint::examine(world, plan).await,
         () if slow_disks::are_in(world) => slow_disks::examine(world, plan).await,

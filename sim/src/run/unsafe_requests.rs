@@ -24,7 +24,7 @@ use crate::{
 const ABSENT: [Address; 2] = [180, 181];
 
 /// How long a peer has to be connected before `--strict-reconfig-check` counts it as healthy, with a margin for slow clocks.
-const HEALTHY_AFTER: Micros = 6_000_000;
+pub(super) const HEALTHY_AFTER: Micros = 6_000_000;
 
 /// After so long, and some election timeouts, a member has noticed that a peer is gone, also if its connection stays open.
 const NOTICED_AFTER: Micros = 12_000_000;

@@ -225,6 +225,10 @@ const WORDS: &[(&str, &str)] = &[
     ),
     ("liveness/served", "A healthy cluster responds to each kind of request. Here one kind kept failing."),
     (
+        "liveness/routine",
+        "In a healthy cluster, an operator's safe requests succeed at the first attempt. Here one did not.",
+    ),
+    (
         "liveness/leader",
         "Without faults a leader keeps its leadership, under any read load. Here it lost it.",
     ),

@@ -3,7 +3,7 @@
 //! They are the counterpart of dense worlds. A few plain reads and writes keep the log moving, and the CPU time goes into a handful
 //! of kinds of faults that repeat every election timeout or two. The log is so short that checkpoints and snapshots come as often.
 
-use super::{MS, SECOND, faults, threads, tuning, upkeep};
+use super::{MS, SECOND, dense, faults, threads, tuning, upkeep};
 use crate::{
     base::{rng::Rng, units::Address},
     plan::{
@@ -45,9 +45,10 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults: bo
         faults.sort_by_key(|fault| fault.at);
     }
     let clients = crowd(rng, &knobs, calm_from, Feature::Keys, STEPS_MAX);
-    let options = OPTIONS.into_iter().filter(|(_, chance)| has_faults && rng.chance(*chance));
-    let options = options.map(|(option, _)| option).chain([Extra::EarlyEnd, Extra::Dense]);
-    Scenario::new(Plan { seed, knobs, faults, clients, calm_from }, options)
+    let plan = Plan { seed, knobs, faults, clients, calm_from };
+    let mut options = dense::draw(rng, if has_faults { &OPTIONS } else { &[] });
+    options.extend(dense::ending(rng, has_faults && !plan.changes_members() && rng.chance(400_000)));
+    Scenario::new(plan, options.into_iter().chain([Extra::EarlyEnd]))
 }
 
 /// Few ticks for each election, and a short log.

@@ -38,9 +38,10 @@ const OPTIONS: [(Extra, u32); 13] = [
 ];
 
 /// The options that choose a scripted check for the end of a run. Without any, it is that of a failover.
-const CHECKS: [(Extra, u32); 5] = [
+const CHECKS: [(Extra, u32); 6] = [
     (Extra::Divergence, 250_000),
     (Extra::UnsafeRequests, 150_000),
+    (Extra::RoutineRequests, 200_000),
     (Extra::DamagedLeader, 100_000),
     (Extra::Relay, 600_000),
     (Extra::VariedFaults, 900_000),
@@ -78,13 +79,10 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, scripted: bool
     faults.sort_by_key(|fault| fault.at);
     let mut plan = Plan { seed, knobs, faults, clients, calm_from: begin + busy };
     tiny::set_up_users_first(&mut plan, Micros::MAX);
-    let draw = |options: &[(Extra, u32)]| -> Vec<Extra> {
-        options.iter().filter(|(_, chance)| rng.chance(*chance)).map(|(option, _)| *option).collect()
-    };
-    let mut options = draw(&OPTIONS);
+    let mut options = draw(rng, &OPTIONS);
     // The scripted checks need a healthy cluster, and this is the cheapest one.
     let has_check = scripted && rng.chance(if plan.knobs.members < 3 { 50_000 } else { 250_000 });
-    options.extend(if has_check { draw(&CHECKS) } else { vec![Extra::Dense] });
+    options.extend(ending(rng, has_check));
     if has_check && rng.chance(150_000) {
         slow_rows(rng, &mut plan.knobs);
     } else if scripted && rng.chance(30_000) {
@@ -97,6 +95,16 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, scripted: bool
         plan.knobs.tuning.backup_piece_bytes_max = 4_096;
     }
     Scenario::new(plan, options.into_iter().chain([Extra::EarlyEnd]))
+}
+
+/// Draws each of the `options` with its chance.
+pub(super) fn draw(rng: &Rng, options: &[(Extra, u32)]) -> Vec<Extra> {
+    options.iter().filter(|(_, chance)| rng.chance(*chance)).map(|(option, _)| *option).collect()
+}
+
+/// The options that decide how a short run ends: with a scripted check, or at once.
+pub(super) fn ending(rng: &Rng, has_check: bool) -> Vec<Extra> {
+    if has_check { draw(rng, &CHECKS) } else { vec![Extra::Dense] }
 }
 
 /// Cheap consensus, a short log, and small limits.

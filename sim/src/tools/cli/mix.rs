@@ -34,8 +34,8 @@ const MIX: [(Worlds, u64, u64); 8] = [
     (Worlds::Managed, 64, 29),
     (Worlds::Disasters, 64, 31),
     (Worlds::Large, 64, 0),
-    (Worlds::Tiny, 8, 2),
-    (Worlds::Consensus, 8, 4),
+    (Worlds::Tiny, 8, 4),
+    (Worlds::Consensus, 4, 2),
 ];
 
 /// The same on madsim, where the others are tiny. That driver adds the network, which a dense world hardly uses.

@@ -1,0 +1,133 @@
+//! The rule `liveness/routine`: an operator replaces the leader of a healthy cluster, and each request succeeds at the first attempt.
+//!
+//! The operators of the fault phase repeat their requests, so they would not notice one that fails or stalls without a cause.
+
+use futures_util::future::join_all;
+use kontiki::{error::Refusal, wire::etcdserverpb as pb};
+
+use super::{
+    availability::{leader_of_healthy, leads},
+    liveness::PATIENCE,
+    unsafe_requests::HEALTHY_AFTER,
+};
+use crate::{
+    base::{
+        rng::Rng,
+        units::{Address, Micros, peer_url},
+    },
+    check::{Excuse, liveness::gets_snapshot},
+    clients::client::Client,
+    cluster::world::{World, name},
+    drivers::host::Host,
+    history::{Call, Op, Outcome, Reply},
+    plan::Plan,
+};
+
+/// Within so long, a new learner has caught up. The peer transport may take ten seconds to open its streams.
+const CATCHES_UP_WITHIN: Micros = 20_000_000;
+
+/// How many writes are sent at once.
+const BURST: usize = 8;
+
+/// The last thing that happens in a run.
+pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
+    let Some((leader, _)) = leader_of_healthy(world) else { return };
+    let client = Client::new(world.clone(), Op::OPERATOR, PATIENCE).as_root();
+    let mut operator =
+        Operator { world, client, rng: Rng::of(plan.seed, "routine requests"), voters: world.voters() };
+    Excuse::UnfinishedCheck.applies(operator.replace(leader).await.is_none());
+}
+
+/// Each step returns None if one of its calls has failed.
+struct Operator<'a, H: Host> {
+    world: &'a World<H>,
+    client: Client<H>,
+    rng: Rng,
+    voters: Vec<Address>,
+}
+
+impl<H: Host> Operator<'_, H> {
+    async fn replace(&mut self, leader: Address) -> Option<()> {
+        self.settle().await?;
+        let learner = self.add_learner().await?;
+        self.promote(learner).await?;
+        self.voters.push(learner);
+        self.settle().await?;
+        self.voters.retain(|voter| *voter != leader);
+        self.demand(self.voter(), pb::MemberRemoveRequest { id: self.world.id(leader)?.0 }).await?;
+        // The leader transfers its leadership first, so that the cluster waits for no election timeout.
+        if leads(self.world).is_none_or(|(now, _)| now == leader) {
+            self.world.fail(format!("liveness/routine: member {leader} was removed before another one led"));
+        }
+        self.world.probe.count("leader replaced by routine requests");
+        self.demand(self.voter(), pb::PutRequest { key: "routine".into(), ..Default::default() })
+            .await
+            .map(drop)
+    }
+
+    fn voter(&self) -> Address {
+        *self.rng.pick(&self.voters)
+    }
+
+    /// Sends `call` to `member`, where it has to succeed.
+    async fn demand(&self, member: Address, call: impl Into<Call>) -> Option<Reply> {
+        let (world, call, began) = (self.world, call.into(), self.world.time());
+        let (outcome, ended) = (self.client.call(member, call.clone()).await, world.time());
+        let is_excused =
+            || outcome.is_unknown() && world.record(|history| gets_snapshot(history, member, began, ended));
+        if outcome.reply().is_none() && !is_excused() {
+            world.fail(format!("liveness/routine: member {member} responds {outcome:?} to {call:?}"));
+        }
+        outcome.reply().cloned()
+    }
+
+    /// Waits until the voters count as healthy, and demands that they take a burst of writes and know all that is committed.
+    async fn settle(&self) -> Option<()> {
+        if self.world.knobs.strict_reconfig_check {
+            self.world.host.sleep(HEALTHY_AFTER).await;
+        }
+        let put = |n| pb::PutRequest { key: format!("routine{n}").into(), ..Default::default() };
+        let written = join_all((0..BURST).map(|n| self.demand(self.voter(), put(n)))).await;
+        let list = |voter: &Address| self.demand(*voter, pb::MemberListRequest { linearizable: true });
+        let listed = join_all(self.voters.iter().map(list)).await;
+        written.iter().chain(&listed).all(Option::is_some).then_some(())
+    }
+
+    /// Adds a learner, and starts it.
+    async fn add_learner(&self) -> Option<Address> {
+        let (world, address) = (self.world, self.world.free_address());
+        let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(address)], is_learner: true };
+        self.demand(self.voter(), add).await?;
+        self.settle().await?;
+        let peers = self.voters.iter().map(|voter| (name(*voter), vec![world.peer_url(*voter)]));
+        world.add_slot(address, peers.chain([(name(address), vec![peer_url(address)])]).collect(), true);
+        world.start(address);
+        Some(address)
+    }
+
+    /// Promotes a learner through any voter, and waits until the learner has applied that. It is refused until it has caught up.
+    async fn promote(&self, learner: Address) -> Option<()> {
+        let (world, until) = (self.world, self.world.host.now() + CATCHES_UP_WITHIN);
+        let mut is_promoted = false;
+        while !is_promoted || world.learns(learner) {
+            if world.host.now() >= until {
+                world.fail(format!("liveness/routine: the new learner {learner} has not become a voter"));
+                return None;
+            }
+            world.host.sleep(world.knobs.election() / 2).await;
+            let Some(id) = world.id(learner).filter(|_| !is_promoted) else { continue };
+            let member = self.voter();
+            match self.client.call(member, pb::MemberPromoteRequest { id: id.0 }).await {
+                Outcome::Ok(_) => is_promoted = true,
+                Outcome::Refused { message, .. } if message == Refusal::LearnerNotReady.to_string() => {}
+                outcome => {
+                    world.fail(format!(
+                        "liveness/routine: member {member} responds {outcome:?} to a promotion"
+                    ));
+                    return None;
+                }
+            }
+        }
+        Some(())
+    }
+}
