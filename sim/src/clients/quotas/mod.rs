@@ -22,6 +22,7 @@ use crate::{
         host::{Host, Process},
         reach::{Options, Rpc},
     },
+    history::Outcome,
     plan::Extra,
 };
 
@@ -154,10 +155,12 @@ impl<H: Host> Quotas<H> {
             bound.contains(&id)
         };
         let value = format!("quota {number:012}").into();
-        self.client
-            .call(member, pb::PutRequest { key: key(number), value, ..Default::default() })
-            .await
-            .reply()?;
+        let outcome =
+            self.client.call(member, pb::PutRequest { key: key(number), value, ..Default::default() }).await;
+        if has_quota && !knows_quota && matches!(outcome, Outcome::Refused { .. }) {
+            world.probe.count("quota: write refused that came before the quota was replayed");
+        }
+        outcome.reply()?;
         if has_quota && world.process(member) == process {
             lock(&self.record).admitted.insert(key(number));
         }
