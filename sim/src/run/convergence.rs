@@ -4,6 +4,7 @@ use futures_util::FutureExt as _;
 use kontiki::{
     server::{api::MemberApi as _, settings::MemberOptions},
     storage::{Disk as _, Paths, snapshot_file::list_snapshots},
+    table::{Table, Tables as _},
     types::Revision,
 };
 
@@ -51,7 +52,7 @@ pub(super) fn are_done_now<H: Host>(world: &World<H>) -> bool {
 fn undone<H: Host>(world: &World<H>, member: Address, written: Revision) -> Option<String> {
     let handle = world.handle(member)?;
     unpublished(&handle, world.started_with(member)?)
-        .or_else(|| uncompacted(world, &handle, written))
+        .or_else(|| uncompacted(world, member, &handle, written))
         .or_else(|| untidy(world, member, &handle))
         .or_else(|| world.unchecked(member, handle.members().len() > 1))
 }
@@ -65,14 +66,29 @@ fn unpublished<H: Host>(handle: &SimHandle<H>, options: MemberOptions) -> Option
     handle.status().cluster_version.is_none().then(|| "has no cluster version".into())
 }
 
-fn uncompacted<H: Host>(world: &World<H>, handle: &SimHandle<H>, written: Revision) -> Option<String> {
+fn uncompacted<H: Host>(
+    world: &World<H>,
+    member: Address,
+    handle: &SimHandle<H>,
+    written: Revision,
+) -> Option<String> {
     let compacted = Revision(world.compacted());
     if world.knobs.retention_ms > 0 && compacted < written {
         return Some(format!("keeps revisions {compacted} to {written} longer than its retention"));
     }
-    let finished = handle.compaction_finished(compacted).now_or_never().is_some();
+    let finished = handle.compaction_finished(compacted).now_or_never().is_some()
+        && !has_unfinished_compaction(world, member);
     (!finished && !Excuse::SlowCompaction.applies(world.knobs.compaction_pause_ms > COMPACTION_PAUSE_MAX_MS))
         .then(|| format!("has not finished the compaction to {compacted}"))
+}
+
+/// Whether a member's backend still has a compaction to do, whatever the member reports. The audits check the rows of one that is done.
+fn has_unfinished_compaction<H: Host>(world: &World<H>, member: Address) -> bool {
+    let tables = world.copy_of_tables(member).filter(|_| world.has_sound_data(member));
+    tables.is_some_and(|tables| {
+        let row = |name: &[u8]| tables.get(Table::Meta, name).ok();
+        row(b"scheduledCompactRev") != row(b"finishedCompactRev")
+    })
 }
 
 /// What would fill a disk in time: a log without checkpoints, and bodies of snapshots that were sent.
