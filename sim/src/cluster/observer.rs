@@ -242,6 +242,14 @@ impl Observer {
         self.judge(node, |promises, _, now| promises.applied(now, node, last, revision, config));
     }
 
+    /// A member's start has applied entries up to `index`, which its flushed backend lacks.
+    pub fn replayed(&self, node: u64, index: u64, config: Option<Configuration>) {
+        self.judge(node, |promises, _, _| {
+            promises.replayed(index, config);
+            Ok(())
+        });
+    }
+
     /// A member has replaced its backend by a snapshot.
     pub fn installed(&self, node: u64) {
         self.judge(node, |promises, machine, _| {

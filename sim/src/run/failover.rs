@@ -78,6 +78,7 @@ async fn write_and_read<H: Host>(world: &World<H>, client: &Client<H>, member: A
         let (outcome, ended) = (client.call(member, call).await, world.time());
         if outcome.is_unknown()
             && !world.record(|history| gets_snapshot(history, member, began, ended))
+            && !Excuse::LostRelayTarget.applies(world.net.has_relayed(member, began.0))
             && !Excuse::FullQueue.applies(is_put && world.net.has_dropped(member, value.as_bytes()))
         {
             world.fail(format!(

@@ -3,7 +3,7 @@
 use kontiki::{
     runtime::Clock as _,
     server::api::MemberApi as _,
-    storage::{DiskEvent, Paths},
+    storage::{DiskEvent, MemBackend, Paths},
     table::{Table, Tables as _},
 };
 
@@ -37,13 +37,17 @@ impl<H: Host> World<H> {
         let (mut wal, mut log) = (DurableWal::new(paths.wal.clone()), DurableLog::default());
         wal.dir_synced(&disk).into_iter().for_each(|record| log.take(record));
         let flushed = tables.crash(0);
-        let config = flushed.get(Table::Meta, b"confState").expect("tables in memory can be read");
-        let applied = applied_index(&flushed);
+        let position = |tables: &MemBackend| {
+            let row = tables.get(Table::Meta, b"confState").expect("tables in memory can be read");
+            (applied_index(tables), row.and_then(|row| self.configuration(address, &row)))
+        };
+        let (applied, config) = position(&flushed);
+        let (replayed, replayed_config) = atomically(|| position(&tables));
         let rebuilds = Some(log.snapshot().last.index.0).filter(|snapshot| applied < *snapshot);
         let started = Started {
             log,
             applied,
-            config: config.and_then(|row| self.configuration(address, &row)),
+            config,
             revision: handle.header().revision.0,
             founds,
             forgets,
@@ -56,6 +60,10 @@ impl<H: Host> World<H> {
             Machine { disk: disk.clone(), paths, wal, tables, clock, rebuilds },
             started,
         );
+        if replayed > applied {
+            self.probe.count("entries applied during a start");
+            self.observer.replayed(node, replayed, replayed_config);
+        }
         let world = self.clone();
         disk.observe(move |event| {
             world.observer.disk_changed(node, event);

@@ -163,6 +163,12 @@ impl Promises {
         Ok(())
     }
 
+    /// A start has applied entries up to `index` before it was observed, and has this configuration there.
+    #[doc(hidden)]
+    pub fn replayed(&mut self, index: u64, config: Option<Configuration>) {
+        self.committed.note_applied(index, None, config);
+    }
+
     /// A member's process has ended.
     pub fn stopped(&mut self, node: u64) {
         self.member(node).started = None;
