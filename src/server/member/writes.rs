@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 
 use super::{
@@ -229,7 +230,8 @@ impl<R: Runtime> Handle<R> {
         }
         let (member, (reply, replied), waiting) = (self.clone(), oneshot::channel(), Arc::new(()));
         let client = client.unwrap_or_else(|| Arc::downgrade(&waiting));
-        self.shared.runtime.spawn(async move {
+        let is_under_quota = quotas.is_some();
+        let mut task = Box::pin(async move {
             let (proposed, mut submitted) =
                 (member.micros(), pin!(member.submit_for(id, payload, Some(client))));
             let answer = tokio::select! {
@@ -250,6 +252,10 @@ impl<R: Runtime> Handle<R> {
             }
             drop((slot, in_flight));
         });
+        // Tasks start in any order. A write's quotas were checked against earlier writes only, so no later one may be proposed before it.
+        if !is_under_quota || task.as_mut().now_or_never().is_none() {
+            self.shared.runtime.spawn(task);
+        }
         replied.await.map_err(|_| Refusal::Stopped)?
     }
 
