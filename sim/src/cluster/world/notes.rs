@@ -129,12 +129,16 @@ impl<H: Host> World<H> {
             history.boots.iter().any(|boot| (boot.node, boot.incarnation) == (id.0, incarnation))
         });
         if !is_noted {
-            self.note_boot(address);
+            self.note_recovered_log(address, true);
         }
     }
 
     /// Notes what the log of a member that starts now recovers, read from a copy of its disk.
     pub(super) fn note_boot(&self, address: Address) {
+        self.note_recovered_log(address, false);
+    }
+
+    fn note_recovered_log(&self, address: Address, has_started: bool) {
         if self.has_unnoted_repair(address) {
             // This start makes the repair durable, and `note_repair` then records its log.
             return;
@@ -152,6 +156,10 @@ impl<H: Host> World<H> {
         disk.disown();
         let had_log = is_sound && self.id(address).is_some() && !holds_no_promise(&disk);
         match recover(disk, &tables, self.knobs.segment_bytes) {
+            // The start has to notice this damage. If it succeeds, its repaired log is noted then.
+            Ok(Some(boot)) if !is_sound && !has_started && boot.applied > boot.last.index => {
+                Excuse::RecoveryDamaged.count()
+            }
             Ok(Some(mut boot)) => {
                 (boot.at, boot.incarnation, boot.forgets) = (self.time(), incarnation, forgets);
                 self.record(|history| order::push_boot(history, boot));
