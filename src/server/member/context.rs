@@ -16,7 +16,7 @@ use super::{
     deferred_reads::{DeferredReads, Reads},
     history_file::Known,
     hooks::{BackupHooks, IntegrityHooks},
-    jobs::{ApplyJob, BackupJob, LogJob, MaintenanceJob, Waiter},
+    jobs::{ApplyJob, BackupJob, LogJob, MaintenanceJob, PendingAnswer, Waiter},
     probe::Probe,
     quota_writes::QuotaWrites,
     recovery::Foreseen,
@@ -327,10 +327,15 @@ impl<R: Runtime> Shared<R> {
 
     /// Asks the node, and waits for its answer.
     pub async fn ask(&self, request: impl FnOnce(Waiter) -> Request<Waiter>) -> Result<Answer, Refusal> {
+        self.send_request(request).await.map_err(|_| Refusal::Stopped)?
+    }
+
+    /// Queues a request for the node at once. The receiver fails if the driver has ended, or ends before it responds.
+    pub fn send_request(&self, request: impl FnOnce(Waiter) -> Request<Waiter>) -> PendingAnswer {
         let (waiter, answer) = Waiter::new();
-        self.driver.send(Event::Request(request(waiter))).map_err(|_| Refusal::Stopped)?;
-        // When the driver ends, it drops its waiters, and this fails.
-        answer.await.map_err(|_| Refusal::Stopped)?
+        // A failed send drops the waiter, which closes the channel.
+        drop(self.driver.send(Event::Request(request(waiter))));
+        answer
     }
 
     /// Takes the measures of a state that was just opened.

@@ -28,11 +28,14 @@ pub(crate) struct Waiter {
     client: Option<std::sync::Weak<()>>,
 }
 
+/// Receives the node's response to the request that carries the matching [`Waiter`].
+pub(crate) type PendingAnswer = oneshot::Receiver<Result<Answer, Refusal>>;
+
 impl Waiter {
     /// For a proposal of the member itself, which is never withdrawn and needs no answer.
     pub const NOBODY: Self = Self { answer: None, client: None };
 
-    pub fn new() -> (Self, oneshot::Receiver<Result<Answer, Refusal>>) {
+    pub fn new() -> (Self, PendingAnswer) {
         let (answer, answered) = oneshot::channel();
         (Self { answer: Some(answer), client: None }, answered)
     }

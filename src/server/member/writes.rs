@@ -7,13 +7,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 
 use super::{
     context::Handle,
     deferred_reads::Reads,
     gather::Gathering,
+    jobs::PendingAnswer,
     stats::During,
     write_cost,
     write_window::{Admitted, settle},
@@ -74,12 +74,23 @@ impl<R: Runtime> Handle<R> {
 
     /// Like [`Self::submit`], but nothing is proposed once the `client` is gone.
     async fn submit_for(&self, id: u64, payload: Bytes, client: Option<Weak<()>>) -> Result<Answer, Refusal> {
+        self.await_proposal(self.send_proposal(id, payload, client)).await
+    }
+
+    /// Queues a proposal for the node at once, so proposals reach the node in the order of these calls.
+    fn send_proposal(&self, id: u64, payload: Bytes, client: Option<Weak<()>>) -> PendingAnswer {
+        self.shared.send_request(|waiter| Request::Propose {
+            id,
+            payload,
+            waiter: waiter.on_behalf_of(client),
+        })
+    }
+
+    /// Waits for the result of a proposal, and counts it in the metrics of pending and failed proposals.
+    async fn await_proposal(&self, pending: PendingAnswer) -> Result<Answer, Refusal> {
         let stats = &self.shared.stats;
         let _pending = During::of(&stats.proposals_pending);
-        let answer = self
-            .shared
-            .ask(|waiter| Request::Propose { id, payload, waiter: waiter.on_behalf_of(client) })
-            .await;
+        let answer = pending.await.unwrap_or(Err(Refusal::Stopped));
         if has_failed(&answer) {
             stats.proposals_failed.add(1);
         }
@@ -230,10 +241,10 @@ impl<R: Runtime> Handle<R> {
         }
         let (member, (reply, replied), waiting) = (self.clone(), oneshot::channel(), Arc::new(()));
         let client = client.unwrap_or_else(|| Arc::downgrade(&waiting));
-        let is_under_quota = quotas.is_some();
-        let mut task = Box::pin(async move {
-            let (proposed, mut submitted) =
-                (member.micros(), pin!(member.submit_for(id, payload, Some(client))));
+        // Tasks start in any order, so the task must not propose: a write's quotas were checked against earlier writes only.
+        let (proposed, pending) = (self.micros(), self.send_proposal(id, payload, Some(client)));
+        self.shared.runtime.spawn(async move {
+            let mut submitted = pin!(member.await_proposal(pending));
             let answer = tokio::select! {
                 biased;
                 answer = &mut submitted => answer,
@@ -252,10 +263,6 @@ impl<R: Runtime> Handle<R> {
             }
             drop((slot, in_flight));
         });
-        // Tasks start in any order. A write's quotas were checked against earlier writes only, so no later one may be proposed before it.
-        if !is_under_quota || task.as_mut().now_or_never().is_none() {
-            self.shared.runtime.spawn(task);
-        }
         replied.await.map_err(|_| Refusal::Stopped)?
     }
 
