@@ -9,6 +9,11 @@ use rustix::io::Errno;
 
 use super::{Disk, DiskFile as _, OpenMode, remove_durably};
 
+/// Whether a lock call has failed because the file system does not support locks.
+pub(super) fn means_no_locks(errno: Errno) -> bool {
+    matches!(errno, Errno::NOLCK | Errno::NOSYS | Errno::OPNOTSUPP)
+}
+
 /// An exclusive lock among processes. Dropping it removes its file; one that a crash has left is simply locked again.
 pub(crate) struct LockFile<D: Disk> {
     disk: D,
@@ -22,7 +27,7 @@ impl<D: Disk> LockFile<D> {
     pub fn try_acquire(disk: &D, path: &Path) -> io::Result<Option<Self>> {
         let mut locked = disk.open(path, OpenMode::Create)?;
         let is_locked = locked.try_lock().or_else(|error| match Errno::from_io_error(&error) {
-            Some(Errno::NOLCK | Errno::NOSYS | Errno::OPNOTSUPP) => Ok(true),
+            Some(errno) if means_no_locks(errno) => Ok(true),
             _ => Err(error),
         })?;
         if !is_locked {

@@ -71,6 +71,7 @@ pub fn export(flags: &Flags) -> Outcome {
         true => Ok(()),
         false => Err(Fault::Refused(format!("{} already contains a member", output.display()))),
     };
+    // An occupied directory is refused before the source is opened, which may take minutes.
     check_vacant()?;
     let member = Stopped::open(&from)?;
     let meter = progress::meter();

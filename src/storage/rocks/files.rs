@@ -15,7 +15,7 @@ use rustix::{
 
 use crate::{
     error::Fault,
-    storage::{Disk as _, OsDisk},
+    storage::{Disk as _, OsDisk, lock_file::means_no_locks},
 };
 
 /// The fault for a database with a missing or damaged file.
@@ -136,7 +136,7 @@ pub(super) fn lock_shared(dir: &Path) -> Result<Option<File>, Fault> {
             dir.display()
         ))),
         // No server can run on a file system without locks.
-        Err(Errno::NOLCK | Errno::NOSYS | Errno::OPNOTSUPP) => Ok(None),
+        Err(errno) if means_no_locks(errno) => Ok(None),
         Err(error) => Err(failed("lock", &path)(error.into())),
     }
 }
