@@ -12,6 +12,9 @@ use crate::base::{
 const MS: Micros = 1_000;
 const SECOND: Micros = 1_000_000;
 
+/// How many keys the clients of a tiny or dense world share at most.
+const CROWDED_KEYS_MAX: u8 = 3;
+
 /// A run's workload profile.
 #[derive(Clone)]
 struct Profile {
@@ -111,7 +114,7 @@ pub(crate) fn crowd(
         leased: if feature.kinds().contains(&8) { leased } else { 0 },
         haste: *rng.pick(&[8, 24]),
     };
-    let (keys, modest) = (rng.between(2, 3) as u8, knobs.auth && rng.chance(600_000));
+    let (keys, modest) = (rng.between(2, CROWDED_KEYS_MAX.into()) as u8, knobs.auth && rng.chance(600_000));
     // Modest users have the three roles that may read, write, and both.
     let scale = Scale { users: if modest { 3 } else { scale.users }, ..scale };
     let profile = Profile {
@@ -147,6 +150,28 @@ pub(crate) fn crowd(
     let mut all: Vec<Vec<Step>> = (0..count).map(client).collect();
     all.extend(knobs.auth.then(|| admin(rng, &profile, calm_from)));
     all
+}
+
+/// The steps of a client that stays at `member`, and watches each key by itself from `begin` on, through a fault phase of the length
+/// `busy` and the recovery. It requests progress notifications, so the oracle knows how far even an idle watch has come.
+pub(crate) fn observer(member: Address, begin: Micros, busy: Micros) -> Vec<Step> {
+    let watch = |key| WatchStep {
+        wait: 0,
+        span: Span::Key(key),
+        rev: Rev::Now,
+        prev_kv: false,
+        progress: false,
+        fragment: false,
+        filters: Vec::new(),
+        id: 0,
+        cancel: None,
+        again: true,
+    };
+    let watches = (0..=CROWDED_KEYS_MAX).map(watch).collect();
+    let stream = StreamStep { watches, span_micros: Some(busy + SECOND), slow: 0, ask_progress: busy / 8 };
+    [(0, Action::Move { to: member }), (begin, Action::Watch(stream))]
+        .map(|(wait, action)| Step { wait, action })
+        .into()
 }
 
 /// The steps of all clients of a run.

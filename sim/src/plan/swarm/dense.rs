@@ -13,7 +13,7 @@ use crate::{
     plan::{
         ClusterSettings, Extra, Fault, Plan, Scenario, Timed, Who,
         link::Link,
-        workload::{Feature, crowd},
+        workload::{Feature, crowd, observer},
     },
 };
 
@@ -72,7 +72,14 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, scripted: bool
         Feature::Keys | Feature::History | Feature::Watches | Feature::Auth => rng.between(100 * MS, SECOND),
     };
     let begin = knobs.first_leader_by();
-    let clients = crowd(rng, &knobs, begin + busy, feature, STEPS_MAX);
+    let mut clients = crowd(rng, &knobs, begin + busy, feature, STEPS_MAX);
+    if !auth
+        && matches!(feature, Feature::History | Feature::Watches | Feature::Shared)
+        && rng.chance(600_000)
+    {
+        // Whatever happens to a replica's log then happens under open watches, busy ones and idle ones.
+        clients.extend((1..=knobs.members).map(|member| observer(member, begin, busy)));
+    }
     let events = if scripted { rng.below(2 + u64::from(knobs.members)) } else { 0 };
     let mut faults: Vec<_> =
         (0..events).map(|_| Timed { at: begin + rng.below(busy), what: event(rng, &knobs, busy) }).collect();
