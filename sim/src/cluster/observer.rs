@@ -8,6 +8,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use bytes::Bytes;
 use kontiki::{
     raft::{Body, Message},
     runtime::PeerEvent,
@@ -59,6 +60,13 @@ pub(crate) struct Machine {
 pub(crate) fn applied_index(tables: &impl Tables) -> u64 {
     let row = tables.get(Table::Meta, b"consistent_index").expect("tables in memory can be read");
     row.map_or(0, |row| u64::from_be_bytes(row[..].try_into().expect("an index has eight bytes")))
+}
+
+/// The revision of the last compaction, as a backend stores it, if the backend has finished that compaction. Empty before the first.
+pub(crate) fn finished_compaction(tables: &impl Tables) -> Option<Bytes> {
+    let row = |name: &[u8]| tables.get(Table::Meta, name).expect("tables in memory can be read");
+    let scheduled = row(b"scheduledCompactRev");
+    (scheduled == row(b"finishedCompactRev")).then(|| scheduled.unwrap_or_default())
 }
 
 impl Machine {

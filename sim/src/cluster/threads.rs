@@ -14,7 +14,7 @@
 
 use std::{
     cell::Cell,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
 };
 
 use crate::{
@@ -119,24 +119,39 @@ pub struct Stops {
     chance: u32,
     /// For how long at most.
     span_max: Micros,
+    ended: Arc<OnceLock<()>>,
 }
 
 impl Stops {
     /// Threads that are overtaken at so many in a million of the places where they may be.
     pub fn new(rng: Rng, chance: u32, span_max: Micros) -> Self {
-        Self { rng, chance, span_max }
+        Self { rng, chance, span_max, ended: Arc::default() }
+    }
+
+    /// Preempts threads only until `ended` is set.
+    pub(crate) fn until(self, ended: Arc<OnceLock<()>>) -> Self {
+        Self { ended, ..self }
+    }
+
+    /// The longest time for which a thread is preempted, given the setting `span_max`.
+    pub(crate) fn longest(span_max: Micros) -> Micros {
+        span_max.max(LONG.1)
+    }
+
+    fn may_stop(&self, work: Work) -> bool {
+        is_at(work) && self.ended.get().is_none()
     }
 
     /// The thread may be overtaken here, if this is its work.
     pub fn here(&self, work: Work) {
-        if AT_WORK.get() == Some(work) && self.rng.chance(self.chance) {
+        if self.may_stop(work) && self.rng.chance(self.chance) {
             give_up_turn(Turn::Stopped(self.rng.log_between(1, self.span_max)));
         }
     }
 
     /// The thread is at something that takes long, if this is its work: it is overtaken more often, and for longer.
     pub fn long(&self, work: Work) {
-        if AT_WORK.get() == Some(work) && self.chance > 0 && self.rng.chance(500_000) {
+        if self.may_stop(work) && self.chance > 0 && self.rng.chance(500_000) {
             give_up_turn(Turn::Stopped(self.rng.log_between(LONG.0, LONG.1)));
         }
     }

@@ -9,7 +9,10 @@ use kontiki::{
     },
 };
 
-use super::liveness::{PATIENCE, votes_and_serves};
+use super::{
+    early_end::relays_end,
+    liveness::{PATIENCE, votes_and_serves},
+};
 use crate::{
     base::{
         rng::Rng,
@@ -17,10 +20,10 @@ use crate::{
     },
     check::{Excuse, liveness},
     clients::client::Client,
-    cluster::{knobs::is_memory_scarce, world::World},
+    cluster::{knobs::is_memory_scarce, threads::Stops, world::World},
     drivers::host::{Host, Process},
     history::{Micros as Time, Outcome, Reply},
-    plan::{ClusterSettings, Plan},
+    plan::{ClusterSettings, Extra, Plan},
 };
 
 /// Within so many election timeouts, and a while besides, a healthy majority takes a write.
@@ -67,6 +70,19 @@ pub(super) fn leader_of_healthy<H: Host>(world: &World<H>) -> Option<(Address, u
     let serving = votes_and_serves(world);
     let is_whole = world.voters().iter().all(|voter| serving.contains(voter)) && world.excused().is_empty();
     leads(world).filter(|_| is_whole && is_steady(&world.knobs))
+}
+
+/// Like [`leader_of_healthy`], for a check in which no request may fail. A member whose threads stall relays its clients, whose
+/// requests then fail with the relay target. So this first ends the preemption of threads, and waits until nobody relays.
+pub(super) async fn leader_without_relays<H: Host>(world: &World<H>) -> Option<(Address, u64)> {
+    let (chance, span_max) = world.knobs.stops;
+    if chance > 0 && world.has(Extra::Relay) {
+        world.probe.count("preemption ended before a check");
+        world.stops_ended.get_or_init(|| ());
+        world.host.sleep(Stops::longest(span_max)).await;
+        relays_end(world).await.then_some(())?;
+    }
+    leader_of_healthy(world)
 }
 
 /// The last thing that happens: the leader is asked to stop. It transfers leadership, so another leads

@@ -4,7 +4,6 @@ use futures_util::FutureExt as _;
 use kontiki::{
     server::{api::MemberApi as _, settings::MemberOptions},
     storage::{Disk as _, Paths, snapshot_file::list_snapshots},
-    table::{Table, Tables as _},
     types::Revision,
 };
 
@@ -12,7 +11,10 @@ use super::liveness::votes_and_serves;
 use crate::{
     base::units::{Address, Micros},
     check::Excuse,
-    cluster::world::{DATA, SimHandle, World},
+    cluster::{
+        observer::finished_compaction,
+        world::{DATA, SimHandle, World},
+    },
     drivers::host::Host,
 };
 
@@ -85,10 +87,7 @@ fn uncompacted<H: Host>(
 /// Whether a member's backend still has a compaction to do, whatever the member reports. The audits check the rows of one that is done.
 fn has_unfinished_compaction<H: Host>(world: &World<H>, member: Address) -> bool {
     let tables = world.copy_of_tables(member).filter(|_| world.has_sound_data(member));
-    tables.is_some_and(|tables| {
-        let row = |name: &[u8]| tables.get(Table::Meta, name).ok();
-        row(b"scheduledCompactRev") != row(b"finishedCompactRev")
-    })
+    tables.is_some_and(|tables| finished_compaction(&tables).is_none())
 }
 
 /// What would fill a disk in time: a log without checkpoints, and bodies of snapshots that were sent.

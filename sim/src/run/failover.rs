@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use futures_util::future::{join, join_all};
 use kontiki::wire::etcdserverpb as pb;
 
-use super::availability::{leader_of_healthy, leads};
+use super::availability::{leader_without_relays, leads};
 use crate::{
     base::{
         rng::Rng,
@@ -31,10 +31,10 @@ const MOVES_WITHIN: Micros = 16;
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let (knobs, rng) = (&plan.knobs, Rng::of(plan.seed, "failover"));
     let mut followers = world.voters();
-    let Some((leader, _)) = leader_of_healthy(world).filter(|_| followers.len() >= 3 && knobs.pre_vote)
-    else {
+    if followers.len() < 3 || !knobs.pre_vote {
         return;
-    };
+    }
+    let Some((leader, _)) = leader_without_relays(world).await else { return };
     if !followers
         .iter()
         .all(|from| followers.iter().all(|to| from == to || world.net.has_streams(*from, *to)))
@@ -78,7 +78,6 @@ async fn write_and_read<H: Host>(world: &World<H>, client: &Client<H>, member: A
         let (outcome, ended) = (client.call(member, call).await, world.time());
         if outcome.is_unknown()
             && !world.record(|history| gets_snapshot(history, member, began, ended))
-            && !Excuse::LostRelayTarget.applies(world.net.has_relayed(member, began.0))
             && !Excuse::FullQueue.applies(is_put && world.net.has_dropped(member, value.as_bytes()))
         {
             world.fail(format!(

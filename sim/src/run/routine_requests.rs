@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use kontiki::{error::Refusal, wire::etcdserverpb as pb};
 
 use super::{
-    availability::{leader_of_healthy, leads},
+    availability::{leader_without_relays, leads},
     liveness::PATIENCE,
     unsafe_requests::HEALTHY_AFTER,
 };
@@ -19,7 +19,7 @@ use crate::{
     clients::client::Client,
     cluster::world::{World, name},
     drivers::host::Host,
-    history::{Call, Op, Outcome, Reply},
+    history::{Call, Op, Outcome},
     plan::Plan,
 };
 
@@ -31,7 +31,7 @@ const BURST: usize = 8;
 
 /// The last thing that happens in a run.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
-    let Some((leader, _)) = leader_of_healthy(world) else { return };
+    let Some((leader, _)) = leader_without_relays(world).await else { return };
     let client = Client::new(world.clone(), Op::OPERATOR, PATIENCE).as_root();
     let mut operator =
         Operator { world, client, rng: Rng::of(plan.seed, "routine requests"), voters: world.voters() };
@@ -60,9 +60,7 @@ impl<H: Host> Operator<'_, H> {
             self.world.fail(format!("liveness/routine: member {leader} was removed before another one led"));
         }
         self.world.probe.count("leader replaced by routine requests");
-        self.demand(self.voter(), pb::PutRequest { key: "routine".into(), ..Default::default() })
-            .await
-            .map(drop)
+        self.demand(self.voter(), pb::PutRequest { key: "routine".into(), ..Default::default() }).await
     }
 
     fn voter(&self) -> Address {
@@ -70,15 +68,26 @@ impl<H: Host> Operator<'_, H> {
     }
 
     /// Sends `call` to `member`, where it has to succeed.
-    async fn demand(&self, member: Address, call: impl Into<Call>) -> Option<Reply> {
-        let (world, call, began) = (self.world, call.into(), self.world.time());
+    async fn demand(&self, member: Address, call: impl Into<Call>) -> Option<()> {
+        self.attempt(member, call.into(), None).await.map(drop)
+    }
+
+    /// Sends `call` to `member`, where it has to succeed or get the refusal `allowed`. Returns whether it has succeeded.
+    async fn attempt(&self, member: Address, call: Call, allowed: Option<Refusal>) -> Option<bool> {
+        let (world, began) = (self.world, self.world.time());
         let (outcome, ended) = (self.client.call(member, call.clone()).await, world.time());
-        let is_excused =
-            || outcome.is_unknown() && world.record(|history| gets_snapshot(history, member, began, ended));
-        if outcome.reply().is_none() && !is_excused() {
-            world.fail(format!("liveness/routine: member {member} responds {outcome:?} to {call:?}"));
+        match &outcome {
+            Outcome::Ok(_) => return Some(true),
+            Outcome::Refused { message, .. }
+                if allowed.is_some_and(|allowed| *message == allowed.to_string()) =>
+            {
+                return Some(false);
+            }
+            _ if outcome.is_unknown()
+                && world.record(|history| gets_snapshot(history, member, began, ended)) => {}
+            _ => world.fail(format!("liveness/routine: member {member} responds {outcome:?} to {call:?}")),
         }
-        outcome.reply().cloned()
+        None
     }
 
     /// Waits until the voters count as healthy, and demands that they take a burst of writes and know all that is committed.
@@ -116,17 +125,8 @@ impl<H: Host> Operator<'_, H> {
             }
             world.host.sleep(world.knobs.election() / 2).await;
             let Some(id) = world.id(learner).filter(|_| !is_promoted) else { continue };
-            let member = self.voter();
-            match self.client.call(member, pb::MemberPromoteRequest { id: id.0 }).await {
-                Outcome::Ok(_) => is_promoted = true,
-                Outcome::Refused { message, .. } if message == Refusal::LearnerNotReady.to_string() => {}
-                outcome => {
-                    world.fail(format!(
-                        "liveness/routine: member {member} responds {outcome:?} to a promotion"
-                    ));
-                    return None;
-                }
-            }
+            let promote = pb::MemberPromoteRequest { id: id.0 }.into();
+            is_promoted = self.attempt(self.voter(), promote, Some(Refusal::LearnerNotReady)).await?;
         }
         Some(())
     }

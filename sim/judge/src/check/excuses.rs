@@ -163,7 +163,6 @@ excuses! {
     RelayedCall: "another member may have served the call, so its own member's state does not judge the response",
     BehindItsRelay: "a member that has lost its relay target may lack what it has acknowledged, or have a write in doubt",
     NotAtRest: "the resources of a member are judged only while it serves and has a leader",
-    LostRelayTarget: "a member whose threads stall during a failover relays its calls, which fail if their target is killed",
 }
 
 thread_local! {

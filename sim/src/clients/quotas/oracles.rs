@@ -32,7 +32,7 @@ use crate::{
         kv::{request::Writes, types::Kv},
     },
     cluster::{
-        observer::applied_index,
+        observer::{applied_index, finished_compaction},
         truth::{QuotaLimits, quota_rows},
     },
     drivers::host::Host,
@@ -171,12 +171,8 @@ impl<H: Host> Quotas<H> {
                 fail("kept", format!("{prefix:?} has {found:?}, expected one of {possible:?}"));
             }
         }
-        let compacted = tables.get(Table::Meta, b"scheduledCompactRev")?;
-        if compacted != tables.get(Table::Meta, b"finishedCompactRev")? {
-            return Ok(());
-        }
-        let (keys, members) =
-            (use_by_key(&tables, &compacted.unwrap_or_default())?, world.addresses().len() as u64);
+        let Some(compacted) = finished_compaction(&tables) else { return Ok(()) };
+        let (keys, members) = (use_by_key(&tables, &compacted)?, world.addresses().len() as u64);
         // Deletions always pass, so no tombstone counts here.
         let admitted = sum(&use_by_key(&tables, &[u8::MAX])?, |key| record.admitted.contains(key));
         // A member's share follows from the voters that it knows.

@@ -26,7 +26,7 @@ mod transport;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, OnceLock},
 };
 
 use kontiki::{
@@ -100,6 +100,8 @@ pub struct World<H: Host> {
     pub(crate) proxies: Arc<Mutex<Vec<Arc<Mutex<check::proxy::Observer>>>>>,
     /// Set in the runs that enumerate power losses. It takes the place of the aftershocks.
     pub(crate) planned_loss: Option<Arc<PlannedLoss>>,
+    /// Once this is set, no thread of a member is preempted any more.
+    pub(crate) stops_ended: Arc<OnceLock<()>>,
     /// Has no permits. It is closed when the clients that stall for good have to leave.
     leaving: Arc<Semaphore>,
     seed: u64,
@@ -233,6 +235,7 @@ impl<H: Host> World<H> {
             observer,
             proxies: Arc::default(),
             planned_loss: None,
+            stops_ended: Arc::default(),
             leaving: Arc::new(Semaphore::new(0)),
             seed,
             extras: Arc::new(extras),
@@ -449,7 +452,7 @@ impl<H: Host> World<H> {
     pub fn start(&self, address: Address) {
         let bits = self.seed ^ self.rng.bits();
         let ClusterSettings { stops: (chance, span_max), read, .. } = *self.knobs;
-        let stops = Stops::new(Rng::of(bits, "stops"), chance, span_max);
+        let stops = Stops::new(Rng::of(bits, "stops"), chance, span_max).until(self.stops_ended.clone());
         let roomy = self.lock().roomy;
         let bucket = self.bucket();
         let started = self.slot(address, |slot| {
@@ -490,7 +493,7 @@ impl<H: Host> World<H> {
         if let Some((runtime, options)) = started.flatten() {
             self.probe.event(|| Event::Start { member: address });
             self.note_repair(address);
-            self.note_boot(address);
+            self.note_recovered_log(address, false);
             self.follow_start(address);
             let (world, process) = (self.clone(), runtime.process);
             self.host.spawn(process, Box::pin(async move { world.live(address, runtime, options).await }));

@@ -134,11 +134,7 @@ impl<H: Host> World<H> {
     }
 
     /// Notes what the log of a member that starts now recovers, read from a copy of its disk.
-    pub(super) fn note_boot(&self, address: Address) {
-        self.note_recovered_log(address, false);
-    }
-
-    fn note_recovered_log(&self, address: Address, has_started: bool) {
+    pub(super) fn note_recovered_log(&self, address: Address, has_started: bool) {
         if self.has_unnoted_repair(address) {
             // This start makes the repair durable, and `note_repair` then records its log.
             return;
