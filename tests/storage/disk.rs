@@ -153,3 +153,19 @@ fn old_and_half_written_snapshots_are_removed() {
     assert_eq!(left(0), [old, new.clone()], "0 keeps all");
     assert_eq!(left(1), [new]);
 }
+
+#[test]
+fn zeros_written_ahead_do_not_vouch_for_the_last_batch() -> io::Result<()> {
+    let (disk, path) = (MemDisk::new(), Path::new("log"));
+    let mut file = disk.open(path, OpenMode::Create)?;
+    for (offset, bytes) in [(0, [1; 8]), (8, [2; 8]), (16, [0; 8]), (24, [0; 8])] {
+        file.write_at(offset, &bytes)?;
+        file.sync()?;
+    }
+    assert_eq!(disk.vouched(path)?, 8);
+    // The first of these writes is not synced, although the zeros that it replaces were.
+    file.write_at(16, &[3; 8])?;
+    file.write_at(24, &[4; 8])?;
+    assert_eq!(disk.vouched(path)?, 16);
+    Ok(())
+}

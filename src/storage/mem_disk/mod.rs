@@ -204,8 +204,8 @@ impl MemDisk {
         Ok(())
     }
 
-    /// How many of a file's first bytes were durable before its newest write, which came after them. The writer knew
-    /// that they were durable.
+    /// How many of a file's first bytes were durable before its newest write of data other than zeros, which came after
+    /// them. The writer knew that they were durable.
     pub fn vouched(&self, path: &Path) -> io::Result<u64> {
         let mut inner = self.inner();
         let number = inner.find(path)?;

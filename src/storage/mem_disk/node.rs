@@ -85,7 +85,8 @@ impl FileNode {
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) {
         let mut at = offset;
         let end = offset + bytes.len() as u64;
-        if at < end {
+        // Zeros that are written ahead of a log are no part of it, and carry no record of what was durable.
+        if bytes.iter().any(|byte| *byte != 0) {
             self.vouched = self.synced.min(offset);
             self.written = self.written.max(end);
         }

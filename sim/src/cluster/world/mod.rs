@@ -493,7 +493,7 @@ impl<H: Host> World<H> {
         if let Some((runtime, options)) = started.flatten() {
             self.probe.event(|| Event::Start { member: address });
             self.note_repair(address);
-            self.note_recovered_log(address, false);
+            self.note_recovered_log(address);
             self.follow_start(address);
             let (world, process) = (self.clone(), runtime.process);
             self.host.spawn(process, Box::pin(async move { world.live(address, runtime, options).await }));

@@ -129,12 +129,12 @@ impl<H: Host> World<H> {
             history.boots.iter().any(|boot| (boot.node, boot.incarnation) == (id.0, incarnation))
         });
         if !is_noted {
-            self.note_recovered_log(address, true);
+            self.note_recovered_log(address);
         }
     }
 
     /// Notes what the log of a member that starts now recovers, read from a copy of its disk.
-    pub(super) fn note_recovered_log(&self, address: Address, has_started: bool) {
+    pub(super) fn note_recovered_log(&self, address: Address) {
         if self.has_unnoted_repair(address) {
             // This start makes the repair durable, and `note_repair` then records its log.
             return;
@@ -152,10 +152,6 @@ impl<H: Host> World<H> {
         disk.disown();
         let had_log = is_sound && self.id(address).is_some() && !holds_no_promise(&disk);
         match recover(disk, &tables, self.knobs.segment_bytes) {
-            // The start has to notice this damage. If it succeeds, its repaired log is noted then.
-            Ok(Some(boot)) if !is_sound && !has_started && boot.applied > boot.last.index => {
-                Excuse::RecoveryDamaged.count()
-            }
             Ok(Some(mut boot)) => {
                 (boot.at, boot.incarnation, boot.forgets) = (self.time(), incarnation, forgets);
                 self.record(|history| order::push_boot(history, boot));
