@@ -95,6 +95,8 @@ struct Pod {
     starts_at: Micros,
     process: Option<Process>,
     manager: Option<PodManager>,
+    /// Whether the manager has no data, and waits to bootstrap or join a cluster.
+    awaits_cluster: bool,
     /// Set while it serves clients.
     serving: Option<Handle>,
     signal: Option<oneshot::Sender<()>>,
@@ -290,6 +292,7 @@ impl Pods {
                     self.log(format!("m{address} loses power in a disk operation"));
                     self.kill(address, End::Power, 0);
                 }
+                self.dial_from_members(address);
                 let now = self.host.now();
                 let due = self.with(address, |pod| {
                     pod.listed.filter(|_| pod.process.is_none() && pod.starts_at <= now)
@@ -301,6 +304,25 @@ impl Pods {
                 }
             }
             self.host.sleep(self.rng.between(20_000, 200_000)).await;
+        }
+    }
+
+    /// Notes the serving members as callers of the pod at `address`, if it waits without data. In production their peer transports
+    /// dial a missing member ten times a second, and the waiting process learns their URLs from those requests.
+    fn dial_from_members(&self, address: Address) {
+        let Some(manager) = self.with(address, |pod| pod.manager.clone().filter(|_| pod.awaits_cluster))
+        else {
+            return;
+        };
+        let is_this_pod =
+            |member: &Member| member.peer_urls.iter().any(|url| address_of(url) == Some(address));
+        let callers: Vec<Address> = self.state().pods.keys().copied().collect();
+        for caller in callers {
+            let dials = self.serving(caller).is_some_and(|handle| handle.members().iter().any(is_this_pod));
+            if dials && self.net.passage(caller, address).is_some() {
+                self.probe.count("waiting pod dialed by a member");
+                manager.note_caller(vec![peer_url(caller)]);
+            }
         }
     }
 
@@ -368,13 +390,16 @@ impl Pods {
         manager: &PodManager,
     ) -> Result<Option<StopReason>, StopReason> {
         let start = manager.prepare()?;
-        self.with(address, |pod| pod.manager = Some(manager.clone()));
+        self.with(address, |pod| (pod.manager, pod.awaits_cluster) = (Some(manager.clone()), false));
         let start = match start {
             Some(start) => start,
             None => {
                 // In production the tables are in the data directory.
                 self.with(address, |pod| pod.tables = MemBackend::new());
-                manager.wait_for_cluster().await
+                self.with(address, |pod| pod.awaits_cluster = true);
+                let start = manager.wait_for_cluster().await;
+                self.with(address, |pod| pod.awaits_cluster = false);
+                start
             }
         };
         let (what, existing) = match start {

@@ -101,6 +101,11 @@ fn a_pod_that_loses_its_volume_joins_although_it_lists_only_itself() {
 }
 
 #[test]
+fn a_pod_without_data_notices_members_whose_probes_are_held_up() {
+    managed_stays_clean("volume-is-lost-after-a-partition.json", 1, "waiting pod dialed by a member");
+}
+
+#[test]
 fn pods_that_are_scaled_away_together_all_leave() {
     managed_stays_clean("shrink-from-five-to-one.json", 12, "shrink in two steps");
 }
