@@ -222,7 +222,10 @@ impl<'a> Judge<'a> {
         let queued = || Some((By::Newest, queue_needs(&op.call)?));
         let Some((by, mut needs)) = judged_by(&op.call).or_else(queued) else { return };
         let caller = self.caller(op.client, op.user.as_deref(), op.start);
-        let shown = self.states.shown(op.member, op.start, end_of(op));
+        let shown = match op.call {
+            Call::LeaseKeepAlive(_) => self.states.shown_to_renewal(op.member, op.start, end_of(op)),
+            _ => self.states.shown(op.member, op.start, end_of(op)),
+        };
         let window = if by == By::Newest { self.states.window(op) } else { shown.clone() };
         let who = caller.user.unwrap_or("nobody");
         if let Some(reply) = op.outcome.reply() {

@@ -365,6 +365,14 @@ impl<'a> States<'a> {
         passed.max(*held.start())..=*held.end()
     }
 
+    /// Like [`Self::shown`], for the permission check of a lease renewal. A member that lags checks a renewal against the keys that it
+    /// knows to be attached to the lease, as in etcd. Only its users and roles must be as new as what it has acknowledged.
+    pub fn shown_to_renewal(&self, member: u32, from: Micros, to: Micros) -> Window {
+        let shown = self.shown(member, from, to);
+        let (same_users_from, _) = self.stores[self.all[*shown.start()].store];
+        same_users_from.max(*self.held(member, from, to).start())..=*shown.end()
+    }
+
     /// The states of a window that are at a revision.
     pub fn at_revision(&self, window: &Window, revision: i64) -> Window {
         let first = self.all.partition_point(|state| state.revision < revision);
