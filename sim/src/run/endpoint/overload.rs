@@ -121,8 +121,10 @@ impl<H: Host> Check<'_, H> {
             .filter_map(|voter| self.world.pace(voter))
             .for_each(|pace| pace.set_sync((SLOW_SYNC, SLOW_SYNC)));
         let outcomes = join_all((0..FLOOD_WRITES).map(|number| self.expensive_write(member, number))).await;
-        self.has_shipped_limits()
-            .filter(|()| self.world.knobs.tuning.apply_lag_max as usize > FLOOD_WRITES)?;
+        // Small limits on the proposals and the uncommitted bytes refuse such a flood by design.
+        let backlog_fits = !self.world.has(Extra::SmallLimits)
+            && self.world.knobs.tuning.apply_lag_max as usize > FLOOD_WRITES;
+        self.has_shipped_limits().filter(|()| backlog_fits)?;
         let too_many = Refusal::TooManyRequests.to_string();
         let refused = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Refused { message, .. } | Outcome::Unknown(message) if *message == too_many)).count();
         self.require("overload/slow-disk", refused == 0, || {
