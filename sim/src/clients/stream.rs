@@ -127,7 +127,8 @@ pub async fn keep_watching<H: Host>(
         at += one.wait;
         one.phase = Phase::Due(at);
     }
-    while world.host.now() < reading.until {
+    // A client whose logins keep timing out would otherwise never let the members come to rest.
+    while world.host.now() < reading.until && !world.have_clients_left() {
         let mut stream = Stream::new(&world, &client, member, &mut wanted);
         let work = stream.run(reading);
         tokio::select! { biased; () = work => {}, () = world.host.sleep_until(reading.until) => {} }

@@ -580,6 +580,10 @@ impl<H: Host> World<H> {
         self.leaving.close();
     }
 
+    pub(crate) fn have_clients_left(&self) -> bool {
+        self.leaving.is_closed()
+    }
+
     /// Waits for [`Self::let_clients_leave`].
     pub(crate) async fn until_clients_leave(&self) {
         drop(self.leaving.acquire().await);
