@@ -238,8 +238,8 @@ impl<H: Host> Nemesis<H> {
         let (repairs, until) = (world.integrity().repair, self.calm_from + OPERATOR_MAX);
         let has_given_up = |words: &String| !repairs || BEYOND_REPAIR.iter().any(|part| words.contains(part));
         let words = loop {
-            if !world.excused().contains(&member) {
-                // It has repaired itself, or somebody else has replaced it.
+            if !world.excused().contains(&member) || world.is_unmounted(member) {
+                // The member has repaired itself, or was replaced. Only an undamaged member has its disk unmounted.
                 return;
             }
             match world.last_words(member).filter(|_| !world.runs(member)) {

@@ -8,7 +8,7 @@ use kontiki::{error::Refusal, wire::etcdserverpb as pb};
 use super::{
     availability::{leader_without_relays, leads},
     liveness::PATIENCE,
-    unsafe_requests::HEALTHY_AFTER,
+    unsafe_requests::{HEALTHY_AFTER, NOTICED_AFTER},
 };
 use crate::{
     base::{
@@ -31,6 +31,10 @@ const BURST: usize = 8;
 
 /// The last thing that happens in a run.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
+    if world.knobs.strict_reconfig_check {
+        // A peer stream that a fault has broken silently is reopened only after its read timeout. Its peer then counts as newly connected.
+        world.host.sleep(NOTICED_AFTER).await;
+    }
     let Some((leader, _)) = leader_without_relays(world).await else { return };
     let client = Client::new(world.clone(), Op::OPERATOR, PATIENCE).as_root();
     let mut operator =

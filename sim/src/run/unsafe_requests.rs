@@ -27,7 +27,7 @@ const ABSENT: [Address; 2] = [180, 181];
 pub(super) const HEALTHY_AFTER: Micros = 6_000_000;
 
 /// After so long, and some election timeouts, a member has noticed that a peer is gone, also if its connection stays open.
-const NOTICED_AFTER: Micros = 12_000_000;
+pub(super) const NOTICED_AFTER: Micros = 12_000_000;
 
 /// The last thing that happens in a run.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {

@@ -238,6 +238,11 @@ impl<H: Host> World<H> {
         self.lock().slots.values().any(|slot| slot.unmounted)
     }
 
+    /// Whether the member at `address` has an empty disk in place of its own, by [`Self::unmount`].
+    pub(crate) fn is_unmounted(&self, address: Address) -> bool {
+        self.slot(address, |slot| slot.unmounted) == Some(true)
+    }
+
     /// Takes the disk away from a member that is down, and puts an empty one there.
     pub fn unmount(&self, address: Address) -> Option<Unmounted> {
         self.slot(address, |slot| {
