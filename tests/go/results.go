@@ -81,10 +81,45 @@ func (r results) leaves() (names []string) {
 	return names
 }
 
-// record writes a baseline: how many pass on the real etcd, then those that do not.
+// record writes a suite's baseline from a run on the real etcd. The file at path lists the tests that did not pass, and the
+// file beside it, with the extension .passed, lists those that did.
 func (r results) record(path string) error {
-	text := fmt.Sprintf("%d pass on etcd 3.7.4. These do not:\n%s\n", r.count(passed), strings.Join(r.leaves(), "\n"))
-	return os.WriteFile(path, []byte(text), 0o644)
+	var names []string
+	for name, v := range r {
+		if v == passed {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	text := fmt.Sprintf("These do not pass on etcd 3.7.4, or have the reason why they can't pass on Kontiki:\n%s\n",
+		strings.Join(r.leaves(), "\n"))
+	return errors.Join(os.WriteFile(path, []byte(text), 0o644),
+		os.WriteFile(passedPath(path), []byte(strings.Join(names, "\n")+"\n"), 0o644))
+}
+
+func passedPath(baseline string) string {
+	return strings.TrimSuffix(baseline, ".txt") + ".passed"
+}
+
+// score describes how many of the tests that pass on the real etcd have passed in this run, subtests included. Tests that
+// were not selected are left out. A suite without a baseline is counted on all its tests.
+func (r results) score(baseline string) string {
+	text, err := os.ReadFile(passedPath(baseline))
+	if errors.Is(err, fs.ErrNotExist) {
+		return fmt.Sprintf("%d of %d tests pass", r.count(passed), len(r))
+	}
+	fail(err)
+	here, all := 0, 0
+	for name := range strings.FieldsSeq(string(text)) {
+		top, _, _ := strings.Cut(name, "/")
+		if _, selected := r[top]; selected {
+			all++
+		}
+		if r[name] == passed {
+			here++
+		}
+	}
+	return fmt.Sprintf("%d of the %d tests that pass on etcd 3.7.4 pass here", here, all)
 }
 
 // compare prints what fails here and passes on the real etcd, then the sums. In the baseline, a name with a reason behind it
@@ -94,7 +129,7 @@ func (r results) compare(path string) bool {
 	if !errors.Is(err, fs.ErrNotExist) {
 		fail(err)
 	}
-	head, rest, _ := strings.Cut(string(text), "\n")
+	_, rest, _ := strings.Cut(string(text), "\n")
 	known := map[string]string{}
 	for line := range strings.Lines(rest) {
 		name, reason, _ := strings.Cut(strings.TrimSpace(line), " ")
@@ -111,8 +146,8 @@ func (r results) compare(path string) bool {
 			reasons++
 		}
 	}
-	fmt.Printf("%d pass here, %d can't for a reason that the list gives, %d fail. %s\n", r.count(passed), reasons, worse,
-		strings.TrimSuffix(head, " These do not:"))
+	fmt.Printf("%s. Of the innermost tests, %d can't pass for a reason that the baseline gives, and %d fail without one.\n",
+		r.score(path), reasons, worse)
 	return worse == 0
 }
 
