@@ -1,4 +1,5 @@
-//! Requests about users and roles, and their answers.
+//! The data types of etcd's Auth service: users, roles, permissions, and the requests and responses that manage them.
+//! The wire layer converts them from and to protobuf, and `AuthStore::act` applies the requests.
 
 use std::fmt;
 
@@ -6,19 +7,19 @@ use bytes::Bytes;
 
 use crate::types::KeyRange;
 
-/// What a permission allows.
+/// The type of a permission: whether it allows reading keys, writing them, or both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Access {
     Read,
     Write,
     ReadWrite,
-    /// A number that etcd does not know. It is stored, but it allows nothing.
+    /// A permission type number that etcd does not define. Such a permission is stored, but allows nothing.
     Other(i32),
 }
 
 impl Access {
-    /// Converts the number on the wire.
+    /// Converts the protobuf number of a permission type (`authpb.Permission.Type`).
     pub const fn from_number(number: i32) -> Self {
         match number {
             0 => Self::Read,
@@ -28,7 +29,7 @@ impl Access {
         }
     }
 
-    /// The number on the wire.
+    /// Returns the protobuf number of this permission type (`authpb.Permission.Type`).
     pub const fn number(self) -> i32 {
         match self {
             Self::Read => 0,
@@ -39,7 +40,8 @@ impl Access {
     }
 }
 
-/// A permission, as it was granted: `key` and `range_end` follow the rules of [`KeyRange::from_wire`].
+/// A role's permission on a key range, exactly as it was granted. `key` and `range_end` follow the rules of
+/// [`KeyRange::from_wire`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct Permission {
@@ -49,22 +51,22 @@ pub struct Permission {
 }
 
 impl Permission {
-    /// The keys that the permission covers. None if no key can be covered.
+    /// Returns the key range that the permission covers, or `None` if `key` is empty or the range can contain no key.
     pub fn keys(&self) -> Option<KeyRange> {
         let range = KeyRange::from_wire(self.key.clone(), self.range_end.clone());
         (!self.key.is_empty() && !range.is_empty()).then_some(range)
     }
 }
 
-/// A user.
+/// A user account as the auth store keeps it. The user's name is stored separately, as the map key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct User {
     /// The bcrypt hash of the password; empty if there is none.
     pub password: Bytes,
-    /// The names of the roles, sorted.
+    /// The names of the user's roles, sorted.
     pub roles: Vec<String>,
-    /// Whether the user was created without a password. None if that was not specified; etcd's bytes then leave it out,
-    /// too.
+    /// Whether the user was created without a password. `None` if the option is absent, in which case etcd's encoding
+    /// of the user omits it too.
     pub no_password: Option<bool>,
 }
 
@@ -75,19 +77,19 @@ impl fmt::Debug for User {
     }
 }
 
-/// A role.
+/// A set of permissions that can be granted to users. The role's name is stored separately, as the map key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Role {
-    /// The permissions, sorted by key.
+    /// The role's permissions, sorted by key.
     pub permissions: Vec<Permission>,
 }
 
-/// A password that is to be stored.
+/// The password in a log entry that adds a user or changes a user's password.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Password {
-    /// The plain text. Only etcd before 3.5 writes it to the log.
+    /// The password in plain text. Only etcd before 3.5 writes this field to the log.
     pub plain: String,
-    /// Its bcrypt hash, in base64.
+    /// The bcrypt hash of the password, in base64.
     pub hashed: String,
 }
 
@@ -101,14 +103,15 @@ impl fmt::Debug for Password {
     }
 }
 
-/// A request about users and roles that goes through the log.
+/// A request of etcd's Auth service. Each one goes through the Raft log, even if it only reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Action {
     Enable,
     Disable,
     Status,
-    /// The password was right. Give the user a token that begins with `nonce`; if `nonce` is empty, give none.
+    /// Logs in a user whose password was verified before the proposal. Issues a simple token that begins with `nonce`,
+    /// or no token if `nonce` is empty.
     Authenticate {
         user: String,
         nonce: String,
@@ -159,7 +162,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// The name that etcd's metrics give it.
+    /// Returns the label that etcd's metrics use for this type of request.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Enable => "AuthEnable",
@@ -182,7 +185,7 @@ impl Action {
         }
     }
 
-    /// Whether it can change users or roles, or turn authorization on or off.
+    /// Returns whether the action can modify users or roles, or enable or disable authorization.
     pub const fn changes(&self) -> bool {
         match self {
             Self::Status
@@ -206,7 +209,7 @@ impl Action {
     }
 }
 
-/// The answer to an action.
+/// The result of successfully applying an [`Action`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Outcome {
@@ -215,15 +218,16 @@ pub enum Outcome {
         enabled: bool,
         revision: u64,
     },
-    /// The user's simple token, if one was asked for, and the authorization revision at which it was issued.
+    /// The result of a login: the user's simple token (empty if none was requested), and the authorization revision at
+    /// which it was issued.
     Authenticated {
         token: String,
         revision: u64,
     },
-    /// A user's roles.
+    /// The result of `UserGet`: the names of the user's roles.
     User(Vec<String>),
     Users(Vec<String>),
-    /// A role's permissions.
+    /// The result of `RoleGet`: the role's permissions.
     Role(Vec<Permission>),
     Roles(Vec<String>),
 }

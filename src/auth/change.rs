@@ -1,4 +1,5 @@
-//! How committed requests change users and roles: etcd's rules, in etcd's order.
+//! Applies committed Auth requests to the [`AuthStore`], on behalf of the state machine. It makes etcd's checks in
+//! etcd's order, so that a request fails with the same error as in etcd.
 
 use std::sync::Arc;
 
@@ -15,24 +16,25 @@ use crate::{
     types::Index,
 };
 
-/// A change of tokens, which each member records.
+/// The effect of an applied entry on simple tokens. Each member records it in its own `Tokens`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Session {
-    /// A user got a token.
+    /// A simple token was issued to a user.
     Issued {
-        /// The token.
+        /// The issued token.
         token: String,
-        /// The user who got it.
+        /// The name of the user that the token authenticates.
         user: String,
     },
-    /// All tokens of this user are void.
+    /// All tokens of the named user are revoked, because the user was deleted or the password changed.
     Ended(String),
-    /// All tokens of all users are void.
+    /// The tokens of all users are revoked, because authorization was disabled.
     AllEnded,
 }
 
 impl AuthStore {
-    /// Applies the action of the committed entry at `index`. A refused action changes nothing.
+    /// Applies the action of the committed entry at `index`, and adds its backend writes to `batch`. Returns the
+    /// response and the effect on simple tokens, if any. A rejected action changes nothing.
     pub fn act(
         this: &mut Arc<Self>,
         action: &Action,
@@ -83,7 +85,7 @@ impl AuthStore {
             Some(found) if found.no_password != Some(true) => {}
             Some(_) | None => return Err(Refusal::AuthFailed),
         }
-        // A member with signed tokens sends no nonce, and no member has to remember such tokens.
+        // A member that issues signed tokens (JWT) proposes no nonce, since no member has to store such tokens.
         if nonce.is_empty() {
             return Ok((Outcome::Authenticated { token: String::new(), revision: self.revision }, None));
         }
@@ -127,7 +129,7 @@ impl AuthStore {
         }
     }
 
-    /// Turns authorization on. That does not change users or roles, so the revision stays.
+    /// Enables authorization. Users and roles don't change, so the authorization revision is not increased.
     fn enable(&mut self, batch: &mut Batch) -> Result<(), Refusal> {
         if self.enabled {
             return Ok(());
@@ -302,8 +304,9 @@ impl AuthStore {
     }
 }
 
-/// The stored form of a password. An old log may hold a plain password. It is hashed with a salt made from the entry's
-/// index, so that each member gets the same hash.
+/// Returns the password hash to store for a user; empty if `no_password` is set. A log from etcd before 3.5 may contain
+/// a plain password, which is hashed with a salt derived from the entry's index so that all members compute the same
+/// hash.
 fn stored(no_password: bool, password: &Password, index: Index) -> Result<Bytes, Refusal> {
     if no_password {
         return Ok(Bytes::new());

@@ -1,16 +1,17 @@
-//! etcd's rows of users and roles: `authpb.User` (name 1, password 2, roles 3, options 4 with no_password 1) and
-//! `authpb.Role` (name 1, permissions 2 with type 1, key 2, range_end 3). Empty and zero fields are left out.
+//! Encodes and decodes the backend rows in which the auth store persists users and roles. They are etcd's protobuf
+//! messages `authpb.User` (name 1, password 2, roles 3, options 4 with no_password 1) and `authpb.Role` (name 1,
+//! permissions 2 with type 1, key 2, range_end 3). Empty and zero fields are omitted.
 
 use bytes::Bytes;
 
 use super::action::{Access, Permission, Role, User};
 use crate::varint::{put_varint, take_varint};
 
-/// A field of a protobuf message.
+/// The value of one decoded protobuf field, by wire type.
 pub(crate) enum Field<'a> {
     Number(u64),
     Bytes(&'a [u8]),
-    /// A number of fixed size. These rows have none.
+    /// A 32-bit or 64-bit fixed-width field, whose value is skipped. User and role messages have no such fields.
     Fixed,
 }
 
@@ -35,7 +36,7 @@ pub(crate) fn take_field<'a>(bytes: &mut &'a [u8]) -> Option<(u64, Field<'a>)> {
     Some((tag >> 3, field))
 }
 
-/// The first length-delimited field with this number in a protobuf message.
+/// Returns the contents of the first length-delimited field with the given field number in a protobuf message.
 pub(crate) fn find_bytes(mut message: &[u8], number: u64) -> Option<&[u8]> {
     loop {
         if let (found, Field::Bytes(field)) = take_field(&mut message)?
@@ -58,7 +59,7 @@ pub(crate) fn put_some(out: &mut Vec<u8>, field: u8, bytes: &[u8]) {
     }
 }
 
-/// The row of a user.
+/// Encodes a user as the `authpb.User` message that is stored in the backend.
 pub(super) fn encode_user(name: &str, user: &User) -> Vec<u8> {
     let mut out = Vec::new();
     put_some(&mut out, 1, name.as_bytes());
@@ -74,7 +75,8 @@ pub(super) fn encode_user(name: &str, user: &User) -> Vec<u8> {
     out
 }
 
-/// Decodes a user's row. Skips fields with other numbers. None if the bytes are something else.
+/// Decodes a stored `authpb.User` into the user's name and record, skipping unknown fields. Returns `None` if the
+/// message is malformed.
 pub(crate) fn decode_user(mut bytes: &[u8]) -> Option<(String, User)> {
     let mut name = String::new();
     let mut user = User { password: Bytes::new(), roles: Vec::new(), no_password: None };
@@ -98,7 +100,7 @@ pub(crate) fn decode_user(mut bytes: &[u8]) -> Option<(String, User)> {
     Some((name, user))
 }
 
-/// The row of a role.
+/// Encodes a role as the `authpb.Role` message that is stored in the backend.
 pub(super) fn encode_role(name: &str, role: &Role) -> Vec<u8> {
     let mut out = Vec::new();
     put_some(&mut out, 1, name.as_bytes());
@@ -116,7 +118,8 @@ pub(super) fn encode_role(name: &str, role: &Role) -> Vec<u8> {
     out
 }
 
-/// Decodes a role's row. Skips fields with other numbers. None if the bytes are something else.
+/// Decodes a stored `authpb.Role` into the role's name and record, skipping unknown fields. Returns `None` if the
+/// message is malformed.
 pub(super) fn decode_role(mut bytes: &[u8]) -> Option<(String, Role)> {
     let mut name = String::new();
     let mut role = Role::default();

@@ -1,11 +1,14 @@
-//! Authorization: users, roles, and what each user may do. Pure.
+//! Authorization: users, roles, and what each user may do. The state machine and the API both use this module, which
+//! does no I/O of its own.
 //!
-//! - [`AuthStore`] is replicated: users, roles, whether authorization is on, and the authorization revision, which each
-//!   change increases. Only committed entries change it. It is kept in etcd's tables, in etcd's format.
-//! - [`Need`] is one permission that a request needs. `Need::of_…` list the needs of each request, nested transactions
-//!   included, and [`AuthStore::permits`] decides. Permissions are checked nowhere else. The state machine asks when it
-//!   applies an entry. The API asks before a read, a watch, and anything else that makes no entry.
-//! - [`Tokens`] belongs to one member: the simple tokens that it knows, and the user of each.
+//! - [`AuthStore`] is the replicated state: users, roles, whether authorization is enabled, and the authorization
+//!   revision, which each change increases. Only committed entries change the store. It is persisted in the backend, in
+//!   etcd's buckets and format.
+//! - [`Need`] is one permission that a request requires. The `Need::of_…` functions list them for each request, nested
+//!   transactions included, and [`AuthStore::permits`] checks them. Permissions are checked nowhere else. The state
+//!   machine calls it when it applies an entry. The API calls it before a read, a watch, and any other request that
+//!   bypasses the log.
+//! - [`Tokens`] is local to one member. It maps the simple tokens that the member accepts to their users.
 //!
 //! ```text
 //!   client ── token ──► Tokens ──► Who { user, revision } ──► entry's header ──┐
@@ -15,19 +18,18 @@
 //!
 //! Invariants:
 //!
-//! - The answer of [`AuthStore::permits`] depends on its arguments alone, so all members refuse the same entries. An
-//!   entry that was proposed at an older authorization revision is refused. So nobody can use a permission that was
-//!   taken away earlier in the log.
-//! - A range is permitted only if each key that it can hold is permitted. That is also true of open-ended ranges. The
-//!   permissions of one user are added up: `[a, c)` and `[c, e)` make `[a, e)`.
+//! - The result of [`AuthStore::permits`] depends on its arguments alone, so all members reject the same entries. An
+//!   entry that was proposed at an older authorization revision is rejected, so nobody can use a permission that was
+//!   revoked earlier in the log.
+//! - A range is permitted only if every key that it can contain is permitted. That is also true of open-ended ranges.
+//!   The permissions of one user are merged: `[a, c)` and `[c, e)` make `[a, e)`.
 //! - Passwords are stored only as hashes (bcrypt), and `Debug` does not show them.
 //!
-//! Where etcd's versions differ, this does what the late 3.5 versions do. Permissions for ranges that hold no key are
-//! refused. Puts and nested transactions inside a transaction need the same permissions as outside. An open-ended watch
-//! needs permission for its whole range (GHSA-xg4h-6gfc-h4m8).
+//! Where etcd's versions differ, this module follows the late 3.5 releases. A grant for a range that can contain no key
+//! is rejected. Puts and nested transactions inside a transaction need the same permissions as outside. An open-ended
+//! watch needs permission for its whole range (GHSA-xg4h-6gfc-h4m8).
 //!
-//! Left out: how a client proves its identity. The API does that: it reads tokens from the metadata, and a worker
-//! compares passwords.
+//! Clients are authenticated elsewhere: the API reads tokens from the gRPC metadata, and a worker compares passwords.
 
 mod action;
 mod change;
@@ -48,5 +50,6 @@ pub use tokens::{Tokens, index_of};
 pub use crate::deprecated::auth::*;
 pub(crate) use tokens::{uses_preceding_index, with_preceding_index};
 
-/// The user that must exist, with the role of the same name, before authorization can be turned on.
+/// The name of the root user and of the root role. The user must exist and have the role before authorization can be
+/// enabled.
 pub const ROOT: &str = "root";

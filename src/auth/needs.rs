@@ -1,5 +1,5 @@
-//! The permissions that a request needs, as one flat list. Both branches of a transaction and all nested transactions
-//! count, whichever of them would run.
+//! Lists the permissions that a request requires, as the flat list that `AuthStore::permits` checks. For a transaction,
+//! the list covers both branches and all nested transactions, regardless of which would run.
 
 use bytes::Bytes;
 
@@ -12,28 +12,28 @@ use crate::{
 /// One permission that the requesting user must have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// To be a user.
+    /// The caller must be authenticated, as any user.
     User,
-    /// To have the role root.
+    /// The caller must have the root role.
     Root,
-    /// To be this user, or to have the role root.
+    /// The caller must be the named user, or have the root role.
     SameUser(String),
-    /// To have this role, or the role root.
+    /// The caller must have the named role, or the root role.
     OwnRole(String),
-    /// To read these keys.
+    /// The caller must be allowed to read every key in the range.
     Read(KeyRange),
-    /// To write these keys.
+    /// The caller must be allowed to write every key in the range.
     Write(KeyRange),
-    /// To read each key that is attached to a lease.
+    /// The caller must be allowed to read every key that is attached to the lease.
     ReadLeased(LeaseId),
-    /// To write each key that is attached to a lease.
+    /// The caller must be allowed to write every key that is attached to the lease.
     WriteLeased(LeaseId),
-    /// To read each key that is attached to any lease.
+    /// The caller must be allowed to read every key that is attached to any lease.
     ReadAllLeased,
 }
 
 impl Need {
-    /// Whether the leases are needed to decide it.
+    /// Returns whether checking this permission requires looking up the keys attached to leases.
     pub const fn asks_leases(&self) -> bool {
         match self {
             Self::ReadLeased(_) | Self::WriteLeased(_) | Self::ReadAllLeased => true,
@@ -46,41 +46,42 @@ impl Need {
         }
     }
 
-    /// The needs of a range.
+    /// Returns the permissions that a range request requires.
     pub fn of_range(request: &RangeRequest) -> Vec<Self> {
         vec![Self::Read(request.range.clone())]
     }
 
-    /// The need of a watch.
+    /// Returns the permission required to watch `range`.
     pub(crate) fn of_watch(range: &KeyRange) -> Self {
         Self::Read(range.clone())
     }
 
-    /// The needs of a put.
+    /// Returns the permissions that a put requires.
     pub fn of_put(request: &PutRequest) -> Vec<Self> {
         let mut needs = Vec::new();
         put(request, &mut needs);
         needs
     }
 
-    /// The needs of a deletion.
+    /// Returns the permissions that a delete request requires.
     pub fn of_delete(request: &DeleteRequest) -> Vec<Self> {
         let mut needs = Vec::new();
         delete(request, &mut needs);
         needs
     }
 
-    /// The needs of a transaction.
+    /// Returns the permissions that a transaction requires, for its comparisons, both branches and all nested
+    /// transactions.
     pub fn of_txn(request: &TxnRequest) -> Vec<Self> {
         let mut needs = Vec::new();
         txn(request, &mut needs);
         needs
     }
 
-    /// The needs of a request about users and roles.
+    /// Returns the permissions that a request of the Auth service requires.
     pub fn of_action(action: &Action) -> Vec<Self> {
         match action {
-            // For a token, the right password is enough. Anybody may ask whether one is needed.
+            // Logging in requires only the right password, and anybody may query whether authorization is enabled.
             Action::Authenticate { .. } | Action::Status => Vec::new(),
             Action::UserGet { user } => vec![Self::SameUser(user.clone())],
             Action::RoleGet { role } => vec![Self::OwnRole(role.clone())],

@@ -1,11 +1,11 @@
-//! Passwords: bcrypt hashes, as Go's library writes and reads them.
+//! Hashes and verifies user passwords with bcrypt, in the format of the Go library that etcd uses.
 //!
-//! Hashing and comparing take tens of milliseconds, by design. So callers do it in a worker, where no other request
-//! waits.
+//! Both operations take tens of milliseconds by design, so callers run them on a worker, where they delay no other
+//! request.
 
 use super::action::Password;
 
-/// The default cost of a hash, as in etcd.
+/// The default bcrypt cost of a password hash, as in etcd.
 pub const COST_DEFAULT: u32 = 10;
 
 /// The lowest cost that bcrypt accepts.
@@ -19,21 +19,20 @@ pub fn hash(password: &str, cost: u32, salt: [u8; 16]) -> String {
     let cost = if (COST_MIN..=COST_MAX).contains(&cost) { cost } else { COST_DEFAULT };
     match bcrypt::hash_with_salt(password, cost, salt) {
         Ok(parts) => parts.format_for_version(bcrypt::Version::TwoA),
-        // bcrypt refuses costs that it does not know, and passwords with a zero byte. No password matches an empty
-        // hash.
+        // bcrypt rejects unsupported costs, and passwords with a zero byte. No password matches an empty hash.
         Err(_) => String::new(),
     }
 }
 
-/// Whether a password is the one that was hashed.
+/// Returns whether `password` matches the bcrypt `hash`. A malformed hash matches no password.
 pub fn matches(password: &str, hash: &[u8]) -> bool {
     let Ok(hash) = std::str::from_utf8(hash) else { return false };
     bcrypt::verify(password, hash).unwrap_or(false)
 }
 
 impl Password {
-    /// The form that the store keeps: the hash, as bytes. A plain password from an old log is hashed with `salt`. None
-    /// if the hash is not base64.
+    /// Returns the bcrypt hash that the auth store keeps for this password. A plain password, which only etcd before
+    /// 3.5 logs, is hashed with `salt`. Returns `None` if `hashed` is not valid base64.
     pub(super) fn stored(&self, salt: [u8; 16]) -> Option<Vec<u8>> {
         use base64::Engine as _;
         if !self.plain.is_empty() && self.hashed.is_empty() {
@@ -42,7 +41,7 @@ impl Password {
         base64::engine::general_purpose::STANDARD.decode(&self.hashed).ok()
     }
 
-    /// A hashed password, in the form in which it is proposed.
+    /// Wraps a bcrypt hash in the base64 form that a proposal carries.
     pub fn hashed(hash: &str) -> Self {
         use base64::Engine as _;
         let hashed = base64::engine::general_purpose::STANDARD.encode(hash);
@@ -56,7 +55,7 @@ mod tests {
 
     #[test]
     fn hashes_are_gos() {
-        // Of `user add u:pw` in etcd 3.5.1.
+        // The format is what `user add u:pw` stores in etcd 3.5.1.
         let hash = hash("pw", 4, [7; 16]);
         assert!(hash.starts_with("$2a$04$"), "{hash}");
         assert_eq!(hash.len(), 60);

@@ -1,16 +1,17 @@
-//! Sets of keys as merged spans. They tell whether a range lies completely within a set.
+//! Represents a set of keys as merged intervals. The auth store uses one set for the keys that a user may read and one
+//! for those they may write, and checks whether a requested range lies completely within it.
 
 use bytes::Bytes;
 
 use crate::types::{KeyRange, RangeEnd};
 
-/// A set of keys: spans in order that neither overlap nor touch.
+/// A set of keys, stored as sorted intervals that neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Spans {
     spans: Vec<Span>,
 }
 
-/// All keys from `start` to before `end`. Without an end, all keys from `start` on.
+/// The half-open key interval `[start, end)`. If `end` is `None`, it contains all keys from `start` on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Span {
     start: Bytes,
@@ -27,8 +28,8 @@ impl Span {
         Self { start: range.start.clone(), end }
     }
 
-    /// Whether a span that begins at `start` overlaps this one or touches its end. It must not begin earlier than this
-    /// one.
+    /// Returns whether a span that begins at `start` overlaps or adjoins `self`. `start` must not be less than
+    /// `self.start`.
     fn reaches(&self, start: &Bytes) -> bool {
         self.end.as_ref().is_none_or(|end| end >= start)
     }
@@ -42,13 +43,13 @@ impl Span {
     }
 }
 
-/// The next key after another.
+/// Returns the smallest key greater than `key`, which is `key` followed by a zero byte.
 fn after(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 
 impl Spans {
-    /// The keys of all ranges together. Ranges that can't hold a key add nothing.
+    /// Builds the set of all keys that lie in any of `ranges`. Empty ranges are ignored.
     pub fn union(ranges: impl IntoIterator<Item = KeyRange>) -> Self {
         let ranges = ranges.into_iter().filter(|range| !range.is_empty());
         let mut parts: Vec<Span> = ranges.map(|range| Span::of(&range)).collect();
@@ -67,13 +68,14 @@ impl Spans {
         Self { spans }
     }
 
-    /// The end of the span that holds `key`, which is in the set. None if it has no end.
+    /// Returns the exclusive end of the interval that contains `key`, or `None` if that interval is unbounded. `key`
+    /// must be in the set.
     pub(super) fn end_around(&self, key: &Bytes) -> Option<&Bytes> {
         self.spans[..self.spans.partition_point(|span| span.start <= *key)].last()?.end.as_ref()
     }
 
-    /// Whether each key that `range` can hold is in the set. A range that can't hold a key counts as its first key. So
-    /// a user without permission does not learn that the range is empty.
+    /// Returns whether every possible key of `range` is in the set. An empty range is checked as if it were its start
+    /// key, so that a user without permission does not learn that the range is empty.
     pub fn cover(&self, range: &KeyRange) -> bool {
         let wanted = match range.is_empty() {
             true => Span::of(&KeyRange::single(range.start.clone())),
@@ -92,7 +94,7 @@ mod tests {
 
     use super::*;
 
-    /// Keys of one to three bytes, each from 0 to 2.
+    /// Generates keys of one to three bytes, each byte from 0 to 2.
     fn key() -> impl Strategy<Value = Bytes> {
         prop::collection::vec(0u8..3, 1..4).prop_map(Bytes::from)
     }
@@ -102,8 +104,8 @@ mod tests {
         (key(), end).prop_map(|(key, end)| KeyRange::from_wire(key, end))
     }
 
-    /// All keys of up to four bytes, each from 0 to 3. If two of the ranges above differ, they differ in one of these
-    /// keys.
+    /// Returns all keys of up to four bytes, each byte from 0 to 3. Any two different ranges from the `range` strategy
+    /// differ in at least one of these keys.
     fn keys() -> Vec<Vec<u8>> {
         let mut keys: Vec<Vec<u8>> = vec![vec![]];
         let mut from = 0;
@@ -133,7 +135,7 @@ mod tests {
                 let wanted = if wanted.is_empty() { KeyRange::single(wanted.start) } else { wanted };
                 let mut held = keys.iter().filter(|key| wanted.contains(key));
                 let all = held.all(|key| granted.iter().any(|range| range.contains(key)));
-                // A range without an end also holds keys above all of these.
+                // An unbounded range also contains keys greater than all of `keys`.
                 let open = wanted.end != RangeEnd::Unbounded
                     || granted.iter().any(|range| range.end == RangeEnd::Unbounded);
                 prop_assert_eq!(spans.cover(&wanted), all && open, "{:?} by {:?}", wanted, granted);

@@ -1,4 +1,5 @@
-//! Users and roles. This is the only place where a permission is decided.
+//! Defines [`AuthStore`], the replicated users and roles, and loads it from the backend. All permission checks, by the
+//! state machine and by the API, are decided here.
 
 use std::collections::BTreeMap;
 
@@ -22,30 +23,34 @@ const REVISION_KEY: &[u8] = b"authRevision";
 /// The authorization revision of a store that was never changed.
 const FRESH_REVISION: u64 = 1;
 
-/// The user who asks, and the authorization revision at which the member was asked.
+/// The identity under which a request runs: its user, and the authorization revision at which that user was
+/// authenticated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Who {
     /// The user's name; empty if there is no user.
     pub user: String,
-    /// The revision; 0 if there is no user.
+    /// The authorization revision at which the user was authenticated; 0 if the request has no user. Access to keys is
+    /// rejected if the auth store's revision is newer.
     pub revision: u64,
 }
 
 impl Who {
-    /// A member itself, at any revision. Members that run etcd treat it as the user root, too.
+    /// Returns the identity for requests that a member proposes itself, such as lease expiries. It is the root user
+    /// with a revision that is never outdated, so etcd members accept it too.
     pub fn member() -> Self {
         Self { user: ROOT.into(), revision: u64::MAX }
     }
 }
 
-/// All users and roles. Every change is also written to a batch, so that [`AuthStore::load`] restores the same.
+/// The replicated users, roles and authorization settings. Every change is also added to a backend write batch, so that
+/// [`AuthStore::load`] restores the same state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthStore {
     pub(super) enabled: bool,
     pub(super) revision: u64,
     pub(super) users: BTreeMap<String, User>,
     pub(super) roles: BTreeMap<String, Role>,
-    /// The permissions of all roles of each user, added up.
+    /// The keys that each user may read and write, by user name: the union of the permissions of the user's roles.
     permitted: BTreeMap<String, Permitted>,
 }
 
@@ -68,7 +73,7 @@ impl Default for AuthStore {
 }
 
 impl AuthStore {
-    /// Reads the users and roles from the tables.
+    /// Loads the users, roles and authorization settings from the backend.
     pub fn load(tables: &impl Tables) -> Result<Self, Fault> {
         let enabled = tables.get(Table::Auth, ENABLED_KEY)?.is_some_and(|value| value.as_ref() == [1]);
         let revision = match tables.get(Table::Auth, REVISION_KEY)? {
@@ -92,29 +97,29 @@ impl AuthStore {
         Ok(store)
     }
 
-    /// Whether authorization is on.
+    /// Returns whether authorization is enabled.
     pub fn enabled(&self) -> bool {
         self.enabled
     }
 
-    /// The authorization revision: it counts the changes of users and roles, from 1.
+    /// Returns the authorization revision, which starts at 1 and increases with each change to users or roles.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// The user with this name.
+    /// Looks up a user by name.
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name)
     }
 
-    /// The permissions of all roles of a user.
+    /// Returns the permissions of all roles of the named user.
     pub(crate) fn permissions_of(&self, name: &str) -> impl Iterator<Item = &super::Permission> {
         let roles = self.users.get(name).into_iter().flat_map(|user| &user.roles);
         roles.filter_map(|role| self.roles.get(role)).flat_map(|role| &role.permissions)
     }
 
-    /// Whether `who` has all of `needs`, with the leases as they are now. If not, the error says why; the needs are
-    /// checked in etcd's order.
+    /// Checks that `who` has every permission in `needs`, and returns the error for the first one missing. `leases`
+    /// supplies the keys that are currently attached to each lease. Always succeeds if authorization is disabled.
     pub fn permits(&self, who: &Who, needs: &[Need], leases: &Book) -> Result<(), Refusal> {
         if !self.enabled {
             return Ok(());
@@ -122,7 +127,8 @@ impl AuthStore {
         needs.iter().try_for_each(|need| self.permits_one(who, need, leases))
     }
 
-    /// Whether an open watch of `user` on `range` may go on. The user's token may have expired since it was created.
+    /// Returns whether `user` may still read `range`, so that an open watch can continue. Only the current permissions
+    /// count, because the user's token may have expired since the watch was created.
     pub(crate) fn permits_watch(&self, user: Option<&str>, range: &KeyRange) -> bool {
         let who = user.map_or_else(Who::default, |user| Who { user: user.into(), revision: self.revision });
         self.permits(&who, &[Need::of_watch(range)], &Book::default()).is_ok()
@@ -131,7 +137,7 @@ impl AuthStore {
     fn permits_one(&self, who: &Who, need: &Need, leases: &Book) -> Result<(), Refusal> {
         let attached = |id: LeaseId| leases.get(id).into_iter();
         match need {
-            // A certificate without a name stands for somebody, too, who may read no key.
+            // A client certificate without a name also counts as authenticated, although it may read no key.
             Need::User if who.revision == 0 => Err(Refusal::UserEmpty),
             Need::User => Ok(()),
             Need::Root => self.is_root(who),
@@ -167,14 +173,14 @@ impl AuthStore {
         leases: impl Iterator<Item = &'a Lease>,
         access: Access,
     ) -> Result<(), Refusal> {
-        // The authorization revision does not matter here: a user who has the role root now may end any lease.
+        // The authorization revision does not matter here: a user who currently has the root role may revoke any lease.
         if self.is_root(who).is_ok() {
             return Ok(());
         }
         let permitted = self.permitted.get(&who.user);
         let spans = permitted.map(|both| if access == Access::Read { &both.read } else { &both.write });
         for lease in leases {
-            // Each put checks its lease's keys. So only the first in each permitted span is visited.
+            // This runs for every put with a lease, so only the lease's first key in each permitted span is checked.
             let mut next = lease.keys().next();
             while let Some(key) = next {
                 self.reaches(who, &KeyRange::single(key.clone()), access)?;
@@ -203,7 +209,7 @@ impl AuthStore {
         if covered { Ok(()) } else { Err(Refusal::PermissionDenied) }
     }
 
-    /// Adds up the permissions of a user's roles again.
+    /// Recomputes the cached key ranges that the named user may read and write, or drops them if the user was deleted.
     pub(super) fn refresh(&mut self, name: &str) {
         let Some(user) = self.users.get(name) else {
             self.permitted.remove(name);
@@ -227,7 +233,7 @@ impl AuthStore {
         batch.put(Table::Auth, ENABLED_KEY, vec![u8::from(enabled)]);
     }
 
-    /// Counts a change of users or roles.
+    /// Increments the authorization revision, and adds its new value to `batch`.
     pub(super) fn advance(&mut self, batch: &mut Batch) {
         self.revision += 1;
         batch.put(Table::Auth, REVISION_KEY, self.revision.to_be_bytes().to_vec());
@@ -247,7 +253,7 @@ impl AuthStore {
         }
     }
 
-    /// The users who have a role.
+    /// Returns the names of the users who have `role`.
     pub(super) fn users_with(&self, role: &str) -> Vec<String> {
         let users = self.users.keys().filter(|user| self.has_role(user, role));
         users.cloned().collect()

@@ -1,25 +1,26 @@
-//! Simple tokens: 16 letters, a dot, and the index of the entry that issued the token.
+//! Keeps a member's simple auth tokens, which the API uses to identify the user of a request. A token consists of 16
+//! letters, a dot, and the index of the log entry that issued it.
 //!
-//! Since 3.5.3 etcd writes the index of the preceding entry there: it takes its consistent index, which moves only after
-//! the entry is applied. Earlier versions and Kontiki write the entry's own. Each etcd accepts only its own form; both are
-//! accepted here.
+//! Since 3.5.3, etcd writes the index of the preceding entry instead, because it uses its consistent index, which
+//! advances only after the entry is applied. Earlier versions and Kontiki write the entry's own index. Each etcd
+//! version accepts only its own form; Kontiki accepts both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::change::Session;
 use crate::types::{Index, Instant};
 
-/// How long an unused token lives by default, in milliseconds: 300 s, as in etcd.
+/// The default time after which an unused token expires, in milliseconds: 300 s, as in etcd.
 const TTL_DEFAULT_MS: u64 = 300_000;
 
-/// How many tokens are kept. Beyond that, the one that was unused the longest is removed.
+/// The maximum number of simple tokens that a member keeps. Beyond that, the least recently used token is evicted.
 const TOKENS_MAX: usize = 1 << 20;
 
-/// A use moves a token's end only if it moves by this many milliseconds. This way, many uses in a second cost one
-/// update.
+/// Using a token postpones its expiry only if that gains at least this many milliseconds, so that frequent uses cause
+/// few updates.
 const NOTE_MS: u64 = 500;
 
-/// The tokens that a member knows. Each lives as long as it is used.
+/// The simple tokens that one member accepts, each with its user. A token expires when it has been unused for the TTL.
 #[derive(Clone, Debug)]
 pub struct Tokens {
     ttl_ms: u64,
@@ -35,13 +36,14 @@ struct Held {
 }
 
 impl Tokens {
-    /// Begins without tokens. A token lives for `ttl_ms` after its last use; 0 for the default.
+    /// Creates an empty token store. A token expires `ttl_ms` milliseconds after its last use; 0 selects the default of
+    /// 300 s.
     pub fn new(ttl_ms: u64) -> Self {
         let ttl_ms = if ttl_ms == 0 { TTL_DEFAULT_MS } else { ttl_ms };
         Self { ttl_ms, tokens_max: TOKENS_MAX, tokens: BTreeMap::new(), ends: BTreeSet::new() }
     }
 
-    /// Records what an applied entry says about tokens.
+    /// Issues or revokes tokens, as the `session` change from an applied log entry demands.
     pub fn note(&mut self, session: Session, now: Instant) {
         match session {
             Session::Issued { token, user } => self.issue(token, user, now),
@@ -59,7 +61,7 @@ impl Tokens {
         self.ends.clear();
     }
 
-    /// Whether a new token would displace another.
+    /// Returns whether the store is at capacity, so that issuing a token would evict another.
     pub(crate) fn is_full(&self) -> bool {
         self.tokens.len() >= self.tokens_max
     }
@@ -78,7 +80,8 @@ impl Tokens {
         self.ends.insert((end, token));
     }
 
-    /// The user of a token. This counts as a use, so the token's time begins again.
+    /// Returns the name of the user that `token` belongs to, and restarts the token's TTL. Returns `None` if the token
+    /// is unknown or has expired.
     pub fn user_of(&mut self, token: &str, now: Instant) -> Option<String> {
         self.sweep(now);
         let own_form;
@@ -108,29 +111,31 @@ impl Tokens {
         }
     }
 
-    /// How many tokens there are.
+    /// Returns the number of stored tokens.
     pub fn len(&self) -> usize {
         self.tokens.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether no tokens are stored.
     pub fn is_empty(&self) -> bool {
         self.tokens.is_empty()
     }
 }
 
-/// The index of the entry that issued a token. None if `token` has another form.
+/// Returns the index of the log entry that issued a simple token, or `None` if `token` is not a simple token.
 pub fn index_of(token: &str) -> Option<Index> {
     let (_, index) = token.split_once('.')?;
     index.bytes().all(|byte| byte.is_ascii_digit()).then(|| index.parse().ok().map(Index))?
 }
 
-/// The token of the same login as etcd 3.5.3 and later writes it. None if `token` is not a simple token.
+/// Converts a simple token to the form that etcd 3.5.3 and later issue for the same login, whose log index is one
+/// lower. Returns `None` if `token` is not a simple token.
 pub(crate) fn with_preceding_index(token: &str) -> Option<String> {
     shifted(token, -1)
 }
 
-/// Whether a version of etcd writes the index of the preceding entry into its tokens.
+/// Returns whether this etcd version ends its simple tokens with the index of the log entry before the one that issued
+/// them.
 pub(crate) fn uses_preceding_index(etcd_version: [u32; 3]) -> bool {
     etcd_version >= [3, 5, 3]
 }

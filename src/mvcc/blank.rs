@@ -1,5 +1,5 @@
-//! A view of the tables whose revisions have their true lengths and no contents. The key index knows those, so a backup's pages
-//! can be counted without reading them.
+//! A view of the backend in which each stored revision has its true length but is filled with zeros. The lengths come
+//! from the key index, so the backup stream can compute the number of pages in a backup without reading the values.
 
 use bytes::Bytes;
 
@@ -13,25 +13,28 @@ use crate::{
     table::{OneMoment, RowFn, Scan, Table, Tables},
 };
 
-/// The index knows shorter lengths exactly.
+/// The zeros that stand in for stored revisions. 32 KiB suffice, because the key index records only shorter lengths
+/// exactly; longer rows are read from the backend.
 static ZEROS: [u8; 32 << 10] = [0; _];
 
-/// Scans of revisions return zeros; all else comes from the view.
+/// A backend view whose scans of the revisions table return zeros of each row's true length. All other reads, and rows
+/// of 32 KiB or more, come from the wrapped view.
 pub(crate) struct Blank<'v, V> {
     view: &'v V,
-    /// Sorted.
+    /// All revisions that the wrapped view contains, in ascending order.
     rows: Vec<Older>,
 }
 
 impl<T: Tables> Store<T> {
-    /// Blanks a `view` of this store's tables. None if a compaction was running in it, or has begun since.
+    /// Wraps a `view` of this store's backend so that scanning revisions yields their lengths without reading their
+    /// values. Returns `None` if a compaction was in progress when the view was taken, or has begun since.
     pub(crate) fn blank<'v, V: OneMoment>(&self, view: &'v V) -> Result<Option<Blank<'v, V>>, Fault> {
         let finished = compaction_revision(view, FINISHED)?;
         let is_whole = || finished == self.compacted();
         let rows = is_whole().then(|| self.collect(|entry, rows| rows.extend(entry.revisions())));
         let Some(mut rows) = rows.filter(|_| is_whole()) else { return Ok(None) };
         rows.sort_unstable_by_key(|row| (row.main, row.sub));
-        // The index also has what was written after the view.
+        // Drop the revisions that were added to the index after the view was taken.
         while let Some(last) = rows.last()
             && view.get(Table::Rev, &last.key())?.is_none()
         {

@@ -1,6 +1,6 @@
-//! The checks that a request must pass before it is proposed: etcd's checks, in etcd's order.
+//! Validates key-value requests before they are proposed, with etcd's checks in etcd's order.
 //!
-//! They need no state, so the API makes them before anything goes through the log.
+//! The checks need no state, so the API runs them before a request reaches the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,8 @@ use crate::{
     types::{KeyRange, RangeEnd, Revision},
 };
 
-/// Requires a key, and a sort target that exists. An unknown target crashes etcd 3.5; 3.6 refuses it.
+/// Validates a range request: the key must not be empty, and the sort option must be known. An unknown sort target
+/// crashes etcd 3.5; etcd 3.6 rejects it.
 pub fn check_range(request: &RangeRequest) -> Result<(), Refusal> {
     require_key(&request.range.start)?;
     match request.sort_target {
@@ -23,7 +24,8 @@ pub fn check_range(request: &RangeRequest) -> Result<(), Refusal> {
     }
 }
 
-/// The same for a range that is sent piece by piece: only in the order of the keys, and without filters.
+/// Validates a streamed range request. In addition to passing [`check_range`], it must be in ascending key order and
+/// have no revision filters.
 pub fn check_range_stream(request: &RangeRequest) -> Result<(), Refusal> {
     check_range(request)?;
     match (request.sort_order, request.sort_target) {
@@ -39,7 +41,8 @@ pub fn check_range_stream(request: &RangeRequest) -> Result<(), Refusal> {
     if bounds != [Revision(0); 4] { Err(Refusal::StreamFiltered) } else { Ok(()) }
 }
 
-/// Requires a key. A put that ignores its value or its lease must not give one.
+/// Validates a put: the key must not be empty, and a put with `ignore_value` or `ignore_lease` must not supply a value
+/// or a lease, respectively.
 pub fn check_put(request: &PutRequest) -> Result<(), Refusal> {
     require_key(&request.key)?;
     if request.ignore_value && !request.value.is_empty() {
@@ -51,7 +54,7 @@ pub fn check_put(request: &PutRequest) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Requires a key.
+/// Validates a delete request: the key must not be empty.
 pub fn check_delete(request: &DeleteRequest) -> Result<(), Refusal> {
     require_key(&request.range.start)
 }
@@ -69,7 +72,8 @@ fn require_key(key: &Bytes) -> Result<(), Refusal> {
     if key.is_empty() { Err(Refusal::EmptyKey) } else { Ok(()) }
 }
 
-/// A nested transaction may use what its parent's longest list leaves of `ops_max`.
+/// Validates each comparison and operation of a transaction, and limits their number to `ops_max`. A nested transaction
+/// gets the limit minus the length of its parent's longest list (compare, success or failure).
 fn check_ops(request: &TxnRequest, ops_max: usize) -> Result<(), Refusal> {
     let ops = request.compare.len().max(request.success.len()).max(request.failure.len());
     let Some(left) = ops_max.checked_sub(ops) else {
@@ -90,14 +94,15 @@ fn check_ops(request: &TxnRequest, ops_max: usize) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The keys that a branch writes.
+/// The keys that one branch of a transaction puts and deletes.
 #[derive(Default)]
 struct Written<'a> {
     puts: BTreeSet<&'a Bytes>,
     deletes: Intervals<'a>,
 }
 
-/// Refuses a branch that puts a key twice, or puts and deletes it. Returns what the branch writes.
+/// Returns the keys that a transaction branch writes. Rejects a branch that puts a key twice, or both puts and deletes
+/// it.
 fn branch(ops: &[Op]) -> Result<Written<'_>, Refusal> {
     let mut written = Written::default();
     for op in ops {
@@ -120,7 +125,8 @@ fn branch(ops: &[Op]) -> Result<Written<'_>, Refusal> {
     Ok(written)
 }
 
-/// Adds what a nested transaction writes. Only one of its two branches runs, so both may write the same keys.
+/// Adds the keys that a nested transaction writes to `written`, and rejects puts that conflict with them. Only one of
+/// the nested transaction's two branches runs, so both may write the same keys.
 fn nested<'a>(written: &mut Written<'a>, txn: &'a TxnRequest) -> Result<(), Refusal> {
     let success = branch(&txn.success)?;
     let failure = branch(&txn.failure)?;
@@ -136,7 +142,8 @@ fn nested<'a>(written: &mut Written<'a>, txn: &'a TxnRequest) -> Result<(), Refu
     Ok(())
 }
 
-/// Where an interval ends: before the key (`false`), or with it (`true`). `(k, false)` sorts below `(k, true)`.
+/// The upper bound of a key interval: a key, and whether the interval includes it. `(k, false)` sorts below
+/// `(k, true)`.
 type End<'a> = (&'a [u8], bool);
 
 /// A set of intervals of keys that do not overlap, sorted by their starts.
@@ -146,9 +153,9 @@ struct Intervals<'a> {
 }
 
 impl<'a> Intervals<'a> {
-    /// Adds a range. A range without an end adds nothing here, because etcd takes its zero byte for a key. So a
-    /// transaction may delete everything "from a key on" and put some of it again (seen on 3.5.1). Clients use this to
-    /// replace the contents of a range.
+    /// Adds a deleted key range to the set. An unbounded range is ignored, because etcd treats its `\0` end as an
+    /// ordinary key. A transaction may therefore delete all keys from some key on and put some of them again (observed
+    /// on 3.5.1), which clients use to replace the contents of a range.
     fn insert(&mut self, range: &'a KeyRange) {
         let start = range.start.as_ref();
         match &range.end {
@@ -197,8 +204,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// The merged intervals contain exactly the keys that an added interval contains. Ranges without an end do not
-        /// count.
+        /// The merged set contains exactly the keys that are in one of the inserted ranges, ignoring unbounded ranges.
         #[test]
         fn intervals_are_their_union(
             added in proptest::collection::vec(("[a-d]{1,2}", "[a-d]{0,2}|\\x00"), 0..12),

@@ -1,8 +1,8 @@
-//! Physical compaction: removes revisions that no reader can see any more, one batch at a time.
+//! Physical compaction: deletes the revisions that no reader can see any more, one batch at a time.
 //!
-//! An entry of the log accepts a compaction (`Writer::compact`). Each member then removes the revisions by itself,
-//! which changes nothing that anyone can read. It may stop anywhere. The next start goes on, because it finds in
-//! the tables that a compaction was scheduled and not finished.
+//! A log entry schedules a compaction (`Writer::compact`). Each member then deletes the revisions at its own pace,
+//! which has no effect on reads. The work can be interrupted at any point: the backend records that a compaction was
+//! scheduled but not finished, and the next start resumes it.
 
 use bytes::Bytes;
 
@@ -15,31 +15,34 @@ use crate::{
     types::{Revision, SubRevision},
 };
 
-/// A hash is cheap in a store of up to this many keys, and [`KEYS_PER_REVISION`] more for each compacted revision.
+/// Hashing the history before a compaction counts as cheap if the store has at most this many keys, plus
+/// [`KEYS_PER_REVISION`] for each revision that is being compacted.
 const CHEAP_KEYS_MAX: Knob<u64> = Knob::new("compact.cheap_keys_max", 10_000, 0..=4);
 const KEYS_PER_REVISION: u64 = 2;
 
-/// Which compactions first hash the whole history, as all of etcd's do.
+/// Whether a compaction first computes the `HashKV` of the history up to its revision. etcd does so before every
+/// compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hashing {
     Always,
-    /// Only if that costs about as much as the compaction itself.
+    /// Hash the history only if that costs no more than about the compaction itself.
     IfCheap,
 }
 
 impl<T: Tables> Store<T> {
-    /// The next deletions of the published compaction, at most `revisions_max`. The caller writes them before it calls
-    /// this again. The last batch also says that the compaction is finished. The first batches of a large one
-    /// are empty: these steps hash the history that it will remove.
+    /// Advances the physical compaction, and returns a batch that deletes at most `revisions_max` revisions. The caller
+    /// must write the batch before calling again. The last batch also marks the compaction as finished. The first
+    /// batches of a large compaction are empty, because those steps hash the history before it is removed.
     ///
-    /// None if there is nothing to do, or if a reader still needs what would be removed. In the second case
-    /// [`Store::compaction_finished`] is below [`Store::compacted`], and [`Store::poll_compactable`] tells when to go
-    /// on.
+    /// Returns `None` if there is nothing to do, or if a reader still needs what would be removed. In the second case
+    /// [`Store::compaction_finished`] is below [`Store::compacted`], and [`Store::poll_compactable`] signals when to
+    /// continue.
     pub fn compact_step(&self, revisions_max: usize) -> Result<Option<Batch>, Fault> {
         Ok(self.compact_step_with(revisions_max, Hashing::Always)?.map(|(batch, _)| batch))
     }
 
-    /// Also returns the lengths of the deleted rows, as far as the index knows them.
+    /// Advances the physical compaction like [`Store::compact_step`], with a choice of whether to hash the history
+    /// first. Also returns the lengths of the deleted rows, where the key index knows them exactly.
     pub(crate) fn compact_step_with(
         &self,
         revisions_max: usize,
@@ -63,8 +66,8 @@ impl<T: Tables> Store<T> {
                     .transpose();
             }
             if compaction.target != target {
-                // This compaction was accepted while another was running. Begin again at the first key; less is left to
-                // remove.
+                // This compaction may have been scheduled while another was running. Restart at the first key; less is
+                // left to remove.
                 compaction.target = target;
                 compaction.next = Box::default();
                 let revisions = target.0.abs_diff(compaction.finished.0);
@@ -98,13 +101,15 @@ impl<T: Tables> Store<T> {
         }
     }
 
-    /// The last compaction whose batches have all been returned; -1 for none. It is finished when the caller has
-    /// written the last of them.
+    /// Returns the revision of the last compaction for which [`Store::compact_step`] has returned all batches; -1 if
+    /// there is none. That compaction is finished once the caller has written its last batch.
     pub fn compaction_finished(&self) -> Revision {
         lock(&self.compaction).finished
     }
 
-    /// The batch that removes the revisions `gone` for a compaction to `target`.
+    /// Builds the write batch that deletes the revisions in `gone` from the backend, for a compaction to `target`. Also
+    /// returns the rows' exact lengths, unless the compaction was `resumed` after a restart and some rows may already
+    /// be missing.
     fn batch_of(&self, gone: Removed, target: Revision, resumed: bool) -> Result<(Batch, Lengths), Fault> {
         let (mut batch, mut lengths) = (Batch::default(), Lengths::new());
         for row in gone.rows {

@@ -1,4 +1,5 @@
-//! Ranges that are read chunk by chunk, while the store goes on.
+//! Cursors that read a range chunk by chunk at one revision, while writes continue. The server uses them for large and
+//! streamed ranges, and to fetch the key-values that the writer left out of its responses.
 
 use std::sync::Arc;
 
@@ -19,46 +20,52 @@ use crate::{
     types::{KeyRange, RangeEnd, Revision},
 };
 
-/// Key-values that the writer has left out of a response: those of a range in a transaction, or previous ones.
+/// A read that the writer skipped while applying a write, so that only the responding member performs it. It fetches
+/// the result of a range in a transaction, or the previous key-values of a put or delete.
 #[derive(Debug)]
 pub(crate) struct DeferredRead {
-    /// Which of the response's [operations](super::OpResponse::operations) lacks them.
+    /// The position, in the response's [operations](super::OpResponse::operations), of the operation that the
+    /// key-values belong to.
     pub slot: usize,
     pub(super) request: RangeRequest,
-    /// The newest revision that the operation saw.
+    /// The newest revision that was visible to the operation when it was applied.
     pub(super) now: Revision,
-    /// How many changes of that revision it saw, unless it saw all.
+    /// If the operation ran partway through its transaction, how many changes (sub-revisions) of revision `now`
+    /// preceded it. `None` if the read sees whole revisions.
     pub(super) cut: Option<u32>,
 }
 
 impl DeferredRead {
-    /// A read of a request that has made so many `changes` before it.
+    /// Describes a read at revision `now` for the operation at position `slot`. `changes` is the number of key changes
+    /// that the same transaction made before that operation.
     pub(super) fn new(slot: usize, request: RangeRequest, now: Revision, changes: u32) -> Self {
         Self { slot, cut: (changes > 0 && request.revision.0 <= 0).then_some(changes), request, now }
     }
 }
 
-/// What a cursor takes, in bytes.
+/// An estimate of the memory that a [`RangeCursor`] needs apart from values, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CursorMemory {
-    /// Until its last chunk.
+    /// Bytes for buffered rows and for sorting, which are needed until the last chunk is read.
     pub working: usize,
-    /// For the places of all its chunks.
+    /// Bytes for the row locators ([`Places`]) of all chunks of the range.
     pub places: usize,
 }
 
-/// A range that is read chunk by chunk, all at one revision. Physical compaction waits until this is dropped or rests.
+/// Reads a range chunk by chunk, all at one revision. The cursor blocks physical compaction of that revision until it
+/// is dropped or [`RangeCursor::rest`] is called.
 pub struct RangeCursor<T: Tables> {
     store: Arc<Store<T>>,
     view: View<'static>,
     run: Run,
     resting: bool,
-    /// How many keys [`Self::memory`] has counted, and the key with which it goes on.
+    /// The progress of [`Self::memory`]: the number of keys counted so far, and the key at which counting resumes.
     counted: (usize, Option<Bytes>),
 }
 
 impl<T: Tables> RangeCursor<T> {
-    /// Reads the next chunk. None after the chunk with the tail. After a rest, the revision may have been compacted.
+    /// Reads the next chunk of the range. Returns `None` after the last chunk, which is the one with a `tail`. Fails
+    /// with `Compacted` if the revision was compacted after a call to [`Self::rest`].
     pub fn next_chunk(&mut self) -> Result<Option<RangeChunk>, Error> {
         if self.resting {
             let index = self.store.index();
@@ -71,7 +78,8 @@ impl<T: Tables> RangeCursor<T> {
         self.run.next_chunk(&self.store, &self.view)
     }
 
-    /// About how much memory the read will take besides values. None if it has counted a chunk, and must be called again.
+    /// Estimates the memory that the range read needs apart from values. Each call counts at most one chunk of keys;
+    /// `None` means that counting is unfinished and the caller must call again.
     pub(crate) fn memory(&mut self) -> Option<CursorMemory> {
         let (request, chunk) = (&self.run.request, self.store.options.chunk_keys_max);
         let sorts = self.run.sorter.is_some();
@@ -94,17 +102,19 @@ impl<T: Tables> RangeCursor<T> {
         Some(CursorMemory { working, places: keys.min(self.run.limit) * PLACE_BYTES })
     }
 
-    /// The places of the last chunk's key-values.
+    /// Returns the backend row locators of the key-values in the most recently read chunk.
     pub(crate) fn places(&self) -> Places {
         Places::new(self.run.places.as_deref().unwrap_or_default(), self.keys_only())
     }
 
-    /// Whether the next chunks have key-values, or [places](Self::places) only.
+    /// Sets whether later chunks contain their key-values (`true`), or only record [row locators](Self::places) for
+    /// reading them later.
     pub(crate) fn read_values(&mut self, reads: bool) {
         self.run.defers = !reads;
     }
 
-    /// How many bytes of values the chunks since the last call have read from the tables.
+    /// Returns and resets the number of value bytes that the cursor has read from the backend rather than from the
+    /// cache.
     pub(crate) fn take_loaded_bytes(&mut self) -> usize {
         std::mem::take(&mut self.run.loaded_bytes)
     }
@@ -113,9 +123,9 @@ impl<T: Tables> RangeCursor<T> {
         self.run.request.keys_only
     }
 
-    /// Lets compaction go on until the next chunk is read, which may be long if a client takes its time.
+    /// Unpins the cursor's revision until the next chunk is read, so that a slow client does not block compaction.
     pub fn rest(&mut self) {
-        // Noted first: if the thread is unwound behind the release, `drop` must not release the pin again.
+        // Set the flag first: if the thread unwinds after the release, `drop` must not release the pin again.
         if !std::mem::replace(&mut self.resting, true) {
             self.store.unpin(self.run.oldest());
         }
@@ -136,12 +146,14 @@ impl<T: Tables> Store<T> {
         Ok(self.cursor(&index, view, Run::new(request, &view)?))
     }
 
-    /// Called before the write is published, since a compaction may be published with it. The cursor is read afterwards.
+    /// Opens a cursor for a read that the writer deferred. Call this before the write is published, because a
+    /// compaction may be published along with it, and read from the cursor afterwards.
     pub(crate) fn deferred_cursor(self: &Arc<Self>, read: &DeferredRead) -> RangeCursor<T> {
         self.late_cursor(read).expect("deferred read has an unreadable revision")
     }
 
-    /// [`Self::deferred_cursor`] at any later time. None if what it reads has been compacted.
+    /// Opens a cursor for a deferred read at any time after its write was published. Returns `None` if the revision to
+    /// read has been compacted.
     pub(crate) fn late_cursor(self: &Arc<Self>, read: &DeferredRead) -> Option<RangeCursor<T>> {
         let index = self.index();
         let view = View { now: read.now, ..Self::published_view(&index) };
@@ -150,8 +162,9 @@ impl<T: Tables> Store<T> {
         (run.oldest() >= index.compacted).then(|| self.cursor(&index, view, run))
     }
 
-    /// [`Store::prev_kv`] as a [placeholder](Places::into_placeholder), for a view of [`Self::tables`] that the caller has
-    /// taken before.
+    /// Finds the key-value of `key` just before revision `before`, like [`Store::prev_kv`], but returns a
+    /// [placeholder](Places::into_placeholder) that only locates its row. The caller reads the row later, from a view
+    /// of [`Self::tables`] that it must have taken before this call.
     pub(crate) fn prev_placeholder(
         self: &Arc<Self>,
         key: &Bytes,

@@ -1,4 +1,5 @@
-//! A response that is read after its write, and after a compaction, is the one that the writer would have made.
+//! Property tests for deferred reads, on an in-memory store. A response whose key-values are read after its write, even
+//! after a compaction, must equal the response that the writer would have built immediately.
 
 use std::sync::Arc;
 
@@ -36,7 +37,8 @@ fn open() -> Arc<Store<MemBackend>> {
     Arc::new(Store::open(MemBackend::new(), options).expect("empty tables open"))
 }
 
-/// With a size of `pieces`, the key-values are deferred.
+/// Applies `txn`, compacts, and returns the complete response. If `pieces` is set, the key-values are deferred and then
+/// read in chunks of about that many bytes.
 fn apply(
     store: &Arc<Store<MemBackend>>,
     txn: &TxnRequest,
@@ -81,7 +83,8 @@ fn apply(
     Ok(response)
 }
 
-/// A response from its outline and the history. None if that is compacted.
+/// Rebuilds the response to `txn` from the outline of its `first` response and the store's history. Returns `None` if
+/// that history has been compacted.
 fn again(store: &Arc<Store<MemBackend>>, txn: &TxnRequest, first: &TxnResponse) -> Option<OpResponse> {
     let mut outline = Vec::new();
     let begin = Revision(first.revision.0 - i64::from(first.outline(&mut outline)));

@@ -1,7 +1,8 @@
-//! etcd's `HashKV`: members with equal data up to a revision return the same number, however far each has compacted.
+//! Implements etcd's `HashKV` for the store: members with equal data up to a revision return the same hash, however far
+//! their physical compactions have progressed.
 //!
-//! Before a compaction removes anything, the history up to its revision may be hashed. As in etcd, the store remembers
-//! the newest of these hashes until it is closed, and returns them for their revisions.
+//! Before a compaction removes anything, the history up to its revision may be hashed. As in etcd, the store keeps the
+//! newest of these hashes in memory, and returns them when their revisions are requested.
 
 use super::{
     Error,
@@ -17,12 +18,12 @@ use crate::{
     types::{Revision, SubRevision},
 };
 
-/// How many hashes from before a compaction are remembered; etcd's value.
+/// How many of the hashes computed before compactions the store keeps in memory; etcd's value.
 const REMEMBERED_MAX: Knob<usize> = Knob::new("hash.remembered_max", 10, 1..=3);
 
 impl<T: Tables> Store<T> {
-    /// Makes etcd's `HashKV` at `revision`; 0 for the newest. The revision of a recent compaction has the hash from before
-    /// that compaction, as in later versions of etcd than 3.5.1.
+    /// Computes etcd's `HashKV` at `revision`, or at the newest revision if it is 0. For the revision of a recent
+    /// compaction, returns the hash computed before that compaction, as etcd versions after 3.5.1 do.
     pub fn hash_kv(&self, revision: Revision) -> Result<Hash, Error> {
         if let Some(hash) = lock(&self.hashes).iter().find(|hash| hash.revision == revision) {
             return Ok(Hash { current: self.revision(), ..*hash });
@@ -50,16 +51,18 @@ impl<T: Tables> Store<T> {
         Ok(hasher.hash)
     }
 
-    /// Begins the hash for a compaction to `target`. Nothing was removed since the compaction to `finished`.
+    /// Starts the `HashKV` computation that precedes a compaction to `target`. Nothing may have been removed since the
+    /// compaction to `finished`. Returns `None` if no hash should be recorded for `target`.
     pub(super) fn hasher_before(&self, finished: Revision, target: Revision) -> Option<Hasher> {
         let keep = self.keep(target);
-        // If the last keys were deleted in between, etcd remembers another hash than it returned before. A corruption
-        // check would take either for a mismatch with the other, so none is remembered.
+        // If the last keys were deleted between the two revisions, etcd records a different hash than it returned
+        // earlier. A corruption check would see either as a mismatch with the other, so record none.
         let ambiguous = keep.is_empty() && !self.keep(finished).is_empty();
         (target.0 > 0 && !ambiguous).then(|| Hasher::new(finished, target, self.revision(), keep))
     }
 
-    /// Hashes one more chunk for a compaction. Returns whether the hash is complete, and remembered.
+    /// Hashes one more chunk of the history before a compaction. Returns `true` once the hash is complete, and then
+    /// records it for [`Store::hash_kv`].
     pub(super) fn hash_step(&self, hasher: &mut Hasher) -> Result<bool, Fault> {
         let complete = hasher.advance(&self.tables, self.options.chunk_bytes_max)?;
         if complete {
@@ -70,14 +73,15 @@ impl<T: Tables> Store<T> {
         Ok(complete)
     }
 
-    /// The revisions that the compaction to `compacted` keeps, sorted. None if a later one has begun.
+    /// Returns the sorted revisions that were current at `compacted`, which the compaction to that revision keeps.
+    /// Returns `None` if a later compaction has been published.
     pub(crate) fn kept_by(&self, compacted: Revision) -> Option<Vec<SubRevision>> {
         let kept = if compacted.0 > 0 { self.keep(compacted) } else { Vec::new() };
         (self.index().compacted == compacted).then_some(kept)
     }
 
-    /// The revisions that are current at `at`, sorted. The caller keeps compactions from changing them between two
-    /// chunks: it has pinned the revision compacted to, or is the compaction.
+    /// Returns the sorted revisions of all keys as of revision `at`. The index is read in chunks, so the caller must
+    /// prevent compaction in between: it has pinned the compact revision, or is the compaction itself.
     fn keep(&self, at: Revision) -> Vec<SubRevision> {
         let mut keep = self.collect(|entry, keep| keep.extend(entry.seen(at).as_ref().map(Seen::at)));
         keep.sort_unstable();

@@ -1,4 +1,5 @@
-//! Computes etcd's `HashKV` over the stored revisions, in steps of any size.
+//! Computes etcd's `HashKV` checksum over the stored revisions incrementally. `Store::hash_kv` runs it in one step, and
+//! a compaction runs it chunk by chunk before deleting anything.
 
 use crate::{
     error::Fault,
@@ -6,12 +7,12 @@ use crate::{
     types::{Revision, SubRevision},
 };
 
-/// The answer to `HashKV`.
+/// The result of etcd's `HashKV`: a checksum of the stored revisions, and the range of revisions that it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hash {
-    /// CRC-32C of the revisions.
+    /// The CRC-32C of the stored revisions.
     pub hash: u32,
-    /// The revision that the store was compacted to; -1 for never.
+    /// The compact revision on which the hash is based; -1 if the store had never been compacted.
     pub compacted: Revision,
     /// The newest revision that the hash covers.
     pub revision: Revision,
@@ -19,13 +20,13 @@ pub struct Hash {
     pub current: Revision,
 }
 
-/// A hash that is being made.
+/// The state of an incremental `HashKV` computation.
 pub(super) struct Hasher {
-    /// The result so far.
+    /// The hash of the rows read so far.
     pub hash: Hash,
-    /// Which of the revisions at or below the compaction count, sorted.
+    /// The revisions at or below the compact revision that are included in the hash, sorted.
     keep: Vec<SubRevision>,
-    /// The row to go on with.
+    /// The backend key of the row at which hashing resumes.
     next: Vec<u8>,
 }
 
@@ -35,7 +36,7 @@ impl Hasher {
         Self { hash: Hash { hash, compacted, revision, current }, keep, next: Vec::new() }
     }
 
-    /// Reads about `bytes_max` bytes of further rows. Returns whether the hash is complete.
+    /// Hashes about `bytes_max` more bytes of backend rows. Returns whether the hash is complete.
     pub fn advance(&mut self, tables: &impl Tables, bytes_max: usize) -> Result<bool, Fault> {
         let Self { hash: Hash { hash, compacted, revision, .. }, keep, next } = self;
         if revision.0 < 0 {
@@ -44,7 +45,7 @@ impl Hasher {
         let (start, end) =
             (std::mem::take(next), SubRevision { main: revision.next(), sub: 0 }.to_key(false));
         let mut read = 0;
-        // Rows come in order, so what they have passed is not searched again.
+        // Rows are scanned in order, so skip the part of `keep` that earlier steps have covered.
         let passed =
             SubRevision::from_key(&start).map_or(0, |(at, _)| keep.partition_point(|kept| *kept < at));
         let mut keep = &keep[passed..];

@@ -1,4 +1,5 @@
-//! Past changes: all of them, for watches that start at an old revision, or those of one key.
+//! Reads past changes from the store as events: those of all keys, for watches that start at an old revision, or those
+//! of one key, for inspecting its history.
 
 use super::{
     Error,
@@ -14,31 +15,31 @@ use crate::{
 };
 use bytes::Bytes;
 
-/// A run of past changes.
+/// The events of consecutive past revisions, as returned by [`Store::events`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
-    /// The changes, in order. Each revision is in it completely or not at all.
+    /// The events in revision order. The events of one revision are included completely or not at all.
     pub events: Vec<Event>,
-    /// The first revision that was not read. Go on from here.
+    /// The first revision that was not read, where the next call should start.
     pub next: Revision,
 }
 
-/// Some revisions of one key.
+/// One page of the past revisions of a single key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeyHistory {
-    /// The newest first.
+    /// The key's puts and deletions, newest first.
     pub events: Vec<Event>,
-    /// Whether there are older ones.
+    /// Whether the key has older revisions that the limits excluded from `events`.
     pub more: bool,
-    /// The store's revision.
+    /// The store's current revision when the history was read.
     pub now: Revision,
-    /// What was replaced up to this revision is left out.
+    /// The store's compact revision. Values that were replaced at or before it are omitted from the history.
     pub compacted: Revision,
 }
 
 impl<T: Tables> Store<T> {
-    /// Reads the states of `key` that a reader below revision `before` can see, at most `revisions_max` of them. It reads no
-    /// further one once they take `bytes_max` bytes.
+    /// Reads the uncompacted puts and deletions of `key` below revision `before`, newest first. Stops after
+    /// `revisions_max` events, or once the events total `bytes_max` bytes.
     pub(crate) fn key_history(
         &self,
         key: &[u8],
@@ -67,8 +68,9 @@ impl<T: Tables> Store<T> {
         Ok(KeyHistory { more: events.len() < places.len(), events, now: view.now, compacted: view.compacted })
     }
 
-    /// Reads the published changes of `[from, to]` in complete revisions, at most `revisions_max` of them. It begins no
-    /// further revision once the events take `bytes_max` bytes. The revision compacted to can still be read.
+    /// Reads the published events of the revisions `[from, to]`, always in whole revisions. Stops after `revisions_max`
+    /// revisions, or once the events total `bytes_max` bytes. Fails with `Compacted` if `from` is below the compact
+    /// revision.
     pub fn events(
         &self,
         from: Revision,

@@ -1,4 +1,5 @@
-//! Multi-version keys and values: every change of every key since the last compaction, by revision.
+//! The multi-version key-value store, which keeps every change of every key since the last compaction, by revision. The
+//! state machine writes to it, and range requests and watches read from it.
 //!
 //! ```text
 //!  committed entries                                  readers
@@ -12,21 +13,22 @@
 //!        └ compact_step: deletions
 //! ```
 //!
-//! The caller applies a group of entries, writes its batch, then calls [`Store::publish`]. Invariants:
+//! The caller applies a group of entries, writes the resulting batch to the backend, then calls [`Store::publish`] to
+//! make the changes visible to readers. Invariants:
 //!
-//! - A reader sees complete revisions, and only published ones. All that it reads is of one moment, although it locks
-//!   the index for one chunk at a time.
+//! - A reader sees complete revisions, and only published ones. It reads a consistent snapshot, although it locks the
+//!   index for only one chunk at a time.
 //! - A request takes effect completely or not at all. If it changes any key, it adds exactly one revision.
-//! - The same entries fill the same batches on every member. What an entry does never depends on clocks, caches, pins
-//!   or the progress of the physical compaction.
-//! - Reads at or above the revision compacted to see the same as before the compaction.
-//! - Stored bytes are copied into responses as they are.
-//! - The index can be built from the tables alone. The saved index only makes a start faster.
-//! - Revisions never go back.
-//! - A store never changes its tables. Other tables (an installed snapshot) have a store of their own.
+//! - The same entries produce the same write batches on every member. The effect of an entry never depends on clocks,
+//!   caches, pinned revisions or the progress of the physical compaction.
+//! - Reads at or above the compact revision return the same results as before the compaction.
+//! - Stored key-values are copied into responses without being encoded again.
+//! - The key index can be rebuilt from the backend alone. The saved index only makes startup faster.
+//! - The revision never decreases.
+//! - A store is never switched to a backend with other contents. Installing a snapshot creates a separate store.
 //!
-//! Not here: permissions (`auth`), lease lifetimes (`lease`), the delivery of events (`watch`), when to compact, and
-//! the enforcement of quotas.
+//! Other modules handle permissions (`auth`), lease lifetimes (`lease`), the delivery of events (`watch`), the decision
+//! when to compact, and the enforcement of quotas.
 
 mod blank;
 mod check;
@@ -85,19 +87,21 @@ pub use write::Writer;
 
 pub use crate::deprecated::mvcc::*;
 
-/// Why an operation failed. The two kinds stay apart, because a refusal is a reply and a fault stops the node.
+/// The error of a store operation. A `Refusal` is sent to the client as an error response, whereas a `Fault` stops the
+/// member.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A deterministic refusal, which is the reply.
+    /// The request is rejected. The rejection is deterministic, and becomes the client's error response.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// A failure after which the node must stop.
+    /// A fatal error, after which the member must stop.
     #[error(transparent)]
     Fault(#[from] Fault),
 }
 
 impl Error {
-    /// Splits a result: a refusal becomes part of the answer, a fault stays an error.
+    /// Separates the two kinds of error: a fatal `Fault` becomes the outer error, and a `Refusal` for the client the
+    /// inner one.
     pub fn split<V>(result: Result<V, Self>) -> Result<Result<V, Refusal>, Fault> {
         match result {
             Ok(value) => Ok(Ok(value)),
@@ -107,14 +111,14 @@ impl Error {
     }
 }
 
-/// What the store needs from the leases when it writes.
+/// The lease operations that the store calls while it writes keys.
 pub trait Leases {
     /// Whether the lease has been granted and not revoked.
     fn exists(&self, lease: LeaseId) -> bool;
 
-    /// `key` now belongs to `lease`, which exists.
+    /// Attaches `key` to `lease`, which must exist.
     fn attach(&mut self, lease: LeaseId, key: &Bytes);
 
-    /// `key` no longer belongs to `lease`, which may be gone already.
+    /// Detaches `key` from `lease`. The lease may already have been revoked.
     fn detach(&mut self, lease: LeaseId, key: &Bytes);
 }

@@ -1,5 +1,6 @@
-//! The *outline* of a write's response is what its request does not tell: whether each transaction succeeded, and how many keys
-//! each deletion found. With the request and the history, it gives the whole response again.
+//! Reduces a write's response to an *outline*, the few facts that its request does not determine: whether each
+//! transaction succeeded, and how many keys each deletion removed. Write receipts store the outline, from which the
+//! whole response can be rebuilt with the request and the store's history.
 
 use super::{
     cursor::DeferredRead,
@@ -8,7 +9,8 @@ use super::{
 use crate::types::{KeyRange, Revision};
 
 impl TxnResponse {
-    /// Appends the outline. Returns whether the transaction has changed a key.
+    /// Appends this response's outline to `out`: the success flag of each transaction and the key count of each
+    /// deletion, in order. Returns whether the transaction changed any key.
     pub(crate) fn outline(&self, out: &mut impl Extend<i64>) -> bool {
         out.extend([self.succeeded.into()]);
         let mut has_changed = false;
@@ -27,7 +29,9 @@ impl TxnResponse {
     }
 }
 
-/// The response to a `write` that was applied after revision `begin`, and the reads that it lacks. None if the outline does not fit.
+/// Rebuilds the response to a `write` that was applied after revision `begin`, from its `outline` (success flags and
+/// deletion counts). Also returns the reads that fetch the response's key-values. Returns `None` if the outline does
+/// not match the request.
 pub(crate) fn from_outline(
     write: &Op,
     begin: Revision,
@@ -39,7 +43,7 @@ pub(crate) fn from_outline(
 }
 
 struct Replay<'o> {
-    /// What is left of it.
+    /// The unconsumed part of the response's outline: success flags and deletion counts.
     outline: &'o [i64],
     begin: Revision,
     changes: u32,

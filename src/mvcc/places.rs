@@ -1,7 +1,8 @@
-//! Key-values of a response that are named, and not read yet.
+//! Row locators, which identify the key-values of a response in the backend without holding their bytes.
 //!
-//! A gRPC message begins with its length, so a range must be known to its end before its first byte is sent. The places of
-//! its key-values take a few bytes each. Their values are read later, from a consistent view of the backend.
+//! A gRPC message begins with its length, so the size of a whole range must be known before its first byte is sent. A
+//! range cursor therefore records a locator of a few bytes for each key-value. The server reads the values later, as it
+//! sends the response, from a consistent view of the backend.
 
 use bytes::{Buf as _, Bytes};
 
@@ -18,22 +19,24 @@ use crate::{
     varint::{put_varint, take_varint, varint_len},
 };
 
-/// About how many bytes a place takes in [`Places`].
+/// The approximate size in bytes of one packed row locator in [`Places`].
 pub(super) const PLACE_BYTES: usize = 10;
 
-/// One read leaves out so many bytes of values at most, besides those of its last row.
+/// Limits how many value bytes one read for a keys-only response may load from the backend and discard, not counting
+/// its last row.
 const SKIPPED_BYTES_MAX: Knob<usize> = Knob::new("places.skipped_bytes_max", 1 << 20, 1..=1_024);
 
-/// For fewer rows a scan is not worth its start.
+/// The minimum number of rows for which a backend scan is tried instead of point lookups. For fewer, starting a scan
+/// costs more than it saves.
 const SCANNED_ROWS_MIN: Knob<usize> = Knob::new("places.scanned_rows_min", 64, 1..=4);
 
-/// Where a key-value is stored.
+/// Locates the backend row of one key-value of a response, and records its length.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     pub at: SubRevision,
-    /// The key-value's length in the response.
+    /// The length in bytes of the encoded key-value in the response.
     pub bytes: usize,
-    /// About how much longer the stored row is.
+    /// Approximately how many bytes of the stored row the response omits, which is the value in a keys-only range.
     pub skipped: usize,
 }
 
@@ -48,18 +51,19 @@ impl Place {
         Self::take(&mut bytes.strip_prefix(&[0])?)
     }
 
-    /// The length with the field's tag and length.
+    /// Returns the size of the key-value as a protobuf field, including the tag and the length prefix.
     fn field_bytes(self) -> usize {
         1 + varint_len(self.bytes as u64) + self.bytes
     }
 }
 
-/// The places of one chunk of a range. They are read as a repeated protobuf field, in pieces of any size.
+/// The packed row locators of one chunk of a range. [`Places::read`] fetches their key-values from the backend as a
+/// repeated protobuf field, any number of bytes at a time.
 #[derive(Debug, Default)]
 pub(crate) struct Places {
     packed: Bytes,
     keys_only: bool,
-    /// How much of the first field was read already.
+    /// How many bytes of the first remaining key-value's protobuf field have already been returned.
     offset: usize,
     unread: usize,
 }
@@ -76,12 +80,13 @@ impl Places {
         Self { packed: packed.into_boxed_slice().into(), keys_only, offset: 0, unread }
     }
 
-    /// The only place, as bytes that stand in for its key-value. No key-value begins with a zero.
+    /// Converts a list of exactly one locator into a placeholder that stands in for its key-value; `None` if the list
+    /// is empty. A placeholder begins with a zero byte, which no encoded key-value does.
     pub fn into_placeholder(self) -> Option<KvBytes> {
         (self.unread > 0).then(|| KvBytes([&[0], &self.packed[..]].concat().into()))
     }
 
-    /// The length of the key-value that `bytes` stand in for, if they are a placeholder.
+    /// If `bytes` is a placeholder for an unread key-value, returns the length of that key-value.
     pub fn stands_for(bytes: &[u8]) -> Option<usize> {
         Place::of_placeholder(bytes).map(|place| place.bytes)
     }
@@ -90,23 +95,24 @@ impl Places {
         Self::new(&placeholders.filter_map(Place::of_placeholder).collect::<Vec<_>>(), false)
     }
 
-    /// How many bytes of the fields are left.
+    /// Returns how many bytes of protobuf fields [`Self::read`] has yet to return.
     pub fn unread(&self) -> usize {
         self.unread
     }
 
-    /// How many bytes of the next field are left. Shorter reads fetch its row more than once.
+    /// Returns the unread length of the next key-value's protobuf field. Reading fewer bytes than that fetches its row
+    /// more than once.
     pub fn next_field(&self) -> usize {
         Place::take(&mut &self.packed[..]).map_or(0, |place| place.field_bytes() - self.offset)
     }
 
-    /// The memory that the places take.
+    /// Returns the memory used by the locators, in bytes.
     pub fn memory(&self) -> usize {
         size_of::<Self>() + self.packed.len()
     }
 
-    /// Reads the next bytes of the field with this `number`, which is below 16: as many whole key-values as fit into
-    /// `bytes_max`, or else a part of one.
+    /// Reads the next key-values from the backend, encoded as the repeated protobuf field `number`, which must be
+    /// below 16. Returns as many whole key-values as fit into `bytes_max`, or a part of one if none fits.
     pub fn read(&mut self, tables: &impl Tables, number: u8, bytes_max: usize) -> Result<Bytes, Fault> {
         let (mut rest, mut wanted) = (&self.packed[..], Vec::new());
         let (mut bytes, mut skipped, mut passed) = (0, 0, 0);
@@ -129,7 +135,8 @@ impl Places {
         Ok(out.into())
     }
 
-    /// Fills `out` with the fields from [`Self::offset`] on. Each place comes with the position of its field.
+    /// Reads the `wanted` rows from the backend, and fills `out` with their protobuf fields, skipping the first
+    /// [`Self::offset`] bytes. Each locator is paired with the byte position of its field.
     fn fetch(
         &self,
         tables: &impl Tables,
@@ -170,7 +177,7 @@ impl Places {
         )))
     }
 
-    /// The key-values in whole fields that [`Self::read`] has returned.
+    /// Splits the output of [`Self::read`] into encoded key-values. `fields` must contain only whole protobuf fields.
     pub fn key_values(fields: &Bytes) -> impl Iterator<Item = KvBytes> {
         let mut rest = &fields[..];
         std::iter::from_fn(move || {
@@ -180,8 +187,11 @@ impl Places {
     }
 }
 
-/// [`Tables::get_sorted`] for `rows` that span so many `revisions`. Keys that were written together have neighbouring rows, which a
-/// scan reads several times faster than lookups do. It gives up once it has passed more bytes than it has used.
+/// Visits the sorted `rows` of the revisions table, like [`Tables::get_sorted`]. `revisions` is the distance between
+/// the first and last row's revision.
+///
+/// Keys that were written together have neighbouring rows, which a scan reads several times faster than lookups. The
+/// scan falls back to lookups once it has skipped more bytes than it has used.
 fn read_rows(
     tables: &impl Tables,
     mut rows: &[Vec<u8>],

@@ -1,4 +1,5 @@
-//! Quotas by prefix: what is used, and what a write may add. The store only counts, and refuses nothing.
+//! The store's interface for quotas on key prefixes: it sets their limits, reports their usage, and computes what a
+//! write would add. The store only counts; the member rejects writes over a quota before proposing them.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
@@ -15,20 +16,22 @@ use crate::{sync::lock, table::Tables};
 /// How many prefixes may have a quota.
 pub(crate) const QUOTAS_MAX: usize = 1_000;
 
-/// What a write adds under a quota, as the store is now.
+/// How much a write would add to the usage of one prefix quota, with the quota's current state, which is needed to
+/// decide whether the write fits.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Growth {
     pub quota: Quota,
     pub adds: Amount,
-    /// How many of its puts have `ignore_value`.
+    /// How many of the write's puts under the prefix have `ignore_value` set.
     pub kept_values: u64,
-    /// How many bytes a clean-up may still add to its keys.
+    /// How many bytes updates may still add to the written keys after the quota's reserve is used up, so that clean-up
+    /// can finish.
     pub clean_up_bytes: u64,
     /// The bytes of the keys that were deleted while the prefix was beyond its limit, and are not compacted yet.
     pub deleted_bytes: u64,
 }
 
-/// For each quota that a write falls under.
+/// A write's [`Growth`] for each quota that it falls under, keyed by the quota's prefix.
 type ByPrefix = BTreeMap<Bytes, Growth>;
 
 impl<T: Tables> Store<T> {
@@ -40,9 +43,11 @@ impl<T: Tables> Store<T> {
         self.index().quotas.0.iter().map(|(prefix, account)| (prefix.clone(), account.quota)).collect()
     }
 
-    /// Sets a quota, or removes it if it has no limits. Returns false if there are too many. Only the writer calls this.
+    /// Sets the quota of `prefix`, or removes it if `limits` has no limit. Returns `false` and changes nothing if that
+    /// would exceed [`QUOTAS_MAX`] quotas. Only the task that applies entries may call this.
     pub(crate) fn set_quota(&self, prefix: &[u8], limits: QuotaLimits) -> bool {
-        // Without writes and compactions, nothing changes between the chunks of the count.
+        // The caller is the writer and this lock excludes compaction, so the index does not change between the chunks
+        // of the count.
         let _compaction = lock(&self.compaction);
         let is_known = self.index().quotas.0.contains_key(prefix);
         if limits == QuotaLimits::default() {
@@ -73,12 +78,13 @@ impl<T: Tables> Store<T> {
         account
     }
 
-    /// What a put adds under each quota that it falls under.
+    /// Returns how much a put would add to each prefix quota that covers its key.
     pub(crate) fn growth_by_put(&self, put: &PutRequest) -> ByPrefix {
         of_put(&self.index(), put)
     }
 
-    /// The same for a transaction. The branch that adds more counts, and deletions don't.
+    /// Returns how much a transaction may add to each prefix quota that covers its puts. The branch that adds more is
+    /// counted, and deletions are ignored.
     pub(crate) fn growth_by_txn(&self, txn: &TxnRequest) -> ByPrefix {
         of_txn(&self.index(), txn)
     }
@@ -114,7 +120,8 @@ fn of_txn(index: &KeyIndex, txn: &TxnRequest) -> ByPrefix {
     merged(branches, u64::max)
 }
 
-/// Merges the growth by several operations, and has `combine` merge their amounts.
+/// Merges the quota growth of several operations, prefix by prefix. `combine` merges two amounts: a sum within a
+/// branch, or the maximum across branches.
 fn merged(parts: impl IntoIterator<Item = ByPrefix>, combine: fn(u64, u64) -> u64) -> ByPrefix {
     let mut all = ByPrefix::new();
     for (prefix, part) in parts.into_iter().flatten() {

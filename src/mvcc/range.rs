@@ -1,8 +1,9 @@
-//! Range reads: they find, filter and sort keys, and return them a chunk at a time.
+//! Implements range reads for the store, its cursors and transactions: finds, filters and sorts keys, and returns them
+//! a chunk at a time.
 //!
-//! A range in key order streams: it reads a chunk of the index under the lock, and then fetches the values that are not
-//! in memory, in batches. The keys beyond its limit are only counted, which the index does without visiting them. Any
-//! other order needs all matching keys first (`sort`).
+//! A range in key order is streamed: it reads a chunk of the index under the lock, and then fetches the uncached values
+//! from the backend in batches. The keys beyond its limit are only counted, which the index does without visiting them.
+//! Any other order must collect all matching keys first (see `sort`).
 
 use std::collections::VecDeque;
 
@@ -25,23 +26,24 @@ use crate::{
     types::{KeyRange, RangeEnd, Revision, SubRevision},
 };
 
-/// Part of a range's result. It may have no keys: each chunk takes only a short time, so that others are not delayed.
+/// One part of a range's result. A chunk may have no keys, because the work for each is bounded so that other requests
+/// are not delayed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeChunk {
-    /// The next key-values, encoded.
+    /// The encoded key-values of this chunk, in result order.
     pub kvs: Vec<KvBytes>,
-    /// Set in the last chunk only.
+    /// The range's revision, count and `more` flag. Set in the last chunk only.
     pub tail: Option<RangeTail>,
 }
 
-/// What is known only when a range has been read to its end.
+/// The fields of a range response that are delivered with its last chunk, when the whole range has been read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RangeTail {
     /// The store's revision when the range began.
     pub revision: Revision,
-    /// Whether the limit left out keys.
+    /// Whether more keys match than the request's limit allowed to return.
     pub more: bool,
-    /// How many keys the range holds.
+    /// The number of keys in the range, regardless of the request's filters and limit.
     pub count: i64,
 }
 
@@ -51,7 +53,8 @@ impl<T: Tables> Store<T> {
         self.range_within(request, &mut |_| Ok(()))
     }
 
-    /// Like [`Store::range`], but passes the bytes of each chunk to `room`, which can refuse to go on.
+    /// Reads a range like [`Store::range`], but calls `room` with the size in bytes of each chunk. An error from `room`
+    /// aborts the read, which lets the caller bound its memory.
     pub fn range_within(
         &self,
         request: &RangeRequest,
@@ -72,12 +75,13 @@ impl<T: Tables> Store<T> {
         self.gathered(request, &view, room)
     }
 
-    /// How many keys a range of several has now, published or not. That takes logarithmic time.
+    /// Counts the live keys in a multi-key range, including unpublished changes, in logarithmic time.
     pub(crate) fn count_now(&self, range: &KeyRange) -> usize {
         self.index().count(&range.start, end_of(range), Revision(i64::MAX), usize::MAX).0
     }
 
-    /// About how many bytes a key has now; 0 if it does not exist.
+    /// Returns the approximate stored size in bytes of the newest key-value of `key`, published or not; 0 if the key
+    /// does not exist.
     pub(crate) fn size_now(&self, key: &[u8]) -> usize {
         self.index()
             .get(key)
@@ -85,7 +89,7 @@ impl<T: Tables> Store<T> {
             .map_or(0, |entry| entry.size().bytes() as usize)
     }
 
-    /// Reads a range in `view`. The caller has pinned its revisions, or is the writer.
+    /// Reads a range as of `view`. The caller must have pinned the revisions to be read, or be the writer.
     pub(super) fn range_in(&self, request: &RangeRequest, view: &View<'_>) -> Result<RangeResponse, Error> {
         self.gathered(request, view, &mut |_| Ok(()))
     }
@@ -113,7 +117,8 @@ impl<T: Tables> Store<T> {
     }
 }
 
-/// Answers a read of one key from memory. None if that needs a table.
+/// Builds the response to a single-key range from `seen`, the key's state in the index. Returns `None` if the key-value
+/// must be read from the backend.
 fn in_memory(request: &RangeRequest, seen: Option<Seen<'_>>, now: Revision) -> Option<RangeResponse> {
     let mut response = RangeResponse { revision: now, ..RangeResponse::default() };
     let Some(seen) = seen else { return Some(response) };
@@ -133,7 +138,7 @@ fn in_memory(request: &RangeRequest, seen: Option<Seen<'_>>, now: Revision) -> O
     Some(response)
 }
 
-/// The first key after a range of several; None if there is none.
+/// Returns the exclusive end of a multi-key range, or `None` if the range is unbounded or a single key.
 pub(super) fn end_of(range: &KeyRange) -> Option<&[u8]> {
     match &range.end {
         RangeEnd::Before(end) => Some(end),
@@ -167,18 +172,18 @@ fn without_value(head: &Entry) -> KvBytes {
     .encode()
 }
 
-/// A key that the range holds.
+/// A key that a range read has found in the index and not yet returned.
 struct Row {
     at: SubRevision,
     size: Size,
-    /// The revision that created the key, and its version, if the index knows them.
+    /// The key's create revision and version, if they are known yet. The index has them only for a key's newest state.
     born: Option<(Revision, i64)>,
     bytes: Option<Bytes>,
-    /// Whether its value is to stay in memory once it is fetched.
+    /// Whether to add the key's value to the cache once it is fetched from the backend.
     keep: bool,
 }
 
-/// What a cursor takes for each key of its current chunk.
+/// The bytes of memory that a range cursor uses for each key of its current chunk, apart from the key-value.
 pub(super) const ROW_BYTES: usize = size_of::<Row>() + size_of::<Place>();
 
 impl Row {
@@ -186,7 +191,7 @@ impl Row {
         Self { at, size, born: None, bytes: None, keep: false }
     }
 
-    /// How many bytes it holds, or will once it is fetched.
+    /// Returns the size in bytes of the row's key-value, using the index's record if it has not been fetched yet.
     fn loaded_size(&self) -> usize {
         self.bytes.as_ref().map_or(self.size.bytes() as usize, Bytes::len)
     }
@@ -196,32 +201,34 @@ impl Row {
     }
 }
 
-/// How many values a range fetches in its first batch, which a request's own task may wait for.
+/// How many values a range fetches from the backend in its first batch. The number is small because the request's own
+/// task may block on that batch.
 const FIRST_BATCH_ROWS: Knob<usize> = Knob::new("range.first_batch_rows", 16, 1..=4);
 
-/// The state of a range that is being read.
+/// The state of a range read in progress, which produces the result chunk by chunk.
 pub(super) struct Run {
     pub(super) request: RangeRequest,
     /// The revision to read at.
     revision: Revision,
-    /// How many changes of that revision it sees, unless it sees all.
+    /// If set, the read sees only this many changes (sub-revisions) of `revision`, because it ran partway through a
+    /// transaction.
     pub(super) cut: Option<u32>,
-    /// None keeps the order of the keys.
+    /// Sorts the matching keys; `None` if the result is in ascending key order.
     pub(super) sorter: Option<Sorter>,
-    /// For a cursor: the places of the last chunk.
+    /// The row locators of the key-values in the most recent chunk. Recorded only for a cursor, and `None` otherwise.
     pub(super) places: Option<Vec<Place>>,
-    /// Whether chunks have places only.
+    /// Whether chunks omit their key-values and only record row locators, so that the values can be read later.
     pub(super) defers: bool,
-    /// How many bytes it has asked the tables for, because they were not in memory.
+    /// How many bytes of uncached values the read has requested from the backend.
     pub(super) loaded_bytes: usize,
-    /// How many keys to take from the index at most.
+    /// The maximum number of keys that the read collects from the index. Further keys are only counted.
     pub(super) fetch_max: usize,
-    /// How many keys to return at most.
+    /// The maximum number of keys to return; `usize::MAX` if the request has no limit.
     pub(super) limit: usize,
-    /// The next key to look at in the index; None at its end.
+    /// The key at which the scan of the index resumes; `None` once the range is exhausted.
     next: Option<Vec<u8>>,
     rows: VecDeque<Row>,
-    /// How many rows the next batch of values is for.
+    /// The maximum number of values to fetch from the backend in the next batch.
     batch_rows: usize,
     fetched: usize,
     emitted: usize,
@@ -234,8 +241,8 @@ impl Run {
     pub(super) fn new(request: &RangeRequest, view: &View<'_>) -> Result<Self, Refusal> {
         let revision = view.resolve(request.revision)?;
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-        // etcd takes one key more than the limit if it thinks that it does not need all. It overlooks a sort target
-        // without an order. It then sorts only the keys that it took, and so does this.
+        // etcd collects only one key more than the limit unless the request has filters or a sort order. It overlooks a
+        // sort target without an order, and then sorts only the keys that it collected. Do the same.
         let all = filters(request) || request.sort_order != SortOrder::None;
         let descends = request.sort_order == SortOrder::Descend;
         let sorts = descends || !matches!(request.sort_target, SortTarget::Key | SortTarget::Unknown);
@@ -280,7 +287,7 @@ impl Run {
         let (mut size, mut batched) = (0, false);
         while let Some(front) = self.rows.front() {
             if front.lacks_bytes(self.trusts_sizes()) && self.emitted < self.limit {
-                // One batch a chunk.
+                // Fetch at most one batch of values per chunk.
                 if std::mem::replace(&mut batched, true) {
                     break;
                 }
@@ -314,17 +321,19 @@ impl Run {
         Ok(Some(RangeChunk { kvs, tail: self.ended.then_some(tail) }))
     }
 
-    /// The oldest revision that it needs.
+    /// Returns the oldest revision that the read needs, which must be protected from compaction.
     pub(super) fn oldest(&self) -> Revision {
         Revision(self.revision.0 - i64::from(self.cut.is_some()))
     }
 
-    /// Whether the size in the index is all that it needs of a row.
+    /// Returns whether the read can skip fetching rows whose exact size is in the index. That is so if it records only
+    /// row locators, and is not keys-only.
     fn trusts_sizes(&self) -> bool {
         self.defers && !self.request.keys_only
     }
 
-    /// Fetches the values of the rows that fill the next `room` bytes, in one batch.
+    /// Fetches from the backend, in one batch, the missing values among the buffered rows that make up the next `room`
+    /// bytes of the result.
     fn fetch<T: Tables>(&mut self, store: &Store<T>, room: usize) -> Result<(), Fault> {
         let (trusts_sizes, mut bytes) = (self.trusts_sizes(), 0);
         let next = self.rows.iter_mut().take(self.limit - self.emitted).take_while(|row| {
@@ -339,7 +348,8 @@ impl Run {
         if wanted.len() > 1 { store.load_many(wanted) } else { Ok(()) }
     }
 
-    /// Gives the gathered rows to the sorter, if there is one. Returns true once `rows` has the next ones of the result.
+    /// Feeds the buffered rows to the sorter and advances the sort, if the range is sorted. Returns `true` once `rows`
+    /// holds the next rows of the result, and `false` if more steps are needed.
     fn sort<T: Tables>(&mut self, store: &Store<T>, view: &View<'_>) -> Result<bool, Error> {
         let Some(mut sorter) = self.sorter.take() else { return Ok(true) };
         while let Some(mut row) = self.rows.pop_front() {
@@ -362,7 +372,8 @@ impl Run {
             sorter.prune();
         }
         if self.next.is_some() {
-            // The head of a lock's queue is read without a reservation, and thousands of such reads may wait for their next step.
+            // Free the buffer between steps. Reads for the head of a lock's wait queue have no memory reservation, and
+            // thousands of them may be waiting for their next step.
             self.rows.shrink_to_fit();
             return Ok(false);
         } else if self.request.sort_target != SortTarget::Value {
@@ -379,7 +390,7 @@ impl Run {
         self.cut.map_or_else(|| entry.seen(self.revision), |sub| entry.seen_before(self.revision, sub))
     }
 
-    /// Looks at the next keys of the index.
+    /// Scans the next chunk of the index, counting its keys and buffering in `rows` those that may be returned.
     fn gather<T: Tables>(&mut self, store: &Store<T>) {
         let Some(start) = self.next.take() else { return };
         let index = store.index();
@@ -390,10 +401,11 @@ impl Run {
             }
             return;
         }
-        // No budget counts copied keys that wait. So their rows must fit the next chunk, and its one batch of values.
+        // A keys-only read copies keys, and no memory budget counts copies that stay buffered between chunks. So buffer
+        // only the rows that fit the next chunk and its one batch of values.
         let copies = self.request.keys_only && self.sorter.is_none();
         let (mut bytes, mut lacking) = (0, 0);
-        // The index counts at whole revisions.
+        // The index's key counts apply only to whole revisions, so a read partway through one can't use them.
         let entries =
             if self.cut.is_none() { index.live_from(&start, self.revision) } else { index.from(&start) };
         for (visited, entry) in entries.enumerate() {
@@ -420,13 +432,14 @@ impl Run {
         }
     }
 
-    /// Whether further keys may be returned, and not only counted.
+    /// Returns whether the read still collects keys for its result, rather than only counting them.
     fn takes_more(&self) -> bool {
         !self.request.count_only && !self.more && self.fetched < self.fetch_max
     }
 
-    /// Counts a key, and keeps it if it may be returned. `room` says that the cache of values is far from full. If it is
-    /// not, it takes only values that are read for the second time, so that one long list does not empty it.
+    /// Counts a key, and buffers and returns its row if it may be part of the result. `room` is whether the value cache
+    /// has ample capacity. If not, a value is cached only on its second read, so that one large range does not flush
+    /// the cache.
     fn take(&mut self, seen: Seen<'_>, room: bool) -> Option<&Row> {
         self.count += 1;
         if !self.takes_more() {
@@ -475,7 +488,7 @@ impl Run {
         Ok((kv.created, kv.version))
     }
 
-    /// Whether a row's key was created within the requested revisions.
+    /// Returns whether the row's key passes the request's `min_create_revision` and `max_create_revision` filters.
     fn admits<T: Tables>(&self, row: &mut Row, store: &Store<T>, view: &View<'_>) -> Result<bool, Error> {
         let (min, max) = (self.request.min_create_revision, self.request.max_create_revision);
         Ok((min, max) == (Revision(0), Revision(0)) || within(Self::born(row, store, view)?.0, min, max))
@@ -496,8 +509,8 @@ impl Run {
 }
 
 impl<T: Tables> Store<T> {
-    /// The state of `key` just before revision `before`. None if the key did not exist, or if that revision is
-    /// compacted.
+    /// Returns the key-value of `key` just before revision `before`, or `None` if the key did not exist then or that
+    /// revision is compacted.
     pub fn prev_kv(&self, key: &[u8], before: Revision) -> Result<Option<KvBytes>, Fault> {
         let (index, revision) = (self.index(), Revision(before.0.saturating_sub(1)));
         let is_readable = revision.0 > 0 && Self::published_view(&index).resolve(revision).is_ok();

@@ -1,4 +1,5 @@
-//! The store's requests and answers. `wire` converts etcd's messages into these and back.
+//! The requests, responses and events of the key-value store, as plain Rust types that mirror etcd's KV messages. The
+//! `wire` module converts them from and to protobuf.
 
 use bytes::Bytes;
 
@@ -7,12 +8,12 @@ use crate::types::{KeyRange, LeaseId, Revision};
 /// The order of a range's result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SortOrder {
-    /// By key, as stored. With any other target it means [`SortOrder::Ascend`].
+    /// No order was requested. The result is in ascending order of the sort target, which is the key by default.
     #[default]
     None,
-    /// Smallest first.
+    /// Ascending order of the sort target.
     Ascend,
-    /// Largest first.
+    /// Descending order of the sort target.
     Descend,
 }
 
@@ -26,14 +27,15 @@ pub enum SortTarget {
     Create,
     Mod,
     Value,
-    /// A target or an order that etcd does not know. [`super::check_range`] refuses it; without that check it means the key.
+    /// A sort target or sort order that etcd does not define. [`super::check_range`] rejects it; if that check is
+    /// skipped, the result is sorted by key.
     Unknown,
 }
 
-/// A read of a range of keys. A bound or limit of 0 is off.
+/// A request to read a range of keys. A limit or revision filter of 0 is disabled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeRequest {
-    /// The keys.
+    /// The key or range of keys to read.
     pub range: KeyRange,
     /// Return at most this many keys, after filters and sorting.
     pub limit: i64,
@@ -43,11 +45,11 @@ pub struct RangeRequest {
     pub sort_order: SortOrder,
     /// The field to sort by.
     pub sort_target: SortTarget,
-    /// Read this member's data without asking the quorum. The answer may be old.
+    /// Whether to read this member's local data without confirming it with a quorum. The result may be stale.
     pub serializable: bool,
     /// Return keys without their values.
     pub keys_only: bool,
-    /// Return only the number of keys. Filters and limit do not change it.
+    /// Return only the number of keys in the range, which filters and the limit do not affect.
     pub count_only: bool,
     /// Leave out keys that were modified last before this revision.
     pub min_mod_revision: Revision,
@@ -60,7 +62,7 @@ pub struct RangeRequest {
 }
 
 impl RangeRequest {
-    /// A read of all keys of `range` at the newest revision, in key order.
+    /// Creates a request for all keys of `range` at the newest revision, in key order.
     pub fn of(range: KeyRange) -> Self {
         Self {
             range,
@@ -82,11 +84,11 @@ impl RangeRequest {
 /// A write of one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PutRequest {
-    /// The key.
+    /// The key to write.
     pub key: Bytes,
-    /// The value.
+    /// The value to store under the key.
     pub value: Bytes,
-    /// The lease to attach it to; 0 for none.
+    /// The lease to attach the key to; 0 for none.
     pub lease: LeaseId,
     /// Whether to return the key-value from before the put.
     pub prev_kv: bool,
@@ -99,13 +101,14 @@ pub struct PutRequest {
 /// A deletion of a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeleteRequest {
-    /// The keys.
+    /// The key or range of keys to delete.
     pub range: KeyRange,
     /// Whether to return the deleted key-values.
     pub prev_kv: bool,
 }
 
-/// How a compare's target relates to its operand. A relation that etcd does not know always holds.
+/// The comparison operator of a transaction's [`Compare`]. `Unknown`, an operator that etcd does not define, always
+/// evaluates to true.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum CompareResult {
@@ -116,7 +119,8 @@ pub enum CompareResult {
     Unknown,
 }
 
-/// The field to compare, and the operand. An operand of the wrong kind on the wire counts as 0 or empty.
+/// The field of a key-value that a [`Compare`] tests, with the operand to test it against. An operand of the wrong type
+/// in the protobuf counts as 0 or empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum CompareTarget {
@@ -125,18 +129,19 @@ pub enum CompareTarget {
     Mod(Revision),
     Value(Bytes),
     Lease(LeaseId),
-    /// A target or an order that etcd does not know. It compares 0 with 0.
+    /// A compare target that etcd does not define. The comparison is evaluated as if both sides were 0.
     Unknown,
 }
 
-/// A condition on each key of a range. An empty range counts as one missing key.
+/// A transaction's condition, which must hold for every key of a range. If the range has no keys, it is evaluated as
+/// for one missing key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Compare {
-    /// The keys.
+    /// The key or range of keys that the condition tests.
     pub range: KeyRange,
-    /// The field to compare, and the operand.
+    /// The field of each key-value to test, and the operand to test it against.
     pub target: CompareTarget,
-    /// How the field must relate to the operand.
+    /// The comparison operator, with the key-value's field on the left and the operand on the right.
     pub result: CompareResult,
 }
 
@@ -148,23 +153,24 @@ pub enum Op {
     Put(PutRequest),
     Delete(DeleteRequest),
     Txn(TxnRequest),
-    /// An operation without a request; refused with `key not found`.
+    /// An operation whose protobuf `request` field is unset. As in etcd, it is rejected with `key not found`.
     Missing,
 }
 
-/// If all compares hold, the success operations run; else the failure operations.
+/// An atomic transaction. If all comparisons hold, the `success` operations run; otherwise the `failure` operations do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TxnRequest {
-    /// The conditions.
+    /// The comparisons that select the transaction's branch.
     pub compare: Vec<Compare>,
     /// The operations to run if all compares hold.
     pub success: Vec<Op>,
-    /// The operations to run otherwise.
+    /// The operations to run if any comparison fails.
     pub failure: Vec<Op>,
 }
 
 impl TxnRequest {
-    /// Whether both branches contain only ranges, so that this is a read. With a nested transaction it never is one.
+    /// Returns whether both branches contain only range operations. A transaction with a nested transaction never
+    /// counts as read-only.
     pub fn is_read_only(&self) -> bool {
         self.success.iter().chain(&self.failure).all(|op| matches!(op, Op::Range(_)))
     }
@@ -174,20 +180,20 @@ impl TxnRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KvBytes(pub Bytes);
 
-/// The answer to a range.
+/// The response to a [`RangeRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeResponse {
-    /// The store's revision when it was read.
+    /// The store's current revision at the time of the read.
     pub revision: Revision,
-    /// The key-values, encoded.
+    /// The encoded key-values that matched the request.
     pub kvs: Vec<KvBytes>,
-    /// Whether the limit left out keys.
+    /// Whether more keys match than the request's limit allowed to return.
     pub more: bool,
-    /// How many keys the range holds, whatever filters and limit the request has.
+    /// The number of keys in the range, regardless of the request's filters and limit.
     pub count: i64,
 }
 
-/// The answer to a put.
+/// The response to a [`PutRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PutResponse {
     /// The revision of the write.
@@ -196,10 +202,10 @@ pub struct PutResponse {
     pub prev_kv: Option<KvBytes>,
 }
 
-/// The answer to a deletion.
+/// The response to a [`DeleteRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeleteResponse {
-    /// The revision of the write. If nothing was deleted, the revision before it.
+    /// The store's revision after the deletion, which is unchanged if no key was deleted.
     pub revision: Revision,
     /// How many keys were deleted.
     pub deleted: i64,
@@ -207,7 +213,7 @@ pub struct DeleteResponse {
     pub prev_kvs: Vec<KvBytes>,
 }
 
-/// The answer to one operation of a transaction. Its revision goes into the inner header.
+/// The response to one operation of a transaction. Its revision is sent in that operation's own response header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum OpResponse {
@@ -218,7 +224,8 @@ pub enum OpResponse {
 }
 
 impl OpResponse {
-    /// The ranges, puts and deletions of this response, in order.
+    /// Returns the range, put and delete responses within this response, in execution order, with nested transactions
+    /// flattened.
     pub(crate) fn operations(&mut self) -> Vec<&mut Self> {
         match self {
             Self::Txn(txn) => txn.responses.iter_mut().flat_map(Self::operations).collect(),
@@ -226,7 +233,8 @@ impl OpResponse {
         }
     }
 
-    /// Adds key-values that one of the [operations](Self::operations) lacks.
+    /// Adds key-values that were read later to a range, put or delete response, as its result or its previous
+    /// key-values. Panics on a transaction response.
     pub(crate) fn extend(&mut self, kvs: impl IntoIterator<Item = KvBytes>) {
         match self {
             Self::Range(range) => range.kvs.extend(kvs),
@@ -237,25 +245,25 @@ impl OpResponse {
     }
 }
 
-/// The answer to a transaction.
+/// The response to a [`TxnRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TxnResponse {
-    /// The store's revision after the transaction. That of a nested one is not sent.
+    /// The store's revision after the transaction. For a nested transaction it is not sent to the client.
     pub revision: Revision,
     /// Whether all compares held.
     pub succeeded: bool,
-    /// The answers to the operations of the branch that ran.
+    /// The responses to the operations of the branch that ran.
     pub responses: Vec<OpResponse>,
 }
 
-/// One change of one key, as watches receive it. Its revision is `kv`'s mod revision.
+/// A put or deletion of one key, as delivered to watches. The event's revision is the mod revision of `kv`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// The key, to find the watches that want it.
+    /// The changed key, used to find the matching watches.
     pub key: Bytes,
-    /// Whether it was deleted.
+    /// Whether the event is a deletion rather than a put.
     pub deleted: bool,
-    /// The revision of the change, and its place in that revision.
+    /// The revision of the change, and its position (sub-revision) within that revision.
     pub at: crate::types::SubRevision,
     /// The key-value, encoded as stored. A deletion has only the key and the mod revision.
     pub kv: KvBytes,

@@ -1,4 +1,5 @@
-//! The store's rows in the tables: revisions, and how far it was compacted.
+//! Reads the store's backend rows: the revisions, and the markers for the scheduled and the finished compaction. At
+//! startup, the store builds its key index from them.
 
 use bytes::Bytes;
 
@@ -13,13 +14,13 @@ use crate::{
     types::{Revision, SubRevision},
 };
 
-/// The row of [`Table::Meta`] that holds the compaction accepted last.
+/// The key in [`Table::Meta`] under which the revision of the last scheduled compaction is stored.
 pub(crate) const SCHEDULED: &[u8] = b"scheduledCompactRev";
-/// The row of [`Table::Meta`] that holds the compaction finished last.
+/// The key in [`Table::Meta`] under which the revision of the last finished compaction is stored.
 pub(crate) const FINISHED: &[u8] = b"finishedCompactRev";
 
-/// Decodes the key-value that is stored at revision `at`. If that fails, or if it is of another revision, the fault
-/// names `at`.
+/// Decodes the key-value that is stored at revision `at`. Returns a corruption error that names `at` if the bytes are
+/// malformed or belong to another revision.
 pub(super) fn decode(bytes: &[u8], at: SubRevision) -> Result<KvRef<'_>, Fault> {
     let why = match KvRef::decode(bytes) {
         // A tombstone does not store its revision.
@@ -30,7 +31,8 @@ pub(super) fn decode(bytes: &[u8], at: SubRevision) -> Result<KvRef<'_>, Fault> 
     Err(Fault::corrupt(format!("revision {}.{}: {why}", at.main, at.sub)))
 }
 
-/// The revision to which a compaction was [`SCHEDULED`] or [`FINISHED`]; -1 if there was none.
+/// Reads the compaction revision stored under `key`, which is [`SCHEDULED`] or [`FINISHED`]. Returns -1 if there was no
+/// such compaction.
 pub(crate) fn compaction_revision<T: Tables>(tables: &T, key: &[u8]) -> Result<Revision, Fault> {
     let Some(bytes) = tables.get(Table::Meta, key)? else { return Ok(Revision(-1)) };
     match SubRevision::from_key(&bytes) {
@@ -41,7 +43,8 @@ pub(crate) fn compaction_revision<T: Tables>(tables: &T, key: &[u8]) -> Result<R
     }
 }
 
-/// Builds the index from the revisions. Also returns which compaction was finished.
+/// Builds the key index by scanning all revisions in the backend. Also returns the revision of the last finished
+/// compaction.
 pub(super) fn load<T: Tables>(tables: &T, unread_max: usize) -> Result<(KeyIndex, Revision), Fault> {
     let (scheduled, finished) =
         (compaction_revision(tables, SCHEDULED)?, compaction_revision(tables, FINISHED)?);
@@ -53,7 +56,8 @@ pub(super) fn load<T: Tables>(tables: &T, unread_max: usize) -> Result<(KeyIndex
     Ok((index, finished))
 }
 
-/// Adds the revisions from the row `start` on to the index, and the `removed` tombstones among them.
+/// Adds the backend's revisions from the row key `start` on to `index`, merging in the `removed` tombstones (which
+/// compactions have deleted) in revision order.
 pub(super) fn scan<T: Tables>(
     tables: &T,
     start: &[u8],

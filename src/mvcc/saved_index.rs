@@ -1,19 +1,20 @@
-//! The index on disk, so that a start does not have to read every revision.
+//! Saves the key index to a file and loads it again, so that startup does not have to read every revision.
 //!
 //! ```text
-//!   running    cut ──► piece, piece, … ──► a file ──► the file's name in the tables
-//!   starting   the tables name a file ──► its pieces, then the revisions after it
+//!   running    Cut ──► chunk, chunk, … ──► a file ──► the file's name in the backend
+//!   starting   the backend names a file ──► its chunks, then the revisions after it
 //! ```
 //!
-//! The saved index is the index as it was at one published revision, while no compaction was running. It is made in
-//! pieces. Each piece locks the index for one chunk at a time, so that writers can go on. When the file is durable, its
-//! name is put into the tables ([`SAVED_INDEX_KEY`]). After a crash the tables are a prefix of what was written to
-//! them. So tables that have the name also have the revisions and the compaction that the saved index is based on.
+//! The saved index is the index as it was at one published revision, while no compaction was running. It is written in
+//! chunks, and the index is locked only briefly for each, so that writes can continue. When the file is durable, its
+//! name is stored in the backend ([`SAVED_INDEX_KEY`]). After a crash the backend contains a prefix of the writes made
+//! to it, so a backend that has the name also has the revisions and the compaction that the saved index is based on.
 //!
-//! Revisions after the saved index are read from the tables. Of those that a compaction has removed, only the `tombstones`
-//! matter, and these are recorded.
+//! Revisions after the saved index are read from the backend. Of those that a compaction has removed, only the
+//! tombstones matter, and the `tombstones` module records them.
 //!
-//! If a saved index can't be used, the start takes longer, but no answer changes: the index is read from the tables.
+//! If a saved index can't be used, the index is rebuilt from the backend. Startup then takes longer, but no response
+//! changes.
 
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -34,27 +35,29 @@ use crate::{
     varint::put_varint,
 };
 
-/// The row of [`Table::Meta`] that names the saved index. The rows that begin so belong to this member alone, and go into
-/// no snapshot of rows.
+/// The key in [`Table::Meta`] under which the name of the saved key index is stored. Rows whose keys have this prefix
+/// are local to the member, and are omitted when a snapshot is sent as rows.
 pub const SAVED_INDEX_KEY: &[u8] = b"kontiki_index";
 
-/// The encoding of the entries. The first had no number, and no sizes. A release that records no tombstones does not know this
-/// number, and so removes the index's name before it compacts.
+/// The format version of the saved key index. The first format had no version number and no sizes. A release that does
+/// not record compacted tombstones rejects this version, and so removes the saved index's name before it compacts.
 const FORMAT: u64 = 3;
-/// The same encoding, from a release that records no tombstones.
+/// The format version written by releases that don't record compacted tombstones. Its entries are encoded as in
+/// [`FORMAT`].
 const FORMAT_WITHOUT_TOMBSTONES: u64 = 2;
 
-/// The name of a saved index, as the tables have it.
+/// Identifies a file with a saved key index. The backend stores this name to mark the file as usable at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SavedIndexName {
     /// The revision at which the saved index was made.
     pub at: Revision,
-    /// The checksum of the saved index's stream.
+    /// The checksum of the saved index file's contents.
     pub checksum: u32,
 }
 
 impl SavedIndexName {
-    /// Reads the name from `tables`. None if there is none, or if it has an unknown format.
+    /// Reads the name of the saved key index from the backend. Returns `None` if there is none, or if it has an unknown
+    /// format.
     pub fn load(tables: &impl Tables) -> Result<Option<Self>, Fault> {
         let Some(row) = tables.get(Table::Meta, SAVED_INDEX_KEY)? else { return Ok(None) };
         let Some((at, checksum)) = row.split_first_chunk() else { return Ok(None) };
@@ -63,14 +66,16 @@ impl SavedIndexName {
         Ok(Some(Self { at, checksum }))
     }
 
-    /// The batch that removes the name from the tables.
+    /// Returns a write batch that removes the saved key index's name from the backend, so that the file is no longer
+    /// used.
     pub fn forget() -> Batch {
         let mut batch = Batch::default();
         batch.delete(Table::Meta, SAVED_INDEX_KEY);
         batch
     }
 
-    /// The batch that puts the name into the tables. Write it only after the file is durable.
+    /// Returns a write batch that stores this name in the backend, and drops the tombstone records that the saved index
+    /// makes unnecessary. Write it only after the file is durable.
     pub fn batch(self) -> Batch {
         let mut batch = Batch::default();
         let row = [self.at.0.to_be_bytes().as_slice(), &self.checksum.to_be_bytes()].concat();
@@ -97,29 +102,31 @@ impl From<Fault> for Unusable {
     }
 }
 
-/// A saved index that is being made.
+/// The state of saving the key index as of one revision. [`Cut::piece`] produces the file's contents chunk by chunk.
 #[derive(Debug)]
 pub struct Cut {
     at: Revision,
     compacted: Revision,
-    /// [`KeyIndex::changes`] at the beginning.
+    /// The value of [`KeyIndex::changes`] when saving began.
     changes: u64,
     started: bool,
-    /// The key to go on with; None at the end.
+    /// The key at which saving resumes; `None` once all keys are saved.
     next: Option<Box<[u8]>>,
 }
 
-/// A compaction came in between, so the saved index can't be used.
+/// The error when a compaction is published while the key index is being saved. The partly written index must be
+/// discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Overtaken;
 
 impl Cut {
-    /// The revision at which the saved index is made.
+    /// Returns the revision as of which the key index is being saved.
     pub fn at(&self) -> Revision {
         self.at
     }
 
-    /// Makes the next piece; None at the end.
+    /// Encodes the next chunk of the saved index, beginning with a header chunk. Returns `None` when the index is
+    /// complete.
     pub fn piece<T: Tables>(&mut self, store: &Store<T>) -> Result<Option<Bytes>, Overtaken> {
         let mut out = BytesMut::new();
         if !std::mem::replace(&mut self.started, true) {
@@ -153,14 +160,15 @@ impl Cut {
 }
 
 impl<T: Tables> Store<T> {
-    /// Opens a store and reads its index from the tables. If a compaction was accepted but not finished,
-    /// [`Store::compact_step`] goes on with it.
+    /// Opens a store, building its key index from all revisions in the backend. If a compaction was scheduled but not
+    /// finished, [`Store::compact_step`] resumes it.
     pub fn open(tables: T, options: StoreOptions) -> Result<Self, Fault> {
         Ok(Self::open_from(tables, options, None)?.0)
     }
 
-    /// Like [`Store::open`], but with the help of a saved index: `saved` yields its pieces as [`Cut::piece`] made them.
-    /// If it can't be used, the index is read from the tables, and the second result says why.
+    /// Opens a store like [`Store::open`], but loads the key index from `saved`, which yields the chunks that
+    /// [`Cut::piece`] produced. If the saved index can't be used, the index is built from the backend, and the second
+    /// result gives the reason.
     pub fn open_from(
         tables: T,
         options: StoreOptions,
@@ -170,25 +178,26 @@ impl<T: Tables> Store<T> {
         Ok((Self::new(tables, options, index, finished), unusable))
     }
 
-    /// Begins to save the index of what is published. None while a compaction is running.
+    /// Begins saving the key index as of the published revision. Returns `None` while a compaction is running.
     pub fn cut(&self) -> Result<Option<Cut>, Fault> {
         self.has_cut.store(true, SeqCst);
         let (at, compacted, changes) = {
             let index = self.index();
             (index.published, index.compacted, index.changes)
         };
-        // The last step of a compaction changes the index before the tables. So the tables tell whether it has
+        // The last step of a compaction changes the index before the backend, so only the backend shows whether it has
         // finished.
         let idle = compaction_revision(&self.tables, FINISHED)? == compacted;
         Ok(idle.then(|| Cut { at, compacted, changes, started: false, next: Some(Box::default()) }))
     }
 
-    /// Notes that the tables name the saved index of `cut`.
+    /// Records that the index saved by `cut` is registered in the backend, so that only later changes count as unsaved.
     pub(crate) fn note_saved(&self, cut: &Cut) {
         self.saved_changes.store(cut.changes, SeqCst);
     }
 
-    /// Whether the index is to be saved now.
+    /// Returns whether the key index should be saved on this `occasion`: there is no saved index, or enough keys have
+    /// changed since it was saved.
     pub(crate) fn is_due_for_saving(&self, occasion: Occasion) -> Result<bool, Fault> {
         let Some(saved) = SavedIndexName::load(&self.tables)? else { return Ok(true) };
         let index = self.index();
@@ -196,15 +205,16 @@ impl<T: Tables> Store<T> {
         Ok(saved.at != index.published && occasion.is_due(unsaved, index.keys() as u64))
     }
 
-    /// The revision after which removed tombstones must be recorded; None if no index is saved, or about to be.
+    /// Returns the revision after which a compaction must record the tombstones that it removes, so that the saved
+    /// index stays usable. Returns `None` if no index is saved or being saved.
     pub(super) fn records_tombstones_after(&self) -> Result<Option<Revision>, Fault> {
         let saved = SavedIndexName::load(&self.tables)?.map(|name| name.at);
         Ok(saved.or(self.has_cut.load(SeqCst).then_some(Revision(0))))
     }
 }
 
-/// Builds the index of `tables` from a saved index's pieces and the revisions after them. Also returns which
-/// compaction was finished.
+/// Builds the key index from the chunks of a saved index and the later revisions in the backend. Also returns the
+/// revision of the last finished compaction.
 fn load_from<T: Tables>(
     tables: &T,
     pieces: &mut dyn Iterator<Item = Result<Bytes, Fault>>,
@@ -238,7 +248,8 @@ fn load_from<T: Tables>(
     let behind = SubRevision { main: Revision(at.0.saturating_add(1)), sub: 0 }.to_key(false);
     scan(tables, &behind, Tombstones::after(tables, at)?, &mut index)?;
     if !has_tombstones {
-        // The next compaction makes the file useless, so it is replaced at the first occasion.
+        // The next compaction makes the file useless, so count all keys as changed to have it replaced at the first
+        // opportunity.
         index.changes += index.keys() as u64;
     }
     if finished > compacted {
@@ -249,7 +260,7 @@ fn load_from<T: Tables>(
     Ok((index, finished))
 }
 
-/// Removes what a compaction hides. Its rows are removed already.
+/// Applies a compaction to revision `to` to the key index alone. The backend rows have already been deleted.
 fn compact(index: &mut KeyIndex, to: Revision) {
     let mut next = Some(Box::default());
     while let Some(start) = next {
@@ -257,8 +268,9 @@ fn compact(index: &mut KeyIndex, to: Revision) {
     }
 }
 
-/// The details of a head that had a newer one when the saved index was made. They are read from its row; its size was saved.
-/// A compaction that has overtaken the saved index may have removed the row, and then the details are not needed.
+/// Reads a key's create revision, version and lease at revision `main`.`sub` from the backend. The saved index omits
+/// them for keys that changed while it was being written. If a later compaction has passed the saved index
+/// (`is_overtaken`), the row may be gone, and then they are not needed.
 fn head<T: Tables>(
     tables: &T,
     main: Revision,
@@ -278,8 +290,8 @@ fn head<T: Tables>(
     }
 }
 
-/// Loads the index from the saved index if it can be used, else from the tables. Also returns why the saved index
-/// can't be used.
+/// Loads the key index from the saved index if that is usable, and otherwise from the backend. Returns the index with
+/// the revision of the last finished compaction, and the reason if the saved index was unusable.
 fn load_best<T: Tables>(
     tables: &T,
     saved: Option<&mut dyn Iterator<Item = Result<Bytes, Fault>>>,

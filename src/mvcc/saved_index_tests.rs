@@ -1,5 +1,6 @@
-//! An index loaded from a saved index equals the index loaded from the tables, whatever happened while the saved index
-//! was made and after it.
+//! Tests of the saved key index, mostly with random sequences of writes, compactions and restarts on an in-memory
+//! backend. An index loaded from a saved index must equal one built from the backend, whatever happened during and
+//! after saving.
 
 use std::collections::BTreeSet;
 
@@ -19,19 +20,21 @@ use crate::{
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Puts a key. The revision takes effect but is not published.
+    /// Puts the key with the first number, attached to the lease with the second. The revision is not published yet.
     Put(u8, u8),
-    /// Deletes the keys of a range.
+    /// Deletes a range of keys, given by its first key's number and its width.
     Delete(u8, u8),
     /// Compacts to this many tenths of the newest revision.
     Compact(u8),
-    /// Writes the batch and publishes.
+    /// Writes the pending batch to the backend, and publishes its revisions.
     Publish,
-    /// Does a step of a compaction, or writes the batch of the last step.
+    /// Computes a physical compaction step that removes at most this many revisions, or writes the previous step's
+    /// batch if it is still pending.
     Remove(u8),
-    /// Makes the next piece of a saved index. When it is complete, its name is put into the tables.
+    /// Starts saving the index, or produces its next chunk. When the saved index is complete, its name is stored in the
+    /// backend.
     Piece,
-    /// Opens another store on the tables as they are.
+    /// Simulates a restart: publishes, then reopens the store on the same backend, with the saved index.
     Open,
 }
 
@@ -69,7 +72,7 @@ struct Member {
     batch: Batch,
     removal: Option<Batch>,
     cut: Option<(Cut, Vec<Bytes>)>,
-    /// The pieces of the saved index that the tables name.
+    /// The chunks of the saved index whose name is stored in the backend.
     named: Option<Vec<Bytes>>,
     used: usize,
 }
@@ -162,7 +165,7 @@ impl Member {
         }
     }
 
-    /// Compares what a start would load now with the saved index and without it.
+    /// Asserts that loading the key index from the saved index gives the same result as building it from the backend.
     fn check(&mut self) {
         let Some(pieces) = &self.named else { return };
         let (mut scanned, finished) = load(&self.tables, 0).expect("the tables are whole");
@@ -192,7 +195,7 @@ fn head_of(pieces: &[Bytes]) -> (Revision, Revision) {
     (number(), number())
 }
 
-/// Every revision of the index, with its key.
+/// Returns every revision in the index, paired with its key.
 fn revisions(index: &KeyIndex) -> impl Iterator<Item = (Vec<u8>, SubRevision)> {
     index.from(b"").flat_map(|entry| entry.revisions().map(|row| (entry.key().to_vec(), row.at())))
 }
@@ -270,7 +273,7 @@ proptest! {
         }
     }
 
-    /// Any bytes are either refused or give an index.
+    /// Loading arbitrary bytes as a saved index either fails or yields an index with sorted keys, and never panics.
     #[test]
     fn no_bytes_break_it(
         at in 0..9_u8,
@@ -298,7 +301,7 @@ fn a_saved_index_goes_on_behind_what_was_written_meanwhile() {
         member.check();
     }
     assert!(member.used > 0, "it came to an end");
-    // At one byte a piece, each piece has one key. Only the first has none.
+    // With a chunk size of one byte, each chunk has one key, except the header chunk.
     let keys = member.store.index().from(b"").count();
     assert_eq!(member.named.map(|pieces| pieces.len()), Some(keys + 1));
 }
@@ -313,7 +316,8 @@ fn a_name_is_taken_out_of_the_tables() {
     }
 }
 
-/// A key leaves out the bytes that it shares with the one before it. A piece ends when it has enough bytes.
+/// A saved key omits the prefix that it shares with the previous key, and a chunk holds as many keys as its byte limit
+/// allows.
 #[test]
 fn a_piece_has_many_keys() {
     let mut counts = Vec::new();

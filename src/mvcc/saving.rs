@@ -1,21 +1,21 @@
-//! When the key index is saved.
+//! Decides when a member saves its key index to disk.
 //!
-//! To save it takes time for each key. To start takes time for each change since it was saved. So it is saved when a share of
-//! the keys has changed.
+//! Saving takes time proportional to the number of keys, and startup takes time proportional to the changes since the
+//! last save. So the index is saved when the changes reach a fraction of the keys.
 
-/// When a member may save its key index.
+/// An event at which a member considers saving its key index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Occasion {
-    /// It makes a checkpoint.
+    /// The member makes a checkpoint, flushing its backend.
     Checkpoint,
-    /// It has finished a compaction.
+    /// The member has finished a compaction.
     Compaction,
-    /// It stops. The next start is near, so it saves the index after fewer changes.
+    /// The member is shutting down. A restart is likely soon, so the index is saved after fewer changes than usual.
     Stop,
 }
 
 impl Occasion {
-    /// Whether an index of so many `keys` is to be saved after so many `changes`.
+    /// Returns whether a key index with `keys` keys should be saved, given the number of `changes` since the last save.
     pub(crate) fn is_due(self, changes: u64, keys: u64) -> bool {
         let keys_per_change = if self == Self::Stop { 64 } else { 16 };
         changes > 0 && changes.saturating_mul(keys_per_change) >= keys
@@ -30,7 +30,8 @@ mod tests {
 
     use super::*;
 
-    /// `changed changes=N keys=N` prints on which occasions the index is saved.
+    /// Runs the golden script's command `changed changes=N keys=N`, which prints the occasions on which the index would
+    /// be saved.
     struct Runner;
 
     impl goldenscript::Runner for Runner {

@@ -1,7 +1,9 @@
-//! Sorts the keys of a range, with 32 bytes for each, and in steps.
+//! Sorts the result of a range read that is not in ascending key order. It works in bounded steps, and uses 32 bytes of
+//! memory per key.
 //!
-//! Values are not kept. To sort by them, each value of a group is ranked against one of them, the pivot: by the side that it
-//! is on, the length of their common prefix, and its next bytes. Values of equal rank form a smaller group.
+//! Values are not kept in memory. To sort by value, each value of a group is ranked against one of them, the pivot: by
+//! whether it is smaller or greater, the length of their common prefix, and its next bytes. Values of equal rank form a
+//! smaller group, which is sorted in turn.
 
 use std::{cmp::Ordering, ops::Range};
 
@@ -10,28 +12,30 @@ use bytes::Bytes;
 use super::{Error, index::Size};
 use crate::types::SubRevision;
 
-/// A key that is sorted.
+/// One key of a range that is being sorted: its sort rank, and the revision and size of its backend row.
 #[derive(Clone, Copy)]
 pub(super) struct Item {
     rank: u64,
-    /// Items of equal rank stay in the order of their keys.
+    /// The item's position in key order, which breaks ties between equal ranks.
     position: u32,
     pub at: SubRevision,
     pub size: Size,
 }
 
-/// The rank of a value that equals the pivot.
+/// When sorting by value, the rank of a value that equals the pivot. Smaller values rank below it, and greater ones
+/// above.
 const EQUAL: u64 = 1 << 56;
 
 pub(super) struct Sorter {
     items: Vec<Item>,
-    /// Inverts ranks for a descending order.
+    /// XORed into every rank: all ones for a descending sort, which inverts the order, and 0 otherwise.
     mask: u64,
-    /// How many of the first items are needed.
+    /// How many items at the start of the sorted order are needed. The rest may be dropped or left unsorted.
     wanted: usize,
-    /// The groups that are not sorted yet. None until the first step.
+    /// A stack of the ranges of `items` that still have to be sorted by value. `None` until sorting begins.
     groups: Option<Vec<Range<usize>>>,
-    /// How many items of the last group have their rank.
+    /// How many items of the last range in `groups` have been ranked against its pivot, so that the next step can
+    /// resume there.
     ranked: usize,
     pushed: u32,
     taken: usize,
@@ -43,7 +47,8 @@ impl Sorter {
         Self { items: Vec::new(), mask, wanted, groups: None, ranked: 0, pushed: 0, taken: 0 }
     }
 
-    /// Adds the next key, with the number to sort by. Without a number, that is its position.
+    /// Adds the next key in key order, with the `number` to sort it by. If `number` is `None`, the key's position is
+    /// used.
     pub fn push(&mut self, number: Option<i64>, at: SubRevision, size: Size) {
         let position = self.pushed;
         self.pushed += 1;
@@ -51,7 +56,8 @@ impl Sorter {
         self.items.push(Item { rank, position, at, size });
     }
 
-    /// Drops the items that a sort by numbers would not return, once they are the majority.
+    /// Drops the items that rank beyond the `wanted` limit, once they are the majority. Valid only for a sort by
+    /// numbers, not by values.
     pub fn prune(&mut self) {
         if self.items.len() / 2 > self.wanted {
             self.items.select_nth_unstable_by_key(self.wanted, |item| (item.rank, item.position));
@@ -66,7 +72,8 @@ impl Sorter {
         }
     }
 
-    /// Goes on until it has read `rows` values or `bytes`. Returns whether the items are sorted.
+    /// Advances the sort by value until it has read `rows` values or `bytes` bytes through `value_at`. Returns whether
+    /// the sort is complete.
     pub fn sort_by_values(
         &mut self,
         (mut rows, mut bytes): (usize, usize),
@@ -103,7 +110,7 @@ impl Sorter {
         Ok(true)
     }
 
-    /// The next sorted items.
+    /// Returns the next sorted items, at most `count` of them.
     pub fn take(&mut self, count: usize) -> &[Item] {
         self.items.truncate(self.wanted);
         let next = self.taken..self.items.len().min(self.taken.saturating_add(count));
@@ -116,7 +123,7 @@ impl Sorter {
     }
 }
 
-/// A number that is never greater for a smaller value.
+/// Ranks `value` relative to `pivot`. A smaller value never gets a greater rank, but different values may tie.
 fn rank(value: &[u8], pivot: &[u8]) -> u64 {
     let side = value.cmp(pivot);
     if side == Ordering::Equal {

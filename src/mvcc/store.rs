@@ -1,4 +1,5 @@
-//! The store: the index, what the writer has not published yet, and the revisions that readers still need.
+//! Defines [`Store`], the state that the writer, readers and compaction share: the key index, the writer's unpublished
+//! changes, and the revisions that readers have pinned. The other files of `mvcc` add its operations.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -26,23 +27,23 @@ use crate::{
     types::{LeaseId, Revision, SubRevision},
 };
 
-/// How many entries one sweep for unread values looks at while it locks the index.
+/// How many key index entries one step of cache eviction inspects before it releases the index's lock.
 const COOL_VISITS_MAX: Knob<usize> = Knob::new("store.cool_visits_max", 4096, 1..=8);
-/// How many values that were read from the tables may wait for their place in the index.
+/// The maximum number of values, read from the backend, that may be queued for insertion into the key index's cache.
 const WARM_MAX: Knob<usize> = Knob::new("store.warm_max", 64, 1..=4);
-/// No value waits behind a larger one.
+/// The queue of values waiting to be cached counts as full as soon as it receives a value larger than this many bytes.
 const WARM_BYTES_MAX: Knob<usize> = Knob::new("store.warm_bytes_max", 16 << 10, 1..=256);
 
-/// How much a store keeps in memory, and how much it reads at once.
+/// The limits on a store's value cache, and on the work that it does in one chunk.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreOptions {
-    /// Bytes of current values to keep in memory. All others are read from the tables.
+    /// The capacity in bytes of the cache for the keys' newest values. All other values are read from the backend.
     pub cache_bytes_max: usize,
-    /// A value that nobody has read is kept only while all values in memory take at most this many bytes.
+    /// A value that has not been read is cached only while all cached values total at most this many bytes.
     pub unread_bytes_max: usize,
-    /// How many keys are visited while the index is locked.
+    /// The maximum number of keys that an operation visits before it releases the key index's lock.
     pub chunk_keys_max: usize,
-    /// After this many bytes a chunk of a range ends. Its last key-value may exceed this.
+    /// The size in bytes at which a chunk of a range ends. The chunk's last key-value may exceed it.
     pub chunk_bytes_max: usize,
 }
 
@@ -57,7 +58,8 @@ impl Default for StoreOptions {
     }
 }
 
-/// Keys and values by revision, stored in `T`. A store never changes its tables. Share it in an [`Arc`].
+/// The multi-version key-value store, on top of the backend `T`. A store is never switched to a backend with other
+/// contents. Share it in an [`Arc`].
 pub struct Store<T: Tables> {
     pub(super) tables: T,
     pub(super) options: StoreOptions,
@@ -66,54 +68,59 @@ pub struct Store<T: Tables> {
     // Lock this alone, or while the index is locked. Never lock the index while this is locked.
     pins: Mutex<Pins>,
     pub(super) compaction: Mutex<Compaction>,
-    /// The hashes from before the latest compactions, the newest first.
+    /// The `HashKV` results computed before the latest compactions, newest first.
     pub(super) hashes: Mutex<VecDeque<Hash>>,
     warm: Mutex<Vec<(Bytes, SubRevision, Bytes)>>,
     published: AtomicI64,
     compacted: AtomicI64,
     pub(super) has_quotas: AtomicBool,
-    /// Whether [`Store::cut`] was called, and how many of the index's changes are saved.
+    /// Whether [`Store::cut`] has been called since the store was opened, so that a saved key index may exist or be in
+    /// progress.
     pub(super) has_cut: AtomicBool,
     pub(super) saved_changes: AtomicU64,
 }
 
-/// What the writer has done and not published yet.
+/// The writer's view of the store, including the changes that it has applied but not yet published to readers.
 pub(super) struct Writing {
     pub(super) revision: Revision,
     pub(super) compacted: Revision,
-    /// Stored bytes that may not be in the tables yet.
+    /// The encoded key-values of unpublished puts, by revision. They may not be in the backend yet.
     pub(super) pending: BTreeMap<SubRevision, Bytes>,
 }
 
 /// The progress of the physical compaction.
 pub(super) struct Compaction {
-    /// The last compaction whose batches have all been returned.
+    /// The revision of the last compaction for which all deletion batches have been returned.
     pub(super) finished: Revision,
-    /// The compaction that is running.
+    /// The revision of the compaction that is running, or that ran last.
     pub(super) target: Revision,
-    /// The key to go on with.
+    /// The key at which the running compaction resumes its pass over the key index.
     pub(super) next: Box<[u8]>,
-    /// Whether no compaction has begun since `finished`, so that the history after it is whole.
+    /// Whether no compaction has begun since the one to `finished`, so that the history after that revision is complete
+    /// and can be hashed.
     pub(super) intact: bool,
-    /// Whether an earlier process has begun it. A saved index may then have revisions whose rows are gone.
+    /// Whether the running compaction began before the last restart. The key index, if loaded from a saved index, may
+    /// then list revisions whose rows are already deleted.
     pub(super) resumed: bool,
-    /// The hash that must be complete before anything is removed.
+    /// The `HashKV` computation that must complete before the compaction deletes anything.
     pub(super) hasher: Option<Hasher>,
 }
 
-/// The moment at which a reader sees the store.
+/// The point in time at which a read sees the store: the range of revisions that it may read.
 #[derive(Clone, Copy)]
 pub(super) struct View<'p> {
     /// The newest revision that the reader sees.
     pub(super) now: Revision,
     /// Revisions below this can't be read any more.
     pub(super) compacted: Revision,
-    /// For the writer: stored bytes that may not be in the tables yet.
+    /// The encoded key-values of unpublished puts, which may not be in the backend yet. Set only for the writer's own
+    /// reads.
     pub(super) pending: Option<&'p BTreeMap<SubRevision, Bytes>>,
 }
 
 impl View<'_> {
-    /// The revision to read for a request's `revision`.
+    /// Returns the revision to read for a request's `revision`, where 0 or less means the newest. Rejects a future or
+    /// compacted revision.
     pub(super) fn resolve(&self, revision: Revision) -> Result<Revision, Refusal> {
         if revision > self.now {
             return Err(Refusal::FutureRevision);
@@ -125,7 +132,7 @@ impl View<'_> {
     }
 }
 
-/// One key as a view sees it.
+/// The metadata of one key at some revision, with its encoded key-value if that is cached or was read.
 #[derive(Clone, Debug)]
 pub(super) struct Found {
     pub(super) at: SubRevision,
@@ -135,14 +142,15 @@ pub(super) struct Found {
     pub(super) bytes: Option<Bytes>,
 }
 
-/// The revisions that readers need, and the task that waits until they are released.
+/// The number of readers that have pinned each revision against compaction, and the compaction task that waits for
+/// their release.
 #[derive(Default)]
 struct Pins {
     readers: BTreeMap<Revision, usize>,
     waiting: Option<Waker>,
 }
 
-/// While this lives, physical compaction does not go above its revision.
+/// A guard that protects a revision for a reader. Until it is dropped, physical compaction to any later revision waits.
 pub(super) struct Pin<'s> {
     pins: &'s Mutex<Pins>,
     revision: Revision,
@@ -175,7 +183,8 @@ pub(super) fn missing(SubRevision { main, sub }: SubRevision) -> Fault {
 }
 
 impl<T: Tables> Store<T> {
-    /// A store over `tables` and their `index`. `finished` is the last finished compaction.
+    /// Creates a store from a backend and its loaded key `index`. `finished` is the revision of the last finished
+    /// compaction.
     pub(super) fn new(tables: T, options: StoreOptions, index: KeyIndex, finished: Revision) -> Self {
         let (published, compacted) = (index.published, index.compacted);
         assert!(
@@ -210,7 +219,7 @@ impl<T: Tables> Store<T> {
         }
     }
 
-    /// Goes on with other `tables` that have the same rows.
+    /// Replaces the store's backend handle with `tables`, which must contain the same rows.
     pub(crate) fn rebind(&mut self, tables: T) {
         self.tables = tables;
     }
@@ -220,7 +229,7 @@ impl<T: Tables> Store<T> {
         Revision(self.published.load(Ordering::Acquire))
     }
 
-    /// The published revision that the store was compacted to; -1 for never.
+    /// Returns the published compact revision; -1 if the store was never compacted.
     pub fn compacted(&self) -> Revision {
         Revision(self.compacted.load(Ordering::Acquire))
     }
@@ -237,7 +246,8 @@ impl<T: Tables> Store<T> {
         }
     }
 
-    /// Collects what `add` takes of each entry. The index is locked for one chunk at a time.
+    /// Calls `add` for each entry of the key index, and returns the items that it appends. The index is locked for one
+    /// chunk at a time.
     pub(super) fn collect<I>(&self, add: impl Fn(&Entry, &mut Vec<I>)) -> Vec<I> {
         let (mut all, mut next) = (Vec::new(), Some(Vec::new()));
         // Growing would copy hundreds of megabytes while the index is locked. Pages that stay empty take no memory.
@@ -252,7 +262,8 @@ impl<T: Tables> Store<T> {
         all
     }
 
-    /// Shows readers all that the writer has done. The caller has written the batches to the tables.
+    /// Makes all of the writer's changes visible to readers. The caller must first have written the writer's batches to
+    /// the backend.
     pub fn publish(&self) {
         let mut writing = lock(&self.writing);
         assert!(writing.revision >= self.revision(), "published revision regressed");
@@ -270,7 +281,7 @@ impl<T: Tables> Store<T> {
             index.warm(&key, at, bytes);
         }
         writing.pending.clear();
-        // This takes two rounds at most. The first may find that all values were read lately.
+        // Eviction takes at most two sweeps of the index. The first may find that all values were read recently.
         while index.cool(self.options.cache_bytes_max, COOL_VISITS_MAX.get()) {
             drop(index);
             index = self.index_mut();
@@ -292,19 +303,20 @@ impl<T: Tables> Store<T> {
         lock(&self.writing)
     }
 
-    /// The view of a reader that starts now. The caller has locked `index`.
+    /// Returns the view for a read that starts at the currently published revision. The caller holds the lock on
+    /// `index`.
     pub(super) fn published_view(index: &KeyIndex) -> View<'static> {
         View { now: index.published, compacted: index.compacted, pending: None }
     }
 
-    /// How many revisions readers keep from being compacted.
+    /// Returns how many distinct revisions readers have pinned against compaction.
     #[cfg(feature = "internals")]
     pub(crate) fn pinned_revisions(&self) -> usize {
         lock(&self.pins).readers.len()
     }
 
-    /// Keeps what a reader at `revision` needs. `index` shows that the caller still has the lock under which it took
-    /// its view, so no compaction came in between.
+    /// Protects `revision` from physical compaction until the guard is dropped. Passing `index` proves that the caller
+    /// still holds the lock under which it took its view, so no compaction came in between.
     pub(super) fn pin(&self, index: &KeyIndex, revision: Revision) -> Pin<'_> {
         assert!(
             revision >= index.compacted,
@@ -315,7 +327,8 @@ impl<T: Tables> Store<T> {
         Pin { pins: &self.pins, revision }
     }
 
-    /// Like [`Store::pin`], for a reader that owns the store. The reader must call [`Store::unpin`] itself.
+    /// Pins `revision` like [`Store::pin`], but without a guard, for a reader that holds the store in an `Arc`. The
+    /// reader must call [`Store::unpin`] itself.
     pub(super) fn pin_owned(self: &Arc<Self>, index: &KeyIndex, revision: Revision) {
         std::mem::forget(self.pin(index, revision));
     }
@@ -324,23 +337,23 @@ impl<T: Tables> Store<T> {
         unpin(&self.pins, revision);
     }
 
-    /// Bytes of the values in memory.
+    /// Returns the memory used by cached values, in bytes.
     pub(crate) fn cached_bytes(&self) -> usize {
         self.index().held()
     }
 
-    /// How many reads hold a revision now.
+    /// Returns how many reads currently have a revision pinned against compaction.
     pub(crate) fn open_reads(&self) -> usize {
         lock(&self.pins).readers.values().sum()
     }
 
-    /// The lowest revision that a reader needs.
+    /// Returns the lowest revision that a reader has pinned against compaction, if any.
     pub(super) fn lowest_pin(&self) -> Option<Revision> {
         lock(&self.pins).readers.keys().next().copied()
     }
 
-    /// Ready when no reader needs a revision below the published compaction, so that [`Store::compact_step`] can go on.
-    /// Only one task at a time may wait for this.
+    /// Becomes ready when no reader has pinned a revision below the compact revision, so that [`Store::compact_step`]
+    /// can continue. Only one task at a time may wait for this.
     pub fn poll_compactable(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut pins = lock(&self.pins);
         if pins.readers.keys().next().is_none_or(|lowest| *lowest >= self.compacted()) {
@@ -350,7 +363,8 @@ impl<T: Tables> Store<T> {
         Poll::Pending
     }
 
-    /// The stored bytes of a revision that is in the index.
+    /// Reads the encoded key-value of revision `at`, from the view's unpublished writes or from the backend. The
+    /// revision must be in the key index; a missing row is a fatal error.
     pub(super) fn load(&self, at: SubRevision, view: &View<'_>) -> Result<Bytes, Error> {
         if let Some(bytes) = view.pending.and_then(|pending| pending.get(&at)) {
             return Ok(bytes.clone());
@@ -358,13 +372,15 @@ impl<T: Tables> Store<T> {
         Ok(self.stored(at)?)
     }
 
-    /// The stored bytes of a published revision that is in the index.
+    /// Reads the encoded key-value of the published revision `at` from the backend. The revision must be in the key
+    /// index; a missing row is a fatal error.
     pub(super) fn stored(&self, at: SubRevision) -> Result<Bytes, Fault> {
         self.tables.get(Table::Rev, &at.to_key(false))?.ok_or_else(|| missing(at))
     }
 
-    /// Fills in the stored bytes of several revisions, in the order of the disk. It leaves out a revision that is not
-    /// in the tables: [`Store::load`] knows what that means.
+    /// Reads the encoded key-values of several revisions from the backend, in row order, into the slots paired with
+    /// them. A revision without a row is skipped, and left for [`Store::load`] to find among the unpublished writes or
+    /// report as corruption.
     pub(super) fn load_many(&self, mut wanted: Vec<(SubRevision, &mut Option<Bytes>)>) -> Result<(), Fault> {
         wanted.sort_unstable_by_key(|(at, _)| *at);
         let rows: Vec<_> = wanted.iter().map(|(at, _)| at.to_key(false)).collect();
@@ -377,7 +393,8 @@ impl<T: Tables> Store<T> {
         })
     }
 
-    /// The state of `key` at `revision`, with its bytes if they are in memory.
+    /// Looks up the state of `key` at `revision`; `None` if the key did not exist. For the key's newest state, the
+    /// result includes the encoded key-value only if it is cached.
     pub(super) fn find(
         &self,
         key: &[u8],
@@ -406,7 +423,7 @@ impl<T: Tables> Store<T> {
         Ok(Some(Found { at, created, version, lease, bytes: Some(bytes) }))
     }
 
-    /// The stored bytes of a key that was found.
+    /// Returns the encoded key-value for a result of [`Store::find`], reading it from the backend if necessary.
     pub(super) fn bytes_of(&self, found: &Found, view: &View<'_>) -> Result<KvBytes, Error> {
         match &found.bytes {
             Some(bytes) => Ok(KvBytes(bytes.clone())),
@@ -414,7 +431,8 @@ impl<T: Tables> Store<T> {
         }
     }
 
-    /// Keeps a value that a read had to fetch. The next publication puts it into the index.
+    /// Queues a value that a read fetched from the backend for the cache. It enters the key index at the next
+    /// [`Store::publish`], or when the queue is full. Under lock contention the value may be dropped.
     pub(super) fn remember(&self, key: Bytes, at: SubRevision, bytes: Bytes) {
         let Ok(mut warm) = self.warm.try_lock() else { return };
         let is_full = |warm: &[(_, _, Bytes)]| {
@@ -424,7 +442,7 @@ impl<T: Tables> Store<T> {
         if !is_full(&warm) {
             warm.push((key, at, bytes));
         }
-        // No publication came for some time. Put the values into the index now, if no other reader has its lock.
+        // Nothing has been published for a while. Move the values into the index now, unless its lock is taken.
         if is_full(&warm)
             && let Ok(mut index) = self.index.try_write()
         {

@@ -1,4 +1,5 @@
-//! Walks over the key index, to tell what fills the store. It reads no value.
+//! Walks the key index to report which keys and prefixes use the store's space. It reads no values, because the index
+//! knows the size of every revision.
 
 use std::ops::AddAssign;
 
@@ -8,24 +9,27 @@ use crate::{
     types::{LeaseId, Revision},
 };
 
-/// No longer key or prefix is named in a report; it counts for a shorter prefix.
+/// The maximum length in bytes of a key or prefix that a space usage report names. A longer one is counted under a
+/// shorter prefix.
 pub(crate) const KEY_BYTES_MAX: usize = 512;
 
-/// How many prefixes of one key count.
+/// The maximum number of nested prefixes under which a space usage report counts one key.
 pub(crate) const DEPTH_MAX: usize = 8;
 
-/// The lengths of the prefixes of `key` that are longer than `from`. A prefix ends with `/` or `:`.
+/// Returns the lengths of the prefixes of `key` that end in `/` or `:` and are longer than `from` bytes, within the
+/// limits [`KEY_BYTES_MAX`] and [`DEPTH_MAX`].
 pub(crate) fn prefix_ends(key: &[u8], from: usize) -> impl Iterator<Item = usize> {
     let bytes = key.iter().zip(1..=KEY_BYTES_MAX).skip(from);
     bytes.filter(|(byte, _)| matches!(byte, b'/' | b':')).map(|(_, end)| end).take(DEPTH_MAX)
 }
 
-/// What some keys take. Bytes are those of the stored key-values.
+/// The space that a set of keys uses, split into live values and history. Byte counts are those of the encoded
+/// key-values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sizes {
     pub keys: u64,
     pub bytes: u64,
-    /// Replaced values and tombstones.
+    /// The number of stored revisions that are replaced values or tombstones.
     pub history_revisions: u64,
     pub history_bytes: u64,
 }
@@ -45,17 +49,18 @@ impl AddAssign for Sizes {
     }
 }
 
-/// What the index knows of a key.
+/// One key's metadata and space usage, as reported by a [`Walk`] over the key index.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeyFacts<'a> {
     pub key: &'a [u8],
     pub sizes: Sizes,
-    /// 0 if the key is deleted, as is its lease.
+    /// The key's create revision. If the key is deleted, this and `lease` are 0.
     pub created: Revision,
     pub lease: LeaseId,
 }
 
-/// A walk over the keys with a prefix, deleted ones included. It holds no revision: each key is seen as it is in its turn.
+/// A resumable scan of the key index over all keys with a prefix, deleted ones included. It pins no revision, so each
+/// key is seen as it is when the scan reaches it.
 #[derive(Debug)]
 pub(crate) struct Walk {
     prefix: Box<[u8]>,
@@ -78,7 +83,7 @@ impl Walk {
                 return true;
             }
             let (bytes, history_revisions, history_bytes) = entry.sizes();
-            // To add up that many sizes takes about as long as to visit a key.
+            // Adding up 64 sizes takes about as long as visiting one key.
             visited += 1 + history_revisions as usize / 64;
             let sizes = if entry.is_tombstone() {
                 Sizes {

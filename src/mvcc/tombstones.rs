@@ -1,8 +1,9 @@
-//! The tombstones that compactions have removed since the key index was saved.
+//! Records the tombstones that compactions have removed since the key index was saved, which keeps the saved index
+//! usable.
 //!
-//! A compaction removes all rows of a deleted key, while the saved index may still have that key. So the batch that removes
-//! such a tombstone also records it in the meta table, and a start replays the records among the revisions. The next saved
-//! index makes them needless.
+//! A compaction removes all rows of a deleted key, while the saved index may still list that key as live. So the batch
+//! that removes such a tombstone also records it in the meta table, and startup replays the records in order with the
+//! revisions. Saving the index again makes the records unnecessary.
 
 use std::collections::VecDeque;
 
@@ -13,7 +14,8 @@ use crate::{
     types::{Revision, SubRevision},
 };
 
-/// A record's row is this and the tombstone's revision. Its value is the deleted key.
+/// The key prefix of the meta rows that record compacted tombstones. The tombstone's revision follows the prefix, and
+/// the row's value is the deleted key.
 const PREFIX: &[u8] = b"kontiki_index/";
 
 fn row_of(at: SubRevision) -> Vec<u8> {
@@ -28,13 +30,14 @@ pub(super) fn record(batch: &mut Batch, at: SubRevision, key: Box<[u8]>) {
     batch.put(Table::Meta, row_of(at), key);
 }
 
-/// Removes the records that an index saved at `revision` does not need.
+/// Adds to `batch` the deletion of the tombstone records up to `revision`, which an index saved at that revision does
+/// not need.
 pub(super) fn forget_up_to(batch: &mut Batch, revision: Revision) {
     let end = first_row_after(revision);
     batch.writes.push(Write::DeleteRange(Table::Meta, PREFIX.into(), end.into()));
 }
 
-/// Recorded tombstones with their keys, the oldest first.
+/// The tombstones that compactions removed after the key index was saved, each with its deleted key, oldest first.
 #[derive(Default)]
 pub(super) struct Tombstones(VecDeque<(SubRevision, Box<[u8]>)>);
 
@@ -51,7 +54,7 @@ impl Tombstones {
         Ok(Self(found))
     }
 
-    /// Moves the tombstones before the revision `end` into `index`; all of them without an end.
+    /// Moves the recorded tombstones before revision `end` into `index`, or all of them if `end` is `None`.
     pub fn replay(&mut self, end: Option<SubRevision>, index: &mut KeyIndex) -> Result<(), Fault> {
         while let Some((at, key)) = self.0.pop_front_if(|(at, _)| end.is_none_or(|end| *at < end)) {
             let head = u32::try_from(at.sub).ok().map(|sub| Head::tombstone(at.main, sub, Size::default()));

@@ -1,7 +1,7 @@
-//! Transactions: which branches they take, and whether the operations in them can be done.
+//! Evaluates and validates transactions for the writer, and runs read-only ones.
 //!
-//! All compares, nested ones too, see the state before the transaction's first write. Then every operation of the
-//! branches taken is checked. Only then is anything done. So a transaction happens completely or not at all.
+//! All comparisons, including nested ones, see the state before the transaction's first write. Every operation of the
+//! selected branches is then validated before any is executed, so a transaction takes effect completely or not at all.
 
 use super::{
     Error, Leases,
@@ -21,19 +21,20 @@ use crate::{
     types::{KeyValue, RangeEnd, Revision},
 };
 
-/// The branch that a transaction takes, and the paths of the transactions nested in it, in order.
+/// The outcome of a transaction's comparisons: which branch runs, and recursively the same for each transaction nested
+/// in that branch, in order.
 pub(super) struct Path {
     pub(super) succeeded: bool,
     pub(super) nested: Vec<Path>,
 }
 
-/// The operations of the branch that `path` takes.
+/// Returns the transaction's `success` or `failure` operations, whichever `path` selects.
 pub(super) fn taken<'r>(request: &'r TxnRequest, path: &Path) -> &'r [Op] {
     if path.succeeded { &request.success } else { &request.failure }
 }
 
-/// The operations of the branches taken, in the order in which they run. Nested transactions are replaced by their own
-/// operations.
+/// Appends to `out` the operations of the branches that `path` selects, in execution order. Nested transactions are
+/// replaced by their own operations.
 fn flatten<'r>(request: &'r TxnRequest, path: &Path, out: &mut Vec<&'r Op>) {
     let mut nested = path.nested.iter();
     for op in taken(request, path) {
@@ -83,7 +84,8 @@ impl<T: Tables> Store<T> {
         Ok(TxnResponse { revision: view.now, succeeded: path.succeeded, responses })
     }
 
-    /// Evaluates the compares of a transaction, and of those nested in the branch that it takes.
+    /// Evaluates the comparisons of a transaction, and of the transactions nested in the selected branch, to determine
+    /// which branches run.
     pub(super) fn path(&self, request: &TxnRequest, view: &View<'_>) -> Result<Path, Error> {
         let mut path = Path { succeeded: true, nested: Vec::new() };
         for compare in &request.compare {
@@ -136,7 +138,8 @@ impl<T: Tables> Store<T> {
         Ok(if empty { holds_for_none(compare) } else { true })
     }
 
-    /// [`Self::holds`] for a range whose values don't matter. None if a key has changed after `now`, which the writer never finds.
+    /// Evaluates a comparison of metadata (not values) over a key range from the key index alone. Returns `None` if a
+    /// key has changed after revision `now` and the backend must be read, which never happens for the writer.
     fn holds_by_index(&self, compare: &Compare, now: Revision) -> Option<bool> {
         let (mut next, mut is_empty) = (Some(compare.range.start.to_vec()), true);
         while let Some(start) = next {
@@ -159,7 +162,8 @@ impl<T: Tables> Store<T> {
         Some(!is_empty || holds_for_none(compare))
     }
 
-    /// Checks that the puts of the branches taken can be done in the state before the transaction.
+    /// Validates the puts in the transaction's selected branches against the state before the transaction: their leases
+    /// must exist, and so must keys whose value or lease they keep.
     pub(super) fn check_puts(
         &self,
         request: &TxnRequest,
@@ -182,7 +186,7 @@ impl<T: Tables> Store<T> {
         Ok(())
     }
 
-    /// A put that keeps the value or the lease needs an existing key.
+    /// Rejects a put with `ignore_value` or `ignore_lease` if its key does not exist.
     pub(super) fn check_keeps(&self, put: &PutRequest, view: &View<'_>) -> Result<(), Error> {
         if (put.ignore_value || put.ignore_lease) && self.find(&put.key, view.now, view)?.is_none() {
             return Err(Refusal::KeyNotFound.into());
@@ -190,7 +194,8 @@ impl<T: Tables> Store<T> {
         Ok(())
     }
 
-    /// Checks that the branches taken read only revisions that can be read in the state before the transaction.
+    /// Rejects a transaction if a range in its selected branches names a revision that is compacted, or newer than the
+    /// state before the transaction.
     pub(super) fn check_ranges(
         &self,
         request: &TxnRequest,
@@ -209,8 +214,9 @@ impl<T: Tables> Store<T> {
     }
 }
 
-/// Whether a range in a transaction may read this revision. In a range by itself, a negative one means the newest; in a
-/// transaction, etcd refuses it if the store was ever compacted.
+/// Checks that a range within a transaction may read revision `asked`, given the current and the compact revision. A
+/// negative revision means the newest in a standalone range, but within a transaction etcd rejects it if the store was
+/// ever compacted.
 pub fn check_revision(asked: Revision, now: Revision, compacted: Revision) -> Result<(), Refusal> {
     match asked {
         Revision(0) => Ok(()),
@@ -220,7 +226,7 @@ pub fn check_revision(asked: Revision, now: Revision, compacted: Revision) -> Re
     }
 }
 
-/// A put's lease must exist.
+/// Rejects a put that names a lease which does not exist.
 pub(super) fn check_lease(put: &PutRequest, leases: &dyn Leases) -> Result<(), Refusal> {
     if put.lease.0 != 0 && !leases.exists(put.lease) { Err(Refusal::LeaseNotFound) } else { Ok(()) }
 }
@@ -232,7 +238,8 @@ pub(super) fn no_path() -> Error {
     .into()
 }
 
-/// A missing key compares as zeros. It has no value, so no compare with a value holds, not even "not equal".
+/// Evaluates a comparison for a missing key, whose numeric fields count as 0. A missing key has no value, so every
+/// value comparison fails, even "not equal".
 fn holds_for_none(compare: &Compare) -> bool {
     !matches!(compare.target, CompareTarget::Value(_)) && holds_for(compare, KvRef::default())
 }

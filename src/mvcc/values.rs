@@ -1,7 +1,8 @@
-//! The bytes of a stored key-value: etcd's encoding of `mvccpb.KeyValue`, written and read by hand.
+//! Encodes and decodes the stored form of a key-value, etcd's protobuf message `mvccpb.KeyValue`, without generated
+//! code.
 //!
-//! It is here and not in `wire`, so that the pure store needs no protobuf library. As in etcd, fields are written in
-//! order and zero fields are left out, so that equal states have equal bytes.
+//! It is here and not in `wire`, so that the store needs no protobuf library. As in etcd, fields are written in order
+//! and zero fields are omitted, so that equal states have equal bytes.
 
 use bytes::{BufMut, BytesMut};
 
@@ -23,25 +24,25 @@ const FIXED64: u64 = 1;
 const LENGTH_DELIMITED: u64 = 2;
 const FIXED32: u64 = 5;
 
-/// The bytes are not an encoded key-value.
+/// The error for bytes that are not a valid encoded key-value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not an encoded key-value")]
 pub struct Malformed;
 
-/// An encoded key-value, decoded without copying.
+/// A decoded `mvccpb.KeyValue` that borrows its key and value from the encoded bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KvRef<'a> {
-    /// The key.
+    /// The key's bytes.
     pub key: &'a [u8],
     /// The revision that created the key.
     pub created: Revision,
-    /// The revision of this change; 0 in a stored tombstone.
+    /// The key's mod revision, at which this version was written; 0 in a stored tombstone.
     pub modified: Revision,
     /// How many puts the key has had since it was created.
     pub version: i64,
-    /// The value.
+    /// The value stored under the key; empty in a tombstone.
     pub value: &'a [u8],
-    /// The lease; 0 for none.
+    /// The lease that the key is attached to; 0 for none.
     pub lease: LeaseId,
 }
 
@@ -98,7 +99,8 @@ impl<'a> KvRef<'a> {
 }
 
 impl KvBytes {
-    /// Whether its revision created the key: before it, there was none, or the same transaction deleted it.
+    /// Returns whether this key-value is from the revision that created its key. The key then did not exist before, or
+    /// the same transaction deleted it first.
     pub fn is_new(&self) -> bool {
         KvRef::decode(&self.0).is_ok_and(|kv| kv.created == kv.modified)
     }

@@ -1,8 +1,9 @@
-//! The single writer. It applies committed entries to the keys.
+//! The store's single writer, which the state machine uses to apply committed puts, deletions, transactions and
+//! compactions.
 //!
-//! It fills a batch and changes the index at once. Readers see nothing of it until the caller has written the batch and
-//! called [`Store::publish`]. All that it decides depends on its own state alone, so each member fills the same
-//! batches.
+//! The writer adds rows to a backend batch and updates the key index immediately. Readers see none of that until the
+//! caller has written the batch and called [`Store::publish`]. Its decisions depend on the store's replicated state
+//! alone, so every member produces the same batches.
 
 use bytes::{Bytes, BytesMut};
 
@@ -28,26 +29,29 @@ use crate::{
 /// Panic message for a revision that is added to the key index out of order.
 const NEWEST: &str = "new revision is not above all revisions in the key index";
 
-/// A large deletion leaves room for so many more changes in its run, whose lists then need not be copied.
+/// How many extra elements a range deletion reserves in the event and write lists, so that later changes in the same
+/// apply batch don't reallocate those large lists.
 const RUN_ENTRIES: usize = 64;
 
-/// Applies writes in order. It sees its own writes before they are published. It holds no lock between calls.
+/// Applies writes to a [`Store`] in log order, and sees its own writes before they are published. It holds no lock
+/// between calls.
 pub struct Writer<'s, T: Tables> {
     pub(super) store: &'s Store<T>,
-    /// Set if responses come without their key-values.
+    /// If set, responses omit their key-values, and this list collects the reads that would fetch them.
     deferred: Option<Vec<DeferredRead>>,
 }
 
-/// One request that is being applied.
+/// The context of one write request while it is applied: where its effects go, and how far it has progressed.
 struct Request<'a> {
     leases: &'a mut dyn Leases,
     batch: &'a mut Batch,
     events: &'a mut Vec<Event>,
     /// The store's revision before the request.
     begin: Revision,
-    /// How many changes the request has made so far.
+    /// How many key changes the request has made so far, which is also the next sub-revision.
     changes: u32,
-    /// How many ranges, puts and deletions it has done.
+    /// How many range, put and delete operations the request has executed, which is the position of the current one in
+    /// the response.
     slot: usize,
 }
 
@@ -57,7 +61,7 @@ impl Request<'_> {
         if self.changes == 0 { self.begin } else { self.begin.next() }
     }
 
-    /// The revision of the next change, and its place in that revision.
+    /// Allocates the revision and sub-revision for the request's next key change.
     fn next(&mut self) -> Result<(Revision, u32), Fault> {
         let sub = self.changes;
         let full = || Fault::Refused("one request changes more than 4294967295 keys".into());
@@ -67,41 +71,43 @@ impl Request<'_> {
 }
 
 impl<T: Tables> Store<T> {
-    /// The single writer. Only one task may apply entries.
+    /// Returns a writer for this store. Only one task may write to a store.
     pub fn writer(&self) -> Writer<'_, T> {
         Writer { store: self, deferred: None }
     }
 }
 
 impl<T: Tables> Writer<'_, T> {
-    /// Leaves the key-values out of all further responses to writes. Only the member that responds needs them.
+    /// Makes the writer omit key-values from all later responses to writes, and record them as [`DeferredRead`]s
+    /// instead. Only the member that responds to the client needs to read them.
     pub(crate) fn defer_reads(&mut self) {
         self.deferred = Some(Vec::new());
     }
 
-    /// Takes what the last response lacks.
+    /// Removes and returns the reads deferred since the last call, which fetch the key-values omitted from the
+    /// response.
     pub(crate) fn take_deferred(&mut self) -> Vec<DeferredRead> {
         self.deferred.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// The newest revision, published or not.
+    /// Returns the store's newest revision, including unpublished writes.
     pub fn revision(&self) -> Revision {
         self.store.writing().revision
     }
 
-    /// The revision compacted to, published or not; -1 for never.
+    /// Returns the compact revision, including an unpublished compaction; -1 if the store was never compacted.
     pub fn compacted(&self) -> Revision {
         self.store.writing().compacted
     }
 
-    /// Runs a range that went through the log.
+    /// Executes a range request from a log entry. Unlike [`Store::range`], it sees unpublished writes.
     pub fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         let writing = self.store.writing();
         let view = self.view(&writing, writing.revision);
         self.store.range_in(request, &view)
     }
 
-    /// Puts a key.
+    /// Applies a put, adding its backend row to `batch` and its watch event to `events`.
     pub fn put(
         &mut self,
         request: &PutRequest,
@@ -118,7 +124,7 @@ impl<T: Tables> Writer<'_, T> {
         Ok(response)
     }
 
-    /// Deletes a range.
+    /// Deletes the keys of a range, adding their tombstones to `batch` and their watch events to `events`.
     pub fn delete(
         &mut self,
         request: &DeleteRequest,
@@ -133,7 +139,7 @@ impl<T: Tables> Writer<'_, T> {
         Ok(response)
     }
 
-    /// Runs a transaction. Its proposer has checked it with [`super::check_txn`].
+    /// Applies a transaction atomically. The member that proposed it must have validated it with [`super::check_txn`].
     pub fn txn(
         &mut self,
         request: &TxnRequest,
@@ -158,8 +164,8 @@ impl<T: Tables> Writer<'_, T> {
         Ok(response)
     }
 
-    /// Deletes the keys of a revoked lease in one revision. `keys` are in order. Returns how many existed, and detaches
-    /// each of them from its lease.
+    /// Deletes the keys of a revoked lease in one revision, and detaches them from the lease. `keys` must be sorted.
+    /// Returns how many of them existed.
     pub fn delete_keys(
         &mut self,
         keys: &[Bytes],
@@ -178,8 +184,8 @@ impl<T: Tables> Writer<'_, T> {
         Ok(deleted)
     }
 
-    /// Accepts a compaction: from now on, reads below `revision` are refused. [`Store::compact_step`] removes the old
-    /// revisions later.
+    /// Schedules a compaction to `revision`, after which reads below that revision are rejected.
+    /// [`Store::compact_step`] deletes the old revisions later.
     pub fn compact(&mut self, revision: Revision, batch: &mut Batch) -> Result<(), Refusal> {
         let mut writing = self.store.writing();
         if revision <= writing.compacted {
@@ -222,8 +228,8 @@ impl<T: Tables> Writer<'_, T> {
         Ok(TxnResponse { revision: applied.now(), succeeded: path.succeeded, responses })
     }
 
-    /// Puts a key that has passed the checks. One case passes them wrongly: a put that keeps the value of a key that
-    /// the same transaction has deleted. The key then gets an empty value; etcd would crash.
+    /// Executes a put that has been validated. Validation misses one case: an `ignore_value` put of a key that the same
+    /// transaction has deleted. The key then gets an empty value; etcd would crash.
     fn put_one(
         &mut self,
         request: &PutRequest,
@@ -300,14 +306,15 @@ impl<T: Tables> Writer<'_, T> {
         Ok(DeleteResponse { revision: applied.now(), deleted: (applied.changes - before).into(), prev_kvs })
     }
 
-    /// Deletes some of the keys of `range`, from `start` on. Returns the key to go on with.
+    /// Deletes the keys of `range` from `start` to the end of one index leaf, writing their tombstones and events.
+    /// Returns the key at which to resume, or `None` at the end of the range.
     fn bury(
         &self,
         range: &KeyRange,
         start: &[u8],
         applied: &mut Request<'_>,
     ) -> Result<Option<Bytes>, Error> {
-        // One buffer has each key's row key and its event, which begins with the stored tombstone.
+        // One shared buffer holds each key's row key and event. The event's encoding begins with the stored tombstone.
         let (mut buffer, mut doomed, main) = (BytesMut::new(), Vec::new(), applied.begin.next());
         let next = self.store.index_mut().delete(range, start, main, |entry| {
             let sub = applied.changes.saturating_add(doomed.len() as u32);
@@ -331,7 +338,8 @@ impl<T: Tables> Writer<'_, T> {
         Ok(next.map(Bytes::from))
     }
 
-    /// Reads a range for the response, or leaves that to the member that responds.
+    /// Reads a range whose key-values belong in a write's response. If reads are deferred, only records the read, for
+    /// the member that responds to the client.
     fn read(
         &mut self,
         request: &RangeRequest,
@@ -356,7 +364,8 @@ fn move_lease(key: &Bytes, from: LeaseId, to: LeaseId, applied: &mut Request<'_>
     }
 }
 
-/// The event of a deletion. Unlike the stored tombstone, it has the revision.
+/// Builds the watch event for the deletion of `key` at revision `at`. Unlike the stored tombstone, its key-value
+/// includes the mod revision.
 pub(super) fn buried(at: SubRevision, key: &[u8]) -> Event {
     let kv = KvRef { key, modified: at.main, ..KvRef::default() }.encode();
     // Take the key from the encoded bytes, so that both share one buffer.
@@ -365,7 +374,7 @@ pub(super) fn buried(at: SubRevision, key: &[u8]) -> Event {
     Event { key, deleted: true, at, kv }
 }
 
-/// How many bytes of an event count against a limit.
+/// Returns the size in bytes of an event's encoded key-value, which counts against the byte limits of history reads.
 pub(super) fn size(event: &Event) -> usize {
     let KvBytes(bytes) = &event.kv;
     bytes.len()

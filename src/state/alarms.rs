@@ -1,4 +1,5 @@
-//! The alarms that members have raised.
+//! The cluster's active alarms (NOSPACE and CORRUPT), which are part of the replicated state. The state machine updates
+//! them from alarm requests, persists them in etcd's format, and rejects writes while they are raised.
 
 use std::collections::BTreeSet;
 
@@ -10,14 +11,15 @@ use crate::{
     varint::{put_varint, take_varint},
 };
 
-/// All alarms. In the table, each is a key without a value: etcd's `AlarmMember` (member 1, alarm 2).
+/// The set of active alarms. In the backend's alarm table, each is stored as a key without a value: etcd's protobuf
+/// `AlarmMember` (member in field 1, alarm type in field 2).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Alarms {
     active: BTreeSet<Alarm>,
 }
 
 impl Alarms {
-    /// Reads the alarms from the tables.
+    /// Loads the active alarms from the backend.
     pub fn load(tables: &impl Tables) -> Result<Self, Fault> {
         let mut active = BTreeSet::new();
         tables.scan(Table::Alarm, b"", None, &mut |key, _| match decode(key) {
@@ -30,17 +32,18 @@ impl Alarms {
         Ok(Self { active })
     }
 
-    /// Whether any member has raised one of this kind.
+    /// Returns whether an alarm of this kind is active for any member.
     pub fn any(&self, kind: AlarmKind) -> bool {
         self.active.iter().any(|alarm| alarm.kind == kind)
     }
 
-    /// The alarms of a kind; all alarms for [`AlarmKind::None`].
+    /// Returns the active alarms of one kind, or all of them for [`AlarmKind::None`].
     pub fn get(&self, kind: AlarmKind) -> Vec<Alarm> {
         self.active.iter().filter(|alarm| kind == AlarmKind::None || alarm.kind == kind).copied().collect()
     }
 
-    /// Does the action. Returns the alarms that it concerned, and whether any was raised or removed.
+    /// Applies an alarm request, adding any backend writes to `batch`. Returns the alarms for the response (those
+    /// listed, raised or cleared), and whether the set of active alarms changed.
     pub fn act(&mut self, action: AlarmAction, alarm: Alarm, batch: &mut Batch) -> (Vec<Alarm>, bool) {
         match action {
             AlarmAction::Get => (self.get(alarm.kind), false),
@@ -63,7 +66,8 @@ impl Alarms {
     }
 }
 
-/// The key of an alarm. A start must be able to read it.
+/// Encodes an alarm as its key in the alarm table. Asserts that the key decodes again, since startup fails on one that
+/// does not.
 fn encode(alarm: Alarm) -> Vec<u8> {
     let mut out = Vec::with_capacity(13);
     if alarm.member != NodeId(0) {
@@ -83,7 +87,8 @@ fn encode(alarm: Alarm) -> Vec<u8> {
     out
 }
 
-/// None if the key is no alarm. Some(None) for one whose type has no name: etcd stores any number that a client sends.
+/// Decodes a key of the alarm table. Returns `None` if the key is malformed, and `Some(None)` if the alarm's type is
+/// unknown, since etcd stores any number that a client sends.
 fn decode(mut bytes: &[u8]) -> Option<Option<Alarm>> {
     let (mut member, mut kind) = (NodeId(0), Some(AlarmKind::None));
     while !bytes.is_empty() {

@@ -1,4 +1,5 @@
-//! Checks and digests, on a state machine in memory.
+//! Tests consistency check entries and content digests, by applying commands to state machines with in-memory backends
+//! and comparing the results.
 
 use super::{Check, Command, Digest, Machine, MachineOptions, Request, meta::INDEX_KEY};
 use crate::{
@@ -33,7 +34,8 @@ fn attributes() -> Command {
     Command::SetMemberAttributes { id: NodeId(1), name: "m".into(), client_urls: Vec::new() }
 }
 
-/// A store with history, a compaction that has not run, a lease, a role, and a user with this password hash.
+/// Builds a state machine with a key's history, a scheduled but unfinished compaction, a lease, a role, and a user
+/// whose password hash is `hash`.
 fn filled(hash: &'static str) -> Machine<MemBackend> {
     let mut machine = open(&MemBackend::new());
     let user = Action::UserAdd {
@@ -114,7 +116,8 @@ fn a_check_gives_members_with_and_without_a_state_hash_the_same_one() {
     apply(&mut members[1], put("other"), None);
     assert_ne!(members[0].state_hash(), members[1].state_hash());
 
-    // An earlier release has no hash from then on, and leaves the row behind.
+    // An earlier release would have no hash from then on, and would advance the applied index without updating the
+    // restarted hash's row.
     assert_eq!(members[0].tables().get(Table::Meta, b"kontiki_state_hash").expect("no fault"), None);
     change(&members[0], |batch| batch.put(Table::Meta, INDEX_KEY, 99_u64.to_be_bytes().to_vec()));
     assert_eq!(open(members[0].tables()).state_hash(), None);

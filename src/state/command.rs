@@ -1,4 +1,5 @@
-//! What committed entries ask of the state machine, and its answers.
+//! The input and output types of the state machine: the commands in committed entries, their replies, and the other
+//! results of an apply batch. `wire::command` encodes and decodes the commands.
 
 use crate::lease::LeaseChange;
 use crate::{
@@ -16,16 +17,16 @@ use crate::{
 /// Why a member raises an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AlarmKind {
-    /// etcd's NONE. It means all kinds in a query, and nothing in an activation.
+    /// etcd's `NONE`. In a query it selects all kinds of alarms; activating it has no effect.
     None,
-    /// The quota is used up.
+    /// The backend's storage quota is exhausted.
     NoSpace,
     /// The member's data differ from the quorum's.
     Corrupt,
 }
 
 impl AlarmKind {
-    /// etcd's name of the alarm.
+    /// Returns etcd's name for this kind of alarm, such as `NOSPACE`.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::None => "NONE",
@@ -34,7 +35,7 @@ impl AlarmKind {
         }
     }
 
-    /// What the alarm blocks, and how an operator clears it.
+    /// Returns advice for an operator: which requests the alarm blocks, and how to clear it.
     pub(crate) const fn advice(self) -> &'static str {
         match self {
             Self::None => "To clear the alarm, run `kontiki ctl alarm disarm`",
@@ -50,16 +51,16 @@ impl AlarmKind {
     }
 }
 
-/// One member's alarm.
+/// An alarm of one kind, raised for one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Alarm {
-    /// The member that raised it.
+    /// The member that the alarm is about.
     pub member: NodeId,
-    /// The reason.
+    /// The condition that the alarm reports.
     pub kind: AlarmKind,
 }
 
-/// What to do about an alarm.
+/// The operation of an alarm request: list, raise or clear.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum AlarmAction {
@@ -68,20 +69,20 @@ pub enum AlarmAction {
     Deactivate,
 }
 
-/// A request that went through the log.
+/// A decoded request from a log entry: the command, with its id and the user who sent it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
     /// The proposer's id for the request. The proposer waits for the reply with this id; 0 if nobody waits.
     pub id: u64,
-    /// The user that asked; empty while authorization is off.
+    /// The name of the user who sent the request; empty while authorization is disabled.
     pub user: String,
-    /// The authorization revision at which the user was checked.
+    /// The authorization revision at which the proposer authenticated the user.
     pub auth_revision: u64,
-    /// What to do.
+    /// The operation that the state machine is to apply.
     pub command: Command,
 }
 
-/// What a committed entry asks for.
+/// The operation in a committed log entry, which the state machine applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Command {
@@ -94,13 +95,13 @@ pub enum Command {
     },
     LeaseGrant {
         id: LeaseId,
-        /// Seconds. The proposer has raised the requested TTL to the minimum.
+        /// The lease's TTL in seconds. The proposer has already raised it to the minimum TTL if less was requested.
         ttl: i64,
     },
     LeaseRevoke {
         id: LeaseId,
     },
-    /// Remaining seconds of leases.
+    /// Records the remaining TTL, in seconds, of each listed lease.
     LeaseCheckpoint(Vec<(LeaseId, i64)>),
     Alarm {
         action: AlarmAction,
@@ -116,15 +117,15 @@ pub enum Command {
         enabled: bool,
         version: String,
     },
-    /// A request about users and roles.
+    /// A request of the Auth service, such as a login or a change to users or roles.
     Auth(Action),
-    /// Has no effect on the v3 state: an alarm without a name, or a request of the v2 API. The machine reads the latter from
-    /// the entry itself.
+    /// A command without effect on the v3 state: an alarm request with an unknown action or type, or a request of the
+    /// v2 API. The state machine decodes v2 requests separately, from the entry's bytes.
     Nothing,
 }
 
 impl Command {
-    /// The name that etcd's metrics give it.
+    /// Returns the label that etcd's metrics use for this type of command.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Range(_) => "Range",
@@ -164,7 +165,8 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// None unless it is the reply to a request for keys.
+    /// Converts the reply to a range, put, delete or transaction into an [`OpResponse`]. Returns `None` for any other
+    /// reply.
     pub(crate) fn into_operation(self) -> Option<OpResponse> {
         match self {
             Self::Range(range) => Some(OpResponse::Range(range)),
@@ -191,7 +193,8 @@ impl Reply {
         }
     }
 
-    /// Checks that the client and the watches hear the same of an entry. `revision` is the store's after it.
+    /// Asserts that an entry's reply to the client agrees with the `events` that watches receive for it. `revision` is
+    /// the store's revision after the entry.
     pub(super) fn check(&self, revision: Revision, events: &[Event]) {
         assert!(
             events.iter().all(|event| event.at.main == revision),
@@ -223,69 +226,74 @@ impl Reply {
     }
 }
 
-/// The answer to a request.
+/// The result of applying one request, with the id that routes it to the waiting proposer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replied {
     /// The request's id.
     pub id: u64,
     /// The command's [name](Command::name).
     pub command: &'static str,
-    /// The store's revision after the request, for the header of the answer. A client that watches from there on misses
+    /// The store's revision after the request, for the response header. A client that watches from there on misses
     /// nothing.
     pub revision: Revision,
-    /// What it did, or why it was refused.
+    /// The command's reply, or the error response if it was rejected.
     pub reply: Result<Reply, Refusal>,
 }
 
-/// A committed change of the configuration, for raft to apply.
+/// A committed configuration change, which the state machine has applied and Raft must apply next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfChange {
-    /// The index of its entry.
+    /// The log index of the entry that contains the change.
     pub index: Index,
-    /// The change. If the roster refused it, its steps name node 0 and have no effect.
+    /// The configuration change to apply. If the membership rules rejected it, its steps name node 0 and have no
+    /// effect.
     pub change: Change,
 }
 
-/// Each member reports its state hash at every index that is a multiple of this.
+/// The interval, in log entries, at which members record their state hash for comparison: at every index that is a
+/// multiple of this.
 pub const STATE_HASH_EVERY: u64 = 64;
 
-/// What a run of entries did, besides the batch that is returned with it.
+/// The results of applying a batch of entries, apart from the backend writes: replies, watch events, and changes that
+/// other components must act on.
 #[derive(Clone, Debug, Default)]
 pub struct Applied {
-    /// The index of the last entry.
+    /// The index of the last applied entry.
     pub index: Index,
-    /// The term of the last entry.
+    /// The term of the last applied entry.
     pub term: Term,
-    /// The store's revision after the last entry.
+    /// The store's revision after the last applied entry.
     pub revision: Revision,
-    /// The state hash at the last entry. None while it is not known, after data of another program were taken over.
+    /// The state hash at the last applied entry. `None` while it is unknown, after Kontiki has taken over another
+    /// program's data.
     pub state_hash: Option<StateHash>,
-    /// The state hashes at the entries whose index is a multiple of [`STATE_HASH_EVERY`], in order. Members' runs end
-    /// at different entries, and only hashes at the same index can be compared.
+    /// The state hashes at the applied entries whose index is a multiple of [`STATE_HASH_EVERY`], in order. Members
+    /// compare these, because their apply batches end at different entries.
     pub state_hashes: Vec<StateHash>,
-    /// The answers to the requests, in order.
+    /// The replies to the applied requests that have a waiting proposer (a nonzero id), in log order.
     pub replies: Vec<Replied>,
-    /// The changes of keys, in order.
+    /// The watch events for the keys that the entries changed, in revision order.
     pub events: Vec<Event>,
-    /// The changes of leases, in order.
+    /// The grants, checkpoints and revocations of leases, in log order.
     pub leases: Vec<LeaseChange>,
-    /// The revision that was compacted to, if any was.
+    /// The revision of the last compaction that these entries scheduled, if any.
     pub compacted: Option<Revision>,
-    /// The changes of the configuration, in order.
+    /// The configuration changes that Raft must apply, in log order.
     pub changes: Vec<ConfChange>,
-    /// Whether the list of members changed, or what is known of a member.
+    /// Whether the member list changed, or a member's attributes, the cluster version or the downgrade state.
     pub members_changed: bool,
     /// Whether an alarm was raised or removed.
     pub alarms_changed: bool,
-    /// Whether users or roles may have changed, or authorization may have been turned on or off.
+    /// Whether users or roles may have changed, or authorization may have been enabled or disabled.
     pub auth_changed: bool,
-    /// The tokens that were issued or have ended, in order.
+    /// The simple auth tokens that the entries issued or revoked, in log order.
     pub sessions: Vec<Session>,
 }
 
 impl Applied {
-    /// Checks what others rely on: watches and clients that wait on the revisions, raft on the changes of the members, and
-    /// members that compare themselves on the state hashes. `published` is the revision that readers have seen.
+    /// Asserts the ordering invariants of an apply batch's results: of revisions, for watches and waiting clients; of
+    /// configuration changes, for Raft; and of state hashes, for comparing members. `published` is the revision that
+    /// readers saw before the batch.
     pub(super) fn check(&self, published: Revision) {
         let Self { events, revision, index, replies, .. } = self;
         assert!(
@@ -315,7 +323,7 @@ impl Applied {
         );
         assert!(self.compacted.is_none_or(|compacted| compacted <= *revision), "compacted a future revision");
         assert!(events.is_sorted_by(|a, b| a.at < b.at), "events are duplicated or out of order");
-        // Watches take a revision without an event for one that they have missed.
+        // Watches would treat a revision without an event as one that they have missed.
         let first = events.first().map_or(revision.next(), |event| event.at.main);
         assert!(first == published.next(), "published revision is {published}, but events start at {first}");
         let last = events.last().map_or(published, |event| event.at.main);

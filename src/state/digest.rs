@@ -1,8 +1,8 @@
-//! A digest of the stored contents, which is equal on members that have applied the same entries. It reads every row,
-//! in steps of any size.
+//! Computes the digest of a member's stored contents for a consistency check. It is equal on members that have applied
+//! the same entries. The scrubber computes it by reading every backend row, in steps of any size.
 //!
-//! It covers the keys with their history, the ids of leases, the roles, and the users with their roles. It leaves out
-//! what healthy members may store differently:
+//! The digest covers the keys with their history, the ids of leases, the roles, and the users with their roles. It
+//! omits what healthy members may store differently:
 //!
 //! - compacted revisions, which each member removes at its own pace;
 //! - password hashes, which etcd 3.4 salted on each member, and the authorization revision;
@@ -18,28 +18,31 @@ use crate::{
     types::{Revision, SubRevision},
 };
 
-/// A digest that is being made.
+/// An incremental computation of the checksum of a member's stored contents, which members compare in a consistency
+/// check.
 pub(crate) struct Digest {
     hasher: Xxh3,
     compacted: Revision,
-    /// The revisions up to the compaction that it keeps, sorted.
+    /// The revisions at or below the compact revision that the compaction keeps, sorted. Only these and later revisions
+    /// enter the digest.
     kept: Vec<SubRevision>,
-    /// Where to go on: a position in [`Table::ALL`], and the first key.
+    /// Where reading resumes: a table's position in [`Table::ALL`], and the first unread key in that table.
     next: (usize, Vec<u8>),
 }
 
 impl Digest {
-    /// Begins the digest of tables that were `compacted` so far, which has `kept` these revisions.
+    /// Starts the digest of a backend whose compact revision is `compacted`. `kept` lists, sorted, the revisions at or
+    /// below it that the compaction keeps.
     pub fn new(compacted: Revision, kept: Vec<SubRevision>) -> Self {
         Self { hasher: Xxh3::with_seed(compacted.0.cast_unsigned()), compacted, kept, next: (0, Vec::new()) }
     }
 
-    /// The digest, once all rows are read.
+    /// Returns the finished digest, or `None` while rows remain to be read.
     pub fn result(&self) -> Option<u64> {
         (self.next.0 == Table::ALL.len()).then(|| self.hasher.digest())
     }
 
-    /// Reads about `bytes_max` bytes of further rows, and returns how many it has read.
+    /// Adds about `bytes_max` more bytes of backend rows to the digest. Returns the number of bytes read.
     pub fn advance(&mut self, view: &impl OneMoment, bytes_max: usize) -> Result<usize, Fault> {
         let mut read = 0;
         while let Some(table) = Table::ALL.get(self.next.0).copied() {
@@ -76,7 +79,8 @@ impl Digest {
                 let (_, user) = decode_user(value).ok_or_else(|| table.unreadable(key, "invalid user"))?;
                 self.add(table, [key].into_iter().chain(user.roles.iter().map(String::as_bytes)));
             }
-            // Whether authorization is on. A member that never had it on may have no row.
+            // The row that says authorization is enabled. The disabled state is omitted, because a member that never
+            // enabled it may have no row.
             Table::Auth if value == [1] => self.add(table, [key]),
             Table::Auth
             | Table::Alarm

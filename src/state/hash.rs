@@ -1,4 +1,4 @@
-//! etcd's `Hash`: a checksum over the rows of all tables.
+//! Computes the result of etcd's `Hash` maintenance call, a checksum over the rows of all backend tables.
 
 use super::meta::OWN_META_PREFIX;
 use crate::{
@@ -6,13 +6,14 @@ use crate::{
     table::{OneMoment, Scan, Table},
 };
 
-/// Leaves out the rows in which healthy members may differ.
+/// Computes etcd's `Hash`, a CRC-32C over all backend rows. It omits the meta rows in which healthy members may differ:
+/// the applied index and term, and Kontiki's own `kontiki_` rows.
 pub(crate) fn hash_tables(view: &impl OneMoment) -> Result<u32, Fault> {
     let mut hash = 0;
     for table in Table::ALL {
         hash = crc32c::crc32c_append(hash, table.name().as_bytes());
         view.scan(table, b"", None, &mut |key, value| {
-            // A member whose data came from etcd has no state hash for a while, and is no different for that.
+            // A member whose data came from etcd has no state hash for a while, which must not count as a difference.
             let own = table == Table::Meta
                 && (matches!(key, b"consistent_index" | b"term") || key.starts_with(OWN_META_PREFIX));
             if !own {

@@ -1,4 +1,6 @@
-//! The state machine: it applies entries, and returns a batch and the results.
+//! Defines [`Machine`], which applies committed entries by dispatching them to the key-value store, leases, members,
+//! alarms, users and the v2 store. It returns a backend write batch and the results, which the apply worker stores and
+//! delivers.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -25,15 +27,16 @@ use crate::{
     v2,
 };
 
-/// A running member ends a run whose events have so many bytes: small entries can copy large values.
+/// A running member ends an apply batch once its events exceed this many bytes. The size of the entries is no bound,
+/// because a small entry can copy a large value.
 const RUN_BYTES_MAX: Knob<usize> = Knob::new("machine.run_bytes_max", 4 << 20, 1..=4_096);
 
-/// How a machine works. All but the store's limits must be the same on each member.
+/// The settings of a state machine. All except the store's limits must be the same on every member.
 #[derive(Clone, Copy, Debug)]
 pub struct MachineOptions {
     /// How many learners the cluster may have.
     pub learners_max: usize,
-    /// The store's limits.
+    /// The cache and chunk limits of the key-value store.
     pub store: StoreOptions,
 }
 
@@ -43,30 +46,32 @@ impl Default for MachineOptions {
     }
 }
 
-/// The replicated state: see the module. Readers share its [`State`]. The rest belongs to the task that applies
-/// entries; that task tells others what they need to know.
+/// The replicated state machine, which applies committed entries on top of the backend `T`. Readers share its
+/// [`State`]. Everything else belongs to the task that applies entries, which reports changes to the other components.
 pub struct Machine<T: Tables> {
     tables: Arc<T>,
     store: Arc<Store<Arc<T>>>,
     core: Core,
 }
 
-/// All but the store.
+/// The state machine's in-memory state, apart from the key-value store.
 struct Core {
     options: MachineOptions,
     leases: Book,
-    /// The index of each lease's grant; for a lease that was loaded, the index of the tables then.
+    /// The log index at which each lease was granted. For a lease loaded from the backend, it is the applied index at
+    /// the time of loading.
     grants: BTreeMap<LeaseId, Index>,
     roster: Roster,
     alarms: Alarms,
     auth: Arc<AuthStore>,
     meta: Meta,
     v2: v2::SharedStore,
-    /// What the current run has done to the v2 store. Its rows join the batch last, outside of the state hash.
+    /// The effects of the current apply batch on the v2 store. Their rows are appended to the write batch last, so that
+    /// the state hash excludes them.
     v2_effects: v2::Effects,
-    /// The check that the last applied entry is, until it is taken.
+    /// Set if the last applied entry is a consistency check, until [`Machine::take_check`] removes it.
     check: Option<Check>,
-    /// Set if replies come without their key-values: what the last run has left out, by request id.
+    /// If set, replies omit their key-values, and this list collects the reads that fetch them, by request id.
     deferred: Option<Vec<(u64, Vec<DeferredRead>)>>,
 }
 
@@ -96,12 +101,13 @@ impl Core {
 }
 
 impl<T: Tables> Machine<T> {
-    /// Opens the state that the tables hold.
+    /// Opens a state machine, loading its state from the backend.
     pub fn open(tables: T, options: MachineOptions) -> Result<Self, Fault> {
         Ok(Self::open_from(tables, options, None)?.0)
     }
 
-    /// Like [`Machine::open`], with the help of a saved index; see [`Store::open_from`].
+    /// Opens a state machine like [`Machine::open`], but loads the key index from a `saved` index; see
+    /// [`Store::open_from`]. The second result is the reason if the saved index was unusable.
     pub fn open_from(
         tables: T,
         options: MachineOptions,
@@ -115,7 +121,8 @@ impl<T: Tables> Machine<T> {
         Ok((Self { tables, store, core }, unusable))
     }
 
-    /// Goes on with other `tables` that have the same rows. No reader may have got the state yet.
+    /// Replaces the backend handle with `tables`, which must contain the same rows. Panics if the state has already
+    /// been shared with readers.
     pub(crate) fn rebind(&mut self, tables: T) {
         self.tables = Arc::new(tables);
         Arc::get_mut(&mut self.store)
@@ -123,7 +130,8 @@ impl<T: Tables> Machine<T> {
             .rebind(self.tables.clone());
     }
 
-    /// Panics if this machine differs from one that is loaded from a `copy` of its tables.
+    /// Panics if this machine's in-memory state differs from that of a machine freshly loaded from a `copy` of its
+    /// backend.
     #[cfg(feature = "internals")]
     pub(crate) fn audit(&self, copy: impl Tables) -> Result<(), Fault> {
         let Machine { store, core: fresh, .. } = Machine::open(copy, self.options())?;
@@ -150,20 +158,22 @@ impl<T: Tables> Machine<T> {
         self.store.audit(&store)
     }
 
-    /// The state for readers. After a change of users or roles, readers need a new one.
+    /// Returns a handle to the state for readers. It contains a copy of the current users and roles, so readers need a
+    /// fresh handle after those change.
     pub fn state(&self) -> State<T> {
         State::new(self.tables.clone(), self.store.clone(), self.core.auth.clone(), self.core.v2.clone())
     }
 
-    /// The configuration that the machine was opened with.
+    /// Returns the options that the machine was opened with.
     pub fn options(&self) -> MachineOptions {
         self.core.options
     }
 
-    /// Applies committed entries. They must follow the last applied entry; those that are applied already are skipped.
+    /// Applies committed entries, and returns their backend writes and other results. Entries that are already applied
+    /// are skipped; the rest must follow the last applied entry without a gap.
     ///
-    /// The caller must write the batch and call [`Machine::publish`] before the next call. After a fault the machine
-    /// can't be used any more, and the node stops.
+    /// The caller must write the batch and call [`Machine::publish`] before the next call. After a fatal error the
+    /// machine is unusable, and the member stops.
     pub fn apply(
         &mut self,
         entries: &[Entry],
@@ -172,11 +182,11 @@ impl<T: Tables> Machine<T> {
         self.apply_run(entries, decode, &|_, _| false)
     }
 
-    /// Like [`Machine::apply`], but gives each entry that changes users or roles a call of its own. It stops before
-    /// such an entry, or after it if it is the first one due. The next call goes on from there. So readers who look at
-    /// users and roles before and after they read keys know which ones were in force.
+    /// Applies entries like [`Machine::apply`], but gives each entry that changes users or roles an apply batch of its
+    /// own. It stops before such an entry, or after it if it comes first, and the next call continues from there.
+    /// Readers that check the users and roles before and after reading keys thus know which were in force.
     ///
-    /// An entry at which members check their contents gets a call of its own, too.
+    /// A consistency check entry also gets an apply batch of its own.
     pub fn apply_until_auth(
         &mut self,
         entries: &[Entry],
@@ -270,72 +280,77 @@ impl<T: Tables> Machine<T> {
         Ok((batch, applied))
     }
 
-    /// Shows readers of the store what has been applied. The caller has written the batch.
+    /// Makes the applied entries visible to readers of the store. The caller must first have written their batch to the
+    /// backend.
     pub fn publish(&self) {
         self.store.publish();
     }
 
-    /// Leaves the key-values out of the next run's replies to writes, until [`Self::take_deferred`].
+    /// Makes replies to writes omit their key-values until [`Self::take_deferred`] is called. The reads that fetch them
+    /// are collected instead.
     pub(crate) fn defer_reads(&mut self) {
         self.core.deferred = Some(Vec::new());
     }
 
-    /// Takes the reads that the replies of the last run lack, by request id.
+    /// Returns the reads that fetch the key-values omitted from the last apply batch's replies, by request id, and
+    /// stops deferring reads.
     pub(crate) fn take_deferred(&mut self) -> Vec<(u64, Vec<DeferredRead>)> {
         self.core.deferred.take().unwrap_or_default()
     }
 
-    /// Takes the results of the last run in the v2 store.
+    /// Removes and returns the results of the last apply batch's v2 writes and expirations.
     pub(crate) fn take_v2_outcomes(&mut self) -> Vec<v2::Outcome> {
         std::mem::take(&mut self.core.v2_effects.outcomes)
     }
 
-    /// Takes the check that the last applied entry is, if it is one.
+    /// Removes and returns the consistency check, if the last applied entry was one.
     pub(crate) fn take_check(&mut self) -> Option<Check> {
         self.core.check.take()
     }
 
-    /// Whether the state hash was started anew since the first entry.
+    /// Returns whether a consistency check has restarted the state hash, so that it does not cover the log from its
+    /// first entry.
     pub(crate) fn is_hash_restarted(&self) -> bool {
         self.core.meta.restarted
     }
 
-    /// The tables. The caller writes the batches to them.
+    /// Returns the backend, to which the caller writes the batches that the machine returns.
     pub fn tables(&self) -> &T {
         &self.tables
     }
 
-    /// The keys and values, for readers.
+    /// Returns the multi-version key-value store, which readers may share.
     pub fn store(&self) -> &Arc<Store<Arc<T>>> {
         &self.store
     }
 
-    /// The leases.
+    /// Returns the granted leases and their attached keys, as of the last applied entry.
     pub fn leases(&self) -> &Book {
         &self.core.leases
     }
 
-    /// Whether the lease that has this id now may have been granted after `index`.
+    /// Returns whether the current lease with this id may have been granted after log index `index`. A lease loaded
+    /// from the backend counts as granted at the applied index of that time.
     pub(crate) fn is_granted_after(&self, id: LeaseId, index: Index) -> bool {
         self.core.grants.get(&id).is_some_and(|granted| *granted > index)
     }
 
-    /// The members.
+    /// Returns the cluster's member list, as of the last applied entry.
     pub fn roster(&self) -> &Roster {
         &self.core.roster
     }
 
-    /// The alarms.
+    /// Returns the active alarms, as of the last applied entry.
     pub fn alarms(&self) -> &Alarms {
         &self.core.alarms
     }
 
-    /// The users and roles.
+    /// Returns the users and roles, as of the last applied entry.
     pub fn auth(&self) -> &Arc<AuthStore> {
         &self.core.auth
     }
 
-    /// The configuration of voters and learners at the applied index, as raft has it.
+    /// Returns Raft's configuration of voters and learners at the applied index.
     pub fn configuration(&self) -> &Configuration {
         &self.core.meta.config
     }
@@ -350,7 +365,8 @@ impl<T: Tables> Machine<T> {
         self.core.meta.term
     }
 
-    /// The state hash at the last applied entry; None while it is not known.
+    /// Returns the state hash at the last applied entry. It is `None` after taking over another program's data, until a
+    /// consistency check restarts the hash.
     pub fn state_hash(&self) -> Option<StateHash> {
         let meta = &self.core.meta;
         meta.hash.map(|hash| StateHash { index: meta.applied, hash })
@@ -435,8 +451,8 @@ impl Core {
         members.map(Reply::Members)
     }
 
-    /// Checks that the list of members and the configuration have the member that was changed in the same part. An
-    /// update changes only the list.
+    /// Asserts that after a configuration change, the member list and Raft's configuration agree on whether the changed
+    /// member is a voter, a learner or absent. An update is skipped, since it changes only the list.
     fn check_changed(&self, change: &Change) {
         let Change::Single { step: ChangeStep { kind, node }, .. } = change else { return };
         if *kind == ChangeKind::Update {
@@ -456,7 +472,8 @@ impl Core {
         );
     }
 
-    /// The outer error stops the node, the inner one is the reply.
+    /// Applies a command that has passed the alarm and permission checks. The outer error is fatal and stops the
+    /// member; the inner one is the client's error response.
     fn apply_command<T: Tables>(
         &mut self,
         index: Index,
@@ -532,7 +549,8 @@ impl Core {
         mvcc::Error::split(reply)
     }
 
-    /// Notes that the version or a member's attributes were `set`, which takes an index of the v2 store.
+    /// Records that the cluster version or a member's attributes changed, if `set` is true. As in etcd, such a change
+    /// consumes an index of the v2 store.
     fn cluster_was_set(&mut self, set: bool, applied: &mut Applied) -> Reply {
         if set {
             applied.members_changed = true;
@@ -561,7 +579,8 @@ impl Core {
         Ok(Reply::LeaseRevoke)
     }
 
-    /// Whether a command may run. As in etcd, the alarms are checked first, then the user.
+    /// Checks that the active alarms and the user's permissions allow a command. As in etcd, the alarms are checked
+    /// first.
     fn check(&self, who: &Who, command: &Command) -> Result<(), Refusal> {
         check_alarms(&self.alarms, command)?;
         if !self.auth.enabled() {

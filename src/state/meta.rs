@@ -1,4 +1,6 @@
-//! The rows of [`Table::Meta`] that say which entry the tables have applied last.
+//! Persists the state machine's position in [`Table::Meta`]: the index and term of the last applied entry, with the
+//! configuration and the state hash there. These rows are written atomically with each apply batch, and tell a
+//! restarting member where to resume.
 
 use std::collections::BTreeSet;
 
@@ -13,27 +15,30 @@ use crate::{
     types::{Index, NodeId, Term},
 };
 
-/// In the meta table, keys with this prefix are Kontiki's own. Backups leave them out.
+/// The prefix of the keys that Kontiki adds to etcd's meta table. Backups omit these rows.
 pub const OWN_META_PREFIX: &[u8] = b"kontiki_";
 
-/// etcd's name of the row with the applied index; 8 bytes, big endian.
+/// etcd's key for the meta row that holds the applied index, as 8 big-endian bytes.
 pub(crate) const INDEX_KEY: &[u8] = b"consistent_index";
 const TERM_KEY: &[u8] = b"term";
 const CONFIG_KEY: &[u8] = b"confState";
-/// Kontiki's own row, with the state hash; 8 bytes, big endian.
+/// The key of Kontiki's meta row that holds the state hash, as 8 big-endian bytes.
 const HASH_KEY: &[u8] = b"kontiki_state_hash";
-/// In its place once the hash was started anew: the applied index, then the hash. An earlier release does not keep this
-/// row up, which the index shows.
+/// The key of the meta row that replaces [`HASH_KEY`] once the state hash has been restarted. It holds the applied
+/// index, then the hash. Earlier releases don't update this row, and the index reveals when it is stale.
 const RESTARTED_HASH_KEY: &[u8] = b"kontiki_restarted_hash";
 
-/// The last entry that the tables have applied, and the state hash and configuration there.
+/// The index and term of the last entry applied to the backend, with the state hash and Raft configuration at that
+/// entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Meta {
     pub applied: Index,
     pub term: Term,
-    /// None if another program made the tables.
+    /// The state hash at the applied index. `None` if another program wrote the backend's data, and the hash has not
+    /// been restarted since.
     pub hash: Option<u64>,
-    /// Whether the hash was started anew since the first entry.
+    /// Whether a consistency check has restarted the state hash, so that it does not cover the log from its first
+    /// entry.
     pub restarted: bool,
     pub config: Configuration,
 }
@@ -47,7 +52,7 @@ impl Meta {
             Some(json) => parse_config(&json)?,
             None => Configuration::default(),
         };
-        // The hash of empty tables is 0.
+        // The state hash of an empty backend is 0.
         let hash = hash.or((applied == Index(0)).then_some(0));
         let restarted = tables.get(Table::Meta, RESTARTED_HASH_KEY)?.and_then(|row| {
             row.strip_prefix(&applied.0.to_be_bytes())?.try_into().ok().map(u64::from_be_bytes)
@@ -55,13 +60,14 @@ impl Meta {
         Ok(Self { applied, term, hash: restarted.or(hash), restarted: restarted.is_some(), config })
     }
 
-    /// Starts the hash anew after the last applied entry.
+    /// Restarts the state hash at the last applied entry, seeding it with that entry's index so that all members agree.
     pub fn restart_hash(&mut self, batch: &mut Batch) {
         (self.hash, self.restarted) = (Some(self.applied.0), true);
         batch.delete(Table::Meta, HASH_KEY);
     }
 
-    /// Checks that the tables hold what was applied before: the last batch was written, and to these tables.
+    /// Asserts that the backend's applied index equals this one, meaning that the caller wrote the previous batch, and
+    /// to this backend.
     pub fn check_written(&self, tables: &impl Tables) -> Result<(), Fault> {
         let written = Index(number(tables, INDEX_KEY)?.unwrap_or_default());
         assert!(
@@ -72,7 +78,8 @@ impl Meta {
         Ok(())
     }
 
-    /// Terms never go down along a log. So an entry of an older term is not of the log that made the tables.
+    /// Returns a corruption error if `entry` has a lower term than the last applied entry. Terms never decrease along a
+    /// log, so such an entry is not from the log that produced the backend.
     pub fn check_term(&self, entry: &Entry) -> Result<(), Fault> {
         if entry.term >= self.term {
             return Ok(());
@@ -84,7 +91,8 @@ impl Meta {
         )))
     }
 
-    /// Adds the rows to the batch that brings the tables to this entry.
+    /// Adds the meta rows for the applied index, term and state hash to `batch`, and the configuration if
+    /// `config_changed`.
     pub fn store(&self, config_changed: bool, batch: &mut Batch) {
         batch.put(Table::Meta, INDEX_KEY, self.applied.0.to_be_bytes().to_vec());
         batch.put(Table::Meta, TERM_KEY, self.term.0.to_be_bytes().to_vec());
@@ -107,7 +115,7 @@ impl Meta {
         }
     }
 
-    /// Adds an entry and its writes to the hash.
+    /// Advances the applied index and term to an entry, and folds the entry's backend `writes` into the state hash.
     pub fn extend(&mut self, index: Index, term: Term, writes: &[Write]) {
         if let Some(hash) = self.hash {
             let mut hasher = Xxh3::with_seed(hash);
@@ -115,7 +123,8 @@ impl Meta {
             hasher.update(&term.0.to_le_bytes());
             for write in writes {
                 let (kind, table, key, value) = match write {
-                    // Members that came from etcd may have other password hashes and revisions: see `digest`.
+                    // Members that came from etcd may differ in password hashes and authorization revision, so omit
+                    // those values; see `digest`.
                     Write::Put(table @ (Table::Auth | Table::AuthUsers), key, _) if self.restarted => {
                         (0, *table, key, b"".as_slice())
                     }
@@ -146,7 +155,7 @@ fn number(tables: &impl Tables, key: &[u8]) -> Result<Option<u64>, Fault> {
     }
 }
 
-/// etcd's JSON of a `ConfState`: empty lists are left out, `auto_leave` never is.
+/// Raft's configuration in the JSON form of etcd's `ConfState`. Empty lists are omitted; `auto_leave` never is.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct ConfigJson {

@@ -1,8 +1,9 @@
-//! What committed entries do: the replicated state machine, pure.
+//! The replicated state machine, which applies committed entries to the keys, leases, members, alarms, users and the v2
+//! store. It builds on `mvcc`, and leaves writing to the backend to its caller, the member's apply worker.
 //!
-//! The caller passes runs of committed entries to [`Machine`], in order. For each run, the machine returns one
-//! [`Batch`](crate::table::Batch) and the other results ([`Applied`]). The caller writes the batch, then calls
-//! [`Machine::publish`], then sends the replies and passes on the events:
+//! The caller passes batches of committed entries to [`Machine`], in order. For each apply batch, the machine returns
+//! one backend [`Batch`](crate::table::Batch) and the other results ([`Applied`]). The caller writes the batch, then
+//! calls [`Machine::publish`], then sends the replies and passes on the events:
 //!
 //! ```text
 //!   entries ─► apply ─► batch ─► backend.write ─► publish ─► replies, events, conf changes
@@ -10,25 +11,26 @@
 //!
 //! Invariants:
 //!
-//! - The same entries have the same effect on every member, in whatever runs they come: the same writes, replies and
-//!   state hash. Nothing depends on the member itself (its clock, its name, its disk).
-//! - Each entry takes effect exactly once. The batch holds the index of the run's last entry. So entries that a restart
-//!   passes in again are skipped, and entries that the backend lost in a crash are applied again.
-//! - A refused command changes only the applied index.
-//! - While authorization is on, each command is checked here, with replicated data only: the user and the authorization
-//!   revision in the entry, and the users, roles and leases at the entry's place in the log.
-//! - Committed bytes never cause a panic. An entry that can't be read, or is not known, stops the node ([`Fault`]),
-//!   because another member may have applied it.
+//! - The same entries have the same effect on every member, however they are grouped into apply batches: the same
+//!   writes, replies and state hash. Nothing depends on the member itself (its clock, its name, its disk).
+//! - Each entry takes effect exactly once. The write batch contains the index of the last applied entry, so entries
+//!   that are passed in again after a restart are skipped, and entries that the backend lost in a crash are applied
+//!   again.
+//! - A rejected command changes only the applied index.
+//! - While authorization is enabled, each command is checked here, with replicated data only: the user and the
+//!   authorization revision in the entry, and the users, roles and leases at the entry's position in the log.
+//! - Committed bytes never cause a panic. An entry that can't be decoded, or is of an unknown kind, stops the member
+//!   with a fatal error ([`Fault`]), because another member may have applied it.
 //!
 //! [`Fault`]: crate::error::Fault
 //!
-//! The rows of the table `Meta` are etcd's: `consistent_index`, `term`, `confState`. One more is Kontiki's own: the
-//! state hash, which chains each entry's index, term and writes. After data of another program were taken over, the
-//! hash is not known until an entry (`check`) starts it anew on all members. The rows of the [v2 store](crate::v2) are in
+//! The table `Meta` has etcd's rows `consistent_index`, `term` and `confState`. Kontiki adds the state hash, which
+//! chains each entry's index, term and writes. After Kontiki has taken over another program's data, the hash is unknown
+//! until a consistency check entry (`check`) restarts it on all members. The rows of the [v2 store](crate::v2) are in
 //! the same table, and are not part of the hash.
 //!
-//! Left out: the deletions of a compaction. The store returns them at its own pace, and they are not part of the
-//! logical state.
+//! The deletions of a physical compaction are not made here. The store produces them at its own pace, and they are not
+//! part of the logical state.
 
 mod alarms;
 mod check;

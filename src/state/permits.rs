@@ -1,4 +1,5 @@
-//! What the alarms allow, and which permissions a command needs.
+//! The checks that the state machine makes before it applies a command: whether an active alarm blocks it, and which
+//! permissions it requires.
 
 use super::{AlarmKind, Alarms, Command};
 use crate::{
@@ -7,9 +8,10 @@ use crate::{
     mvcc::{Op, TxnRequest},
 };
 
-/// Whether the alarms allow a command.
+/// Rejects a command that an active alarm blocks. CORRUPT blocks key-value requests, compactions, and lease grants and
+/// revocations; NOSPACE blocks puts and lease grants.
 pub(super) fn check_alarms(alarms: &Alarms, command: &Command) -> Result<(), Refusal> {
-    // Whether the command is refused while members' data differ, and whether it is refused while space is short.
+    // Whether a CORRUPT alarm blocks the command, and whether a NOSPACE alarm does.
     let (corrupt, no_space) = match command {
         Command::Put(_) | Command::LeaseGrant { .. } => (true, true),
         Command::Txn(request) => (true, puts(request)),
@@ -33,8 +35,9 @@ pub(super) fn check_alarms(alarms: &Alarms, command: &Command) -> Result<(), Ref
     Ok(())
 }
 
-/// The permissions that a command needs. For a command without any, they are checked before the proposal, if at all.
-/// That is as in etcd: an entry that etcd has applied must not be refused here.
+/// Returns the permissions that a command requires when it is applied. Commands with an empty list are authorized
+/// before they are proposed, if at all. This must match etcd, because an entry that etcd has applied must not be
+/// rejected here.
 pub(crate) fn needs_of(command: &Command) -> Vec<Need> {
     match command {
         Command::Range(request) => Need::of_range(request),

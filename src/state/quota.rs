@@ -1,7 +1,9 @@
-//! The log entry that sets or removes the quota of a prefix, and the row that keeps it.
+//! Encodes the log entry that sets or removes the quota of a key prefix, and the backend row that persists the quota.
+//! The state machine applies the entry to the `mvcc` store, which tracks the usage.
 //!
-//! As with a [check](super::Check), the entry publishes a member's attributes, followed by a field that etcd and release 3
-//! skip. The rows are outside the state hash, so those can share the cluster. Backups have the rows, and etcd ignores them.
+//! Like a [consistency check](super::Check), the entry republishes a member's attributes, followed by a field that etcd
+//! and release 3 skip. The rows are excluded from the state hash, so members that run those can be in the same cluster.
+//! Backups include the rows, and etcd ignores them.
 //!
 //! ```text
 //!   field   keys u64 | bytes u64 | prefix         big endian; all ones for no limit
@@ -18,13 +20,13 @@ use crate::{
     varint::put_varint,
 };
 
-/// The number of the field in etcd's `InternalRaftRequest`.
+/// The number of the field that Kontiki appends to etcd's `InternalRaftRequest` to carry a [`QuotaChange`].
 const FIELD: u64 = 1_000_011;
 
-/// What the keys of the rows in [`Table::Meta`] begin with.
+/// The key prefix of the rows in [`Table::Meta`] that store prefix quotas. The quota's own prefix follows it.
 pub(crate) const QUOTA_ROWS: &[u8] = b"kontikiQuota/";
 
-/// Without any limit, it removes the quota.
+/// A replicated request to set the quota of a key prefix. If `limits` has no limit, it removes the quota.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct QuotaChange {
     pub prefix: Bytes,
@@ -41,7 +43,8 @@ fn take_limits(bytes: &mut &[u8]) -> Option<QuotaLimits> {
 }
 
 impl QuotaChange {
-    /// Adds the change to an encoded request that sets a member's attributes.
+    /// Builds the log entry for this quota change, by appending it as a field to an encoded request that sets a
+    /// member's attributes.
     pub fn append_to(&self, request: &[u8]) -> Bytes {
         let (mut out, limits) = (request.to_vec(), encode(self.limits));
         put_varint(&mut out, FIELD << 3 | 2);
@@ -49,7 +52,7 @@ impl QuotaChange {
         [&out[..], &limits, &self.prefix].concat().into()
     }
 
-    /// The change in such a request, if it has one.
+    /// Extracts the quota change from an encoded request that sets a member's attributes; `None` if it carries none.
     pub fn of(request: &[u8]) -> Option<Self> {
         let mut bytes = find_bytes(request, FIELD)?;
         Some(Self { limits: take_limits(&mut bytes)?, prefix: Bytes::copy_from_slice(bytes) })
@@ -65,7 +68,7 @@ impl QuotaChange {
     }
 }
 
-/// Gives a store that was just opened the quotas of its tables.
+/// Loads the prefix quotas from the backend into a store that was just opened.
 pub(super) fn load(tables: &impl Tables, store: &Store<impl Tables>) -> Result<(), Fault> {
     let mut quotas = Vec::new();
     tables.scan(Table::Meta, QUOTA_ROWS, None, &mut |key, mut row| {

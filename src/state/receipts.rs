@@ -1,5 +1,5 @@
-//! The results of the latest writes of each other member, a few numbers for each. A member whose disk stalls can't apply its
-//! clients' writes, so its stand-in responds to them from here.
+//! Keeps receipts, compact records of the results of the latest writes that other members proposed. A member whose disk
+//! has stalled can't apply its clients' writes, so its relay target builds the responses from these receipts.
 //!
 //! ```text
 //!   a receipt   length of the outline | request id | revision before | revision after | outline …
@@ -13,29 +13,36 @@ use crate::{
     types::{NodeId, Revision},
 };
 
-/// The numbers in front of an outline.
+/// How many numbers precede the outline in a receipt: the outline's length, the request id, and the revisions before
+/// and after the write.
 const HEAD: usize = 4;
 
-/// For each proposer: about 12,000 usual receipts, which leave room for a new one in 512 KiB.
+/// The maximum number of `i64`s in the receipts of one proposer. That is about 12,000 typical receipts, and leaves
+/// space for one more within 512 KiB.
 const NUMBERS_MAX: usize = 60_000;
 
-/// Beyond so many proposers, most have left the cluster.
+/// If receipts of more than this many proposers are stored, most of those members have left the cluster, and all
+/// receipts are dropped.
 const PROPOSERS_MAX: usize = 16;
 
-/// By the 16 bits of their proposer's id with which request ids begin. A sick member stops proposing, so its receipts stay.
+/// The results of recent writes that other members proposed, kept for responding on behalf of a degraded member. Each
+/// proposer has its own queue, keyed by the 16 bits that begin its request ids. A degraded member stops proposing, so
+/// its receipts are not evicted.
 #[derive(Debug, Default)]
 pub(crate) struct Receipts(BTreeMap<u16, VecDeque<i64>>);
 
-/// A write's reply, the store's revision after it, and the reads that the reply lacks.
+/// The rebuilt result of a write: its reply, the store's revision after it, and the reads that fetch the key-values
+/// omitted from the reply.
 pub(crate) type Receipt = (Reply, Revision, Vec<DeferredRead>);
 
-/// The low bits of the id of the member that has made this request id.
+/// Returns the low 16 bits of the id of the member that proposed a request, which are the top bits of the request id.
 pub(crate) fn proposer(request: u64) -> u16 {
     (request >> 48) as u16
 }
 
 impl Receipts {
-    /// Keeps the receipts of the writes of keys and leases that members other than `me` have proposed.
+    /// Records a receipt for each successful key or lease write in `replies` that a member other than `me` proposed,
+    /// evicting that proposer's oldest receipts as needed.
     pub fn keep(&mut self, me: NodeId, replies: &[Replied]) {
         if self.0.len() > PROPOSERS_MAX {
             self.0.clear();
@@ -74,7 +81,8 @@ impl Receipts {
         }
     }
 
-    /// The receipt of the request `id`, which had this command.
+    /// Rebuilds the result of request `id` from its receipt and its original `command`. Returns `None` if there is no
+    /// receipt, or it does not match the command.
     pub fn find(&self, id: u64, command: &Command) -> Option<Receipt> {
         let (numbers, mut at) = (self.0.get(&proposer(id))?, 0);
         while *numbers.get(at + 1)? != id as i64 {

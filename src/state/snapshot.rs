@@ -1,11 +1,12 @@
-//! The tables as a stream of bytes, for a member that is too far behind to be sent entries.
+//! Reads the whole backend as batches of rows and encodes them as a byte stream. This is the row format of the snapshot
+//! for a member that is too far behind to be sent entries. Offline tools use the same batches to copy a backend.
 //!
 //! ```text
 //!   stream  frames (`framed`), each of a payload:
 //!   payload (table u8 | key length u32 | key | value length u32 | value)…        numbers little endian
 //! ```
 //!
-//! The applied index comes last. So tables without it were not loaded completely.
+//! The applied index comes last, so a backend without it was not loaded completely.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -19,25 +20,26 @@ use crate::{
     types::Index,
 };
 
-/// The first bytes of such a stream.
+/// The magic bytes at the start of a snapshot stream of backend rows.
 pub const SNAPSHOT_MAGIC: &[u8; framed::MAGIC_BYTES] = b"kontiki1";
 
-/// The last entry that the tables have applied, and the configuration there.
+/// Reads the index and term of the last entry applied to the backend, and the Raft configuration at that entry.
 pub fn position(tables: &impl Tables) -> Result<SnapshotMeta, Fault> {
     let meta = Meta::load(tables)?;
     let last = LogId { term: meta.term, index: meta.applied };
     Ok(SnapshotMeta { last, config: meta.config })
 }
 
-/// Sets the position of tables that were made elsewhere: the opposite of [`position`]. Members that start from equal
-/// tables at the same entry have the same `hash`. It is None if no other member does.
+/// Adds the rows that [`position`] reads to `batch`, for a backend that was built by other means than applying entries,
+/// such as a restore. `hash` is the initial state hash, which must be equal on all members that start from the same
+/// data and entry; it is `None` if no other member does.
 pub fn put_position(at: &SnapshotMeta, hash: Option<u64>, batch: &mut Batch) {
     let SnapshotMeta { last, config } = at.clone();
     Meta { applied: last.index, term: last.term, hash, restarted: false, config }.store(true, batch);
     assert!(index_in(batch) == Some(last.index), "snapshot batch has the wrong applied index");
 }
 
-/// The applied index in a batch of [`Rows`]. Only the last batch has it.
+/// Returns the applied index that a write batch stores, if any. Among the batches of [`Rows`], only the last has it.
 pub fn index_in(batch: &Batch) -> Option<Index> {
     batch.writes.iter().rev().find_map(|write| match write {
         Write::Put(Table::Meta, key, value) if key == INDEX_KEY => {
@@ -47,12 +49,14 @@ pub fn index_in(batch: &Batch) -> Option<Index> {
     })
 }
 
-/// The rows of all tables except this member's own rows, in batches of puts, for
-/// [`Backend::replace`](crate::storage::Backend::replace). `tables` must be a view of one moment.
+/// An iterator over all backend rows as batches of puts, for [`Backend::replace`](crate::storage::Backend::replace). It
+/// omits the rows of the saved key index, which are local to the member. `tables` must be a consistent snapshot of the
+/// backend.
 pub struct Rows<'t, T: Tables> {
     tables: &'t T,
     batch_bytes_max: usize,
-    /// Where to go on: a position in [`Table::ALL`], and the first key.
+    /// Where reading resumes: a table's position in [`Table::ALL`], and the first unread key in that table. `None` at
+    /// the end.
     next: Option<(usize, Vec<u8>)>,
 }
 
@@ -63,12 +67,14 @@ impl<'t, T: Tables> Rows<'t, T> {
         Self { tables, batch_bytes_max, next: Some((0, Vec::new())) }
     }
 
-    /// Goes on where another reader of the same tables has stopped.
+    /// Makes the iterator resume at `next`, the position that [`Self::rest`] returned for an earlier iterator over the
+    /// same backend snapshot.
     pub(crate) fn resumed(self, next: (usize, Vec<u8>)) -> Self {
         Self { next: Some(next), ..self }
     }
 
-    /// Where this reader has stopped; None at the end.
+    /// Returns the table position and key at which reading would continue, for [`Self::resumed`]; `None` if all rows
+    /// were read.
     pub(crate) fn rest(self) -> Option<(usize, Vec<u8>)> {
         self.next
     }
@@ -119,10 +125,10 @@ impl<T: Tables> Iterator for Rows<'_, T> {
     }
 }
 
-/// The bytes of a row besides its key and its value: the table, and both lengths.
+/// The overhead of one encoded snapshot row in bytes: the table number, and the lengths of the key and the value.
 const ROW_BYTES: usize = 9;
 
-/// Encodes a batch of [`Rows`] as a payload.
+/// Appends a batch from [`Rows`] to `out`, encoded as the payload of one snapshot frame.
 pub fn encode_rows(batch: &Batch, out: &mut BytesMut) {
     let size = |write: &Write| match write {
         Write::Put(_, key, value) => ROW_BYTES + key.len() + value.len(),
@@ -140,7 +146,7 @@ pub fn encode_rows(batch: &Batch, out: &mut BytesMut) {
     }
 }
 
-/// Decodes the batch in a payload.
+/// Decodes the payload of one snapshot frame, as written by [`encode_rows`], into a batch of puts.
 pub fn decode_rows(payload: Bytes) -> Result<Batch, Fault> {
     take_rows(payload).ok_or_else(|| Fault::corrupt("failed to decode snapshot rows"))
 }

@@ -1,12 +1,14 @@
-//! What readers hold: the tables, and what was built from them.
+//! The read side of the state machine. Request handlers get the [`Current`] [`State`], which bundles the backend with
+//! the in-memory structures built from it, and read from it while entries are applied.
 
 use std::sync::Arc;
 
 use crate::{auth::AuthStore, mvcc::Store, sync::RwLock, table::Tables, v2};
 
-/// Tables, the index of their keys, and their users. They belong together, so a reader holds all of them at once.
+/// A reader's handle to the replicated state: the backend, its key index, its users and roles, and the v2 store. They
+/// must match each other, so a reader holds all of them at once.
 ///
-/// Newly applied entries change the same tables. An installed snapshot has its own tables, and therefore its own
+/// Newly applied entries change the same backend. An installed snapshot has its own backend, and therefore its own
 /// `State`. Readers that hold the old one finish with it.
 pub struct State<T: Tables> {
     tables: Arc<T>,
@@ -25,17 +27,17 @@ impl<T: Tables> State<T> {
         Self { tables, store, users, v2 }
     }
 
-    /// The tables.
+    /// Returns the backend that this state was built from.
     pub fn tables(&self) -> &T {
         &self.tables
     }
 
-    /// The keys and values.
+    /// Returns the multi-version key-value store.
     pub fn store(&self) -> &Arc<Store<Arc<T>>> {
         &self.store
     }
 
-    /// The users and roles.
+    /// Returns the users and roles as they were when this `State` was created.
     pub fn users(&self) -> &Arc<AuthStore> {
         &self.users
     }
@@ -46,26 +48,29 @@ impl<T: Tables> State<T> {
     }
 }
 
-/// The state that new readers get. It is replaced as a whole.
+/// Holds the [`State`] that new readers get. The state is replaced as a whole, when a snapshot is installed or users or
+/// roles change.
 pub struct Current<T: Tables>(RwLock<Arc<State<T>>>);
 
 impl<T: Tables> Current<T> {
-    /// Begins with `state`.
+    /// Creates a holder with `state` as the initial state for readers.
     pub fn new(state: State<T>) -> Self {
         Self(RwLock::new(Arc::new(state)))
     }
 
-    /// The present state. A reader that reads more than once for one answer must keep it.
+    /// Returns the current state. A reader that reads more than once for one response must keep the returned handle,
+    /// since the state may be replaced in between.
     #[track_caller]
     pub fn get(&self) -> Arc<State<T>> {
         self.0.read().clone()
     }
 
-    /// Gives readers another state from now on.
+    /// Replaces the state for future readers. Existing readers keep the old one.
     pub fn set(&self, state: State<T>) {
         let state = Arc::new(state);
         let before = std::mem::replace(&mut *self.0.write(), state);
-        // Drop it after the lock is released: the last holder of replaced tables closes them.
+        // Drop the old state after the lock is released, because dropping the last handle to a replaced backend closes
+        // it.
         drop(before);
     }
 }

@@ -1,4 +1,5 @@
-//! What a log entry asks of the state machine.
+//! Decodes and classifies a committed log entry for the state machine: an empty entry, a configuration change, a v3
+//! request or a v2 request.
 
 use bytes::Bytes;
 
@@ -11,7 +12,7 @@ use crate::{
     v2,
 };
 
-/// What an entry asks for.
+/// The decoded contents of a committed log entry, by the kind of work that the state machine must do for it.
 pub(super) enum Task<'a> {
     Nothing,
     Change(&'a Change),
@@ -32,7 +33,8 @@ impl<'a> Task<'a> {
         })
     }
 
-    /// The request of `entry`, if it is of the kind that may carry a check or a quota.
+    /// Returns the encoded request of `entry` if it sets a member's attributes, the only kind of request that can carry
+    /// a consistency check or a quota change.
     pub fn announcement<'e>(&self, entry: &'e Entry) -> Option<&'e [u8]> {
         match (self, &entry.payload) {
             (
@@ -44,7 +46,8 @@ impl<'a> Task<'a> {
     }
 }
 
-/// Names the entry at which a fault has come.
+/// Prefixes a corruption error's message with the index of the log entry that caused it. Other faults are returned
+/// unchanged.
 pub(super) fn at(index: Index, fault: Fault) -> Fault {
     match fault {
         Fault::Corrupt(text) => Fault::Corrupt(format!("Raft entry {index}: {text}")),

@@ -1,4 +1,5 @@
-//! Requests in the log: a bare `etcdserverpb.Request`, as etcd 3.5 writes it, with fields of Kontiki's that etcd skips.
+//! Encodes and decodes v2 requests as log entries. An entry is a bare `etcdserverpb.Request`, as etcd 3.5 writes it,
+//! plus fields of Kontiki's own that etcd skips. Those fields let members agree on the v2 store's index.
 
 use bytes::Bytes;
 
@@ -8,24 +9,26 @@ use crate::{
     varint::put_varint,
 };
 
-/// The numbers of the fields for [`Base::First`] and [`Base::Seen`].
+/// The protobuf field number, in a v2 log entry, for the `index` of [`Base::First`].
 const FIRST: u64 = 1_000_000;
 const SEEN: u64 = 1_000_001;
 const FIRST_APPLIED: u64 = 1_000_002;
 
-/// What the proposer of an entry says about the store's index.
+/// The proposer's v2 store index, as attached to a v2 log entry. Members use it to agree on an index at the first
+/// write, and later to detect that they have missed writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Base {
-    /// Nothing, as etcd.
+    /// The entry carries no v2 index, as with entries that etcd proposes.
     #[default]
     Unknown,
-    /// The proposer knew of no write. Its store had this `index` when it had `applied` the log up to there.
+    /// The proposer knew of no earlier v2 write by a client, and proposes `index` as the v2 index for all members to
+    /// adopt. `applied` is the proposer's applied log index at that time.
     First { index: u64, applied: u64 },
-    /// The proposer's store had reached this index. A store that has not has missed a write.
+    /// The proposer's v2 store had reached this index. A member whose v2 index is lower has missed a write.
     Seen(u64),
 }
 
-/// A request in the log.
+/// A v2 API request in the form in which the Raft log stores it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     /// The proposer's id for the request.
@@ -35,7 +38,8 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// The fields that only reads have are left out.
+    /// Encodes the entry as etcd's `etcdserverpb.Request`, followed by Kontiki's own fields. Request fields that only
+    /// reads use are omitted.
     pub fn encode(&self) -> Bytes {
         let Self { id, request, base } = self;
         let mut out = Vec::new();
@@ -72,19 +76,19 @@ impl Entry {
         out.into()
     }
 
-    /// None if the payload is no request of the v2 API. Bytes that are not UTF-8 are replaced, as in etcd's responses and
-    /// snapshots.
+    /// Decodes the payload of a log entry, or returns `None` if it is not a v2 request. Invalid UTF-8 is replaced, as
+    /// in etcd's responses and snapshots.
     pub fn decode(payload: &[u8]) -> Option<Self> {
         let (mut entry, mut name) = Self::decode_fields(payload)?;
         if method(name).is_none() {
-            // An `InternalRaftRequest` may wrap the request, in the field that has the method in a bare one.
+            // An `InternalRaftRequest` may wrap the request in field 2, where a bare request has its method.
             (entry, name) = Self::decode_fields(name)?;
         }
         entry.request.method = method(name)?;
         Some(entry)
     }
 
-    /// All fields but the method, and the bytes of that one.
+    /// Decodes all fields of a v2 request except its method. Also returns the raw bytes of the method field.
     fn decode_fields(mut bytes: &[u8]) -> Option<(Self, &[u8])> {
         let (mut id, mut request, mut base, mut method) = (0, Request::default(), Base::Unknown, &b""[..]);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -117,7 +121,7 @@ impl Entry {
 }
 
 impl Method {
-    /// Its name in the log.
+    /// Returns the method's name as etcd writes it in a log entry, such as `PUT` or `QGET`.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Get => "QGET",

@@ -1,8 +1,9 @@
-//! The errors of the v2 API, with etcd's codes, messages and JSON.
+//! The errors that the v2 store and its HTTP API return to clients, with etcd's codes, messages, HTTP statuses and JSON
+//! form.
 
 use serde::{Deserialize, Serialize};
 
-/// The number of an error. A client may receive one that has no constant here.
+/// The numeric `errorCode` of a v2 API error. A client may receive a code that has no constant here.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ErrorCode(pub u16);
@@ -44,31 +45,31 @@ error_codes! {
     EVENT_INDEX_CLEARED, 401, 400, "The event in requested index is outdated and cleared";
 }
 
-/// Why a request failed. It has changed nothing.
+/// The error response to a v2 API request. A failed request has changed no node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message} ({cause})")]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Error {
-    /// The kind of error.
+    /// etcd's numeric code for the kind of error.
     #[serde(rename = "errorCode")]
     pub code: ErrorCode,
-    /// The text of the code.
+    /// etcd's fixed message for the error code, such as "Key not found".
     pub message: String,
-    /// The path in the store, the comparison that failed, or another detail.
+    /// The detail of the error, such as the affected path in the store or the comparison that failed.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cause: String,
-    /// The store's index; 0 if the request did not reach the store.
+    /// The v2 store's index when the error occurred; 0 if the request did not reach the store.
     pub index: u64,
 }
 
 impl Error {
-    /// An error with the message of its code.
+    /// Creates an error with etcd's standard message for `code`.
     pub fn new(code: ErrorCode, cause: impl Into<String>, index: u64) -> Self {
         Self { code, message: code.status_and_message().1.to_owned(), cause: cause.into(), index }
     }
 
-    /// The HTTP status that etcd sends with it.
+    /// Returns the HTTP status code that etcd sends with this error.
     pub fn status(&self) -> u16 {
         self.code.status_and_message().0
     }

@@ -1,31 +1,34 @@
-//! The latest events, for watches that begin in the past.
+//! The v2 store's recent events, which serve watches that start at a past index.
 //!
-//! The backend has a row for each event. A running member keeps large events in memory without their values.
+//! The backend has a row for each event. To save memory, a running member keeps large events without their values, and
+//! reads those from the backend when needed.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{Action, Event};
 use crate::knob::Knob;
 
-/// How many indexes the history covers.
+/// How many of the latest v2 store indexes the event history covers.
 pub(super) const EVENTS_MAX: u64 = 1_000;
 
-/// How many bytes of keys and values it holds.
+/// The maximum total size of the keys and values in the v2 event history. Beyond it, the oldest events are dropped.
 const BYTES_MAX: usize = 256 << 20;
 
-/// Larger events lose their values in memory.
+/// An event with more bytes of keys and values than this is kept in memory without its values, which stay in the
+/// backend.
 const KEPT_BYTES_MAX: Knob<usize> = Knob::new("history.kept_bytes_max", 2 << 10, 1..=64);
 
-/// The events after an index, in order. Changes of the cluster take an index, but have no event here.
+/// The v2 store's recent events, in index order. Changes to the cluster's members or version consume an index, but have
+/// no event here.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct History {
-    /// The events up to this index are gone.
+    /// The index up to which, inclusive, events have been dropped from the history.
     pub cleared: u64,
     events: VecDeque<Event>,
     bytes: usize,
-    /// The events that have lost their values, with the bytes of those.
+    /// The events whose values were dropped from memory: each event's index, and the size of those values in bytes.
     shed: BTreeMap<u64, usize>,
-    /// The last event that [`Self::shed`] has seen.
+    /// The index of the newest event that [`Self::shed`] has examined, so that the next call checks only later ones.
     examined: u64,
 }
 
@@ -36,7 +39,8 @@ impl History {
         self.events.push_back(event);
     }
 
-    /// Drops what is too old for a store at `index`, and returns the indexes of those events.
+    /// Drops the oldest events that exceed the history's limits, given the store's current `index`. Returns the indexes
+    /// of the dropped events.
     pub fn trim(&mut self, index: u64) -> Vec<u64> {
         self.cleared = self.cleared.max(index.saturating_sub(EVENTS_MAX));
         let mut dropped = Vec::new();
@@ -51,7 +55,7 @@ impl History {
         dropped
     }
 
-    /// Drops the values of large events. The backend has the rows of all events.
+    /// Drops the values of large events from memory. The rows of all events must already be in the backend.
     pub fn shed(&mut self) {
         for event in self.events.iter_mut().rev().take_while(|event| event.index() > self.examined) {
             if event.bytes() > KEPT_BYTES_MAX.get() {
@@ -63,7 +67,7 @@ impl History {
         self.examined = self.events.back().map_or(0, Event::index);
     }
 
-    /// The bytes of one of the events, with the values that it has lost.
+    /// Returns the full size in bytes of an event in the history, including values that were dropped from memory.
     pub fn bytes_of(&self, event: &Event) -> usize {
         event.bytes() + self.shed.get(&event.index()).unwrap_or(&0)
     }
@@ -72,13 +76,13 @@ impl History {
         self.shed.contains_key(&index)
     }
 
-    /// The events from `index` on.
+    /// Returns the history's events with an index of at least `index`, in order.
     pub fn since(&self, index: u64) -> impl Iterator<Item = &Event> {
         self.events.range(self.events.partition_point(|event| event.index() < index)..)
     }
 
-    /// The first event from `index` on that a watch of `path` returns. As in etcd, the rules are wider than those for a
-    /// waiting watcher: hidden keys count, and so does a deleted directory whose path is any prefix of `path`.
+    /// Finds the first event from `index` on that a watch of `path` returns. As in etcd, more events match than for a
+    /// waiting watcher: hidden keys do, and so does a deleted directory whose path is any string prefix of `path`.
     pub fn find(&self, path: &str, recursive: bool, index: u64) -> Option<&Event> {
         let is_below = |key: &str| key.strip_prefix(path).is_some_and(|rest| rest.starts_with('/'));
         self.since(index).filter(|event| !event.refresh).find(|event| {

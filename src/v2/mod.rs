@@ -1,7 +1,8 @@
-//! The store behind etcd's v2 API: a tree of directories and keys, with TTLs, a short history and watchers.
+//! The store behind etcd's v2 API: a tree of directories and keys, with TTLs, a short event history and watchers. The
+//! state machine applies v2 entries to it, and the server's v2 HTTP API reads from it.
 //!
-//! It behaves as the store of etcd 3.5, and its types have etcd's JSON. Paths are the store's own: clients' keys are
-//! under [`KEYS`], users and roles under [`AUTH`].
+//! It behaves like the v2 store of etcd 3.5, and its types serialize to etcd's JSON. Paths are internal to the store:
+//! clients' keys are under [`KEYS`], users and roles under [`AUTH`].
 //!
 //! ```text
 //!   entry ─► Store::apply ─┬─► rows of the meta table         Store ◄─► etcd's snapshot JSON
@@ -10,12 +11,14 @@
 //!
 //! Invariants:
 //!
-//! - The same entries give the same nodes, indexes and history on every member, of Kontiki or of etcd 3.5. Nodes expire
-//!   only by `SYNC` entries, which carry the leader's time.
-//! - Each change takes the next index. etcd keeps the cluster's members in the same store, so their changes count, too.
+//! - The same entries produce the same nodes, indexes and history on every member, whether it runs Kontiki or etcd 3.5.
+//!   Nodes expire only through `SYNC` entries, which carry the leader's time.
+//! - Each change increments the store's index. etcd keeps the cluster's members in the same store, so membership
+//!   changes increment it too.
 //! - A request that fails changes no node.
-//! - A release without this store skips the entries. So the rows are not part of the state hash; instead, each proposal
-//!   says how far its proposer's store was, and a store that finds itself behind is not served.
+//! - A release without this store skips v2 entries, so the store's rows are not part of the state hash. Instead, each
+//!   proposal carries the v2 index of its proposer, and a member whose store turns out to be behind stops serving the
+//!   v2 API.
 
 mod entry;
 mod error;
@@ -46,7 +49,7 @@ pub(crate) use store::{SharedStore, Standing, Store, WatchStart};
 pub(crate) use watchers::{Watcher, Watchers};
 pub(crate) use write::{Effects, Outcome};
 
-/// Whether Go's `omitempty` leaves a field out.
+/// Returns whether a value is its type's default, in which case Go's `omitempty` omits the field from JSON.
 fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

@@ -1,15 +1,17 @@
-//! A request to the store: etcd's `etcdserverpb.Request`.
+//! Defines a request to the v2 store, the equivalent of etcd's `etcdserverpb.Request`, and validates its path. The HTTP
+//! API builds these requests, and writes carry them through the log.
 
 use super::{
     AUTH, DEPTH_MAX, Error, ErrorCode, KEYS, Timestamp,
     path::{PATH_BYTES_MAX, clean, is_within},
 };
 
-/// What a request does. The conditions in its other fields select among the kinds of writes.
+/// The method of a v2 request. The request's conditions further select the kind of write, such as create or
+/// compare-and-swap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Method {
-    /// Reads a node; with `wait`, watches it. HTTP's `HEAD` is this, too.
+    /// Reads a node, or watches it if the request has `wait` set. HTTP `HEAD` requests also use this method.
     #[default]
     Get,
     /// Sets, creates, updates or swaps a node.
@@ -22,53 +24,56 @@ pub enum Method {
     Sync,
 }
 
-/// A request to the store. Make one with [`Request::new`], and set the other fields.
+/// A read, write or watch of the v2 store. Create one with [`Request::new`], then set the other fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Request {
-    /// What it does.
+    /// Whether the request reads, writes, deletes or expires nodes.
     pub method: Method,
     /// The path in the store, such as `/1/a`.
     pub path: String,
     /// The value to write.
     pub value: String,
-    /// The node to create or delete is a directory.
+    /// Whether the node to create or delete is a directory.
     pub dir: bool,
-    /// The value that the key must have; empty for any.
+    /// The value that the key must have for a conditional write to succeed; empty for any value.
     pub prev_value: String,
-    /// The modified index that the key must have; 0 for any.
+    /// The modified index that the key must have for a conditional write to succeed; 0 for any index.
     pub prev_index: u64,
-    /// Whether the node must exist, or must not.
+    /// Whether a put requires the node to exist (`Some(true)`) or not to exist (`Some(false)`); `None` for no
+    /// condition.
     pub prev_exist: Option<bool>,
     /// When the written node expires; None for never.
     pub expiration: Option<Timestamp>,
-    /// The read waits for a change.
+    /// Whether a read waits for a change, which makes it a watch.
     pub wait: bool,
-    /// The first index that a watch is interested in; 0 for the next.
+    /// The lowest event index that a watch accepts (`waitIndex`); 0 waits for the next change.
     pub since: u64,
-    /// A read, a watch or a delete covers all nodes below the path.
+    /// Whether a read, watch or delete covers all nodes below the path.
     pub recursive: bool,
-    /// A read lists a directory in the order of the keys.
+    /// Whether a read lists a directory in key order.
     pub sorted: bool,
-    /// A read lists hidden keys, too. etcd has no such field.
+    /// Whether a read also lists hidden keys, whose names begin with `_`. etcd has no such field.
     pub hidden: bool,
-    /// A read is linearizable.
+    /// Whether a read must be linearizable.
     pub quorum: bool,
-    /// The proposer's time, which the member sets.
+    /// The proposer's wall-clock time, which the member fills in. It determines the TTLs in a write's result, and which
+    /// nodes a `Sync` expires.
     pub time: Timestamp,
-    /// A watch goes on after its first event.
+    /// Whether a watch continues after its first event.
     pub stream: bool,
-    /// A write keeps the value and changes the TTL, without notifying watchers.
+    /// Whether a write only refreshes the TTL, keeping the value and not notifying watchers.
     pub refresh: bool,
 }
 
 impl Request {
-    /// A request without value, conditions or options.
+    /// Creates a request without a value, conditions or options.
     pub fn new(method: Method, path: impl Into<String>) -> Self {
         Self { method, path: path.into(), ..Self::default() }
     }
 
-    /// A client's request with a clean path, if it is within the limits. A path that etcd wrote beyond them can be deleted.
+    /// Validates a client's request, and returns it with its path normalized. The length and depth limits don't apply
+    /// to deletions, so that a path which etcd wrote beyond them can be deleted.
     pub(crate) fn checked(self) -> Result<Self, Error> {
         let path = clean(&self.path);
         let creates = matches!(self.method, Method::Put | Method::Post);

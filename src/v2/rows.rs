@@ -1,7 +1,8 @@
-//! The store in the meta table, under a prefix of Kontiki's own. Numbers are big endian.
+//! Persists the v2 store in the backend's meta table, under a prefix of Kontiki's own, and loads it at startup. Numbers
+//! are big endian.
 //!
 //! ```text
-//!   kontiki_v2/head            index u64 | index up to which the history is cleared u64 | standing u8
+//!   kontiki_v2/head            index u64 | index up to which the history is cleared u64 | index state u8
 //!   kontiki_v2/event<index>    the event's JSON
 //!   kontiki_v2/node<path>      created u64 | modified u64 | expiration i64, or 0 | 1 and the value, or 0 for a directory
 //! ```
@@ -18,27 +19,30 @@ const HEAD: &[u8] = b"kontiki_v2/head";
 const EVENT: &[u8] = b"kontiki_v2/event";
 const NODE: &[u8] = b"kontiki_v2/node";
 
-/// The standings by their stored numbers.
+/// All [`Standing`] variants, each at the position of the number that encodes it in the head row.
 const STANDINGS: [Standing; 4] =
     [Standing::Counted, Standing::Uncounted, Standing::Written, Standing::Diverged];
 
 impl Store {
-    /// The store that the tables hold. Tables without one are from a release that kept none, unless they are `new`.
+    /// Loads the v2 store from the backend. If the backend has no v2 rows, the store is empty: `new` means that the
+    /// backend is fresh, and otherwise it is taken to come from a release without a v2 store.
     pub fn load(tables: &impl Tables, new: bool) -> Result<Self, Fault> {
         Self::load_with(tables, new, |_| {})
     }
 
-    /// Like [`Store::load`], for a member: the values of large events stay in the backend.
+    /// Loads the v2 store like [`Store::load`], but leaves the values of large history events in the backend, to save a
+    /// running member's memory.
     pub fn open(tables: &impl Tables, new: bool) -> Result<Self, Fault> {
         Self::load_with(tables, new, Self::shed_history)
     }
 
-    /// Drops the values of large events from memory. The backend has the rows of all events.
+    /// Drops the values of large history events from memory. The rows of all events must already be in the backend.
     pub fn shed_history(&mut self) {
         self.history.shed();
     }
 
-    /// An event of the history with its values. While the caller holds the store, the event's row stays.
+    /// Returns a history event with its values, reading them from the backend if they were dropped from memory. The
+    /// event's row can't be deleted while the caller holds the store's lock.
     pub fn whole_event(&self, event: Event, tables: &impl Tables) -> Result<Event, Fault> {
         if !self.history.is_shed(event.index()) {
             return Ok(event);
@@ -59,7 +63,8 @@ impl Store {
         Ok(store)
     }
 
-    /// Like [`Store::load`], without the nodes and the history.
+    /// Loads only the v2 store's head row, with its index and [`Standing`], leaving nodes and history empty. `new` is
+    /// as for [`Store::load`].
     pub fn load_head(tables: &impl Tables, new: bool) -> Result<Self, Fault> {
         let mut store = Self::default();
         let Some(mut row) = tables.get(Table::Meta, HEAD)? else {
@@ -73,7 +78,7 @@ impl Store {
         Ok(store)
     }
 
-    /// All rows, for tables that have none of them yet.
+    /// Returns a batch that writes the whole v2 store to a backend which has no v2 rows yet.
     pub fn to_rows(&self) -> Batch {
         let mut batch = Batch::default();
         self.put_head(&mut batch);
@@ -125,7 +130,8 @@ fn event_key(index: u64) -> Vec<u8> {
     [EVENT, &index.to_be_bytes()[..]].concat()
 }
 
-/// Calls `take` with the rest of the key and the value of each row under `prefix`. It returns None for a broken row.
+/// Calls `take` for each meta row under `prefix`, with the key after the prefix and the value. If `take` returns
+/// `None`, the row is reported as corrupt.
 fn scan(
     tables: &impl Tables,
     prefix: &[u8],

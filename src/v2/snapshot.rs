@@ -1,11 +1,13 @@
-//! The store as the JSON that etcd has in its `.snap` files and in raft's snapshot messages.
+//! Converts the v2 store to and from the JSON that etcd keeps in its `.snap` files and Raft snapshot messages, so that
+//! it can be exchanged with etcd.
 //!
 //! ```text
 //!   {"Root":NODE, "WatcherHub":{"EventHistory":…}, "CurrentIndex":7, "CurrentVersion":2}
 //!   NODE = {"Path":"/1/a", "CreatedIndex":4, "ModifiedIndex":4, "ExpireTime":…, "Value":"", "Children":{"b":NODE} or null}
 //! ```
 //!
-//! The directory `/0` belongs to the [`Roster`]. The tree has any depth, so it is written and read without recursion.
+//! The directory `/0` holds the cluster's members, and is handled by the [`Roster`]. The tree may have any depth, so it
+//! is written and read without recursion.
 
 use std::fmt::Write as _;
 
@@ -22,7 +24,7 @@ use super::{
 };
 use crate::{go, membership::Roster};
 
-/// The zero time of Go.
+/// Go's zero `time.Time`, which etcd writes as the `ExpireTime` of a node without a TTL.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 #[derive(Default, Serialize, Deserialize)]
@@ -50,14 +52,16 @@ struct Ring {
 }
 
 impl Store {
-    /// The whole store, with the members of `roster`.
+    /// Serializes the whole v2 store, with the members of `roster`, as etcd's snapshot JSON.
     pub fn to_snapshot(&self, roster: &Roster) -> Vec<u8> {
-        // A failed write leaves no node and no event, yet it has settled the index. etcd ignores the field.
+        // A failed first write leaves no node and no event, yet it has fixed the agreed index, so record it explicitly.
+        // etcd ignores the field.
         let written = if self.is_written() { r#","KontikiWritten":true"# } else { "" };
         self.json(roster, &format!(r#"{written},"WatcherHub":{}"#, go::json(&self.hub())))
     }
 
-    /// The members and the index alone, for readers that have the rest from elsewhere.
+    /// Serializes only the members of `roster` and the store's index as etcd's snapshot JSON, for readers that get the
+    /// v2 nodes and history from backend rows.
     pub fn to_bare_snapshot(&self, roster: &Roster) -> Vec<u8> {
         Self { index: self.index, ..Self::default() }.json(roster, "")
     }
@@ -67,7 +71,7 @@ impl Store {
         open_node("/", &Stored::default(), &mut out);
         let _ = write!(out, r#""0":{}"#, roster.to_snapshot_node());
         let keys = (&KEYS.to_owned(), &Stored::default());
-        // The children that are yet to be written, of each directory that is open.
+        // For each directory whose JSON object is open, the children that remain to be written.
         let mut open =
             vec![[keys].into_iter().chain(self.tree.children("/")).collect::<Vec<_>>().into_iter()];
         while let Some(children) = open.last_mut() {
@@ -87,7 +91,8 @@ impl Store {
         out.into_bytes()
     }
 
-    /// etcd finds an event by its offset in the ring, so the changes of the cluster get one, too.
+    /// Builds the event history in the form of etcd's `WatcherHub`. etcd finds an event by its offset in a ring buffer,
+    /// so indexes that cluster changes consumed get a filler event.
     fn hub(&self) -> Hub {
         let start_index = self.history.cleared.max(self.index.saturating_sub(EVENTS_MAX)).saturating_add(1);
         let event = |index| match self.history.since(index).next() {
@@ -101,7 +106,8 @@ impl Store {
         Hub { event_history: EventHistory { queue, start_index, last_index: self.index } }
     }
 
-    /// The store of a snapshot; an error says what is wrong with it.
+    /// Parses a v2 store from etcd's snapshot JSON, ignoring the cluster's members. The error describes what is wrong
+    /// with the JSON.
     pub fn from_snapshot(json: &[u8]) -> Result<Self, String> {
         let (mut store, mut hub, mut nodes) = (Self::default(), Hub::default(), Vec::new());
         let (mut reader, mut is_written) = (Reader(json), false);
@@ -134,7 +140,8 @@ impl Store {
     }
 }
 
-/// Writes a key, or a directory up to its first child.
+/// Appends a node's snapshot JSON to `out`: completely for a key, and up to the opening brace of its children for a
+/// directory.
 fn open_node(path: &str, node: &Stored, out: &mut String) {
     let expiration = node.expiration.map_or_else(|| NEVER.to_owned(), |at| at.to_string());
     let (path, value) = (go::json(&path), go::json(&node.value.as_deref().unwrap_or_default()));
@@ -144,10 +151,11 @@ fn open_node(path: &str, node: &Stored, out: &mut String) {
     let _ = write!(out, r#""ExpireTime":"{expiration}","Value":{value},"Children":{children}"#);
 }
 
-/// The rest of a JSON text. This walks the objects of the tree, and leaves all values to serde.
+/// A cursor over the unread part of a snapshot's JSON. It walks the nested node objects without recursion, and leaves
+/// all other values to serde.
 struct Reader<'a>(&'a [u8]);
 
-/// A node whose object is being read.
+/// A v2 node whose JSON object has been opened, with the fields parsed so far.
 #[derive(Default)]
 struct OpenNode {
     path: String,
@@ -158,7 +166,7 @@ struct OpenNode {
 }
 
 impl Reader<'_> {
-    /// The nodes of a tree.
+    /// Parses the JSON object of the root node, and returns it and all its descendants with their paths.
     fn tree(&mut self) -> Result<Vec<(String, Stored)>, String> {
         self.expect(b'{')?;
         let (mut nodes, mut open) = (Vec::new(), vec![OpenNode::default()]);
@@ -190,7 +198,8 @@ impl Reader<'_> {
         Ok(nodes)
     }
 
-    /// The name of the next field of an object; None at its end.
+    /// Reads the name of the current JSON object's next field, or returns `None` after consuming the object's closing
+    /// brace.
     fn field(&mut self) -> Result<Option<String>, String> {
         if self.take(b'}') {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! The counters of `/v2/stats/store`.
+//! The per-member operation counters of the v2 store, which the HTTP API serves at `/v2/stats/store` in etcd's JSON.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,14 +24,14 @@ pub struct Stats {
     pub compare_and_swap_fail: u64,
     pub compare_and_delete_success: u64,
     pub compare_and_delete_fail: u64,
-    /// How many nodes have expired.
+    /// How many v2 keys and directories have expired because of their TTL.
     pub expire_count: u64,
-    /// How many watchers are waiting.
+    /// How many v2 watchers are currently waiting for events on this member.
     pub watchers: u64,
 }
 
 impl Stats {
-    /// Counts a request, or an expiration.
+    /// Increments the success or failure counter for `action`. An expiration has only one counter.
     pub(crate) fn count(&mut self, action: Action, succeeded: bool) {
         let (success, fail) = match action {
             Action::Get => (&mut self.gets_success, &mut self.gets_fail),

@@ -1,4 +1,5 @@
-//! The store and its reads.
+//! Defines the v2 [`Store`], with its reads and the history lookup for watches. The state machine writes to it (see
+//! `write`), and shares it with the v2 API through [`SharedStore`].
 
 use std::sync::Arc;
 
@@ -10,17 +11,20 @@ use super::{
 };
 use crate::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-/// Whether a store's index and nodes are those of the other members.
+/// Whether this member's v2 store is known to have the same index and nodes as those of the other members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// No client has written. The index counts the changes of the cluster.
+    /// No client has written to the v2 store, and its index has counted every change to the cluster's members and
+    /// version.
     #[default]
     Counted,
-    /// No client is known to have written. A release without the store applied earlier entries, and did not count them.
+    /// No client is known to have written to the v2 store, but its index may be too low: a release without a v2 store
+    /// applied earlier entries, and did not count them.
     Uncounted,
-    /// Clients have written.
+    /// Clients have written to the v2 store, and its index is in agreement with the other members.
     Written,
-    /// It has missed writes, or counts differently from the members that run etcd. It must not be served.
+    /// The v2 store has missed writes, or its index differs from that of the members that run etcd. It must not be
+    /// served to clients.
     Diverged,
 }
 
@@ -33,17 +37,18 @@ pub(crate) struct Store {
     pub(super) history: History,
 }
 
-/// Where a watch begins.
+/// How a v2 watch starts: with a past event from the history, or by waiting for a future one.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum WatchStart {
-    /// The history has its event.
+    /// The history already contains this matching event, which the watch returns immediately.
     Past(Box<Event>),
-    /// It waits for an event with at least this index.
+    /// The history has no matching event, so the watch waits for one with at least this index.
     From(u64),
 }
 
 impl Store {
-    /// The store for a new cluster of `members`, which all begin with this one's data.
+    /// Prepares the v2 store for a new cluster of `members` members that all start from this data. If clients have
+    /// written, the contents are kept; otherwise the store is reset, with one index consumed for each member.
     pub fn for_new_cluster(self, members: usize) -> Self {
         match self.is_written() {
             true => Self { standing: Standing::Written, ..self },
@@ -51,7 +56,7 @@ impl Store {
         }
     }
 
-    /// The index of the last change.
+    /// Returns the v2 store's index, which is that of its last change.
     pub fn index(&self) -> u64 {
         self.index
     }
@@ -60,17 +65,18 @@ impl Store {
         self.standing
     }
 
-    /// Whether the log has had a write of a client.
+    /// Returns whether a client's v2 write has ever been applied, even one that failed.
     pub fn is_written(&self) -> bool {
         matches!(self.standing, Standing::Written | Standing::Diverged)
     }
 
-    /// What the quota counts.
+    /// Returns the size of the v2 store's nodes in bytes, as counted against the storage quota.
     pub fn bytes(&self) -> u64 {
         self.tree.bytes()
     }
 
-    /// When the first node expires. A store that has diverged can't tell, so for it that is always overdue.
+    /// Returns the earliest expiration time of any node, or `None` if no node has a TTL. A diverged store can't know
+    /// that time, so it always returns one in the past.
     pub fn next_expiration(&self) -> Option<Timestamp> {
         if self.standing == Standing::Diverged {
             return Some(Timestamp::default());
@@ -78,7 +84,7 @@ impl Store {
         self.tree.next_expiration().map(|(at, _)| *at)
     }
 
-    /// The keys as clients name them, without directories.
+    /// Returns the paths of all clients' keys, without the internal [`KEYS`] prefix. Directories are omitted.
     pub fn keys(&self) -> impl Iterator<Item = &str> {
         self.tree.below(KEYS).filter(|(_, node)| !node.is_dir()).map(|(path, _)| &path[KEYS.len()..])
     }
@@ -88,19 +94,20 @@ impl Store {
         self.tree.children(KEYS).next().is_some()
     }
 
-    /// The paths directly below [`KEYS`] and [`AUTH`]. All keys, users and roles are at or below them.
+    /// Returns the paths directly below [`KEYS`] and [`AUTH`]. All v2 keys, users and roles are at or below them.
     pub fn content(&self) -> impl Iterator<Item = &str> {
         self.tree.children(KEYS).chain(self.tree.children(AUTH)).map(|(path, _)| path.as_str())
     }
 
-    /// What a proposal says about the index. `applied` is the proposer's index in the log, and `beside_etcd` whether a
-    /// member runs etcd, which adopts no index.
+    /// Returns the v2 index to attach to a proposal, by which members agree on the index or detect divergence.
+    /// `applied` is the proposer's applied log index. `beside_etcd` is whether any member runs etcd, which can't adopt
+    /// a proposed index.
     pub fn base(&self, applied: u64, beside_etcd: bool) -> Base {
         match self.standing {
             Standing::Written | Standing::Diverged => Base::Seen(self.index),
             Standing::Counted | Standing::Uncounted if beside_etcd => Base::Unknown,
             Standing::Counted => Base::First { index: self.index, applied },
-            // No entry counts more than twice, so no member's index goes back.
+            // No log entry consumes more than two v2 indexes, so adopting this one lowers no member's index.
             Standing::Uncounted => Base::First { index: applied.saturating_mul(2), applied },
         }
     }
@@ -110,7 +117,8 @@ impl Store {
         self.tree.count() > nodes && self.tree.get(path).is_some_and(Stored::is_dir)
     }
 
-    /// About how many bytes of values the result of a request would have now. It visits at most `nodes_max` of a directory.
+    /// Estimates the bytes of values in the result of `request`, given the store's current contents. For a directory,
+    /// it counts at most `nodes_max` nodes.
     pub fn result_bytes(&self, request: &Request, nodes_max: usize) -> usize {
         let path = clean(&request.path);
         let bytes = |node: &Stored| node.value.as_ref().map_or(0, String::len);
@@ -129,14 +137,15 @@ impl Store {
         }
     }
 
-    /// Reads the node at the request's path, which is clean. A directory is always listed in order.
+    /// Reads the node at the request's path, which must be normalized. A directory is always listed in sorted order.
     pub fn get(&self, request: &Request, now: Timestamp) -> Result<Event, Error> {
         let levels = if request.recursive { DEPTH_MAX } else { 1 };
         let node = self.list(&request.path, self.find(&request.path)?, levels, request, now)?;
         Ok(Event::new(Action::Get, node, self.index))
     }
 
-    /// A node with the `levels` below it. A recursive request refuses to leave deeper ones out.
+    /// Builds the response node for `stored`, with its descendants down to `levels` levels. A recursive request fails
+    /// rather than omit deeper nodes.
     fn list(
         &self,
         path: &str,
@@ -151,7 +160,7 @@ impl Store {
             return Ok(node);
         }
         for (path, child) in self.tree.children(path).filter(|(path, _)| request.hidden || !is_hidden(path)) {
-            // Only etcd writes so deep.
+            // Only etcd can have written a path beyond the depth limit.
             let Some(levels) = levels.checked_sub(1) else {
                 let cause =
                     format!("the directory is more than {DEPTH_MAX} levels deep; read a subdirectory");
@@ -162,7 +171,8 @@ impl Store {
         Ok(node)
     }
 
-    /// Looks in the history for the first event of a watch. The request's path is clean.
+    /// Searches the history for a watch's first event, or returns the index from which the watch must wait. Fails if
+    /// the requested index has been dropped from the history. The request's path must be normalized.
     pub fn watch(&self, request: &Request) -> Result<WatchStart, Error> {
         let since = if request.since == 0 { self.index.saturating_add(1) } else { request.since };
         if since <= self.history.cleared {
@@ -176,14 +186,16 @@ impl Store {
         })
     }
 
-    /// Adds a node that was stored, after its parent. None if it has no place in the tree.
+    /// Inserts a node that was loaded from the backend or a snapshot. Returns `None` if its path is reserved or not
+    /// normalized, or if its parent is not an existing directory.
     pub(super) fn restore(&mut self, path: &str, node: Stored) -> Option<()> {
         let parent = ancestors(path).last().unwrap_or("/");
         let is_own = !is_root(path) && !is_within(path, CLUSTER) && clean(path) == path;
         (is_own && self.tree.get(parent)?.is_dir()).then(|| self.tree.insert(path, node))
     }
 
-    /// The node at `path`. The error names the first element that is missing, or the key that is in the way.
+    /// Looks up the node at `path`. The error names the first missing element of the path, or the key that stands where
+    /// a directory is needed.
     pub(super) fn find(&self, path: &str) -> Result<&Stored, Error> {
         if let Some(node) = self.tree.get(path) {
             return Ok(node);
@@ -192,7 +204,7 @@ impl Store {
         Err(self.error(ErrorCode::KEY_NOT_FOUND, missing))
     }
 
-    /// The directories above `path` that don't exist, from the top. Fails if a key is in the place of one.
+    /// Returns the directories above `path` that don't exist, outermost first. Fails if one of the ancestors is a key.
     pub(super) fn missing_parents<'p>(&self, path: &'p str) -> Result<Vec<&'p str>, Error> {
         let mut missing = Vec::new();
         for parent in ancestors(path) {
@@ -210,7 +222,8 @@ impl Store {
     }
 }
 
-/// A store that the state machine changes while others read it. Clones share it.
+/// A v2 store behind a lock, so that the state machine can write to it while request handlers read. Clones share the
+/// store.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedStore(Arc<RwLock<Store>>);
 

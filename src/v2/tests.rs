@@ -1,14 +1,16 @@
-//! Golden scripts of the store and its watchers, and tests of its formats.
+//! Tests the v2 store and its watchers with golden scripts, and its log, snapshot and JSON formats with unit tests. The
+//! script commands are:
 //!
 //! ```text
 //!   put|post|delete|get|watch KEY [VALUE] [FIELD=…]   a request, with the fields of etcd's forms and `ttl`
-//!   sync SECONDS                                      so much time passes, and the leader proposes a SYNC
-//!   count N                                           N changes of the cluster
-//!   upgrade                                           begins anew, with tables of a release without the store
+//!   sync SECONDS                                      advances the clock, and the leader proposes a SYNC
+//!   count N                                           applies N changes to the cluster, which consume indexes
+//!   upgrade                                           starts over, with the backend of a release without a v2 store
 //! ```
 //!
-//! `first=` and `seen=` are what a proposer says about the index. Each write goes through its encoding in the log. After
-//! each command, the rows and etcd's snapshot must both give the same store again.
+//! `first=` and `seen=` set the v2 index that the proposer attaches to the entry. Each write is encoded and decoded as
+//! a log entry. After each command, loading the backend rows and loading etcd's snapshot JSON must both reproduce the
+//! store.
 
 use std::{collections::BTreeMap, error::Error as StdError, fmt::Write as _};
 
@@ -22,7 +24,7 @@ use crate::{
     table::{Batch, RowFn, Scan, Table, Tables, Write},
 };
 
-/// The meta table.
+/// An in-memory fake of the backend's meta table, which accepts only rows of the v2 store.
 #[derive(Default)]
 struct Rows(BTreeMap<Bytes, Bytes>);
 

@@ -1,4 +1,5 @@
-//! Wall-clock times, at which keys expire.
+//! The wall-clock timestamps that the v2 store uses for expiration times and TTLs, with the arithmetic and text format
+//! of etcd's Go code.
 
 use std::{fmt, str::FromStr};
 
@@ -7,23 +8,25 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
-/// Nanoseconds since 1970. Its text is Go's `RFC3339Nano` in UTC.
+/// A wall-clock time in nanoseconds since the Unix epoch. It is displayed and serialized in Go's `RFC3339Nano` format,
+/// in UTC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Timestamp(pub i64);
 
 impl Timestamp {
-    /// The time `millis` milliseconds after 1970.
+    /// Converts milliseconds since the Unix epoch to a timestamp.
     pub fn from_millis(millis: u64) -> Self {
         Self((millis as i64).saturating_mul(1_000_000))
     }
 
-    /// The time that a TTL of `seconds` ends. It wraps around after the year 2262, as in etcd.
+    /// Returns the expiration time for a TTL of `seconds` that starts at this time. It wraps around after the year
+    /// 2262, as in etcd.
     #[must_use]
     pub fn after_seconds(self, seconds: u64) -> Self {
         Self(self.0.wrapping_add((seconds as i64).wrapping_mul(NANOS_PER_SECOND)))
     }
 
-    /// The TTL that is left at `now` of a key that expires at this time, in seconds and rounded up.
+    /// Returns the remaining TTL at `now` of a key that expires at this time, in seconds and rounded up.
     pub fn ttl(self, now: Self) -> i64 {
         let nanos = self.0.saturating_sub(now.0);
         nanos / NANOS_PER_SECOND + i64::from(nanos % NANOS_PER_SECOND > 0)

@@ -1,4 +1,5 @@
-//! The directories and keys, in one map by path, so that no depth needs recursion.
+//! Holds the v2 store's directories and keys, with an index of their expiration times. They are in one flat map by
+//! path, so that no depth of nesting requires recursion.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,16 +8,16 @@ use std::{
 
 use super::{KEYS, Node, Timestamp};
 
-/// What the quota counts for a node besides its path and value.
+/// The bytes that the storage quota counts for each v2 node, in addition to its path and value.
 const NODE_OVERHEAD_BYTES: usize = 128;
 
-/// A key or a directory.
+/// A v2 key or directory as the store keeps it. Its path is the key in the [`Tree`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Stored {
     pub created: u64,
     pub modified: u64,
     pub expiration: Option<Timestamp>,
-    /// None for a directory.
+    /// The key's value, or `None` if the node is a directory.
     pub value: Option<String>,
 }
 
@@ -25,7 +26,8 @@ impl Stored {
         self.value.is_none()
     }
 
-    /// The node as clients see it, without children and without the TTL, which depends on the time.
+    /// Converts the stored node at `path` to the form that clients see. The result has no children, and no TTL, which
+    /// depends on the current time.
     pub fn show(&self, path: &str) -> Node {
         Node {
             value: self.value.clone(),
@@ -40,7 +42,8 @@ impl Stored {
     }
 }
 
-/// All nodes but the two that always exist: `/` and [`KEYS`]. The parent of each is a directory.
+/// All nodes of the v2 store by path, except the two that always exist: `/` and [`KEYS`]. Every node's parent is a
+/// directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tree {
     nodes: BTreeMap<String, Stored>,
@@ -52,7 +55,7 @@ pub(super) fn is_root(path: &str) -> bool {
     path == "/" || path == KEYS
 }
 
-/// The bounds of the paths below `dir`: `0` is the character after `/`.
+/// Returns the half-open range of the paths below `dir`. It ends at `dir` plus `0`, the character after `/`.
 fn bounds(dir: &str) -> (String, String) {
     let dir = dir.trim_end_matches('/');
     (format!("{dir}/"), format!("{dir}0"))
@@ -71,7 +74,7 @@ impl Tree {
         self.nodes.insert(path.to_owned(), node);
     }
 
-    /// Removes one node. The caller removes those below it.
+    /// Removes the node at `path` only. The caller must also remove its descendants.
     pub fn remove(&mut self, path: &str) {
         let Some((path, node)) = self.nodes.remove_entry(path) else { return };
         self.bytes -= node.bytes(&path);
@@ -80,7 +83,7 @@ impl Tree {
         }
     }
 
-    /// All nodes below a directory, each after its parent.
+    /// Returns all descendants of a directory with their paths, each after its parent.
     pub fn below(&self, dir: &str) -> impl Iterator<Item = (&String, &Stored)> + use<'_> {
         let (start, end) = bounds(dir);
         self.nodes.range(start..end)
@@ -101,7 +104,7 @@ impl Tree {
         })
     }
 
-    /// The node that expires first, and when.
+    /// Returns the expiration time and path of the node that expires first.
     pub fn next_expiration(&self) -> Option<&(Timestamp, String)> {
         self.expirations.first()
     }

@@ -1,21 +1,22 @@
-//! The watchers that wait for events on one member.
+//! The registry of v2 watchers that are waiting on one member. The member passes it each applied event, which it
+//! matches to watchers by path with etcd's rules. Watchers are not replicated.
 
 use std::collections::BTreeMap;
 
 use super::{Event, path::ancestors};
 
-/// What a watcher waits for. `S` is where its events go.
+/// A waiting v2 watch, with the conditions for its events. `S` is the sink that the events are sent to.
 #[derive(Debug)]
 pub(crate) struct Watcher<S> {
     pub recursive: bool,
-    /// Whether it stays after its first event.
+    /// Whether the watcher stays registered after its first event.
     pub stream: bool,
-    /// The lowest index of an event for it.
+    /// The lowest event index that the watcher accepts.
     pub since: u64,
     pub sink: S,
 }
 
-/// The watchers by path and id.
+/// The v2 watchers that are waiting on this member, by watched path and watcher id.
 #[derive(Debug)]
 pub(crate) struct Watchers<S> {
     by_path: BTreeMap<String, BTreeMap<u64, Watcher<S>>>,
@@ -34,7 +35,7 @@ impl<S> Watchers<S> {
         self.count
     }
 
-    /// Returns the watcher's id.
+    /// Registers a watcher for `path`, and returns the id with which to remove it.
     pub fn add(&mut self, path: &str, watcher: Watcher<S>) -> u64 {
         self.last_id += 1;
         self.count += 1;
@@ -42,7 +43,7 @@ impl<S> Watchers<S> {
         self.last_id
     }
 
-    /// Removes a watcher if it is still there.
+    /// Unregisters the watcher `id` of `path`, if it is still registered.
     pub fn remove(&mut self, path: &str, id: u64) {
         self.change(path, |watchers| drop(watchers.remove(&id)));
     }
@@ -52,9 +53,11 @@ impl<S> Watchers<S> {
         self.count = 0;
     }
 
-    /// Passes an event, which deleted the nodes at `removed`, to its watchers. One whose `send` fails is removed.
+    /// Calls `send` for each watcher that matches `event`, or watches one of the `removed` paths that the event
+    /// deleted. A watcher is then unregistered if it is not a stream, or if `send` returns `false`.
     ///
-    /// As in etcd, a stream gets the deletion of its own path twice: as that of a removed node, and as the event's.
+    /// As in etcd, a stream receives the deletion of its own path twice: once as a removed node, and once as the
+    /// event's key.
     pub fn notify(&mut self, event: &Event, removed: &[String], mut send: impl FnMut(&S) -> bool) {
         if event.refresh {
             return;
@@ -72,7 +75,7 @@ impl<S> Watchers<S> {
         }
     }
 
-    /// Lets `remove` remove watchers of `path`.
+    /// Calls `remove` to remove entries from the watchers of `path`, then updates the watcher count.
     fn change(&mut self, path: &str, remove: impl FnOnce(&mut BTreeMap<u64, Watcher<S>>)) {
         let Some(watchers) = self.by_path.get_mut(path) else { return };
         let before = watchers.len();

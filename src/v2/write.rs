@@ -1,4 +1,5 @@
-//! What entries do to the store. Each rule is that of etcd 3.5.1, because members of both apply the same log.
+//! Applies v2 writes, expirations and cluster changes to the v2 store, for the state machine. Every rule matches etcd
+//! 3.5.1, because Kontiki and etcd members in one cluster apply the same log.
 
 use super::{
     Action, Base, Entry, Error, ErrorCode, Event, Method, Node, Request, Standing, Store, Timestamp,
@@ -14,46 +15,47 @@ use crate::{
 /// A new node never expires if its expiration is before this time, the year 2000.
 const EXPIRATION_MIN: Timestamp = Timestamp(946_684_800_000_000_000);
 
-/// What became of one write or one expiration.
+/// The result of one v2 write or expiration, for the waiting client, the watchers and the statistics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Outcome {
     /// The id of the request; 0 if nobody waits for it.
     pub id: u64,
-    /// What was tried.
+    /// The operation that was attempted, whether or not it succeeded.
     pub action: Action,
     pub result: Result<Event, Error>,
-    /// The paths of the nodes that it deleted.
+    /// The paths of all nodes that the operation deleted, including those below a deleted directory.
     pub removed: Vec<String>,
 }
 
 impl Outcome {
-    /// The bytes of its keys and values.
+    /// Returns the size in bytes of the keys and values in the outcome's event, or of its error's cause.
     pub fn bytes(&self) -> usize {
         self.result.as_ref().map_or_else(|error| error.cause.len(), Event::bytes)
     }
 }
 
-/// What entries have done, for the backend and for those who wait.
+/// The accumulated effects of applying entries to the v2 store: the backend writes, and the outcomes for waiting
+/// clients and watchers.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     pub batch: Batch,
     pub outcomes: Vec<Outcome>,
 }
 
-/// One write.
+/// The context of one v2 write or expiration while it is applied to the store.
 struct Write<'a> {
     store: &'a mut Store,
     request: &'a Request,
     action: Action,
     path: String,
-    /// The index that it takes if it succeeds.
+    /// The v2 store index that the write gets if it succeeds.
     index: u64,
     batch: &'a mut Batch,
     removed: Vec<String>,
 }
 
 impl Store {
-    /// Applies the request that is at the index `at` of the log.
+    /// Applies the v2 request `entry`, whose log index is `at`, and adds its backend writes and outcomes to `effects`.
     pub fn apply(&mut self, at: u64, entry: &Entry, effects: &mut Effects) {
         let Entry { id, request, base } = entry;
         let compares = request.prev_index > 0 || !request.prev_value.is_empty();
@@ -75,7 +77,8 @@ impl Store {
         self.write(*id, action, clean(&path), request, effects);
     }
 
-    /// Counts a change of the members that was accepted.
+    /// Advances the v2 index for an accepted membership change, by as many writes as etcd makes to its v2 store for
+    /// that change.
     pub fn count_change(&mut self, change: &Change, effects: &mut Effects) {
         let Change::Single { step, .. } = change else { return };
         let actions: &[Action] = match step.kind {
@@ -89,7 +92,8 @@ impl Store {
         }
     }
 
-    /// Counts a write with which etcd keeps the cluster in its store, such as a member's attributes or the version.
+    /// Advances the v2 index by one for a write that etcd makes to the cluster data in its v2 store, such as a member's
+    /// attributes or the cluster version.
     pub fn count(&mut self, action: Action, effects: &mut Effects) {
         self.index = self.index.saturating_add(1);
         let event = Event::new(action, Node::new(CLUSTER, self.index, self.index), self.index);
@@ -97,11 +101,13 @@ impl Store {
         self.finish(&mut effects.batch);
     }
 
-    /// Makes the members agree on the index at the first write, and notices later that this one does not.
+    /// Reconciles the store's index with the proposer's, given in the entry at log index `at`. At the first client
+    /// write, all members adopt the same index. Later, a store that is behind the proposer's is marked as diverged.
     fn agree(&mut self, at: u64, base: Base) {
         self.standing = match (self.standing, base) {
             (Standing::Counted | Standing::Uncounted, Base::First { index, applied }) => {
-                // Each entry that the proposer had not seen may have counted twice. No member's index may go back.
+                // Each entry that the proposer had not applied may have consumed two indexes, and no member's index may
+                // decrease.
                 let unseen = at.saturating_sub(applied).saturating_sub(1);
                 (self.index, self.history.cleared) = (index.saturating_add(unseen.saturating_mul(2)), 0);
                 Standing::Written
@@ -145,7 +151,7 @@ impl Store {
 }
 
 impl Write<'_> {
-    /// Changes nothing if it fails.
+    /// Executes the write, and returns its event. On an error, the store is unchanged.
     fn run(&mut self) -> Result<Event, Error> {
         // For a compare-and-delete, etcd reports that a root is not a file.
         let looks_first = self.action == Action::CompareAndDelete;

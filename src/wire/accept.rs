@@ -1,8 +1,8 @@
-//! What may enter the log: only what can be written to it and read from it again.
+//! Validates payloads before they enter the Raft log, admitting only those that can be written to it and decoded again.
 //!
-//! One entry that no member can read stops all members, at each start again. So the node calls [`check`] for everything
-//! that is to enter the log, wherever it comes from: a client of this member, a peer that forwards its clients'
-//! requests, the member itself, or the leader whose entries a follower takes.
+//! A single committed entry that no member can decode would stop all members, again at every restart. So the node calls
+//! [`check`] for every payload that is to enter the log, whatever its source: a client of this member, a peer that
+//! forwards its clients' requests, the member itself, or the leader that replicates entries to this follower.
 //!
 //! ```text
 //!   clients, the member ─▶ node ─▶ check ─▶ raft ─▶ log ─▶ decode ─▶ state machine
@@ -15,11 +15,12 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 use super::{command, raft};
 use crate::{error::Refusal, raft::Payload};
 
-/// The largest payload of an entry: protobuf's limit for a message, so no etcd commits a larger one.
-/// `--max-request-bytes` limits what this member's own clients may propose.
+/// The maximum size of a log entry's payload. It is protobuf's limit for a message, so etcd never commits a larger one.
+/// `--max-request-bytes` separately limits what this member's own clients may propose.
 pub const PAYLOAD_BYTES_MAX: usize = i32::MAX as usize;
 
-/// Refuses a payload that may not enter the log.
+/// Rejects a payload that must not enter the Raft log, because it is too large or the state machine could not decode
+/// it.
 pub fn check(payload: &Payload) -> Result<(), Refusal> {
     match payload {
         Payload::Empty => Ok(()),
@@ -28,7 +29,7 @@ pub fn check(payload: &Payload) -> Result<(), Refusal> {
             if is_put(bytes) {
                 return Ok(());
             }
-            // All that is encoded here can be decoded, except transactions that are nested too deep.
+            // Every command that Kontiki encodes can be decoded, except transactions that are nested too deeply.
             command::decode(bytes).map(drop).map_err(|_| Refusal::TooManyOps)
         }
         Payload::Change(change) => fits(&raft::encode_change(change).1),
@@ -39,8 +40,8 @@ fn fits(bytes: &Bytes) -> Result<(), Refusal> {
     if bytes.len() > PAYLOAD_BYTES_MAX { Err(Refusal::RequestTooLarge) } else { Ok(()) }
 }
 
-/// Whether these are the bytes of a put that has no other fields than a put's. [`command::decode`] accepts all such
-/// bytes; this check takes a tenth of its time.
+/// Returns whether `bytes` are a well-formed put request with no unexpected fields. This is a fast path:
+/// [`command::decode`] accepts all such bytes, but takes ten times as long.
 fn is_put(bytes: &[u8]) -> bool {
     let mut puts = false;
     let sound = all_fields(bytes, &mut |tag, value| match (tag, value) {
@@ -65,7 +66,8 @@ enum Value<'a> {
     Bytes(&'a [u8]),
 }
 
-/// Whether the bytes are a message, and `field` accepts each of its fields.
+/// Returns whether `bytes` are a well-formed protobuf message of varint and length-delimited fields, and the `field`
+/// callback accepts each of them.
 fn all_fields(mut bytes: &[u8], field: &mut dyn FnMut(u32, Value<'_>) -> bool) -> bool {
     while !bytes.is_empty() {
         let Ok((tag, wire)) = decode_key(&mut bytes) else { return false };
@@ -134,7 +136,7 @@ mod tests {
     fn what_the_log_can_not_hold_is_refused() {
         let put = PutRequest { value: vec![b'v'; 11 << 20].into(), ..put() };
         assert_eq!(check(&encoded(Command::Put(put)).1), Ok(()));
-        // Zeros that nobody reads take no memory.
+        // Zeroed pages that are never touched take no memory.
         let beyond = Payload::Command(vec![0; PAYLOAD_BYTES_MAX + 1].into());
         assert_eq!(check(&beyond), Err(Refusal::RequestTooLarge));
     }

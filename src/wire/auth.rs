@@ -1,9 +1,10 @@
-//! Requests about users and roles, as the log's entries hold them.
+//! Converts Auth service requests ([`Action`]) to and from their fields in etcd's `InternalRaftRequest`.
+//! `wire::command` uses it to encode and decode log entries.
 
 use super::{authpb, etcdserverpb as pb, internalpb};
 use crate::auth::{Access, Action, Password, Permission};
 
-/// Puts an action into the request of an entry.
+/// Sets the field of an `InternalRaftRequest` that encodes the Auth service request `action`.
 pub(super) fn to_wire(action: &Action, wire: &mut internalpb::InternalRaftRequest) {
     match action.clone() {
         Action::Enable => wire.auth_enable = Some(pb::AuthEnableRequest {}),
@@ -47,7 +48,7 @@ pub(super) fn to_wire(action: &Action, wire: &mut internalpb::InternalRaftReques
     }
 }
 
-/// The action in the request of an entry, if there is one.
+/// Extracts the Auth service request from an `InternalRaftRequest`, or returns `None` if it has none.
 pub(super) fn from_wire(wire: internalpb::InternalRaftRequest) -> Option<Action> {
     Some(if wire.auth_enable.is_some() {
         Action::Enable

@@ -1,8 +1,8 @@
-//! Encodes and decodes gRPC messages, with buffers as large as the message needs.
+//! The tonic codecs with which Kontiki's gRPC servers and clients encode and decode messages.
 //!
-//! The usual codec starts each message with 8 KiB and doubles the buffer when it is full. That is too much for the many
-//! small answers, and it copies a large one again and again. This codec asks the message for its length first. It also
-//! reads transactions that are nested as deep as etcd allows.
+//! tonic's default codec starts each message with 8 KiB, and doubles the buffer when it is full. That is too much for
+//! the many small responses, and it copies a large one repeatedly. [`Codec`] instead sizes the buffer from the
+//! message's length. It also decodes transactions that are nested as deeply as etcd allows.
 
 use std::{any::Any, marker::PhantomData};
 
@@ -18,13 +18,14 @@ use super::{
 };
 use crate::error::Refusal;
 
-/// The first size of a buffer: room for most small messages with their header.
+/// The initial size of a gRPC codec buffer, which is enough for most small messages with their header.
 const BUFFER_BYTES: usize = 256;
 
-/// Messages of a stream are collected until they have this many bytes; tonic's default.
+/// The encoder batches the messages of a gRPC stream until they total this many bytes; tonic's default.
 const YIELD_BYTES: usize = 32 * 1024;
 
-/// The codec of all our services and clients; `build.rs` puts its name into the generated code.
+/// The protobuf codec of all generated gRPC services and clients, as configured in `build.rs`. It encodes `T` into
+/// buffers of the right size, and decodes `U`, including deeply nested transactions.
 #[derive(Debug)]
 pub struct Codec<T, U>(PhantomData<(T, U)>);
 
@@ -57,7 +58,7 @@ fn settings() -> BufferSettings {
     BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
 }
 
-/// Reserves room for the whole message before it encodes it.
+/// A protobuf encoder that reserves buffer space for the whole message before encoding it.
 #[derive(Debug)]
 pub struct Sized<T>(ProstEncoder<T>);
 
@@ -76,7 +77,8 @@ impl<T: Message> Encoder for Sized<T> {
     }
 }
 
-/// Decodes a message at once. Transactions that are nested too deep for that are decoded level by level.
+/// A protobuf decoder that also accepts transactions nested beyond prost's recursion limit, by decoding them level by
+/// level.
 #[derive(Debug)]
 pub struct Deep<U>(ProstDecoder<U>);
 
@@ -106,7 +108,7 @@ pub(crate) fn txn_status(error: TxnError) -> Status {
     }
 }
 
-/// Passes messages on as the bytes that they are.
+/// A gRPC codec that passes messages through as raw bytes, without decoding them.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Raw;
 

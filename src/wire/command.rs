@@ -1,11 +1,12 @@
-//! The payloads of the log's entries: etcd's `InternalRaftRequest`, and the older form that etcd 3.5 logs for
-//! members' attributes and the cluster's version.
+//! Encodes and decodes the requests in Raft log entries, for proposers and the state machine. The formats are etcd's
+//! `InternalRaftRequest`, and the older v2 form that etcd 3.5 logs for members' attributes and the cluster version.
 //!
 //! Requests are written as etcd 3.5 and later apply them: the operation, and a header with the request's id, its user
-//! and the authorization revision. Attributes and version are written as etcd 3.6 does it, which 3.5 applies, too.
+//! and the authorization revision. Attributes and version are written as etcd 3.6 does, which 3.5 can apply too.
 //!
-//! Reading follows etcd's rule: bytes that do not parse as an `InternalRaftRequest` are a bare request of the v2 API.
-//! The text of such a request's method is never legal in an `InternalRaftRequest`.
+//! Decoding follows etcd's rule: bytes that do not parse as an `InternalRaftRequest` are a bare request of the v2 API.
+//! This is unambiguous, because the method string of a v2 request is never valid in that field of an
+//! `InternalRaftRequest`.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -26,10 +27,11 @@ const HEADER_FIELD: u64 = 100;
 const MEMBERS_PREFIX: &str = "/0/members/";
 const ATTRIBUTES_SUFFIX: &str = "/attributes";
 const VERSION_PATH: &str = "/0/version";
-/// Where the v2 API keeps its keys, and its users and roles. The v3 API does not see them.
+/// The path prefixes under which the v2 API keeps its keys, and its users and roles. Writes there don't affect the v3
+/// state.
 const V2_PREFIXES: [&str; 2] = [v2::KEYS, v2::AUTH];
 
-/// Encodes a request.
+/// Encodes a request as the payload of a log entry, in etcd's `InternalRaftRequest` format.
 pub fn encode(request: &Request) -> Bytes {
     let mut wire = internalpb::InternalRaftRequest {
         header: Some(internalpb::RequestHeader {
@@ -76,7 +78,7 @@ pub fn encode(request: &Request) -> Bytes {
                 Some(internalpb::DowngradeInfoSetRequest { enabled: *enabled, ver: version.clone() });
         }
         Command::Auth(action) => auth::to_wire(action, &mut wire),
-        // Without a time, it expires nothing.
+        // Encode a v2 `SYNC` without a time, which expires no keys.
         Command::Nothing => {
             let sync =
                 internalpb::LegacyRequest { id: request.id, method: "SYNC".into(), ..Default::default() };
@@ -86,7 +88,8 @@ pub fn encode(request: &Request) -> Bytes {
     wire.encode_to_vec().into()
 }
 
-/// The client's message in the payload of a write of keys or leases, which is its first field.
+/// Returns the client's encoded gRPC request within the log payload of a key or lease write, where it is the first
+/// field. Returns empty bytes if there is no such field.
 pub(crate) fn message(payload: &Bytes) -> Bytes {
     match take_field(&mut &payload[..]) {
         Some((_, Field::Bytes(message))) => payload.slice_ref(message),
@@ -94,14 +97,14 @@ pub(crate) fn message(payload: &Bytes) -> Bytes {
     }
 }
 
-/// The request id in what [`encode`] has written, without decoding the operation.
+/// Extracts the request id from a payload that [`encode`] produced, without decoding the operation.
 pub(crate) fn request_id(payload: &[u8]) -> Option<u64> {
     internalpb::RequestHeader::decode(find_bytes(payload, HEADER_FIELD)?).ok().map(|header| header.id)
 }
 
-/// Decodes the payload of an entry. Two things are a fault: what no known version of etcd writes, and a transaction of
-/// more than [`nested::TXN_LEVELS_MAX`] levels. An etcd with a high `--max-txn-ops` may have applied such a
-/// transaction, so it can't be skipped. No Kontiki member lets either into its log; see [`super::accept`].
+/// Decodes the payload of a log entry. It is a fatal error if no known version of etcd writes such a payload, or if a
+/// transaction has more than [`nested::TXN_LEVELS_MAX`] levels. An etcd with a high `--max-txn-ops` may have applied
+/// that transaction, so it can't be skipped. No Kontiki member lets either into its log; see [`super::accept`].
 pub fn decode(bytes: &Bytes) -> Result<Request, Fault> {
     let Ok(wire) = internalpb::InternalRaftRequest::decode(bytes.clone()) else {
         if let Some(request) = deep(bytes) {
@@ -126,14 +129,16 @@ pub fn decode(bytes: &Bytes) -> Result<Request, Fault> {
     Ok(Request { id, user: header.username, auth_revision: header.auth_revision, command })
 }
 
-/// Decodes a request of the v2 API whose key or value is not UTF-8. None if the bytes are something else.
+/// Decodes a v2 request whose key or value is not valid UTF-8, replacing the invalid bytes. Returns `None` if the bytes
+/// are not a v2 request.
 fn lossy(bytes: &Bytes) -> Option<internalpb::LegacyRequest> {
     let v2::Entry { id, request, .. } = v2::Entry::decode(bytes)?;
     let v2::Request { method, path, value: val, .. } = request;
     Some(internalpb::LegacyRequest { id, method: method.name().into(), path, val })
 }
 
-/// Decodes a request whose transaction is nested too deep to decode it at once. None if the bytes are something else.
+/// Decodes a log entry whose transaction is nested beyond prost's recursion limit, level by level. Returns `None` if
+/// the bytes are not a transaction request.
 fn deep(bytes: &Bytes) -> Option<Result<Request, Fault>> {
     let wire = internalpb::DeepRequest::decode(bytes.clone()).ok()?;
     // A bare request of the v2 API has its method in this field.
@@ -147,7 +152,7 @@ fn deep(bytes: &Bytes) -> Option<Result<Request, Fault>> {
     }
 }
 
-/// The operation of a request. None if it has no known one.
+/// Converts the operation in an `InternalRaftRequest` to a command. Returns `None` if it has no known operation.
 fn operation(wire: internalpb::InternalRaftRequest) -> Option<Command> {
     if let Some(range) = wire.range {
         Some(Command::Range(kv::range(range)))
@@ -184,7 +189,7 @@ fn operation(wire: internalpb::InternalRaftRequest) -> Option<Command> {
     }
 }
 
-/// Names the fields of a request without a known operation.
+/// Builds the error message for a log entry without a known operation, listing the numbers of its unrecognized fields.
 fn no_operation(bytes: &Bytes) -> String {
     let mut buf = bytes.clone();
     let mut fields = Vec::new();
@@ -220,8 +225,8 @@ fn alarm_to_wire(action: AlarmAction, alarm: Alarm) -> pb::AlarmRequest {
     pb::AlarmRequest { action: action.into(), member_id: alarm.member.0, alarm: kind.into() }
 }
 
-/// None for an action or a type that has no name. etcd commits any number that a client sends, and none of them affects
-/// which requests it applies.
+/// Converts an alarm request to a command, or returns `None` if its action or alarm type is unknown. etcd commits any
+/// number that a client sends, and unknown ones never affect which requests it applies.
 fn alarm_from_wire(wire: &pb::AlarmRequest) -> Option<Command> {
     let action = match pb::alarm_request::AlarmAction::try_from(wire.action).ok()? {
         pb::alarm_request::AlarmAction::Get => AlarmAction::Get,
@@ -236,7 +241,7 @@ fn alarm_from_wire(wire: &pb::AlarmRequest) -> Option<Command> {
     Some(Command::Alarm { action, alarm: Alarm { member: NodeId(wire.member_id), kind } })
 }
 
-/// A member's attributes, in the value of a v2 request.
+/// A member's name and client URLs, in the JSON that etcd 3.5 publishes as the value of a v2 request.
 #[derive(Deserialize)]
 struct AttributesJson {
     #[serde(default)]
@@ -245,7 +250,8 @@ struct AttributesJson {
     client_urls: Option<Vec<String>>,
 }
 
-/// Decodes a request of the v2 API. Servers of etcd 3.5 log such requests for their own needs.
+/// Converts a v2 request from the log. etcd 3.5 uses such requests to set the cluster version and members' attributes,
+/// which become v3 commands. Other valid v2 requests become `Command::Nothing`.
 fn legacy_request(legacy: internalpb::LegacyRequest) -> Result<Request, Fault> {
     let (method, path) = (legacy.method.as_str(), legacy.path.as_str());
     let command = match method {

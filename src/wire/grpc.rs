@@ -1,68 +1,74 @@
-//! gRPC on HTTP/2: the path of a method, the prefix in front of each message, and the windows of a connection.
+//! Low-level details of gRPC over HTTP/2: method paths, the length prefix of messages, and flow-control limits. They
+//! are shared by the parts of the server that handle gRPC bodies without tonic, such as the fast path, the JSON gateway
+//! and the metrics.
 
 use bytes::{Buf as _, Bytes};
 use http::HeaderName;
 
-/// Names the compression of the messages in a body.
+/// The HTTP header that names the compression algorithm of the gRPC messages in a body.
 pub(crate) static COMPRESSION: HeaderName = HeaderName::from_static("grpc-encoding");
 
-/// The largest receive window of a stream.
+/// The maximum HTTP/2 receive window of one stream, in bytes.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 
-/// The receive window of a connection, which is what one can fill that is not read.
+/// The HTTP/2 receive window of a connection. It bounds how many bytes a peer can send on the connection that have not
+/// been read.
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 4 * STREAM_WINDOW_BYTES;
 
-/// The most bytes in the headers of a request.
+/// The maximum total size of a request's HTTP/2 headers, in bytes.
 pub(crate) const HEADERS_BYTES_MAX: usize = 16 << 10;
 
-/// The size of what comes before each message: whether it is compressed, and its length.
+/// The size of the prefix before each gRPC message: one byte for the compression flag, and four for the length.
 pub(crate) const PREFIX_BYTES: usize = 5;
 
-/// The service and the method that a request's path names.
+/// Splits a gRPC request path into its service and method names.
 pub(crate) fn split_path(path: &str) -> (&str, &str) {
     path.strip_prefix('/').unwrap_or(path).rsplit_once('/').unwrap_or((path, ""))
 }
 
-/// An uncompressed message with its prefix.
+/// Returns `message` with the five-byte gRPC prefix of an uncompressed message.
 pub(crate) fn framed(message: &[u8]) -> Bytes {
     [&[0][..], &u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes(), message].concat().into()
 }
 
-/// The message in a body that has exactly one, uncompressed and of at most `bytes_max`. None for any other body.
+/// Strips the gRPC prefix from a body that contains exactly one uncompressed message of at most `bytes_max` bytes.
+/// Returns `None` for any other body.
 pub(crate) fn unframed(mut body: Bytes, bytes_max: usize) -> Option<Bytes> {
     let (compressed, length) = (body.try_get_u8().ok()?, body.try_get_u32().ok()? as usize);
     (compressed == 0 && length == body.len() && length <= bytes_max).then_some(body)
 }
 
-/// Follows the messages of a body through chunks of any size, without keeping them.
+/// Tracks the gRPC message boundaries in an HTTP body that arrives in chunks of any size, without buffering the
+/// messages.
 #[derive(Debug, Default)]
 pub(crate) struct Framing {
     prefix: [u8; PREFIX_BYTES],
-    /// How many bytes of the current message have passed, with its prefix.
+    /// How many bytes of the current gRPC message have been consumed, including its prefix.
     seen: usize,
 }
 
-/// What [`Framing::pass`] has found in a chunk.
+/// The gRPC message boundaries that [`Framing::pass`] found in one chunk of a body.
 #[derive(Debug, Default)]
 pub(crate) struct Passed {
-    /// Of the last prefix that ends in the chunk: whether its message is compressed, and the message's length.
+    /// The compression flag and message length from the last gRPC prefix that was completed in the chunk, if any.
     pub last_prefix: Option<(bool, usize)>,
-    /// How many messages end in the chunk.
+    /// How many gRPC messages were completed in the chunk.
     pub messages: u64,
 }
 
 impl Framing {
-    /// Whether a message has begun and not ended.
+    /// Returns whether the body so far ends in the middle of a gRPC message or its prefix.
     pub fn is_in_message(&self) -> bool {
         self.seen > 0
     }
 
-    /// Advances by the next chunk of the body.
+    /// Consumes the next chunk of the body, and returns the gRPC message boundaries found in it.
     pub fn pass(&mut self, chunk: &[u8]) -> Passed {
         self.visit(chunk, |_, _| {})
     }
 
-    /// Like [`Self::pass`], but calls `on_piece` with each piece of a message, and whether it is the last of that message.
+    /// Consumes the next chunk like [`Self::pass`], and calls `on_piece` with each part of a message in it, without the
+    /// prefix. The callback's flag is `true` for the last part of a message.
     pub fn visit(&mut self, mut chunk: &[u8], mut on_piece: impl FnMut(&[u8], bool)) -> Passed {
         let mut passed = Passed::default();
         while !chunk.is_empty() {

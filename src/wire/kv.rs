@@ -1,8 +1,9 @@
-//! Converts requests of etcd's KV and Watch services to Kontiki's own and back, and watch frames to responses.
+//! Converts the protobuf requests of etcd's KV and Watch services to Kontiki's own types, and watch frames to protobuf
+//! responses, for the API.
 //!
-//! Requests are converted both ways, because the log holds them, too. A number that etcd's enums do not have is read as
-//! etcd treats it: an unknown order as none, an unknown sort target as [`SortTarget::Unknown`], an unknown comparison
-//! as [`CompareResult::Unknown`].
+//! KV requests are also converted back, because the log stores them as protobuf. Enum numbers that etcd does not define
+//! are preserved as unknown: a sort order or sort target as [`SortTarget::Unknown`], and a comparison operator as
+//! [`CompareResult::Unknown`].
 
 use super::{
     RawKeyValue,
@@ -18,7 +19,8 @@ use crate::{
     watch::{Create, Frame, WatchEvent, WatchId, WatchRequest},
 };
 
-/// The number that is written for a comparison, a target or a sort target that etcd does not know.
+/// The enum number that is encoded for an `Unknown` comparison operator, compare target or sort target. etcd defines no
+/// value with this number.
 const UNKNOWN: i32 = 99;
 
 /// Converts etcd's range request to Kontiki's.
@@ -29,7 +31,7 @@ pub fn range(request: pb::RangeRequest) -> RangeRequest {
         range_request::SortOrder::Descend => SortOrder::Descend,
     };
     let sort_target = match range_request::SortTarget::try_from(request.sort_target) {
-        // An unknown order is refused like an unknown target.
+        // An unknown sort order is rejected like an unknown sort target.
         _ if range_request::SortOrder::try_from(request.sort_order).is_err() => SortTarget::Unknown,
         Ok(range_request::SortTarget::Key) => SortTarget::Key,
         Ok(range_request::SortTarget::Version) => SortTarget::Version,
@@ -179,7 +181,8 @@ fn compare(compare: pb::Compare) -> Compare {
     }
 }
 
-/// An operand of another kind than the target counts as 0 or empty.
+/// Combines a comparison's target field and its operand. As in etcd, an operand of another type than the target counts
+/// as 0 or empty.
 fn operand(target: Option<compare::CompareTarget>, union: Option<compare::TargetUnion>) -> CompareTarget {
     use compare::{CompareTarget as Target, TargetUnion as Union};
     match (target, union) {
@@ -223,7 +226,8 @@ fn compare_to_wire(compare: &Compare) -> pb::Compare {
     }
 }
 
-/// Converts a client's request on a watch stream. None for an empty request, which etcd ignores.
+/// Converts a client's request on a watch stream to Kontiki's type. Returns `None` for an empty request, which etcd
+/// ignores.
 pub fn watch_request(request: pb::WatchRequest) -> Option<WatchRequest> {
     Some(match request.request_union? {
         watch_request::RequestUnion::CreateRequest(request) => WatchRequest::Create(watch_create(request)),
@@ -254,7 +258,8 @@ fn watch_create(request: pb::WatchCreateRequest) -> Create {
     }
 }
 
-/// Converts a frame to a response. The frame's revision replaces the one in `header`.
+/// Converts a watch frame, one message of a watch stream, to etcd's `WatchResponse`. The frame's revision replaces the
+/// one in `header`.
 pub fn watch_response(frame: Frame, header: pb::ResponseHeader) -> pb::WatchResponse {
     pb::WatchResponse {
         header: Some(pb::ResponseHeader { revision: frame.revision.0, ..header }),
@@ -268,7 +273,8 @@ pub fn watch_response(frame: Frame, header: pb::ResponseHeader) -> pb::WatchResp
     }
 }
 
-/// Splits a response into fragments of less than `limit` bytes. One event alone may be larger.
+/// Splits a watch response into fragments with less than `limit` bytes of events each. A fragment with a single event
+/// may be larger.
 pub(crate) fn watch_fragments(mut response: pb::WatchResponse, limit: usize) -> Vec<pb::WatchResponse> {
     let mut parts = crate::watch::runs(
         std::mem::take(&mut response.events),

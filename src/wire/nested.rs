@@ -1,8 +1,8 @@
-//! Nested transactions, decoded level by level.
+//! Decodes deeply nested transactions level by level, for the gRPC codec and for log entries.
 //!
-//! The generated code stops at 100 nested messages. That allows 49 levels of transactions in a client's request. In the
-//! log it allows one level less, because the log has one more message around them. etcd allows more. Here each level is
-//! decoded by itself, so clients' requests and the log have the same limit, [`TXN_LEVELS_MAX`].
+//! prost's generated code stops at 100 nested messages. That allows 49 levels of transactions in a client's request,
+//! and one less in the log, where another message wraps them. etcd allows more. Here each level is decoded separately,
+//! so clients' requests and the log have the same limit, [`TXN_LEVELS_MAX`].
 
 use bytes::Bytes;
 use prost::{DecodeError, Message as _};
@@ -13,25 +13,26 @@ use super::{
     internalpb::{TxnLevel, TxnLevelOp, txn_level_op::Request as Part},
 };
 
-/// How many levels of transactions may be nested, including the outermost. With its default `--max-txn-ops`, etcd
-/// allows no more: each level but the innermost takes one operation of 128. A higher `--max-txn-ops` does not allow
-/// more levels here.
+/// The maximum nesting depth of a transaction, counting the outermost one. This is etcd's limit with the default
+/// `--max-txn-ops` of 128, since each level but the innermost uses one operation. A higher `--max-txn-ops` does not
+/// raise the limit in Kontiki.
 pub const TXN_LEVELS_MAX: usize = 129;
 
-/// Why bytes are not a transaction that can be decoded.
+/// The error from decoding a protobuf transaction request.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum TxnError {
-    /// They are not a transaction.
+    /// The bytes are not a valid protobuf `TxnRequest`.
     #[error(transparent)]
     Malformed(#[from] DecodeError),
-    /// It has more than [`TXN_LEVELS_MAX`] levels.
+    /// The transaction is nested more than [`TXN_LEVELS_MAX`] levels deep.
     #[error("transaction is nested more than {} levels deep", TXN_LEVELS_MAX)]
     TooDeep,
 }
 
-/// Decodes a transaction.
+/// Decodes a protobuf `TxnRequest` that is nested up to [`TXN_LEVELS_MAX`] levels deep, which is beyond prost's own
+/// recursion limit.
 pub fn decode_txn(bytes: Bytes) -> Result<pb::TxnRequest, TxnError> {
-    // Nearly all transactions can be decoded at once.
+    // Nearly all transactions are within prost's recursion limit.
     pb::TxnRequest::decode(bytes.clone()).or_else(|_| level(bytes, TXN_LEVELS_MAX))
 }
 

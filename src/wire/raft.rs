@@ -1,12 +1,13 @@
-//! Converts raft's types to etcd's encoding of them and back. The log, snapshots and links to peers share it.
+//! Converts Kontiki's Raft types to and from etcd's protobuf encoding. The WAL, snapshots and the peer transport all
+//! use it.
 //!
-//! Encoding never fails. Decoding takes bytes from a disk or a peer, and refuses what raft can't work with: unknown
-//! kinds, numbers so large that the next one would overflow, entries that are not consecutive. An entry, a hard state
-//! or a change that etcd wrote is encoded to the same bytes again.
+//! Encoding never fails. Decoding takes bytes from a disk or a peer, and rejects what Raft can't work with: unknown
+//! types, numbers so large that incrementing them could overflow, and entries that are not consecutive. An entry, hard
+//! state or configuration change that etcd wrote is encoded to the same bytes again.
 //!
-//! Left out: fields of raft 3.6 (`vote`, `responses`), which only local messages use. Also left out is the empty
-//! snapshot that etcd 3.5 writes into every message. etcd's readers treat a missing snapshot as an empty one, and so
-//! does this one.
+//! The fields `vote` and `responses` of raft 3.6 are omitted, since only local messages use them. So is the empty
+//! snapshot that etcd 3.5 writes into every message: both etcd and this module treat a missing snapshot as an empty
+//! one.
 
 use std::collections::BTreeSet;
 
@@ -21,46 +22,46 @@ use crate::{
     types::{Index, NodeId, Term},
 };
 
-/// Larger terms and indices are refused, so that adding to one never overflows.
+/// The largest Raft term or index that decoding accepts, so that adding to one never overflows.
 pub const NUMBER_MAX: u64 = 1 << 62;
 
-/// Why bytes can't be decoded.
+/// The error from decoding a Raft message, entry or snapshot in etcd's protobuf encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum WireError {
-    /// They are not a protobuf message of this kind.
+    /// The bytes are not a valid protobuf message of the expected type.
     #[error("malformed: {0}")]
     Malformed(#[from] prost::DecodeError),
-    /// A type that is not known here.
+    /// An enum field, such as the message type or entry type, has a value that Kontiki does not know.
     #[error("unknown {what} {value}")]
     Unknown {
-        /// Which type it is.
+        /// The name of the field with the unknown value, such as "entry type".
         what: &'static str,
         /// The unrecognized value on the wire.
         value: u64,
     },
-    /// A message that a member only sends to itself. If it comes from a peer, etcd drops it silently.
+    /// The message has a type that a member only sends to itself. etcd silently drops such a message from a peer.
     #[error("unexpected local message type {0}")]
     Local(u64),
     /// A term or index above [`NUMBER_MAX`].
     #[error("{what} {value} is out of range")]
     OutOfRange {
-        /// Term or index.
+        /// Which kind of number is too large: "term" or "index".
         what: &'static str,
-        /// The number.
+        /// The term or index that exceeds the limit.
         value: u64,
     },
-    /// The entries of an append do not follow `prev` without a gap.
+    /// The entries of an append message are not consecutive, or do not start right after its previous index.
     #[error("found entry {found}, expected {expected}")]
     Gap {
-        /// The index that should come next.
+        /// The index that the next entry should have had.
         expected: Index,
-        /// The index that came instead.
+        /// The index that the entry actually had.
         found: Index,
     },
-    /// A configuration that contradicts itself.
+    /// The sets of voters and learners in a Raft configuration are inconsistent.
     #[error("invalid configuration: {0}")]
     Configuration(#[from] ConfigError),
-    /// A part is missing without which the message has no meaning.
+    /// The message lacks the named part, without which it has no meaning.
     #[error("{0} is missing")]
     Missing(&'static str),
 }
@@ -69,11 +70,11 @@ const ENTRY_NORMAL: u64 = raftpb::EntryType::EntryNormal as u64;
 const ENTRY_CHANGE: u64 = raftpb::EntryType::EntryConfChange as u64;
 const ENTRY_CHANGE_V2: u64 = raftpb::EntryType::EntryConfChangeV2 as u64;
 
-/// Kontiki's own message type: proposals for the leader of one term. etcd and older releases ignore it. They would forward
-/// a `MsgProp` to a later leader.
+/// Kontiki's own Raft message type for a proposal that only the leader of the message's term may accept. etcd and older
+/// releases ignore it, whereas they would forward a `MsgProp` to a later leader.
 const MSG_BOUND_PROP: u64 = 100;
 
-/// The context of a vote after a leader has handed over its leadership. The text is etcd's.
+/// The context that marks a vote request as part of a leadership transfer. The text is etcd's.
 const CONTEXT_TRANSFER: &[u8] = b"CampaignTransfer";
 
 fn term(value: u64) -> Result<Term, WireError> {
@@ -90,12 +91,12 @@ fn index(value: u64) -> Result<Index, WireError> {
     Ok(Index(value))
 }
 
-/// etcd leaves out a bytes field that is empty.
+/// Returns `None` for empty `bytes`, because etcd omits an empty protobuf bytes field.
 fn optional(bytes: &Bytes) -> Option<Bytes> {
     (!bytes.is_empty()).then(|| bytes.clone())
 }
 
-/// A payload's type and data fields.
+/// Returns the `type` and `data` fields of the `raftpb.Entry` that encodes `payload`.
 fn payload_to_wire(payload: &Payload) -> (u64, Option<Bytes>) {
     match payload {
         Payload::Empty => (ENTRY_NORMAL, None),
@@ -137,7 +138,7 @@ fn step_from_wire(kind: u64, node: u64) -> Result<ChangeStep, WireError> {
     Ok(ChangeStep { kind, node: NodeId(node) })
 }
 
-/// A change's entry type (1 or 2) and its encoding as `ConfChange` or `ConfChangeV2`.
+/// Encodes a configuration change. Returns its entry type and data: 1 with a `ConfChange`, or 2 with a `ConfChangeV2`.
 pub fn encode_change(change: &Change) -> (u64, Bytes) {
     match change {
         Change::Single { id, step, context } => {
@@ -169,7 +170,8 @@ pub fn encode_change(change: &Change) -> (u64, Bytes) {
     }
 }
 
-/// Decodes the data of an entry of type 1 or 2.
+/// Decodes the configuration change in an entry's `data`: a `ConfChange` if `entry_type` is 1, and otherwise a
+/// `ConfChangeV2`.
 pub fn decode_change(entry_type: u64, data: Bytes) -> Result<Change, WireError> {
     if entry_type == ENTRY_CHANGE {
         let wire = raftpb::ConfChange::decode(data)?;
@@ -278,7 +280,7 @@ impl TryFrom<raftpb::Snapshot> for Snapshot {
     }
 }
 
-/// A snapshot's record in the log. As in etcd, the one before the first entry has no configuration.
+/// Builds the WAL record for a snapshot. As in etcd, the initial record at index 0 has no configuration.
 impl From<&SnapshotMeta> for walpb::Snapshot {
     fn from(meta: &SnapshotMeta) -> Self {
         let first = meta.last.index.0 == 0;
@@ -290,7 +292,7 @@ impl From<&SnapshotMeta> for walpb::Snapshot {
     }
 }
 
-/// A record of etcd before 3.5 has no configuration. It is read as an empty one.
+/// Reads a snapshot's WAL record. A record from etcd before 3.5 has no configuration, which is read as an empty one.
 impl TryFrom<walpb::Snapshot> for SnapshotMeta {
     type Error = WireError;
 
@@ -300,17 +302,17 @@ impl TryFrom<walpb::Snapshot> for SnapshotMeta {
     }
 }
 
-/// Encodes an entry as the log and the short frames of peer streams hold it.
+/// Encodes an entry as a `raftpb.Entry`, the form used in the WAL and in the compact append frames of peer streams.
 pub fn encode_entry(entry: &Entry) -> Vec<u8> {
     raftpb::Entry::from(entry).encode_to_vec()
 }
 
-/// Decodes an entry. If `bytes` is a `Bytes`, the command shares its buffer.
+/// Decodes a `raftpb.Entry`. If `bytes` is a `Bytes`, the entry's payload shares its buffer without copying.
 pub fn decode_entry(bytes: impl bytes::Buf) -> Result<Entry, WireError> {
     raftpb::Entry::decode(bytes)?.try_into()
 }
 
-/// Encodes a message as peers exchange it.
+/// Encodes a Raft message as the `raftpb.Message` that peers exchange.
 pub fn encode_message(message: &Message) -> Vec<u8> {
     raftpb::Message::from(message).encode_to_vec()
 }
@@ -328,7 +330,8 @@ impl From<&Message> for raftpb::Message {
     }
 }
 
-/// Fills `wire` with the fields of the body.
+/// Completes the protobuf message `wire`, which already has its sender, recipient and term, with the type and fields of
+/// `body`.
 fn body_to_wire(body: &Body, wire: raftpb::Message) -> raftpb::Message {
     use raftpb::MessageType as T;
     let proposal = if wire.term == 0 { T::MsgProp as u64 } else { MSG_BOUND_PROP };
@@ -392,7 +395,7 @@ fn body_to_wire(body: &Body, wire: raftpb::Message) -> raftpb::Message {
     }
 }
 
-/// Read-index requests and answers carry their id as the data of an entry.
+/// Wraps a read-index request's `context` in an entry, which is how etcd's read-index requests and responses carry it.
 fn context_entry(context: &Bytes) -> raftpb::Entry {
     raftpb::Entry { data: optional(context), ..Default::default() }
 }
@@ -470,7 +473,7 @@ fn body_from_wire(wire: raftpb::Message) -> Result<Body, WireError> {
     }
 }
 
-/// Decodes the entries of an append. They must follow `prev` without a gap.
+/// Decodes the entries of an append message, checking that their indexes follow `prev` without a gap.
 fn following(prev: Index, entries: Vec<raftpb::Entry>) -> Result<Vec<Entry>, WireError> {
     let mut expected = prev;
     let mut out = Vec::with_capacity(entries.len());

@@ -1,4 +1,5 @@
-//! Decodes and encodes what etcd sent (`tests/fixtures/disk`), and every kind of message.
+//! Tests the protobuf encoding of Raft messages: round trips of messages captured from etcd (`tests/fixtures/disk`) and
+//! of every message type, and the rejection of invalid ones.
 
 #![allow(clippy::disallowed_methods, reason = "fixtures are read from the repository")]
 

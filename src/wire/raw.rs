@@ -1,4 +1,5 @@
-//! A key-value that stays encoded: stored bytes are copied into responses, never decoded and encoded again.
+//! Defines [`RawKeyValue`], which replaces `mvccpb.KeyValue` in the generated messages. It keeps the key-value encoded,
+//! so that stored bytes are copied into responses without being decoded and encoded again.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::{
@@ -11,7 +12,7 @@ use crate::{
     types::KeyValue,
 };
 
-/// A `mvccpb.KeyValue` in its encoded form. As a message it encodes to just its bytes.
+/// A `mvccpb.KeyValue` kept in its encoded form. As a protobuf message, it encodes to exactly those bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RawKeyValue(pub Bytes);
 
@@ -32,7 +33,7 @@ impl Message for RawKeyValue {
         buf.put_slice(&self.0);
     }
 
-    // Encodes each field again as it comes, so that this holds the bytes that were read.
+    // Re-encodes each field as prost passes it in, which reassembles the bytes that were read.
     fn merge_field(
         &mut self,
         tag: u32,

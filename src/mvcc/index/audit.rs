@@ -1,4 +1,5 @@
-//! Compares a store's index with one that was just loaded from the same rows.
+//! Checks a running store's key index against one freshly loaded from the same backend rows. It is built only with the
+//! `internals` feature, for the simulator to find errors in the incrementally maintained state.
 
 use std::sync::atomic::Ordering;
 
@@ -13,11 +14,12 @@ use crate::{
     types::Revision,
 };
 
-/// At so many of the latest revisions the counts of keys are compared.
+/// How many of the latest revisions the audit verifies the index's cached key counts at.
 const COUNTED_REVISIONS: usize = 16;
 
 impl<T: Tables> Store<T> {
-    /// Panics if this store differs from a `fresh` one. All that was written must be published.
+    /// Panics if this store's in-memory state differs from that of `fresh`, which was just loaded from the same backend
+    /// rows. All writes must have been published.
     pub(crate) fn audit(&self, fresh: &Store<impl Tables>) -> Result<(), Fault> {
         let is_compacted = fresh.compaction_finished() == fresh.compacted();
         assert_eq!(
@@ -42,7 +44,8 @@ impl<T: Tables> Store<T> {
         Ok(())
     }
 
-    /// Panics unless the sizes that a walk over the index reports are those of the rows.
+    /// Panics unless the revision count and total size that a [`Walk`] over the key index reports match the backend
+    /// rows.
     fn audit_survey(&self) -> Result<(), Fault> {
         let (mut walk, mut reported) = (Walk::under(b""), Sizes::default());
         while walk.step(self, |key| reported += key.sizes) {}
@@ -61,7 +64,9 @@ impl<T: Tables> Store<T> {
 }
 
 impl KeyIndex {
-    /// A compaction removes revisions from the index before their rows, so until it has finished only visible ones count.
+    /// Panics if the entries of this index differ from those of `fresh`. A compaction removes revisions from the index
+    /// before it deletes their rows, so unless it has finished (`is_compacted`), only revisions visible to readers are
+    /// compared.
     fn audit_entries(&self, fresh: &Self, is_compacted: bool) {
         let describe = |entry: &Entry| {
             let visible: Vec<_> = entry.visible(fresh.compacted, fresh.published).collect();

@@ -1,4 +1,5 @@
-//! A key in the index: its newest state, and the revisions before it.
+//! The entries of the key index. An entry holds one key's newest state and the list of its older revisions, and
+//! implements reading at a revision and compaction for that key.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -7,7 +8,8 @@ use bytes::Bytes;
 use super::Size;
 use crate::types::{LeaseId, Revision, SubRevision};
 
-/// A revision of a key that is not its newest.
+/// The key index's record of one stored revision of a key, enough to find its backend row. An entry keeps one for each
+/// revision older than its newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::mvcc) struct Older {
     pub main: i64,
@@ -21,17 +23,18 @@ impl Older {
         SubRevision { main: Revision(self.main), sub: self.sub.into() }
     }
 
-    /// The key of its row.
+    /// Returns the backend key of this revision's row.
     pub fn key(&self) -> Vec<u8> {
         self.at().to_key(self.tombstone)
     }
 }
 
-/// The older revisions of a key. The list is boxed as a whole, so that a key without any pays for one pointer only.
+/// The older revisions of a key, oldest first. The list is boxed as a whole, so that a key without any pays for one
+/// pointer only.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Past(pub Vec<Older>);
 
-/// A key and its newest state.
+/// One key in the key index, with its newest state, its cached value if any, and its older revisions.
 #[derive(Debug)]
 pub(in crate::mvcc) struct Entry {
     pub(super) key: Box<[u8]>,
@@ -44,11 +47,11 @@ pub(in crate::mvcc) struct Entry {
     pub(super) sub: u32,
     pub(super) tombstone: bool,
     pub(super) size: Size,
-    // Readers set this. The sweep that removes unread values clears it.
+    // Whether the value was read recently. Readers set this, and the cache eviction sweep clears it.
     pub(super) hot: AtomicBool,
 }
 
-/// The new state of a key.
+/// The state of a key after a put or deletion, which becomes the newest state in the key's index entry.
 #[derive(Clone, Debug)]
 pub(in crate::mvcc) struct Head {
     pub main: Revision,
@@ -58,7 +61,7 @@ pub(in crate::mvcc) struct Head {
     pub version: i64,
     pub lease: LeaseId,
     pub size: Size,
-    /// The stored bytes, if the index may keep them.
+    /// The encoded key-value, if it is offered to the index's value cache.
     pub bytes: Option<Bytes>,
 }
 
@@ -77,24 +80,26 @@ impl Head {
     }
 }
 
-/// What a compaction has removed from the index.
+/// The revisions and keys that a compaction has removed from the key index, and must still remove from the backend.
 #[derive(Default)]
 pub(in crate::mvcc) struct Removed {
     pub rows: Vec<Older>,
-    /// The keys that have no revision left up to the compaction's, each with the tombstone that was its last.
+    /// The deleted keys whose tombstone the compaction removed, each with that tombstone's revision. They have no
+    /// revision left at or below the compact revision.
     pub keys: Vec<(SubRevision, Box<[u8]>)>,
 }
 
-/// The key has this revision already, or a newer one.
+/// The error for adding a revision to the key index when the key already has that revision or a newer one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::mvcc) struct NotNewer;
 
-/// The state of a key that a reader sees.
+/// The state of a key that is visible to a reader at a given revision.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::mvcc) enum Seen<'a> {
-    /// Its newest state.
+    /// The reader sees the key's newest state, which the index entry holds.
     Head(&'a Entry),
-    /// An older state, whose bytes are in the tables.
+    /// The reader sees an older state, given by its revision and stored size. Its key-value must be read from the
+    /// backend.
     Older(SubRevision, Size),
 }
 
@@ -128,18 +133,19 @@ impl Entry {
         LeaseId(self.lease)
     }
 
-    /// The stored bytes, if they are in memory.
+    /// Returns the key's newest encoded key-value, if it is cached.
     pub(in crate::mvcc) fn bytes(&self) -> Option<&Bytes> {
         self.bytes.as_ref()
     }
 
-    /// Marks the value as read, so that the next sweep keeps it. Returns whether it was read before, since the last sweep.
+    /// Marks the key's value as read, so that the next cache eviction sweep keeps it. Returns whether it had already
+    /// been read since the last sweep.
     pub(in crate::mvcc) fn touch(&self) -> bool {
-        // Look first: if all readers of one key wrote to it, they would compete for its cache line.
+        // Load before swapping: if all readers of one key wrote the flag, they would contend for its cache line.
         self.hot.load(Ordering::Relaxed) || self.hot.swap(true, Ordering::Relaxed)
     }
 
-    /// The state that a reader at `revision` sees. None if the key did not exist.
+    /// Returns the state of the key at `revision`, or `None` if the key did not exist then.
     pub(in crate::mvcc) fn seen(&self, revision: Revision) -> Option<Seen<'_>> {
         if self.main <= revision.0 {
             return (!self.tombstone).then_some(Seen::Head(self));
@@ -149,7 +155,8 @@ impl Entry {
         (!older.tombstone).then_some(Seen::Older(older.at(), older.size))
     }
 
-    /// The state just before the change `sub` of `revision`.
+    /// Returns the state of the key just before sub-revision `sub` of `revision`, or `None` if the key did not exist
+    /// then.
     pub(in crate::mvcc) fn seen_before(&self, revision: Revision, sub: u32) -> Option<Seen<'_>> {
         if (self.main, self.sub) < (revision.0, sub) {
             return self.seen(revision);
@@ -163,7 +170,8 @@ impl Entry {
         self.size
     }
 
-    /// The revisions up to `now` that a compaction to `compacted` keeps, the newest first, and whether each is a tombstone.
+    /// Returns the key's revisions up to `now` that survive a compaction to `compacted`, newest first. The flag marks
+    /// tombstones.
     pub(in crate::mvcc) fn visible(
         &self,
         compacted: Revision,
@@ -177,7 +185,8 @@ impl Entry {
         kept.filter(move |old| !old.tombstone || old.main >= compacted.0).map(|old| (old.at(), old.tombstone))
     }
 
-    /// The stored bytes of the newest state, and the number and the stored bytes of the revisions before it.
+    /// Returns the stored size of the key's newest revision, the number of its older revisions, and their total stored
+    /// size. Sizes are in bytes.
     pub(in crate::mvcc) fn sizes(&self) -> (u64, u64, u64) {
         let older = self.past.as_ref().map_or(&[][..], |past| &past.0);
         (self.size.bytes(), older.len() as u64, older.iter().map(|old| old.size.bytes()).sum())
@@ -230,20 +239,21 @@ impl Entry {
         entry
     }
 
-    /// All revisions of the key, in order.
+    /// Returns all revisions of the key, oldest first, including the newest.
     pub(in crate::mvcc) fn revisions(&self) -> impl DoubleEndedIterator<Item = Older> {
         self.past.iter().flat_map(|past| &past.0).copied().chain([self.as_older()])
     }
 
-    /// Whether a compaction may find something to remove.
+    /// Returns whether the key is deleted or has older revisions, so that a compaction may find something to remove.
     pub(super) fn has_history(&self) -> bool {
         self.tombstone || self.past.is_some()
     }
 
-    /// Removes what no reader at `at` or later can see, at most `max` revisions, and adds them to `gone` and their bytes to `freed`.
+    /// Removes at most `max` of the key's revisions that no reader at `at` or later can see. Adds them to `gone`, and
+    /// the quota bytes of those that are not tombstones to `freed`.
     ///
-    /// A tombstone below `at` is removed last, so that a crash in between never brings back what it hides. A tombstone
-    /// exactly at `at` stays, because a watch that starts there must receive it (etcd since 3.5.16).
+    /// A tombstone below `at` is removed last, so that a crash in between never brings back the value it hides. A
+    /// tombstone exactly at `at` stays, because a watch that starts there must receive it (etcd since 3.5.16).
     pub(super) fn compact(
         &mut self,
         at: Revision,
@@ -303,8 +313,8 @@ impl Entry {
 
 pub(super) enum Compacted {
     Done,
-    /// The key has more revisions to remove.
+    /// The limit on removed revisions was reached, and the key has more to remove.
     Partly,
-    /// The key has no revision left.
+    /// The key has no revision left, so its entry must be removed from the index.
     Gone,
 }

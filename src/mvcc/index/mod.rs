@@ -1,15 +1,16 @@
-//! The index: every key that has a revision, in order, with its newest state.
+//! The in-memory key index: every key that has a stored revision, in order, with its newest state (the head) and its
+//! older revisions. The store uses it to find the backend rows for reads, writes and compactions.
 //!
-//! Keys are in the leaves of a B+ tree (`tree`), which costs about 120 bytes per key besides the key itself. An entry may
-//! also hold its key's value: the index is the cache of values.
+//! Keys are in the leaves of a B+ tree (`tree`), which costs about 120 bytes per key besides the key itself. An entry
+//! may also hold its key's newest value, so the index doubles as the value cache.
 //!
 //! ```text
 //!   [a, b, c]
 //!       └─ head 7.0: created 4, version 3, lease 0, bytes     older: 4.0, 6.1
 //! ```
 //!
-//! The writer changes heads in place before they are published. So a reader looks for the newest revision that is not
-//! above its own.
+//! The writer updates heads in place before they are published, so a reader looks for the newest revision that is not
+//! above the one it reads at.
 
 #[cfg(feature = "internals")]
 mod audit;
@@ -39,26 +40,29 @@ pub(crate) use quotas::{Amount, Quota, QuotaLimits, RESERVE_PART};
 pub(super) use saved::Loader;
 pub(super) use size::Size;
 
-/// All keys. See the module.
+/// The in-memory index of all keys and their revisions. It also caches the newest values, and tracks the usage of
+/// prefix quotas.
 #[derive(Debug)]
 pub(super) struct KeyIndex {
     root: Node,
-    /// Bytes of the values in memory.
+    /// The memory used by cached values, in bytes.
     held: usize,
-    /// A value that nobody has read is kept only while all values in memory take at most this many bytes.
+    /// A value that has not been read is cached only while all cached values total at most this many bytes.
     unread_max: usize,
-    /// Where the next sweep for unread values begins.
+    /// The key at which the next cache eviction sweep resumes, like the hand of the CLOCK algorithm.
     hand: Box<[u8]>,
     /// The newest revision that readers see.
     pub(super) published: Revision,
-    /// The compaction that readers see; -1 for none.
+    /// The compact revision that readers see; -1 if the store was never compacted.
     pub(super) compacted: Revision,
     pub(super) quotas: Quotas,
-    /// How many revisions of keys were added, apart from those of a saved index.
+    /// How many key revisions have been added to the index, not counting those loaded from a saved index. Used to
+    /// decide when to save the index again.
     pub(super) changes: u64,
 }
 
-/// What a value takes in memory. The allocator rounds its size up, and `Bytes` allocates a counter.
+/// Estimates the memory that a cached value uses, in bytes. The allocator rounds its size up, and `Bytes` allocates a
+/// reference count.
 fn weight(bytes: Option<&Bytes>) -> usize {
     bytes.map_or(0, |bytes| bytes.len() + bytes.len() / 8 + 32)
 }
@@ -77,12 +81,12 @@ impl KeyIndex {
         }
     }
 
-    /// Bytes of the values in memory.
+    /// Returns the memory used by cached values, in bytes.
     pub(super) fn held(&self) -> usize {
         self.held
     }
 
-    /// Whether a value of this size would be kept although nobody has read it.
+    /// Returns whether the cache would accept a value of `bytes` bytes that has not been read yet.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
         self.held + bytes <= self.unread_max
     }
@@ -91,23 +95,24 @@ impl KeyIndex {
         self.root.get(key)
     }
 
-    /// How many keys exist, published or not.
+    /// Returns the number of live keys, including unpublished changes.
     pub(super) fn keys(&self) -> usize {
         self.root.keys()
     }
 
-    /// The entries from `start` on, in order.
+    /// Iterates over the index entries in key order, from the key `start` on. Deleted keys are included.
     pub(super) fn from(&self, start: &[u8]) -> Entries<'_> {
         self.root.from(start, None)
     }
 
-    /// Like [`Self::from`], for a reader of `revision`: most entries of deleted keys are skipped, at no cost.
+    /// Iterates over the index entries from the key `start` on, skipping subtrees that have no live key at `revision`.
+    /// Some entries of deleted keys may still be returned.
     pub(super) fn live_from(&self, start: &[u8], revision: Revision) -> Entries<'_> {
         self.root.from(start, Some(revision))
     }
 
-    /// Counts the keys from `start` on, and before `end`, that exist at `revision`. At a recent revision that takes
-    /// logarithmic time. Else it stops after about `visits` entries, and also returns the key to go on with.
+    /// Counts the keys in `[start, end)` that exist at `revision`, in logarithmic time if the revision is recent.
+    /// Otherwise it may stop after about `visits` entries, and then also returns the key at which to resume.
     pub(super) fn count(
         &self,
         start: &[u8],
@@ -123,8 +128,8 @@ impl KeyIndex {
         (count.keys, next)
     }
 
-    /// Makes `head` the newest state of `key`. Its bytes are kept if there is room, or if the key was read lately. So a
-    /// client that writes much that nobody reads does not fill the memory.
+    /// Makes `head` the newest state of `key`. The value is cached only if the cache has capacity or the key was read
+    /// recently, so that writes that nobody reads do not fill the memory.
     pub(super) fn push(&mut self, key: &[u8], head: Head) -> Result<(), NotNewer> {
         let room = self.has_room(weight(head.bytes.as_ref()));
         self.changes += 1;
@@ -139,8 +144,9 @@ impl KeyIndex {
         })
     }
 
-    /// Deletes the keys of `range` in one leaf, from `start` on. `tombstone` returns the place in `main` and the size of each
-    /// one's tombstone. Returns the key to go on with.
+    /// Deletes, at revision `main`, the keys of `range` from `start` to the end of one leaf. `tombstone` is called for
+    /// each key, and returns the sub-revision and stored size of its tombstone. Returns the key at which to resume, or
+    /// `None` at the end of the range.
     pub(super) fn delete(
         &mut self,
         range: &KeyRange,
@@ -171,7 +177,7 @@ impl KeyIndex {
         next.filter(|next| !past_end(range, next))
     }
 
-    /// Keeps a value that was read from the tables, if it is still the key's newest.
+    /// Caches a value that was read from the backend, if `at` is still the key's newest revision.
     pub(super) fn warm(&mut self, key: &[u8], at: SubRevision, bytes: Bytes) {
         let Some(entry) = self.root.get_mut(key) else { return };
         if entry.at() == at && entry.bytes.is_none() && !entry.tombstone {
@@ -181,8 +187,8 @@ impl KeyIndex {
         }
     }
 
-    /// Removes values from memory that nobody has read since the last sweep. Stops when at most `max` bytes are left,
-    /// or after about `visits` entries. Returns whether more than `max` bytes are left.
+    /// Evicts cached values that have not been read since the previous sweep. Stops when the cache holds at most `max`
+    /// bytes, or after about `visits` entries. Returns whether it still holds more than `max` bytes.
     pub(super) fn cool(&mut self, max: usize, visits: usize) -> bool {
         let Self { root, held, hand, .. } = self;
         let mut visited = 0;
@@ -200,8 +206,9 @@ impl KeyIndex {
         *held > max
     }
 
-    /// Removes what a compaction to `at` hides, from the key `start` on. Stops after `max` revisions or about `visits`
-    /// keys. Returns the key to go on with, or None at the end.
+    /// Removes the revisions that a compaction to `at` makes invisible, from the key `start` on, and adds them to
+    /// `gone`. Stops once `gone` has `max` revisions, or after about `visits` keys. Returns the key at which to resume,
+    /// or `None` at the end.
     pub(super) fn compact(
         &mut self,
         start: &[u8],
@@ -216,7 +223,7 @@ impl KeyIndex {
             let mut stopped = None;
             let mut keep = |entry: &mut Entry| {
                 visited += 1;
-                // To compare a key costs a cache miss, and most have no history.
+                // Check for history first: comparing a key costs a cache miss, and most keys have no history.
                 if !entry.has_history() || stopped.is_some() || entry.key < next {
                     return true;
                 }

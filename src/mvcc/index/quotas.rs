@@ -1,4 +1,5 @@
-//! The quotas of prefixes, and what each prefix takes. The index keeps that up to date with each change.
+//! Tracks the limits and usage of each key prefix that has a quota. The key index updates the usage on every write and
+//! compaction, and the member checks writes against it before proposing them.
 
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -7,23 +8,27 @@ use bytes::Bytes;
 use super::entry::{Entry, Older};
 use crate::types::Revision;
 
-/// What the store's own quota counts for a revision besides its key-value: the key and the header of its row.
+/// The overhead in bytes that quotas count for each revision besides its key-value: the key and the header of its
+/// backend row. The backend size quota counts the same.
 pub(in crate::mvcc) const ROW_BYTES: u64 = 33;
 
-/// Updates of existing keys may exceed the limit of bytes by this part.
+/// Updates of existing keys may exceed a prefix quota's byte limit by a reserve of `limit / RESERVE_PART` bytes.
 pub(crate) const RESERVE_PART: u64 = 40;
 
-/// Beyond that reserve, the updates of one key may add so many times its size. To delete a Pod takes up to six, and it grows meanwhile.
+/// After a prefix quota's reserve for updates is used up, updates of one key may still add this multiple of the key's
+/// size, so that clean-up can finish. Deleting a Kubernetes Pod takes up to six updates, and the Pod grows meanwhile.
 const KEY_CLEAN_UP_TIMES: u64 = 10;
 
 impl Older {
-    /// What a quota counts for this revision. The row of a tombstone has one byte more.
+    /// Returns the bytes that a quota counts for this revision, including row overhead. A tombstone's row key is one
+    /// byte longer.
     pub(super) fn stored_bytes(&self) -> u64 {
         ROW_BYTES + u64::from(self.tombstone) + self.size.bytes()
     }
 }
 
-/// Keys that exist, and the bytes of their revisions as the store's own quota counts them.
+/// An amount of prefix quota usage: a number of live keys, and the bytes of stored revisions, counted as for the
+/// backend size quota.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Amount {
     pub keys: u64,
@@ -36,7 +41,7 @@ impl std::ops::AddAssign for Amount {
     }
 }
 
-/// None is no limit.
+/// The limits of a prefix quota, on the number of keys and on their bytes. `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct QuotaLimits {
     pub keys: Option<u64>,
@@ -49,21 +54,24 @@ pub(crate) struct Quota {
     pub used: Amount,
 }
 
-/// A quota, and what is needed to keep its count.
+/// The quota of one prefix, with the bookkeeping needed to keep its usage up to date.
 #[derive(Debug, Default)]
 pub(in crate::mvcc) struct Account {
     pub quota: Quota,
-    /// The bytes of each revision's tombstones. A compaction keeps those of its own revision, for watches. They no longer count
-    /// then, or to delete keys and compact would free too little.
+    /// The bytes of the prefix's tombstones, by revision. They stop counting once a compaction reaches their revision,
+    /// although it keeps those at exactly that revision for watches. Otherwise deleting keys and compacting would free
+    /// too little.
     tombstones: BTreeMap<Revision, u64>,
     /// The bytes of the keys that were deleted while the prefix was beyond its limit, until a compaction frees as much.
     pub deleted_bytes: u64,
-    /// The last revision that was written while the reserve for updates lasted, or before the quota was set.
+    /// The last revision that was written while the prefix was within its byte limit plus the reserve for updates, or
+    /// the revision at which the quota was set. Later updates use up a key's clean-up allowance.
     pub reserve_until: Revision,
 }
 
 impl Account {
-    /// Counts a key of a store that is `compacted` so far.
+    /// Adds a key and its revisions to the quota's usage. `compacted` is the store's compact revision; tombstones up to
+    /// it don't count.
     pub fn add_key(&mut self, entry: &Entry, compacted: Revision) {
         self.quota.used.keys += u64::from(!entry.tombstone);
         entry
@@ -72,7 +80,8 @@ impl Account {
             .for_each(|one| self.add(one));
     }
 
-    /// How many bytes a clean-up may still add to an existing key. A compaction renews this.
+    /// Returns how many bytes updates may still add to an existing key after the quota's reserve is used up, so that
+    /// clean-up can finish. A compaction renews this allowance.
     pub fn clean_up_bytes(&self, entry: &Entry) -> u64 {
         let (mut added, mut size) = (0, 0);
         for revision in entry.revisions().rev().take_while(|revision| !revision.tombstone) {
@@ -101,7 +110,7 @@ impl Account {
     }
 }
 
-/// By prefix.
+/// The accounts of all prefix quotas, keyed by prefix.
 #[derive(Debug, Default)]
 pub(in crate::mvcc) struct Quotas(pub BTreeMap<Bytes, Account>);
 
@@ -118,7 +127,7 @@ impl Quotas {
         }
     }
 
-    /// The prefixes of `key` that have a quota.
+    /// Returns all prefixes of `key` that have a quota, longest first.
     pub fn over(&self, key: &[u8]) -> impl Iterator<Item = &Bytes> {
         std::iter::successors(self.longest(key), |prefix| self.longest(prefix.split_last()?.1))
     }
@@ -133,7 +142,8 @@ impl Quotas {
         }
     }
 
-    /// Counts a `new` revision of a key, whose entry was as `before`.
+    /// Adds a `new` revision of `key` to the usage of every quota that covers the key. `before` is the key's index
+    /// entry before the write, if it had one.
     pub(super) fn count_write(&mut self, key: &[u8], before: Option<&Entry>, new: Older) {
         self.for_each_over(key, |account| {
             let live = before.filter(|entry| !entry.tombstone);
@@ -154,12 +164,14 @@ impl Quotas {
         });
     }
 
-    /// A compaction has removed so many bytes of a key's values.
+    /// Subtracts `bytes`, which a compaction has freed from old values of `key`, from the usage of every quota that
+    /// covers the key.
     pub(super) fn count_removal(&mut self, key: &[u8], bytes: u64) {
         self.for_each_over(key, |account| account.free(bytes));
     }
 
-    /// A compaction to `revision` was accepted.
+    /// Stops counting the tombstones up to `revision` against any quota. Called when a compaction to `revision` is
+    /// published.
     pub fn forget_tombstones(&mut self, revision: Revision) {
         for account in self.0.values_mut() {
             let later = account.tombstones.split_off(&revision.next());

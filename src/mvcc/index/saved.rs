@@ -1,17 +1,19 @@
-//! Entries as bytes, for the checkpoint of the index.
+//! Serializes key index entries for the saved index (the index's copy on disk), and rebuilds an index from them at
+//! startup.
 //!
-//! An entry is saved as it was at the checkpoint's revision, which may be older than the key's newest one:
+//! An entry is saved as it was at the saved index's revision, which may be older than the key's newest one:
 //!
 //! ```text
-//!   entry   bytes shared with the key before | length of the rest | the rest
-//!           how many older | older…
-//!           2, if the newest of the older ones was the head then; its details are in its row
-//!           or 3 | place | created | version | lease
-//!           the size of each place, in order
-//!   place   revision minus the one before it in this entry | sub-revision << 1 | whether it is a tombstone
+//!   entry     bytes shared with the previous key | length of the rest | the rest
+//!             number of older revisions | revision…
+//!             2, if the last of those was the head then; its details are in its backend row
+//!             or 3 | revision | created | version | lease
+//!             the stored size of each revision, in order
+//!   revision  main revision minus the previous one in this entry | sub-revision << 1 | tombstone flag
 //! ```
 //!
-//! All numbers are varints. An index without sizes has 0 and 1 for 2 and 3, so no release misreads that of another.
+//! All numbers are varints. The older format without sizes uses the tags 0 and 1 instead of 2 and 3, so no release
+//! misreads the index of another.
 
 use bytes::{BufMut, BytesMut};
 
@@ -30,8 +32,8 @@ const HEADLESS: u64 = 2;
 const WITH_HEAD: u64 = 3;
 
 impl Entry {
-    /// Saves the entry as it was at revision `at`. Returns false if the key had no revision yet. `before` is the key
-    /// that was saved before this one.
+    /// Appends the entry to `out` as it was at revision `at`, omitting the prefix that its key shares with `before`,
+    /// the previously saved key. Returns `false` and writes nothing if the key had no revision at that time.
     pub(in crate::mvcc) fn save(&self, at: Revision, before: &[u8], out: &mut BytesMut) -> bool {
         let older = self.past.as_ref().map_or(&[][..], |past| &past.0);
         let older = &older[..older.partition_point(|old| old.main <= at.0)];
@@ -70,7 +72,8 @@ fn put_place(out: &mut BytesMut, last: &mut i64, place: Older) {
     *last = place.main;
 }
 
-/// Reads a place, which must be after `last`, and stores it in `last`.
+/// Decodes the next revision of a saved index entry. It must be greater than `last`, the previous (main, sub) revision,
+/// which is then updated.
 fn take_place(buf: &mut &[u8], last: &mut Option<(i64, u32)>) -> Result<Older, Malformed> {
     let (main, _) = last.unwrap_or_default();
     let step = i64::try_from(take_varint(buf)?).map_err(|_| Malformed)?;
@@ -84,12 +87,12 @@ fn take_place(buf: &mut &[u8], last: &mut Option<(i64, u32)>) -> Result<Older, M
     Ok(Older { main, sub, tombstone: flagged & 1 == 1, size: Size::default() })
 }
 
-/// Reads what [`Entry::save`] wrote, entry by entry.
+/// Rebuilds the key index from the entries that [`Entry::save`] wrote.
 pub(in crate::mvcc) struct Loader<D> {
     index: Builder,
-    /// The checkpoint's revision. No entry may have a newer one.
+    /// The revision at which the index was saved. No entry may have a newer one.
     at: Revision,
-    /// Reads the details of a head that was not saved from its row.
+    /// Reads a key's create revision, version and lease from the backend, for entries that were saved without them.
     details: D,
 }
 
@@ -102,7 +105,7 @@ where
         Self { index: Builder::default(), at, details }
     }
 
-    /// Adds the entries of a piece. A piece starts with a complete key.
+    /// Decodes one chunk of the saved index and adds its entries. The first key of a chunk is not prefix-compressed.
     pub(in crate::mvcc) fn piece(&mut self, mut buf: &[u8]) -> Result<(), E> {
         let mut key = Vec::new();
         while !buf.is_empty() {
@@ -122,7 +125,7 @@ where
         key.extend_from_slice(take(buf, rest)?);
         let count = length(buf)?;
         let mut last = None;
-        // A place takes at least two bytes. Refuse a larger count before memory is reserved for it.
+        // A revision takes at least two bytes. Reject a larger count before memory is reserved for it.
         if count > buf.len() / 2 {
             return Err(Malformed.into());
         }
@@ -163,7 +166,7 @@ where
         Ok(entry)
     }
 
-    /// The finished index. `unread_max` limits the values that it keeps although nobody has read them.
+    /// Returns the loaded key index. `unread_max` is its limit, in bytes, for caching values that have not been read.
     pub(in crate::mvcc) fn finish(self, unread_max: usize) -> KeyIndex {
         self.index.finish(unread_max)
     }
@@ -175,7 +178,7 @@ struct Builder {
     leaves: Vec<(Box<[u8]>, Vec<Entry>)>,
 }
 
-/// The entry's key is not after that of the entry before it.
+/// The error for a loaded index entry whose key is not greater than the previous entry's.
 struct OutOfOrder;
 
 impl Builder {

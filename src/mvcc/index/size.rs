@@ -1,12 +1,14 @@
-//! The size of a stored key-value, in the two bytes that an entry has to spare.
+//! A two-byte encoding for the length of a stored key-value. It fits in the spare bytes of a key index entry, and lets
+//! quotas, reports and range reads use sizes without reading the backend.
 
-/// Exact below 32 KiB, and else rounded down by less than 0.1 %: a floating-point number with 11 significant bits.
+/// The length of a stored key-value in bytes, packed into 16 bits. It is exact below 32 KiB. Larger lengths are stored
+/// as floating-point numbers with 11 significant bits, which rounds them down by less than 0.1 %.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::mvcc) struct Size(pub(super) u16);
 
 const EXACT_MAX: u16 = 0x7fff;
 const FRACTION_BITS: u32 = 10;
-/// The exponent of the smallest size that is rounded.
+/// The binary exponent of 32 KiB, the smallest length that [`Size`] stores in floating-point form.
 const SHIFT_MIN: u32 = 15 - FRACTION_BITS;
 
 impl Size {

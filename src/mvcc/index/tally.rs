@@ -1,38 +1,42 @@
-//! How many keys exist below a node of the index: now, and at recent revisions.
+//! Tracks how many live keys are below a node of the key index's B+ tree, currently and at recent revisions. This lets
+//! a range count add up whole subtrees instead of visiting their keys.
 
 use std::collections::VecDeque;
 
 use crate::types::Revision;
 
-/// A count with its latest changes.
+/// The number of live keys in a subtree of the key index, with a bounded log of its changes for looking up the count at
+/// recent revisions.
 #[derive(Debug)]
 pub(super) struct Tally {
     now: usize,
-    /// The count is known at this revision and after it.
+    /// The oldest revision at which the subtree's key count is still known.
     since: Revision,
     /// The revisions after `since` that created or deleted keys, in order, each with the count before it.
     changes: VecDeque<(Revision, usize)>,
 }
 
 impl Tally {
-    /// The sum of counts, each with the last revision that may have changed it.
+    /// Adds up the key counts of a node's children. Each part is a count and the last revision that may have changed
+    /// it; the sum is known from the newest of those revisions on.
     pub fn sum(parts: impl Iterator<Item = (usize, Revision)>) -> Self {
         let (now, since) = parts.fold((0, Revision(0)), |(sum, since), (n, at)| (sum + n, since.max(at)));
         Self { now, since, changes: VecDeque::new() }
     }
 
-    /// The count, and the last revision that may have changed it.
+    /// Returns the current key count, and the last revision that may have changed it.
     pub fn latest(&self) -> (usize, Revision) {
         (self.now, self.changes.back().map_or(self.since, |(at, _)| *at))
     }
 
-    /// The count at `revision`; None if that is too long ago.
+    /// Returns the key count at `revision`, or `None` if that revision is older than the recorded changes.
     pub fn at(&self, revision: Revision) -> Option<usize> {
         let next = self.changes.get(self.changes.partition_point(|(at, _)| *at <= revision));
         (revision >= self.since).then(|| next.map_or(self.now, |(_, before)| *before))
     }
 
-    /// Revision `at` creates a key (1), deletes one (-1), or does neither. At most `changes_max` revisions are remembered.
+    /// Records that revision `at` changed the key count `by` some keys: positive for created keys, negative for deleted
+    /// ones. Keeps the changes of at most `changes_max` revisions.
     pub fn change(&mut self, at: Revision, by: isize, changes_max: usize) {
         if by == 0 {
             return;

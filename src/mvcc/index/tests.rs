@@ -1,4 +1,5 @@
-//! The index: its size, its counts, and which values it keeps.
+//! Unit and property tests of the key index: its memory use per key, its key counts at past revisions, and which values
+//! it caches.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ fn head(main: i64, bytes: Option<&'static [u8]>) -> Head {
     }
 }
 
-/// The weight of a value of ten bytes.
+/// The bytes of cache memory that the index accounts for a ten-byte value.
 const TEN: usize = 43;
 
 fn push(index: &mut KeyIndex, key: &[u8], head: Head) {
@@ -139,7 +140,7 @@ fn values_that_nobody_reads_are_held_up_to_a_limit() {
     assert_eq!((held(&index), index.held), (vec!["b".into(), "c".into()], 2 * TEN), "what was read stays so");
 }
 
-/// Counts in as many steps as it takes, and returns their number, too.
+/// Calls `KeyIndex::count` until the range is exhausted. Returns the number of keys and the number of calls.
 fn count(index: &KeyIndex, start: &[u8], end: Option<&[u8]>, at: i64, visits: usize) -> (usize, usize) {
     let (mut keys, mut steps, mut next) = (0, 0, Some(start));
     while let Some(start) = next {
@@ -157,7 +158,7 @@ fn scattered(n: u32) -> [u8; 4] {
 fn a_count_at_a_recent_revision_reads_few_entries() {
     let mut index = KeyIndex::new(0);
     (0..100_000).for_each(|n| push(&mut index, &scattered(n), head(i64::from(n) + 2, None)));
-    // Far more than one node remembers. Only the leaves of the two nodes at the ends of the range are read.
+    // Far more changes than one node records. Only the leaves of the two nodes at the ends of the range are read.
     for n in 0..5_000 {
         push(&mut index, &scattered(n), Head { tombstone: true, ..head(i64::from(n) + 100_002, None) });
     }
@@ -174,7 +175,8 @@ fn a_count_at_a_recent_revision_reads_few_entries() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 12, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Runs of keys are created, deleted and compacted, so that nodes on three levels split and merge.
+    /// Compares the index's key counts with a scan, while blocks of keys are created, deleted and compacted so that
+    /// nodes on three levels split and merge.
     #[test]
     fn counts_are_those_of_a_scan(
         runs in prop::collection::vec((0..6_000_u32, 1..3_000_u32, 0..4_u8, 1..50_u32), 4..12),

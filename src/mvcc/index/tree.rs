@@ -1,4 +1,5 @@
-//! A B+ tree of entries, whose nodes know how many keys exist below them.
+//! The B+ tree that holds the entries of the key index. Each node tracks how many live keys are below it, which makes
+//! counting a range fast.
 //!
 //! ```text
 //!                 "" (8 keys; 7 before revision 12)
@@ -6,8 +7,8 @@
 //!      "" [a, b, c]   "d" [d, f]   "k" [k, m, p]
 //! ```
 //!
-//! A count adds up whole nodes, and looks at entries only at both ends of its range. At an older revision it also
-//! descends into the nodes that have changed too often since then to remember; a leaf remembers nothing.
+//! A count adds up whole nodes, and inspects entries only at both ends of its range. At an older revision it also
+//! descends into the nodes whose change log no longer reaches back that far. A leaf has no change log.
 
 use std::{ops::ControlFlow, slice};
 
@@ -17,42 +18,44 @@ use super::{
 };
 use crate::{knob::Knob, types::Revision};
 
-/// How many children a node has at most.
+/// The maximum number of children of a B+ tree node: entries in a leaf, or nodes otherwise.
 pub(super) const CHILDREN_MAX: Knob<usize> = Knob::new("tree.children_max", 64, 3..=12);
-/// How many changes of its count a node above the leaves remembers. That takes about four bytes a key.
+/// How many past changes to its key count an inner node records, for counting at older revisions. This costs about four
+/// bytes per key.
 const CHANGES_MAX: Knob<usize> = Knob::new("tree.changes_max", 512, 1..=8);
 
-/// How many children a node grows by. A small step leaves little memory unused.
+/// Returns by how many children a full node's vector grows. A small step leaves little memory unused.
 fn growth() -> usize {
     CHILDREN_MAX.get().div_ceil(8)
 }
 
-/// How many children a node has when it is loaded.
+/// Returns how many children each node gets when a tree is bulk-loaded, which leaves capacity for later insertions.
 pub(super) fn loaded_children() -> usize {
     CHILDREN_MAX.get() - growth()
 }
 
-/// A subtree.
+/// A node of the key index's B+ tree, either a leaf or an inner node, with the count of live keys below it.
 #[derive(Debug)]
 pub(super) struct Node {
-    /// The first key that it may hold.
+    /// The inclusive lower bound of the keys in this subtree.
     first: Box<[u8]>,
     tally: Tally,
     children: Children,
 }
 
-/// All leaves are equally deep. Only a leaf may be empty.
+/// The contents of a B+ tree node: entries for a leaf, or child nodes. All leaves are at the same depth, and only a
+/// leaf may be empty.
 #[derive(Debug)]
 enum Children {
     Entries(Vec<Entry>),
     Nodes(Vec<Node>),
 }
 
-/// A count that is under way.
+/// The state of a key count while it descends the tree: the revision to count at, and the keys found so far.
 pub(super) struct Counting {
     pub revision: Revision,
     pub keys: usize,
-    /// It stops at the next leaf that it would have to read after so many entries.
+    /// How many more entries the count may inspect. At 0, it stops at the next leaf that it would have to read.
     pub visits_left: usize,
 }
 
@@ -67,7 +70,7 @@ impl Node {
         Self::new(first, Children::Entries(entries))
     }
 
-    /// The tree over `nodes`, which are in order and equally deep.
+    /// Builds the inner levels above `nodes`, and returns the root. The nodes must be in key order and of equal height.
     pub fn above(mut nodes: Vec<Self>) -> Self {
         while nodes.len() > 1 {
             let mut below = nodes.into_iter().peekable();
@@ -105,14 +108,16 @@ impl Node {
         }
     }
 
-    /// The entries from `start` on, in order. Subtrees that are known to have no key at `live_at` are skipped.
+    /// Iterates over the entries in key order, from the key `start` on. Subtrees that are known to have no live key at
+    /// revision `live_at` are skipped.
     pub fn from(&self, start: &[u8], live_at: Option<Revision>) -> Entries<'_> {
         let mut entries = Entries { leaf: [].iter(), above: Vec::new(), live_at };
         entries.enter(self, start);
         entries
     }
 
-    /// Makes `head` the newest state of `key`. `before` sees the key's entry first, if it has one, and may change `head`.
+    /// Makes `head` the newest state of `key`. First calls `before` with the key's existing entry, if any; the callback
+    /// may modify `head`.
     pub fn push(
         &mut self,
         key: &[u8],
@@ -125,7 +130,8 @@ impl Node {
         Ok(())
     }
 
-    /// Returns by how much the count has changed, and the right half if the node was split.
+    /// Makes `head` the newest state of `key` within this subtree. Returns the change in the number of live keys, and
+    /// the right half if this node was split.
     fn push_below(
         &mut self,
         key: &[u8],
@@ -169,8 +175,8 @@ impl Node {
         Ok((by, right))
     }
 
-    /// Has `edit` change the leaf where `key` belongs. It may remove deleted keys, and must not create or delete any.
-    /// Returns the first key that belongs into the next leaf, if there is one.
+    /// Calls `edit` on the leaf where `key` belongs. `edit` may remove the entries of deleted keys, but must not change
+    /// the number of live keys. Returns the lower bound of the next leaf, if there is one.
     pub fn edit_leaf(&mut self, key: &[u8], edit: impl FnOnce(&mut Vec<Entry>)) -> Option<Box<[u8]>> {
         let next = self.edit_below(key, edit);
         while let Children::Nodes(nodes) = &mut self.children
@@ -197,8 +203,8 @@ impl Node {
         }
     }
 
-    /// Has `delete` delete keys at `revision` in one leaf, from `start` on; it returns how many. Also returns the first key
-    /// that belongs into the next subtree with live keys, if there is one.
+    /// Calls `delete` on the entries of one leaf, from `start` on; it deletes keys at `revision` and returns how many.
+    /// Returns that number, and the lower bound of the next subtree with live keys, if there is one.
     pub fn delete_in_leaf(
         &mut self,
         start: &[u8],
@@ -221,7 +227,8 @@ impl Node {
         (deleted, next)
     }
 
-    /// Counts the keys of `[start, end)`; None is no bound. If it stops early, it returns the key to go on with.
+    /// Adds the live keys in `[start, end)` to `count`; a bound of `None` is open. If `count.visits_left` runs out,
+    /// breaks with the key at which to resume.
     pub fn count(
         &self,
         start: Option<&[u8]>,
@@ -251,7 +258,7 @@ impl Node {
         ControlFlow::Continue(())
     }
 
-    /// Counts the keys at `revision` one by one, and panics if a node remembers another count.
+    /// Counts the live keys at `revision` one by one, and panics if any node's cached count differs.
     #[cfg(feature = "internals")]
     pub fn audit_tallies(&self, revision: Revision) -> usize {
         let keys = match &self.children {
@@ -264,7 +271,8 @@ impl Node {
         keys
     }
 
-    /// The bytes of the tree's own vectors, and how many leaves it has.
+    /// Returns the bytes allocated for the tree's nodes and entries, excluding keys and values, and the number of
+    /// leaves.
     #[cfg(test)]
     pub fn measure(&self) -> (usize, usize) {
         match &self.children {
@@ -300,12 +308,12 @@ fn search(entries: &[Entry], key: &[u8]) -> Result<usize, usize> {
     entries.binary_search_by(|entry| entry.key.as_ref().cmp(key))
 }
 
-/// Which of `nodes` is the one for `key`.
+/// Returns the position in `nodes` of the child whose key range contains `key`.
 fn child_of(nodes: &[Node], key: &[u8]) -> usize {
     nodes[1..].partition_point(|node| *node.first <= *key)
 }
 
-/// Inserts a child. If that makes too many, it splits them, and returns the right part.
+/// Inserts `child` at position `at`. If the node is full, splits `children` and returns the right part.
 fn insert<T>(children: &mut Vec<T>, at: usize, child: T) -> Option<Vec<T>> {
     let grow = |children: &mut Vec<T>, at, child| {
         if children.len() == children.capacity() {
@@ -328,7 +336,8 @@ fn insert<T>(children: &mut Vec<T>, at: usize, child: T) -> Option<Vec<T>> {
     Some(right)
 }
 
-/// Merges the node `at` with a neighbour, if it is empty, or small and the two leave room for more.
+/// Merges the node at position `at` with a neighbour if it is empty, or if it is under a quarter full and the merged
+/// node would be at most three quarters full.
 fn merge_if_small(nodes: &mut Vec<Node>, at: usize) {
     let (len, left) = (nodes[at].children.len(), at.saturating_sub(1));
     let Some([one, other]) = nodes.get(left..left + 2) else { return };
@@ -352,10 +361,10 @@ fn merge_if_small(nodes: &mut Vec<Node>, at: usize) {
     node.tally = Tally::sum([node.tally.latest(), right.tally.latest()].into_iter());
 }
 
-/// Entries in order.
+/// An iterator over the entries of the key index, in key order.
 pub(in crate::mvcc) struct Entries<'a> {
     leaf: slice::Iter<'a, Entry>,
-    /// The nodes that follow on each level, from the root down.
+    /// The sibling nodes still to be visited on each level of the tree, from the root down.
     above: Vec<slice::Iter<'a, Node>>,
     live_at: Option<Revision>,
 }
