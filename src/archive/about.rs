@@ -1,7 +1,9 @@
-//! What an archive records about a timeline: whose history it is, where it branched, and when its cluster was last seen.
+//! The metadata that an archive records about a timeline: its history id, where it branched, when its cluster was last
+//! seen, and changes of its members' clocks. The archiver writes these facts, and the catalog collects them to plan a
+//! restore.
 //!
-//! Each fact is the name of an object in `TIMELINE/about/`, so a listing has them all. That directory is listed before the
-//! deltas, so a heartbeat in a listing is never ahead of them.
+//! Each fact is encoded in the name of an object in `TIMELINE/about/`, so a listing is enough to read them all. That
+//! directory is listed before the deltas, so a heartbeat in a listing is never ahead of the listed deltas.
 
 use std::{fmt, io};
 
@@ -17,32 +19,35 @@ use crate::{
     types::{Index, Revision},
 };
 
-/// The file in which a restore passes the [`Parent`] to its member.
+/// The file in the member directory through which a restore passes the [`Parent`] to the restored member.
 const PARENT_FILE: &str = "kontiki-parent";
 
-/// Where a timeline branched from another one.
+/// The point at which a timeline branched from its parent timeline, as happens when a cluster is restored from an
+/// archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Parent {
-    /// The other timeline. It may be in another archive.
+    /// The id of the parent timeline, which may be in another archive.
     pub timeline: TimelineId,
-    /// The last moment that the two are known to share.
+    /// The last point that the parent and the child timeline are known to share.
     pub at: Point,
-    /// What the restore added to the revision.
+    /// The amount that the restore added to the revision.
     pub bump: u64,
-    /// The new history did not exist before this time.
+    /// The earliest time at which the child timeline's cluster can have existed, such as the time of the restore.
     pub since: UnixMillis,
-    /// Tells the parent from a timeline of the same name in another archive.
+    /// The history id of the parent timeline, if known. It distinguishes the parent from a timeline of the same name in
+    /// another archive.
     pub(crate) history: Option<HistoryId>,
 }
 
 impl Parent {
-    /// Stores the parent in a member's data directory.
+    /// Writes this branch point to `PARENT_FILE` in a member's data directory, where the member's archiver finds it.
     pub(crate) fn write(self, disk: &impl Disk, paths: &Paths) -> io::Result<()> {
         StagedFile::replace(disk, &paths.member, PARENT_FILE, format!("{}\n", Fact::Parent(self)).as_bytes())
     }
 
-    /// None unless the member was restored from an archive.
+    /// Reads the branch point from `PARENT_FILE` in a member's data directory. Returns `None` if the member was not
+    /// restored from an archive, or the file is unreadable.
     pub(crate) fn read(disk: &impl Disk, paths: &Paths) -> Option<Self> {
         let bytes = read_all(&disk.open(&paths.member.join(PARENT_FILE), OpenMode::Read).ok()?).ok()?;
         let fact = Fact::parse(str::from_utf8(&bytes).ok()?.strip_suffix('\n')?)?;
@@ -50,35 +55,37 @@ impl Parent {
     }
 }
 
-/// One object in `about/`. It is shown as its file name.
+/// One item of metadata about a timeline, stored as the name of an object in `TIMELINE/about/`. `Display` gives that
+/// file name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fact {
-    /// The cluster that has this entry wants to begin the timeline.
+    /// A claim on the timeline: the cluster whose log contains this entry wants to begin it.
     Claim(Link),
     History(HistoryId),
     Parent(Parent),
     Step(ClockStep),
     Skew(ClockSkew),
-    /// At this time, the cluster had a quorum and no change after this entry.
+    /// Records that at the point's time the cluster had a quorum, and had no change after the point's entry.
     Heartbeat(Point),
-    /// The cluster had keys of the v2 API, which the archive lacks.
+    /// Records that the cluster had keys of the v2 API, which an archive does not include.
     V2Keys,
 }
 
 impl Fact {
-    /// The object's whole name.
+    /// Returns the full name of the object that records this fact for `timeline`.
     pub fn name_in(self, timeline: TimelineId) -> String {
         format!("{}/{self}", timeline.about_dir())
     }
 
-    /// The reverse of [`Self::name_in`].
+    /// Parses a full object name, as produced by [`Self::name_in`], into a timeline and a fact. Returns `None` for any
+    /// other name.
     pub fn of_name(name: &str) -> Option<(TimelineId, Self)> {
         let (timeline, file) = name.split_once("/about/")?;
         let (timeline, fact) = (timeline.parse().ok()?, Self::parse(file)?);
         (fact.name_in(timeline) == name).then_some((timeline, fact))
     }
 
-    /// The reverse of `Display`.
+    /// Parses the file name of an object in `TIMELINE/about/`, as produced by `Display`.
     pub fn parse(file: &str) -> Option<Self> {
         let point = |index: &str, revision: &str, time: &str| {
             let revision = Revision(revision.strip_prefix('r')?.parse().ok()?);
@@ -135,20 +142,20 @@ impl fmt::Display for Fact {
     }
 }
 
-/// The facts of one timeline. Release 3 recorded none.
+/// The metadata of one timeline, collected from the objects in `TIMELINE/about/`. Release 0.3 wrote no such objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct About {
     pub claims: Vec<Link>,
     pub history: Option<HistoryId>,
     pub parent: Option<Parent>,
-    /// The newest last.
+    /// The heartbeats with which the cluster recorded how far its log had reached, the newest last.
     pub heartbeats: Vec<Point>,
     pub has_v2_keys: bool,
     pub clocks: Clocks,
 }
 
 impl About {
-    /// The facts in a listing of one timeline.
+    /// Collects the metadata from a listing of one timeline's objects. Objects outside `about/` are ignored.
     pub fn of(listing: &[Listed]) -> Self {
         let mut about = Self::default();
         listing.iter().filter_map(|listed| Fact::of_name(&listed.name)).for_each(|(_, fact)| about.add(fact));
@@ -161,7 +168,8 @@ impl About {
             Fact::History(id) => {
                 self.history = self.history.filter(|known| known.forks > id.forks).or(Some(id))
             }
-            // Each member of a cluster is restored at another time, and by mistake perhaps to another moment.
+            // Each member is restored at a different time, and by mistake perhaps to a different point. Keep the
+            // earliest.
             Fact::Parent(parent) => {
                 self.parent =
                     self.parent.into_iter().chain([parent]).min_by_key(|one| (one.at.index, one.since))

@@ -1,4 +1,5 @@
-//! What an archive holds and what can be restored from it, according to the names of its objects.
+//! Builds a catalog of an archive from the names of its objects alone: its timelines, their snapshots and deltas, and
+//! the ranges that can be restored. Restores, verification and the archive commands start from this catalog.
 
 use std::collections::BTreeMap;
 
@@ -13,57 +14,60 @@ use crate::{
     types::{Index, Revision},
 };
 
-/// The timelines of an archive.
+/// The contents of a backup archive, grouped into timelines (one for each cluster history), as derived from the object
+/// names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Catalog {
-    /// Those that have a snapshot or a delta, the oldest first.
+    /// The timelines that have a snapshot or a delta, the oldest first.
     pub timelines: Vec<Timeline>,
-    /// How many objects have names that no member would write. They are ignored.
+    /// The number of objects in the archive whose names no member would write. Such objects are ignored.
     pub unknown: usize,
-    /// Timelines that a cluster has begun, and whose data were never written or are gone.
+    /// The timelines that a cluster has begun but that have no snapshot or delta, because none was written or all were
+    /// removed.
     pub(crate) empty: Vec<Timeline>,
 }
 
-/// The history of one cluster.
+/// The archived history of one cluster: its snapshots, deltas and metadata. A restored cluster begins another timeline.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Timeline {
-    /// Its name.
+    /// The name of the timeline.
     pub id: TimelineId,
-    /// Its full snapshots, by index.
+    /// The timeline's full snapshots, sorted by Raft index.
     pub snapshots: Vec<SnapshotName>,
-    /// Its deltas, by their last index.
+    /// The timeline's deltas, sorted by the index of their last entry.
     pub deltas: Vec<DeltaName>,
     pub(crate) about: About,
-    /// The snapshots that were once read back.
+    /// The snapshots that have a `.verified` marker, which a member writes after it has read the snapshot back and
+    /// checked it.
     verified: Vec<SnapshotName>,
 }
 
-/// A span in which each moment can be restored.
+/// A range of a timeline in which every point can be restored: a snapshot, and the deltas that follow it without a gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Chain {
-    /// Its oldest snapshot's moment.
+    /// The first point of the chain, which is that of its oldest snapshot.
     pub from: Point,
-    /// Its last moment.
+    /// The last point of the chain that can be restored.
     pub to: Point,
-    /// What is missing after it; None at the end of the timeline.
+    /// The entries that are missing after the chain, or `None` if the chain reaches the end of the timeline.
     pub gap: Option<Gap>,
 }
 
-/// Entries that the archive lacks, though it has later ones or a later heartbeat.
+/// A range of log entries that the archive lacks, although it has later entries or a later heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Gap {
-    /// The first entry that is missing.
+    /// The index of the first missing entry.
     pub first: Index,
-    /// The last one.
+    /// The index of the last missing entry.
     pub last: Index,
 }
 
 impl Catalog {
-    /// Lists the whole archive.
+    /// Lists all objects in `store`, and builds the catalog from their names.
     pub async fn read(store: &dyn ArchiveStore) -> Result<Self, Fault> {
         let mut all: Vec<Listed> = Vec::new();
         loop {
@@ -77,7 +81,7 @@ impl Catalog {
         }
     }
 
-    /// The catalog of a listing in any order.
+    /// Builds the catalog from a listing of an archive's objects, which may be in any order.
     pub fn of(listing: &[Listed]) -> Self {
         let (mut timelines, mut unknown) = (BTreeMap::new(), 0);
         let new = |id: &TimelineId| Timeline::new(*id);
@@ -99,7 +103,7 @@ impl Catalog {
                 },
             }
         }
-        // A branch shows how far its parent has reached, as a heartbeat does.
+        // Like a heartbeat, a branch point proves that the parent timeline reached that entry.
         let branches: Vec<_> =
             timelines.values().filter_map(|child| Some((child.id, child.parent()?))).collect();
         for (child, branch) in branches {
@@ -116,14 +120,15 @@ impl Catalog {
         }
         let (timelines, mut empty): (_, Vec<_>) =
             timelines.into_values().partition(|timeline| timeline.links().next().is_some());
-        // Claims alone are left where two clusters have given way to each other.
+        // A timeline with nothing but claims remains when two clusters both claimed it and both backed off.
         empty.retain(|Timeline { about, .. }| {
             about.claims.is_empty() || about.history.is_some() || about.parent.is_some()
         });
         Self { timelines, unknown, empty }
     }
 
-    /// Adds the reader's clock as a witness: nothing in the archive can be later than `now`.
+    /// Records the reader's wall-clock time `now` in each timeline, as an upper bound on when its entries were
+    /// committed.
     pub(crate) fn listed_at(mut self, now: UnixMillis) -> Self {
         for timeline in self.timelines.iter_mut().chain(&mut self.empty) {
             timeline.about.clocks.listed_at = Some(now);
@@ -131,12 +136,13 @@ impl Catalog {
         self
     }
 
-    /// The timelines with the empty ones.
+    /// Returns all timelines, including those that have no snapshot or delta.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Timeline> + Clone {
         self.timelines.iter().chain(&self.empty)
     }
 
-    /// The newest timeline that has a snapshot. It may be that of a drill: see [`Catalog::candidates`].
+    /// Returns the newest timeline that has a snapshot. It may belong to a test restore instead of the live cluster:
+    /// see [`Catalog::candidates`].
     pub fn newest(&self) -> Option<&Timeline> {
         self.timelines.iter().rfind(|timeline| !timeline.snapshots.is_empty())
     }
@@ -147,21 +153,24 @@ impl Timeline {
         Self { id, snapshots: Vec::new(), deltas: Vec::new(), about: About::default(), verified: Vec::new() }
     }
 
-    /// Where it branched. None for a cluster that was bootstrapped, restored from a file, or begun by release 3.
+    /// Returns where this timeline branched from its parent. Returns `None` if the cluster was bootstrapped or restored
+    /// from a snapshot file, or if release 0.3 began the timeline.
     pub fn parent(&self) -> Option<Parent> {
         self.about.parent
     }
 
-    /// Whether `branch`, which `child` has recorded, means this timeline and not a namesake in another archive.
+    /// Returns whether the parent that the timeline `child` has recorded in `branch` is this timeline, and not a
+    /// timeline of the same name in another archive.
     pub(super) fn is_parent(&self, child: TimelineId, branch: Parent) -> bool {
-        // A timeline of release 3 has no claim, and gains its identity with the upgrade.
+        // A timeline begun by release 0.3 has no claim, and gets its history id only with the upgrade.
         let was_anonymous = branch.history.is_none() && self.about.claims.is_empty();
         self.id == branch.timeline
             && (self.about.history == branch.history || was_anonymous)
             && self.id.number < child.number
     }
 
-    /// The last that is known of its cluster, whether or not that can be restored. While the cluster is idle, the time goes on.
+    /// Returns the last known point of the timeline's cluster, whether or not it can be restored. While the cluster is
+    /// idle, heartbeats advance the time of that point.
     pub fn end(&self) -> Point {
         let beginning = |Parent { at, bump, since, .. }| Point {
             index: Index(0),
@@ -183,20 +192,21 @@ impl Timeline {
         snapshots.chain(self.deltas.iter().map(|name| name.end)).chain(self.about.heartbeats.iter().copied())
     }
 
-    /// The entries that the names of its objects identify.
+    /// Returns the links (entry index and digest) that appear in the names of the timeline's deltas and snapshots.
     pub(super) fn links(&self) -> impl Iterator<Item = Link> {
         let deltas = self.deltas.iter().flat_map(|name| [name.after, name.link()]);
         deltas.chain(self.snapshots.iter().map(SnapshotName::link))
     }
 
-    /// An index for which the names have two different entries: two clusters have written to this timeline.
+    /// Returns an index for which the object names give two different entry digests, if there is one. It proves that
+    /// two clusters have written to this timeline.
     pub(crate) fn conflict(&self) -> Option<Index> {
         let mut digests = BTreeMap::new();
         let differs = |link: &Link| *digests.entry(link.index).or_insert(link.digest) != link.digest;
         self.links().find(differs).map(|link| link.index)
     }
 
-    /// What can be restored, the oldest span first.
+    /// Returns the ranges of the timeline that can be restored, the oldest first.
     pub fn chains(&self) -> Vec<Chain> {
         let chain = |(snapshot, path): (SnapshotName, Vec<DeltaName>)| {
             let to = path.last().map_or(snapshot.at, |last| last.end);
@@ -205,7 +215,8 @@ impl Timeline {
         self.paths().into_iter().map(chain).collect()
     }
 
-    /// Each chain's oldest snapshot, and its deltas.
+    /// Returns, for each restorable range (chain) of the timeline, its oldest snapshot and the deltas that follow that
+    /// snapshot.
     pub(super) fn paths(&self) -> Vec<(SnapshotName, Vec<DeltaName>)> {
         let (mut paths, mut reached) = (Vec::new(), None);
         for snapshot in &self.snapshots {
@@ -218,7 +229,7 @@ impl Timeline {
         paths
     }
 
-    /// The same without some objects, such as those that are damaged.
+    /// Returns a copy of the timeline without the named snapshots and deltas, such as those found to be damaged.
     pub fn without<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> Self {
         let mut rest = self.clone();
         for name in names {
@@ -235,15 +246,16 @@ impl Timeline {
         rest
     }
 
-    /// The same without the snapshots after `index`, so that a restore replays all entries from there on.
+    /// Returns a copy of the timeline without the snapshots after `index`, so that a restore has to replay all entries
+    /// after `index`.
     pub(crate) fn starting_by(&self, index: Index) -> Self {
         let mut rest = self.clone();
         rest.snapshots.retain(|name| name.at.index <= index);
         rest
     }
 
-    /// The snapshots that are gone from the timeline's beginning, though their deltas are there. The retention leaves
-    /// none of these, because it removes a snapshot's marker first.
+    /// Returns the snapshots that are missing from the beginning of the timeline, although their `.verified` markers
+    /// and their deltas remain. Retention never causes this, because it removes a snapshot's marker first.
     pub(crate) fn lost_snapshots(&self) -> impl Iterator<Item = &SnapshotName> {
         let firsts = self.deltas.first().zip(self.snapshots.first());
         self.verified.iter().filter(move |name| {
@@ -253,13 +265,13 @@ impl Timeline {
         })
     }
 
-    /// The bytes of all its objects.
+    /// Returns the total size of the timeline's snapshots and deltas, in bytes.
     pub fn bytes(&self) -> u64 {
         self.snapshots.iter().map(|name| name.bytes).chain(self.deltas.iter().map(|name| name.bytes)).sum()
     }
 
-    /// The deltas that lead furthest from an entry. The first may begin before it; each other one follows its predecessor
-    /// exactly, so two histories are never spliced.
+    /// Returns the sequence of deltas that reaches furthest from the entry `from`. The first delta may begin before
+    /// `from`; each later one begins exactly where its predecessor ends, so two histories are never spliced.
     pub(crate) fn path(&self, from: Link) -> Vec<DeltaName> {
         let later = &self.deltas[self.deltas.partition_point(|name| name.end.index <= from.index)..];
         let mut reached: BTreeMap<Link, DeltaName> = BTreeMap::new();
@@ -275,7 +287,8 @@ impl Timeline {
         path
     }
 
-    /// What is missing after the end of a path.
+    /// Returns the entries that are missing after a chain that ends at index `end`, or `None` if the timeline shows
+    /// nothing later.
     pub(super) fn gap_after(&self, end: Index) -> Option<Gap> {
         let deltas = self.deltas.iter().filter(|name| name.end.index > end).map(|name| name.after.index);
         let snapshots = self.snapshots.iter().map(|name| name.at.index).filter(|index| *index > end);

@@ -1,7 +1,8 @@
-//! Which timeline a restore means, and which revision the new cluster should begin with.
+//! Decides which timeline a restore target refers to, and which revision the restored cluster should begin with. It
+//! works on the `Catalog`, for the commands that read an archive.
 //!
-//! An archive can't tell a drill from the cluster that has replaced a lost one: in both cases a timeline branches, and its
-//! parent may be silent afterwards. So no timeline is preferred for its number or its age.
+//! An archive can't distinguish a test restore from the cluster that has replaced a lost one: in both cases a timeline
+//! branches, and its parent may receive no further writes. So no timeline is preferred for its number or its age.
 
 use super::{
     about::Parent,
@@ -13,24 +14,26 @@ use super::{
 };
 use crate::{node::HistoryId, types::Revision};
 
-/// A cluster is not expected to have gone on for more revisions than this beyond the end of its timeline.
+/// The most revisions that a cluster is assumed to have created after the archived end of its timeline.
 const REVISIONS_UNSEEN_MAX: i64 = 500_000_000;
 
-/// A computed bump is a multiple of this, so that it stays the same while the old cluster still writes. Members that were
-/// restored to different revisions then begin at different ones, which keeps them apart.
+/// An automatic revision bump is a multiple of this, so that it stays the same while the old cluster still writes.
+/// Members that were restored to different revisions then also begin at different revisions, which keeps them from
+/// forming a cluster.
 const BUMP_STEP: u64 = 1_000_000_000;
 
-/// How a running cluster identifies the timeline that it writes.
+/// The values with which a running cluster identifies the timeline that it writes, so that a command can find it in an
+/// archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ownership {
     pub timeline: TimelineId,
     pub history: Option<HistoryId>,
-    /// An entry of the cluster's log at which a delta ends.
+    /// The index and digest of an entry in the cluster's log at which an archived delta ends.
     pub link: Link,
 }
 
 impl Catalog {
-    /// The timelines that `target` may refer to. Unless there is exactly one, the operator has to choose.
+    /// Returns the timelines that `target` may refer to. Unless there is exactly one, the operator has to choose.
     pub fn candidates(&self, target: Target) -> Vec<&Timeline> {
         let had_begun = |timeline: &&Timeline| match (self.parent_of(timeline), target) {
             (Some((_, parent)), Target::Revision(revision)) => {
@@ -50,7 +53,8 @@ impl Catalog {
         if near.is_empty() { begun.collect() } else { near }
     }
 
-    /// Where the history of `timeline` has `target`: in the timeline itself, or in an ancestor before the branch.
+    /// Returns the timeline to restore `target` from, and the target to use there. That is `timeline` itself, or one of
+    /// its ancestors if `target` lies before the branch point.
     pub fn trace<'a>(&'a self, mut timeline: &'a Timeline, target: Target) -> (&'a Timeline, Target) {
         while let Some((ancestor, Parent { at, .. })) = self.parent_of(timeline)
             && !timeline.begins_by(target)
@@ -67,7 +71,8 @@ impl Catalog {
         (timeline, target)
     }
 
-    /// Where else `target` is if `timeline` is damaged: the revision of a branch is in the parent, too.
+    /// Returns the parent timeline and the equivalent target in it, for use if `timeline` is damaged. Returns `None`
+    /// unless `target` is the revision of the branch point, which both timelines contain.
     pub fn fallback(&self, timeline: &Timeline, target: Target) -> Option<(&Timeline, Target)> {
         let (ancestor, Parent { at, .. }) = self.parent_of(timeline)?;
         (target == Target::Revision(at.revision)).then_some((ancestor, Target::Index(at.index)))
@@ -78,7 +83,8 @@ impl Catalog {
         Some((self.timelines.iter().find(|one| one.is_parent(child.id, branch))?, branch))
     }
 
-    /// The timeline of a running cluster. Its name alone proves nothing: another archive may have the same.
+    /// Returns the timeline that the running cluster `owner` writes, if this archive has it. The entry link or the
+    /// history id must match as well as the name, because another archive may have a timeline of the same name.
     pub(crate) fn owned(&self, owner: Ownership) -> Option<&Timeline> {
         let timeline = self.timelines.iter().find(|timeline| timeline.id == owner.timeline)?;
         let is_older_copy = owner.history.is_some()
@@ -87,27 +93,28 @@ impl Catalog {
         (is_older_copy || timeline.links().any(|link| link == owner.link)).then_some(timeline)
     }
 
-    /// The highest revision of all timelines.
+    /// Returns the highest revision that any timeline in the archive has reached.
     pub fn highest_revision(&self) -> Revision {
         self.all().map(|timeline| timeline.end().revision).max().unwrap_or_default()
     }
 
-    /// What to add to the revision `restored`, so that no client has seen the result or a later revision.
+    /// Returns the amount to add to the revision `restored`, so that the result is above every revision that a client
+    /// may have seen.
     pub fn safe_bump(&self, restored: Revision) -> u64 {
         let seen = self.highest_revision().max(restored).0.saturating_add(REVISIONS_UNSEEN_MAX);
-        // A timeline of which only the name is left may have begun with such a bump.
+        // A timeline of which only the name is left may itself have begun with such a bump.
         let unknown = self.empty.iter().filter(|timeline| timeline.end() == Point::default()).count() as u64;
         seen.abs_diff(restored.0).next_multiple_of(BUMP_STEP) + unknown * BUMP_STEP
     }
 }
 
 impl Timeline {
-    /// The parent of a history that leaves this timeline `at` a moment.
+    /// Returns the `Parent` record for a child timeline that branches from this timeline at the point `at`.
     pub(crate) fn branch(&self, at: Point, bump: u64, since: UnixMillis) -> Parent {
         Parent { timeline: self.id, at, bump, since, history: self.about.history }
     }
 
-    /// Whether the first snapshot is certainly not after `target`.
+    /// Returns whether the timeline's first snapshot is certainly at or before `target`.
     fn begins_by(&self, target: Target) -> bool {
         match target {
             Target::Time(time) => Dates::of(self).place(time).before.is_some(),
@@ -117,7 +124,8 @@ impl Timeline {
         }
     }
 
-    /// Whether `time` lies before `point`. The order of the log must agree, as a wrong clock may have dated `point`.
+    /// Returns whether `time` lies before `point` in this timeline. The order of the log must agree with the
+    /// timestamps, because the time of `point` may come from a wrong clock.
     fn has_before(&self, time: UnixMillis, point: Point) -> bool {
         let placed = Dates::of(self).place(time);
         time < point.time
@@ -127,12 +135,14 @@ impl Timeline {
                 .is_none_or(|delta| delta.end.index <= point.index || delta.end.time >= point.time)
     }
 
-    /// Where it left a timeline in which a copy of the same data directories has gone on.
+    /// Returns the branch point if this timeline has the same history id as its parent, which means that a copy of the
+    /// same data directories continued the parent timeline.
     pub(crate) fn left_a_copy(&self) -> Option<Parent> {
         self.parent().filter(|parent| parent.history.is_some() && parent.history == self.about.history)
     }
 
-    /// Whether the cluster may have existed at `time`. If its clock is in doubt, only the branch bounds its beginning.
+    /// Returns whether the timeline's cluster may have existed at `time`. If the cluster's clock is unreliable, only
+    /// the time of the branch point bounds when it began.
     fn may_exist(&self, time: UnixMillis, branch: Parent) -> bool {
         let first = self.points().map(|point| point.time).fold(branch.since, UnixMillis::min);
         let is_in_future = self.about.clocks.listed_at.is_some_and(|now| self.end().time.0 > now.0 + SKEW_MS);

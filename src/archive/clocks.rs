@@ -1,37 +1,41 @@
-//! What members have recorded about their wall clocks, and which other times that allows for an entry. Pure.
+//! The records that members keep about their wall clocks (steps and skews), and the error bounds that these imply for
+//! an entry's timestamp. `dating` uses the bounds to map a time to a log position. This module does no I/O.
 //!
-//! When two readings disagree, nothing tells which one is right. So an entry keeps its own time, and gains the others.
+//! If two clock readings disagree, there is no way to know which is right. So an entry keeps its own timestamp, and the
+//! other readings count as possible too.
 
 use super::point::{Point, UnixMillis};
 use crate::types::{Index, NodeId};
 
-/// Members' clocks may differ by so many milliseconds without being wrong.
+/// The largest difference between members' clocks, in milliseconds, that is tolerated without treating either clock as
+/// wrong.
 pub(crate) const SKEW_MS: u64 = 2_000;
 
-/// A clock that was set is trusted once it has kept its new time for so long.
+/// How long after a clock was set, in milliseconds, its timestamps are still treated as uncertain.
 pub(super) const STEP_DOUBTED_MS: u64 = 600_000;
 
-/// A clock that comes this close to an earlier setting has returned to it.
+/// A clock that is set to within this many milliseconds of an earlier offset counts as having returned to that offset.
 const RETURN_MS: u64 = 500;
 
-/// How many steps and skews a timeline has at most.
+/// The maximum number of clock steps and clock skews, together, that members record in one timeline.
 pub(crate) const CLOCK_RECORDS_MAX: usize = 1_000;
 
-/// A member's wall clock was set.
+/// A record that a member's wall clock was set forward or back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClockStep {
     pub member: NodeId,
-    /// The last entry that the member had applied.
+    /// The index of the last entry that the member had applied when its clock was set.
     pub after: Index,
-    /// Orders a member's steps after the same entry.
+    /// A sequence number that orders a member's clock steps after the same entry.
     pub number: u64,
-    /// The first reading after the step.
+    /// The first reading of the member's clock after it was set.
     pub time: UnixMillis,
-    /// Negative if the clock was set back.
+    /// The size of the clock step in milliseconds; negative if the clock was set back.
     pub millis: i64,
 }
 
-/// How far a member's clock is ahead of the archive's times, until that member's next record.
+/// A record that a member's clock is `millis` milliseconds ahead of the archive's timestamps. It applies from the entry
+/// `from` until that member's next such record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClockSkew {
     pub member: NodeId,
@@ -39,16 +43,18 @@ pub(crate) struct ClockSkew {
     pub millis: i64,
 }
 
-/// The records of one timeline, each list by member and then in the order of the log.
+/// The clock steps and clock skews recorded in one timeline. Each list is sorted by member and then by log index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Clocks {
     steps: Vec<ClockStep>,
     skews: Vec<ClockSkew>,
-    /// The reader's own clock, after it has listed the archive.
+    /// The wall-clock time of the program that reads the archive, taken after the listing. No archived entry was
+    /// committed later.
     pub(super) listed_at: Option<UnixMillis>,
 }
 
-/// The settings that a clock has after each of `steps`, without those from which it has returned to an earlier one.
+/// Returns the cumulative offsets of a clock after each of `steps`, in milliseconds and starting with 0. If the clock
+/// returns to an earlier offset, the offsets in between are dropped.
 fn settings(steps: impl Iterator<Item = i64>) -> Vec<i64> {
     let (mut settings, mut sum) = (vec![0_i64], 0_i64);
     for step in steps {
@@ -74,38 +80,42 @@ impl Clocks {
         self.skews.sort_by_key(|skew| (skew.member, skew.from));
     }
 
-    /// Whether members have stopped recording.
+    /// Returns whether the timeline has reached `CLOCK_RECORDS_MAX`, so that members record no further clock steps or
+    /// skews.
     pub fn is_full(&self) -> bool {
         self.steps.len() + self.skews.len() >= CLOCK_RECORDS_MAX
     }
 
-    /// Each member's last skew that begins by `index`.
+    /// Returns, for each member, its latest clock skew record that begins at or before `index`.
     pub fn skews_at(&self, index: Index) -> impl Iterator<Item = ClockSkew> {
         let members = self.skews.chunk_by(|one, other| one.member == other.member);
         members.filter_map(move |skews| skews.iter().rfind(|skew| skew.from <= index).copied())
     }
 
-    /// A member's steps, and how many of them came before it applied the entry `index`.
+    /// Returns the clock steps of `member`, and how many of them happened before it applied the entry `index`.
     fn steps_of(&self, member: NodeId, index: Index) -> (&[ClockStep], usize) {
         let rest = &self.steps[self.steps.partition_point(|step| step.member < member)..];
         let own = &rest[..rest.partition_point(|step| step.member == member)];
         (own, own.partition_point(|step| step.after < index))
     }
 
-    /// The least and the most milliseconds that may have to be added to a time that `writer` has given to an entry.
+    /// Returns the error bounds of the timestamp that the member `writer` gave to the entry `at`: the least and the
+    /// most milliseconds that may have to be added to it.
     pub(super) fn errors(&self, writer: NodeId, at: Point) -> (i64, i64) {
         let (steps, passed) = self.steps_of(writer, at.index);
         bounds(self.readings(writer, at, steps.split_at(passed)))
     }
 
-    /// The same for a snapshot, which is dated at any time until the next entry.
+    /// Returns the least and the most milliseconds that may have to be added to the timestamp of a snapshot. Unlike an
+    /// entry, a snapshot may have been timestamped at any time until the next entry was applied.
     pub(super) fn errors_of_snapshot(&self, writer: NodeId, at: Point) -> (i64, i64) {
         let ((steps, least), (_, most)) =
             (self.steps_of(writer, at.index), self.steps_of(writer, at.index.next()));
         bounds((least..=most).flat_map(|passed| self.readings(writer, at, steps.split_at(passed))))
     }
 
-    /// How other readings differ from one that `writer` has made between these steps.
+    /// Returns the offsets, in milliseconds, of other plausible clock readings from the timestamp that `writer` gave to
+    /// `at`. `before` and `after` are the steps of the writer's clock before and after that timestamp.
     fn readings(&self, writer: NodeId, at: Point, (before, after): (&[ClockStep], &[ClockStep])) -> Vec<i64> {
         let mut time = at.time.0;
         let recent = before.iter().rev().take_while(|step| {
@@ -114,7 +124,7 @@ impl Clocks {
         });
         let earlier = settings(recent.map(|step| step.millis.saturating_neg()));
         let later = settings(after.iter().map(|step| step.millis));
-        // A member that has since set its clock to the archive's times no longer contradicts them.
+        // A member that has since set its clock to match the archive's timestamps does not contradict them.
         let is_upheld = |skew: &ClockSkew| {
             let (steps, passed) = self.steps_of(skew.member, at.index);
             let steps = steps[passed..].iter().map(|step| step.millis);
@@ -124,8 +134,8 @@ impl Clocks {
         others.chain(earlier).chain(later).collect()
     }
 
-    /// The records from before the entry `oldest`, in an order in which they can be removed. They stay while there is space,
-    /// because an old step may explain a later one.
+    /// Returns the clock records from before the entry `oldest`, in an order in which they can be removed. Returns none
+    /// while fewer than half of `CLOCK_RECORDS_MAX` exist, because an old step may explain a later one.
     pub fn expired(&self, oldest: Index) -> (Vec<ClockStep>, Vec<ClockSkew>) {
         if self.steps.len() + self.skews.len() < CLOCK_RECORDS_MAX / 2 {
             return Default::default();
@@ -136,7 +146,7 @@ impl Clocks {
     }
 }
 
-/// The least and the most of 0 and the errors that matter.
+/// Returns the minimum and the maximum of 0 and those clock `errors` whose magnitude exceeds `SKEW_MS`.
 fn bounds(errors: impl IntoIterator<Item = i64>) -> (i64, i64) {
     let errors = errors.into_iter().filter(|error| error.unsigned_abs() > SKEW_MS);
     errors.fold((0, 0), |(least, most), error| (least.min(error), most.max(error)))
@@ -148,13 +158,14 @@ mod tests {
 
     const HOUR: i64 = 3_600_000;
 
-    /// Entry `n` is applied in minute `n`, by a clock that is `ahead`.
+    /// Returns the point of the entry `index`, applied in minute `index` on a clock that is `ahead` milliseconds fast.
     fn at(index: u64, ahead: i64) -> Point {
         let time = UnixMillis((index * 60_000).saturating_add_signed(9 * HOUR + ahead));
         Point { index: Index(index), time, ..Point::default() }
     }
 
-    /// Member 1 sets its clock after these entries.
+    /// Returns records in which member 1 has set its clock. Each step is the index of the preceding entry and a size in
+    /// milliseconds.
     fn stepped(steps: &[(u64, i64)]) -> Clocks {
         let (mut clocks, mut ahead) = (Clocks::default(), 0);
         for (number, &(after, millis)) in (0..).zip(steps) {

@@ -1,8 +1,9 @@
-//! Maps a time to a place in a timeline. Pure.
+//! Maps a wall-clock time to a log position in a timeline, for a restore to a point in time. This module does no I/O.
 //!
-//! The order of the entries is the log's. Each run of them has an interval in which it was committed. A member widens the
-//! interval when it applies entries late. This module widens it by what members have recorded about their clocks, and where
-//! the times still contradict the log. A time is mapped with certainty if it is in the interval of no change.
+//! The log alone decides the order of entries. Each run (entries that were applied together) has a time interval in
+//! which it was committed. A member widens the interval when it applies entries late. This module widens it further by
+//! the clock errors that members have recorded, and wherever the timestamps still contradict the order of the log. A
+//! time maps to a position with certainty if it lies in the interval of no run that changes data.
 
 use super::{
     catalog::Timeline,
@@ -13,22 +14,25 @@ use super::{
 };
 use crate::types::NodeId;
 
-/// A clock that leaps and returns was wrong in between, if the leap is so many times longer than that time.
+/// If a clock jumps and later returns, and the jump is more than this many times the time in between, the timestamps in
+/// between are taken to be the wrong ones.
 const LEAP_FACTOR: u64 = 10;
 
-/// The earliest and the latest time, in milliseconds since 1970.
+/// A time interval: its earliest and its latest time, in milliseconds since 1970.
 type Interval = (u64, u64);
 
-/// The entries since the run before, up to `end`.
+/// Consecutive log entries that share one commit-time interval: those after the previous run, up to `end`. A snapshot
+/// also counts as a run.
 #[derive(Clone, Copy, Debug)]
 struct Run {
     end: Point,
-    /// The member whose clock has dated the run.
+    /// The member whose clock timestamped these entries.
     writer: NodeId,
     interval: Interval,
     changes: bool,
     ends_chain: bool,
-    /// Set while the run stands for a whole delta, of which only the name is known.
+    /// The delta that this run stands for as a whole, as long as that delta has not been read and only its name is
+    /// known.
     unread: Option<DeltaName>,
 }
 
@@ -39,24 +43,26 @@ impl Run {
     }
 }
 
-/// Where a time lies.
+/// The position of a wall-clock time among the entries of a timeline, and how uncertain that position is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Placement {
-    /// The last moment that is certainly not later.
+    /// The last point of the timeline that is certainly not after the requested time.
     pub before: Option<Point>,
-    /// Whether a chain ends there.
+    /// Whether `before` is the last point of a restorable range (chain).
     pub ends_chain: bool,
-    /// The last change after that which may not be later either, and the length of the longest interval in milliseconds.
+    /// Set if changes after `before` may also have been committed by the requested time: the last such change, and the
+    /// length in milliseconds of the longest commit-time interval among them.
     pub doubt: Option<(Point, u64)>,
-    /// The moment that the time stands for if the archive's times are taken as they are.
+    /// The point that the requested time maps to if the archive's timestamps are taken at face value.
     pub dated: Option<Point>,
-    /// The moments around the last place where a clock was set back for good, and no member has recorded that.
+    /// The points before and after the last position where the timestamps jump back and stay back, although no member
+    /// has recorded a clock step.
     pub set_back: Option<(Point, Point)>,
-    /// A delta that has to be read before this can be relied on.
+    /// A delta that must be read, and passed to `Dates::refine`, before this placement can be relied on.
     pub unread: Option<DeltaName>,
 }
 
-/// The runs of a timeline, in the order of the log.
+/// The commit-time intervals of a timeline's entries, in log order. It maps a wall-clock time to a log position.
 pub(super) struct Dates<'a> {
     runs: Vec<Run>,
     clocks: &'a Clocks,
@@ -77,7 +83,8 @@ impl<'a> Dates<'a> {
         Self { runs, clocks }
     }
 
-    /// Replaces what a delta's name says by its runs.
+    /// Replaces the single run that was derived from the delta's `name` with the more precise runs in the decoded
+    /// `delta`.
     pub fn refine(&mut self, name: DeltaName, delta: &Delta) {
         let Some(at) = self.runs.iter().position(|run| run.unread == Some(name)) else { return };
         let (after, ends_chain) = (self.runs[at - 1].end.index, self.runs[at].ends_chain);
@@ -89,7 +96,8 @@ impl<'a> Dates<'a> {
         self.runs.splice(at..=at, runs);
     }
 
-    /// Whether the clock that has dated the first snapshot or the first delta may have been ahead.
+    /// Returns whether the timeline may have begun before its first timestamps, because the clock that timestamped the
+    /// first snapshot or the first delta may have been ahead.
     pub fn may_begin_earlier(&self) -> bool {
         let (intervals, set_back) = self.intervals(None);
         let mut first = self.runs.iter().zip(intervals).take(2);
@@ -97,7 +105,7 @@ impl<'a> Dates<'a> {
     }
 
     pub fn place(&self, time: UnixMillis) -> Placement {
-        // A time in the future can only be meant by the archive's clock.
+        // A time in the reader's future can only refer to the archive's clock, so the reader's clock is no bound then.
         let (intervals, set_back) = self.intervals(self.clocks.listed_at.filter(|now| time <= *now));
         let runs = &self.runs;
         let later = intervals.iter().position(|(earliest, _)| *earliest > time.0).unwrap_or(runs.len());
@@ -117,7 +125,8 @@ impl<'a> Dates<'a> {
         }
     }
 
-    /// When each run was committed, given that all were by `now`; and the runs after which a clock was set back unrecorded.
+    /// Returns the interval in which each run of entries was committed, given that all were committed by `now`. Also
+    /// returns the positions of the runs after which a clock was set back without a record.
     fn intervals(&self, now: Option<UnixMillis>) -> (Vec<Interval>, Vec<usize>) {
         let now = now.map(|now| now.0 + SKEW_MS);
         let known: Vec<_> = self.runs.iter().map(|run| run.interval).chain(now.zip(now)).collect();
@@ -154,13 +163,15 @@ impl<'a> Dates<'a> {
         (intervals, set_back)
     }
 
-    /// Whether this run may be the snapshot of a member that was behind, while another member has dated the next entries.
+    /// Returns whether the run at position `at` may be a snapshot that a lagging member timestamped late: it begins a
+    /// chain, and another member timestamped the next entries.
     fn is_late_snapshot(&self, at: usize) -> bool {
         let begins_chain = at == 0 || self.runs[at - 1].ends_chain;
         begins_chain && self.runs.get(at + 1).is_some_and(|next| next.writer != self.runs[at].writer)
     }
 
-    /// Treats a step back before the run `at` like one that a member has recorded.
+    /// Widens `intervals` for a backward clock jump of `step` milliseconds before the run at position `at`, as if a
+    /// member had recorded that clock step.
     fn doubt_around(&self, at: usize, step: u64, intervals: &mut [Interval]) {
         // An unread delta may turn out to have been applied late.
         let Run { writer, unread: None, .. } = self.runs[at - 1] else { return };
@@ -183,7 +194,8 @@ mod tests {
     use super::*;
     use crate::types::{Index, Revision};
 
-    /// Run `n` makes revision `n`, from 1. Times are in seconds, and it is 9100 now.
+    /// Places `time` among runs with the timestamps `times`, and returns the revision, or a range such as `2..4` if it
+    /// is uncertain. Run `n` creates revision `n`, from 1. Times are in seconds, and the reader's clock shows 9100.
     fn place(times: &[u64], time: u64) -> String {
         let mut clocks = Clocks::default();
         clocks.listed_at = Some(UnixMillis(9_100_000));

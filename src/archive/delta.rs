@@ -1,16 +1,19 @@
-//! The bytes of a delta.
+//! Encodes and decodes deltas, the archive objects that hold the log entries between full snapshots. The archiver
+//! encodes them; restores and verification decode them.
 //!
 //! ```text
 //!   delta   frames (`framed`): its own name without the directories, then runs
 //!   run     time | revision | count | (term | length | request)…                  numbers are varints
 //! ```
 //!
-//! A run has entries that were applied by its time, and the revision after them. An entry without a request has the
-//! length 0. Release 3 removes a delta that it can't decode, so two things are said in requests that it can apply:
+//! A run holds entries that were applied by the run's time, and the revision after them. An entry without a request has
+//! the length 0. Release 0.3 removes a delta that it can't decode, so two extensions are encoded as requests that it
+//! can apply:
 //!
-//! - a request that a restore does not need becomes an empty lease checkpoint with the same id, which keeps its link;
+//! - a request that a restore does not need becomes an empty lease checkpoint with the same id, which preserves the
+//!   entry's link;
 //! - if a run may have been committed before its time, its first request begins with the field [`EARLIEST`]. The last
-//!   run always has that field, which tells a delta from one of release 3.
+//!   run always has that field, which distinguishes the delta from one written by release 0.3.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use prost::encoding::{decode_varint, encode_varint};
@@ -29,32 +32,33 @@ use crate::{
 
 const MAGIC: &[u8; framed::MAGIC_BYTES] = b"kondelt1";
 
-/// A frame ends after the run that brings it to this size.
+/// The target size of a frame in a delta, in bytes. A frame ends after the run of entries that brings it to this size.
 const FRAME_BYTES: usize = 1 << 20;
 
-/// The key of protobuf's field 2047, a `fixed64`, which etcd does not use.
+/// The protobuf key of field 2047, a `fixed64` that etcd does not use. In a delta it precedes a request, and holds the
+/// earliest time at which the request's run of entries may have been committed.
 const EARLIEST: [u8; 2] = [0xf9, 0x7f];
 
-/// Entries that were applied together; at least one.
+/// One or more consecutive log entries that were applied together, and share a timestamp in a delta.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Run<'a> {
     pub entries: &'a [Entry],
-    /// The revision after them.
+    /// The store's revision after the entries of the run were applied.
     pub revision: Revision,
-    /// They were committed between these times.
+    /// The earliest time at which the entries may have been committed. `time` is the latest.
     pub earliest: UnixMillis,
     pub time: UnixMillis,
 }
 
 impl Run<'_> {
-    /// Whether a decoded run has a request that a restore needs.
+    /// Returns whether this run, decoded from a delta, contains a request that a restore needs.
     pub(super) fn changes(&self) -> bool {
         self.entries.iter().any(|entry| entry.payload != Payload::Empty)
     }
 }
 
-/// The id of a request, unless it can change what a snapshot file holds and a restore keeps. So tokens stay out of the
-/// archive, and so do the v2 store, lease checkpoints and changes of the members.
+/// Returns the id of an encoded request if a restore does not need the request, and `None` if it can change data that a
+/// restore keeps. This keeps auth tokens, the v2 store, lease checkpoints and membership changes out of the archive.
 fn needless(bytes: &Bytes) -> Option<u64> {
     // The keys of the fields `put`, `delete_range` and `txn`. Most entries need not be decoded.
     const WRITES: [u8; 3] = [4 << 3 | 2, 5 << 3 | 2, 6 << 3 | 2];
@@ -90,7 +94,7 @@ fn file_name(name: &DeltaName) -> String {
     name.to_string().rsplit('/').next().unwrap_or_default().to_owned()
 }
 
-/// Encodes the runs that `name` stands for.
+/// Encodes `runs` as the contents of the delta `name`. Panics unless they hold exactly the entries that `name` covers.
 pub(crate) fn encode(name: &DeltaName, runs: &[Run<'_>]) -> Bytes {
     let entries = || runs.iter().flat_map(|run| run.entries);
     assert!(
@@ -135,24 +139,28 @@ fn put_run(run: &Run<'_>, is_last: bool, out: &mut BytesMut) {
     }
 }
 
-/// A delta that was read and checked.
+/// The decoded contents of a delta, the archive object that holds a range of committed log entries. Its checksums have
+/// been verified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Delta {
-    /// Its entries, without a gap. Those that a restore does not need are empty.
+    /// The delta's log entries, with consecutive indices. Entries that a restore does not need have an empty payload.
     pub entries: Vec<Entry>,
-    /// The ends of its runs, in order. The last one is at the last entry.
+    /// The index, revision and time at the end of each run (entries applied together), in order. The last mark is at
+    /// the last entry.
     pub marks: Vec<Point>,
-    /// [`Run::earliest`] for each mark.
+    /// For each element of `marks`, the earliest time at which its entries may have been committed ([`Run::earliest`]).
     earliest: Vec<UnixMillis>,
-    /// The links of the requests that were emptied, in order.
+    /// The links (index and digest) of the entries whose request was dropped because a restore does not need it, in log
+    /// order.
     emptied: Vec<Link>,
-    /// False for release 3, in whose deltas an empty entry may have been a request.
+    /// Whether the link of every request in the delta is known. False for a delta of release 0.3, in which an empty
+    /// entry may have been a request.
     has_all_links: bool,
 }
 
 impl Delta {
-    /// Decodes the object `name`, which may hold any bytes.
+    /// Decodes and checks the contents of the delta `name`. Returns an error, and never panics, if `bytes` are damaged.
     pub fn decode(name: &DeltaName, bytes: &[u8]) -> Result<Self, Broken> {
         let mut frames = Frames::new(MAGIC);
         frames.push(bytes);
@@ -201,13 +209,14 @@ impl Delta {
         Some(())
     }
 
-    /// Its entries after one index, up to another.
+    /// Returns the delta's entries with an index above `after`, up to and including `until`.
     pub(super) fn between(&self, after: Index, until: Index) -> &[Entry] {
         let offset = |index| self.entries.partition_point(|entry| entry.index <= index);
         &self.entries[offset(after)..offset(until)]
     }
 
-    /// Its runs without the entries up to `index`, each with its end.
+    /// Returns the delta's runs of entries, each with its end point, leaving out the entries up to and including
+    /// `index`.
     pub(super) fn runs_after(&self, mut index: Index) -> impl Iterator<Item = (Point, Run<'_>)> {
         let passed = self.marks.partition_point(|mark| mark.index <= index);
         self.marks.iter().zip(&self.earliest).skip(passed).map(move |(&end, &earliest)| {
@@ -216,7 +225,8 @@ impl Delta {
         })
     }
 
-    /// Whether it has another entry in the place of `link`, and so is of another history.
+    /// Returns whether the delta has a different entry at the index of `link`, and so belongs to another cluster
+    /// history.
     pub(crate) fn contradicts(&self, link: Link) -> bool {
         let entry = self.entries.binary_search_by_key(&link.index, |entry| entry.index).ok();
         let emptied = self.emptied.binary_search_by_key(&link.index, |own| own.index).ok();

@@ -1,6 +1,8 @@
-//! Finds out whether two clusters have written to one timeline, as copies of a data directory can.
+//! Detects whether two clusters have written to one timeline, which can happen if a data directory was copied.
+//! Restores, `utl archive verify` and the archiver use it.
 //!
-//! Their deltas overlap, but so do those of two members of one cluster. Only the entries tell the two cases apart.
+//! The deltas of two such clusters overlap, but so do those of two members of one cluster. Only comparing the entries
+//! distinguishes the two cases.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +11,8 @@ use super::{
 };
 use crate::types::Index;
 
-/// A delta, and entries within its range that are known from elsewhere.
+/// A delta, and the links (index and digest) of entries within its range that are known from other deltas or from the
+/// log. Comparing them with the delta's contents reveals whether two clusters wrote to the timeline.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Overlap {
     pub delta: DeltaName,
@@ -17,7 +20,8 @@ pub(crate) struct Overlap {
 }
 
 impl Overlap {
-    /// The overlaps of `deltas` with each other and with the entry `known`, by their first entry.
+    /// Finds the `deltas` whose range contains the boundary of another delta or the entry `known`. Returns them sorted
+    /// by their first entry.
     pub fn among(deltas: &[DeltaName], known: Option<Link>) -> Vec<Self> {
         let all: BTreeSet<Link> =
             deltas.iter().flat_map(|name| [name.after, name.link()]).chain(known).collect();
@@ -32,14 +36,15 @@ impl Overlap {
         overlaps
     }
 
-    /// The first entry at which two histories may differ, if the delta's `contents` show that there are two.
+    /// Returns the index of the delta's first entry if its decoded `contents` contradict one of the known links. Two
+    /// cluster histories may then differ from that entry on.
     pub fn fork(&self, contents: &Delta) -> Option<Index> {
         self.links.iter().any(|link| contents.contradicts(*link)).then(|| self.delta.after.index.next())
     }
 }
 
-/// The first entry, up to `until`, from which two clusters may have written the timeline. A delta that can't be read is no
-/// evidence: old damage must not block a restore.
+/// Returns the first index, up to `until`, from which two clusters may have written to `timeline`. Deltas that can't be
+/// read are skipped, because old damage must not block a restore.
 pub(crate) async fn find_fork(store: &dyn ArchiveStore, timeline: &Timeline, until: Index) -> Option<Index> {
     let conflict = timeline.conflict().filter(|index| *index <= until);
     let mut overlaps = Overlap::among(&timeline.deltas, None);

@@ -1,4 +1,4 @@
-//! A store in memory, for tests and the simulator.
+//! An implementation of `ArchiveStore` that keeps its objects in memory, for tests and the simulator.
 
 use std::{
     collections::BTreeMap,
@@ -12,12 +12,13 @@ use bytes::Bytes;
 
 use super::store::{ArchiveStore, Call, Listed, Upload};
 
-/// Objects in memory. Clones share them. A call takes effect when it is made.
+/// An archive store in memory. Clones share the objects. An operation takes effect when the method is called, not when
+/// its future is polled.
 #[derive(Clone, Debug, Default)]
 pub struct MemStore(Arc<Mutex<BTreeMap<String, Bytes>>>);
 
 impl MemStore {
-    /// The objects by name, to look at or to damage.
+    /// Locks and returns the map from object name to contents, so that a test can inspect or damage the objects.
     pub fn objects(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -6,17 +6,17 @@
 //!              └──────────────────── chain ─────────────────┘                 └────── chain ───────
 //! ```
 //!
-//! A *timeline* is the history of one cluster; a restored cluster begins another. A *delta* is a run of committed
-//! entries, and names the entry that it follows. A *chain* is a snapshot and the deltas that follow it without a gap:
-//! each moment in it can be restored, by applying the entries to the snapshot.
+//! A *timeline* is the history of one cluster; a restored cluster begins another. A *delta* is an object that holds
+//! consecutive committed entries, and its name identifies the entry that it follows. A *chain* is a snapshot and the
+//! deltas that follow it without a gap: any point in a chain can be restored, by applying the entries to the snapshot.
 //!
 //! | to | use |
 //! |---|---|
-//! | reach the objects | [`ArchiveStore`] |
-//! | learn what can be restored, from the names alone | [`Catalog::read`], [`Timeline::chains`] |
-//! | find the timeline that is meant | [`Catalog::candidates`], [`Catalog::trace`] |
+//! | read and write the objects | [`ArchiveStore`] |
+//! | learn what can be restored, from the object names alone | [`Catalog::read`], [`Timeline::chains`] |
+//! | find the timeline that a restore target refers to | [`Catalog::candidates`], [`Catalog::trace`] |
 //! | read all objects and check them | [`verify`] |
-//! | get the tables of a moment | [`Restore`] |
+//! | restore a backend to a point in time | [`Restore`] |
 //!
 //! Invariants: an object never changes; committed entries are the same on all members, so deltas may overlap; an object
 //! may hold any bytes, and a damaged one is never applied. The member writes the archive (`server/backup/archiver`).

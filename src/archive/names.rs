@@ -1,4 +1,5 @@
-//! The names of an archive's objects. They tell all that is needed to plan a restore.
+//! Formats and parses the names of an archive's objects. The names carry everything that is needed to plan a restore,
+//! so the catalog is built from a listing alone.
 //!
 //! ```text
 //!   timelines/TIMELINE                                               empty; lists the timelines
@@ -8,7 +9,7 @@
 //!   TIMELINE/snapshots/….db.verified                                 empty; the snapshot was read back
 //! ```
 //!
-//! Deltas are numbered as they are written, so a listing from a known number has all newer ones.
+//! Deltas are numbered in the order of writing, so a listing that starts at a known number returns all newer deltas.
 
 use std::{fmt, str::FromStr};
 
@@ -18,18 +19,18 @@ use crate::{
     wire::raft::NUMBER_MAX,
 };
 
-/// The directory that has an empty object for each timeline.
+/// The top-level directory of an archive that lists its timelines, with one empty marker object for each.
 pub(crate) const TIMELINES: &str = "timelines";
 
-/// How many numbers of deltas share a directory.
+/// The number of consecutive delta numbers that share one subdirectory of `TIMELINE/deltas/`.
 const GROUP: u64 = 1000;
 
-/// Names a timeline: `0001-cdf818194e3a8c32`.
+/// The name of a timeline (one cluster's history in an archive), such as `0001-cdf818194e3a8c32`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TimelineId {
-    /// A later timeline has a higher number, from 1.
+    /// The sequence number of the timeline in its archive, from 1. A later timeline has a higher number.
     pub number: u32,
-    /// The cluster that writes it.
+    /// The id of the cluster that writes the timeline.
     pub cluster: ClusterId,
 }
 
@@ -69,41 +70,42 @@ impl TimelineId {
         format!("{self}/deltas")
     }
 
-    /// What the names of the deltas with this number begin with.
+    /// Returns the prefix of the object names of this timeline's deltas with the sequence number `number`.
     pub(crate) fn deltas_from(self, number: u64) -> String {
         format!("{self}/deltas/{:07}/{number:010}", number / GROUP)
     }
 }
 
-/// What a delta's name says. It is shown as the name.
+/// The parsed object name of a delta, which holds a range of committed log entries. `Display` gives the object name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeltaName {
-    /// Its timeline.
+    /// The timeline that the delta belongs to.
     pub timeline: TimelineId,
     pub(crate) number: u64,
-    /// The entry before its first one. A delta without entries ends there, too: it announces a snapshot.
+    /// The link to the entry just before the delta's first entry. A delta without entries also ends at this entry, and
+    /// serves to announce a snapshot.
     pub(crate) after: Link,
-    /// Where it ends.
+    /// The index, revision and time of the delta's last entry.
     pub end: Point,
     pub(crate) digest: u64,
-    /// The member that wrote it.
+    /// The member that wrote the delta.
     pub writer: NodeId,
-    /// Its length; not a part of the name.
+    /// The size of the delta object in bytes. It comes from the listing, and is not part of the name.
     pub bytes: u64,
 }
 
-/// What a full snapshot's name says. It is shown as the name.
+/// The parsed object name of a full snapshot. `Display` gives the object name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotName {
-    /// Its timeline.
+    /// The timeline that the snapshot belongs to.
     pub timeline: TimelineId,
     pub(crate) number: u64,
-    /// The moment that it holds.
+    /// The index, revision and time at which the snapshot was taken.
     pub at: Point,
     pub(crate) digest: u64,
-    /// The member that wrote it.
+    /// The member that wrote the snapshot.
     pub writer: NodeId,
-    /// Its length; not a part of the name.
+    /// The size of the snapshot object in bytes. It comes from the listing, and is not part of the name.
     pub bytes: u64,
 }
 
@@ -112,7 +114,7 @@ impl DeltaName {
         Link { index: self.end.index, digest: self.digest }
     }
 
-    /// How many entries it has.
+    /// Returns the number of log entries in the delta.
     pub fn entries(&self) -> u64 {
         self.end.index.0 - self.after.index.0
     }
@@ -123,7 +125,8 @@ impl SnapshotName {
         Link { index: self.at.index, digest: self.digest }
     }
 
-    /// The name of the object that says that the snapshot was read back.
+    /// Returns the name of the marker object which records that this snapshot was read back and checked after its
+    /// upload.
     pub(crate) fn verified_marker(&self) -> String {
         format!("{self}.verified")
     }
@@ -155,18 +158,19 @@ impl fmt::Display for SnapshotName {
     }
 }
 
-/// An object of an archive.
+/// The parsed name of an archive object, other than the metadata objects in `TIMELINE/about/`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Object {
     Timeline(TimelineId),
     Delta(DeltaName),
     Snapshot(SnapshotName),
-    /// The marker of a snapshot; its `bytes` are 0.
+    /// The marker which records that this snapshot was read back and checked. The `bytes` of the name are 0.
     Verified(SnapshotName),
 }
 
 impl Object {
-    /// None for a name that no member would write.
+    /// Parses the full `name` of an object of size `bytes`. Returns `None` unless it is exactly the name that a member
+    /// would write for a delta, a snapshot or a marker.
     pub fn parse(name: &str, bytes: u64) -> Option<Self> {
         let object = match name.split('/').collect::<Vec<_>>()[..] {
             [TIMELINES, timeline] => Self::Timeline(timeline.parse().ok()?),

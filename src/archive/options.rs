@@ -1,4 +1,5 @@
-//! What a member is told about its archive.
+//! The settings of a member's continuous backup: the store to write to, the upload schedule and the retention. The
+//! server passes them to the archiver.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -8,18 +9,19 @@ use super::store::ArchiveStore;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ArchiveOptions {
-    /// For how long an acknowledged write may be missing from the archive, while the store works. Its upload begins after
-    /// two fifths of this time.
+    /// The longest time that an acknowledged write may be missing from the archive, as long as the store works. The
+    /// upload of a write begins after two fifths of this time.
     pub lag_max: Duration,
-    /// The time between full snapshots, if anything changes. One is taken sooner when the deltas since the last one
-    /// outgrow it.
+    /// The time between full snapshots, if the data changes. A snapshot is taken sooner when the deltas since the last
+    /// snapshot become larger than that snapshot.
     pub snapshot_interval: Duration,
-    /// How far back each moment stays restorable. Zero keeps everything.
+    /// How far into the past every point stays restorable. Zero keeps everything.
     pub retention: Duration,
-    /// Bytes of entries that may wait in memory for their upload; older ones are read from the WAL. None for a
-    /// sixteenth of the memory budget.
+    /// The most bytes of log entries that wait in memory for their upload; older entries are read back from the WAL.
+    /// `None` means a sixteenth of the memory budget.
     pub backlog_bytes_max: Option<usize>,
-    /// Bytes of WAL segments that are kept beyond `--max-wals` while their entries wait for their upload.
+    /// The most bytes of WAL segments that are kept beyond `--max-wals` because their entries have not been uploaded
+    /// yet.
     pub wal_bytes_max: u64,
 }
 
@@ -35,18 +37,18 @@ impl Default for ArchiveOptions {
     }
 }
 
-/// A store, and how a member uses it.
+/// The destination of a member's continuous backup: an object store, and the options for writing to it.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Archive {
-    /// Where the objects are.
+    /// The store that holds the archive's objects.
     pub store: Arc<dyn ArchiveStore>,
-    /// When they are written and removed.
+    /// How often the member writes to the archive, and how long objects are kept.
     pub options: ArchiveOptions,
 }
 
 impl Archive {
-    /// An archive in `store`.
+    /// Creates the settings for an archive that is kept in `store`.
     pub fn new(store: Arc<dyn ArchiveStore>, options: ArchiveOptions) -> Self {
         Self { store, options }
     }

@@ -1,4 +1,5 @@
-//! Places in a cluster's history.
+//! The types that identify positions in a cluster's history: timestamps, restorable points, restore targets and entry
+//! links. Object names, the catalog and restores are built on them.
 
 use std::fmt;
 
@@ -13,7 +14,7 @@ use crate::{
     wire::command,
 };
 
-/// Wall-clock milliseconds since 1970. It is shown as in RFC 3339, in UTC.
+/// A wall-clock time in milliseconds since 1970. `Display` formats it as RFC 3339, in UTC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UnixMillis(pub u64);
 
@@ -23,7 +24,7 @@ const READABLE: &[BorrowedFormatItem<'_>] =
     format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
 
 impl UnixMillis {
-    /// The end of the year 9999.
+    /// The latest time that can be formatted: the end of the year 9999.
     pub(super) const MAX: Self = Self(253_402_300_799_999);
 
     fn format(self, format: &[BorrowedFormatItem<'_>]) -> String {
@@ -33,7 +34,7 @@ impl UnixMillis {
             .expect("failed to format a time before the year 10000")
     }
 
-    /// As in names: `20261226T084607.123Z`.
+    /// Formats the time as it appears in object names, such as `20261226T084607.123Z`.
     pub(super) fn compact(self) -> String {
         self.format(COMPACT)
     }
@@ -50,14 +51,14 @@ impl fmt::Display for UnixMillis {
     }
 }
 
-/// A moment that can be restored.
+/// A point in a cluster's history, given by Raft index, revision and time, to which an archive can be restored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Point {
-    /// The last entry that it includes.
+    /// The Raft index of the last entry that the point includes.
     pub index: Index,
-    /// The store's revision there.
+    /// The store's revision after the entry `index` was applied.
     pub revision: Revision,
-    /// The uploading member had applied the entry by this time.
+    /// The wall-clock time by which the uploading member had applied the entry `index`.
     pub time: UnixMillis,
 }
 
@@ -67,17 +68,18 @@ impl fmt::Display for Point {
     }
 }
 
-/// The moment to restore.
+/// The point in a timeline that a restore should reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Target {
-    /// The end of the timeline.
+    /// Restores everything up to the end of the timeline.
     End,
-    /// The last moment at which the store had this revision: just before the write that made the next one.
+    /// Restores the last point at which the store had this revision: just before the write that created the next
+    /// revision.
     Revision(Revision),
-    /// All that was committed by this time, on the clock of the uploading member.
+    /// Restores everything that was committed by this time, on the clock of the uploading member.
     Time(UnixMillis),
-    /// The moment after this entry.
+    /// Restores everything up to and including the entry with this Raft index.
     Index(Index),
 }
 
@@ -91,7 +93,8 @@ impl Target {
         }
     }
 
-    /// Whether `point` will do if what follows it is lost.
+    /// Returns whether a restore that stops at `point` satisfies this target, even if the entries after `point` are
+    /// lost.
     pub(super) fn is_met_at(self, point: Point) -> bool {
         match self {
             Self::End => false,
@@ -113,7 +116,8 @@ impl fmt::Display for Target {
     }
 }
 
-/// Identifies an entry, and with it the whole log before it, among the histories of all clusters.
+/// The index and digest of a log entry. They identify the entry, and with it the whole log before it, among the
+/// histories of all clusters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Link {
     pub index: Index,
@@ -121,7 +125,8 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// The link of a request. Index and term repeat in a restored cluster, but request ids do not. Other entries have none.
+    /// Returns the link of `entry`, or `None` if it carries no request. The digest includes the request id, because a
+    /// restored cluster repeats indices and terms but not request ids.
     pub fn of(entry: &Entry) -> Option<Self> {
         let Payload::Command(bytes) = &entry.payload else { return None };
         let id = command::decode(bytes).map_or(0, |request| request.id);

@@ -1,4 +1,5 @@
-//! Applies the entries of deltas to the tables of a snapshot.
+//! The second phase of a restore: applies the entries of deltas, with the member's own state machine, to a backend that
+//! was loaded from a snapshot. It checks the resulting revisions against those that the archive records.
 
 use std::fmt;
 
@@ -16,35 +17,37 @@ use crate::{
     wire::command,
 };
 
-/// About how many entries or compacted revisions make one batch.
+/// The maximum number of entries that a replay applies in one write batch.
 const BATCH_ENTRIES: usize = 1_000;
 const BATCH_REVISIONS: usize = 10_000;
 
-/// An entry that a replay has applied.
+/// One entry that a replay has applied, with the backend writes that it caused. It is passed to the replay's observer.
 pub(crate) struct Step<'a> {
     pub entry: &'a Entry,
-    /// The moment after the entry.
+    /// The index, revision and time after the entry was applied.
     pub at: Point,
-    /// The entry was not committed before this time.
+    /// The earliest time at which the entry may have been committed.
     pub earliest: UnixMillis,
     pub writes: &'a [Write],
 }
 
-/// Is shown each [`Step`]. An error ends the replay.
+/// A callback that receives a [`Step`] for each entry that a replay applies. Returning an error aborts the replay.
 pub(crate) type Observer<'a> = &'a (dyn Fn(Step<'_>) -> Result<(), Fault> + Sync);
 
-/// The state machine on its way to the target, which is not a time.
+/// A state machine that applies archived entries to a restored snapshot until it reaches the target. A time target must
+/// have been resolved to an index beforehand.
 pub(super) struct Replay<'a, T: Tables, W> {
     machine: Machine<T>,
     write: W,
-    /// What the tables hold.
+    /// The point in the cluster's history that the backend has reached so far.
     pub at: Point,
     target: Target,
     observer: Option<Observer<'a>>,
 }
 
 impl<'a, T: Tables, W: Fn(&T, Batch) -> Result<(), Fault>> Replay<'a, T, W> {
-    /// `tables` have the rows of `snapshot`, and `write` writes to them.
+    /// Starts a replay on `tables`, which must hold the contents of `snapshot`. The function `write` commits a batch to
+    /// `tables`.
     pub fn new(
         tables: T,
         write: W,
@@ -58,7 +61,8 @@ impl<'a, T: Tables, W: Fn(&T, Batch) -> Result<(), Fault>> Replay<'a, T, W> {
         replay.compact().map(|()| replay)
     }
 
-    /// Applies what the target includes of a delta. Returns whether that is all of it.
+    /// Applies the entries of `delta` up to the replay's target. Returns `true` if it applied them all, and `false` if
+    /// it stopped at the target.
     pub fn apply(&mut self, name: &DeltaName, delta: &Delta) -> Result<bool, Fault> {
         let target = self.target;
         let whole = delta.runs_after(self.at.index).take_while(|(end, _)| target.includes(*end)).last();
@@ -81,7 +85,8 @@ impl<'a, T: Tables, W: Fn(&T, Batch) -> Result<(), Fault>> Replay<'a, T, W> {
         Ok(true)
     }
 
-    /// Applies entries, unless they go beyond `target`. Then it returns false, and the machine can't go on.
+    /// Applies the entries of `run` and returns `true`. If they go beyond `target`, it writes nothing and returns
+    /// `false`, and the state machine must not apply further entries.
     fn step(&mut self, run: Run<'_>, target: Target) -> Result<bool, Fault> {
         let Some(entry) = run.entries.last() else { return Ok(true) };
         let (mut batch, applied) = self.machine.apply(run.entries, &command::decode)?;
@@ -89,7 +94,7 @@ impl<'a, T: Tables, W: Fn(&T, Batch) -> Result<(), Fault>> Replay<'a, T, W> {
         if !target.includes(at) {
             return Ok(false);
         }
-        // Like a snapshot file, the result has no rows of Kontiki's own.
+        // Like a snapshot file, the restored backend has none of Kontiki's own metadata rows.
         batch.writes.retain(
             |write| !matches!(write, Write::Put(Table::Meta, key, _) if key.starts_with(OWN_META_PREFIX)),
         );
@@ -102,7 +107,8 @@ impl<'a, T: Tables, W: Fn(&T, Batch) -> Result<(), Fault>> Replay<'a, T, W> {
         self.compact().map(|()| true)
     }
 
-    /// Removes what was compacted, so that the tables are no larger than the cluster's were.
+    /// Deletes the revisions that have been compacted, so that the restored backend grows no larger than the cluster's
+    /// was.
     fn compact(&self) -> Result<(), Fault> {
         while let Some(batch) = self.machine.store().compact_step(BATCH_REVISIONS)? {
             (self.write)(self.machine.tables(), batch)?;
@@ -110,7 +116,8 @@ impl<'a, T: Tables, W: Fn(&T, Batch) -> Result<(), Fault>> Replay<'a, T, W> {
         Ok(())
     }
 
-    /// Checks that the tables have come where the cluster was.
+    /// Checks that the replay has reached the index and revision `expected`, which the archive's `object` records. A
+    /// mismatch is reported as corruption.
     fn check(&self, expected: Point, object: &impl fmt::Display) -> Result<(), Fault> {
         let (applied, revision) = (self.machine.applied(), self.machine.store().revision());
         if applied >= expected.index && revision == expected.revision {

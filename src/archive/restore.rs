@@ -1,4 +1,6 @@
-//! Brings tables to a moment in an archive: fetches the newest snapshot before it, and applies the entries since.
+//! Restores a backend to a point in an archive: fetches the newest snapshot before the target, and applies the entries
+//! of the deltas since. Damaged objects are bypassed if others cover the same entries. The commands that restore,
+//! verify or inspect an archive build on it.
 
 use std::{fmt, path::Path};
 
@@ -22,24 +24,27 @@ use crate::{
     types::Index,
 };
 
-/// About how many bytes of rows make one batch.
+/// The approximate size, in bytes, of each write batch when a snapshot's rows are copied into the backend.
 const BATCH_BYTES: usize = 1 << 20;
 
 const CHOOSE_A_REVISION: &str = "Choose a revision instead; `utl log` lists the changes in an archive";
 
-/// A way in which a restore may differ from what was meant. It is shown as a sentence without its full stop.
+/// A warning that the result of a restore may differ from what the operator intended. `Display` gives a sentence
+/// without a final full stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Caveat {
-    /// The time is after the timeline's last moment. Its cluster was last seen at the time given here.
+    /// The requested time is after the end of the timeline. The fields are the timeline's last point, and the time at
+    /// which its cluster was last seen.
     AfterEnd(Point, UnixMillis),
-    /// The time lies between two moments that are close to each other. The first one is restored.
+    /// The requested time lies somewhere between these two points, which are too close in time to tell apart. The first
+    /// point is restored.
     Between(Point, Point),
-    /// A clock was set back between these moments.
+    /// A clock was set back between these two points, so the timestamps on one side are wrong.
     SetBack(Point, Point),
-    /// Two clusters have written to the timeline, from this entry on.
+    /// Two clusters have written to the timeline, starting at the entry with this index.
     TwoHistories(Index),
-    /// The cluster had keys of the v2 API.
+    /// The cluster had keys of the v2 API, which an archive does not include.
     V2Keys,
 }
 
@@ -70,34 +75,35 @@ impl fmt::Display for Caveat {
     }
 }
 
-/// How far a restore is, in bytes of the archive. It begins again if a snapshot turns out to be damaged.
+/// The progress of a restore, in bytes read from the archive. It starts over if a snapshot turns out to be damaged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Progress {
-    /// Read so far.
+    /// The number of bytes read from the archive so far.
     pub done: u64,
-    /// To read in all.
+    /// The total number of bytes to read from the archive.
     pub total: u64,
 }
 
-/// What a restore has done.
+/// The outcome of a successful restore from an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Restored {
-    /// The moment that the tables hold.
+    /// The index, revision and time that the restored backend has reached.
     pub at: Point,
-    /// The snapshot that it began with.
+    /// The snapshot that the restore started from.
     pub snapshot: SnapshotName,
-    /// The damaged objects that it could do without.
+    /// The damaged objects that the restore encountered and was able to bypass.
     pub damaged: Vec<Damage>,
-    /// What the operator should be warned of.
+    /// The warnings about the restore that should be shown to the operator.
     pub caveats: Vec<Caveat>,
 }
 
-/// A restore: [`Restore::fetch`] and then [`Restore::replay`], or [`Restore::into_backend`] for both.
+/// A planned restore from an archive. Call [`Restore::fetch`] and then [`Restore::replay`], or
+/// [`Restore::into_backend`] to do both.
 pub struct Restore<'a> {
     store: &'a dyn ArchiveStore,
-    /// Without what was found damaged.
+    /// The timeline to restore from, without the objects that were found to be damaged.
     timeline: Timeline,
     target: Target,
     snapshot: SnapshotName,
@@ -109,10 +115,11 @@ pub struct Restore<'a> {
 }
 
 impl<'a> Restore<'a> {
-    /// Plans a restore from the names alone.
+    /// Plans a restore of `timeline` to `target` from the object names alone, without reading from the store.
     ///
     /// # Errors
-    /// If the timeline does not have `target`. The text says what is missing, and which moment can be restored.
+    /// Fails if the timeline does not contain `target`. The message says what is missing, and which point can be
+    /// restored.
     pub fn new(
         store: &'a dyn ArchiveStore,
         timeline: &Timeline,
@@ -122,7 +129,7 @@ impl<'a> Restore<'a> {
         let planned = match target {
             Target::Time(time) => {
                 let mut placed = Dates::of(timeline).place(time);
-                // Whether a doubt remains, and between which revisions, shows when the deltas are read.
+                // Only reading the deltas shows whether the time stays uncertain, and between which revisions.
                 placed.before =
                     placed.before.or(placed.doubt.and(timeline.snapshots.first()).map(|first| first.at));
                 Target::Index(last_before(timeline, time, placed, &[])?.index)
@@ -144,7 +151,7 @@ impl<'a> Restore<'a> {
         })
     }
 
-    /// Has the replay apply the entries one by one, and show them to `observer`.
+    /// Makes the replay apply the entries one at a time, and pass each to `observer`.
     pub(crate) fn observed_by(self, observer: Option<Observer<'a>>) -> Self {
         Self { observer, ..self }
     }
@@ -153,7 +160,8 @@ impl<'a> Restore<'a> {
         &self.caveats
     }
 
-    /// Reads the deltas around a time, and makes the moment that it stands for the target.
+    /// Resolves `time` to a point in the timeline by reading the deltas around it, and makes that point the target of
+    /// the restore. Fails if the timestamps are too uncertain.
     pub(crate) async fn locate(&mut self, time: UnixMillis) -> Result<Point, Fault> {
         let placed = self.place_among_sound(time).await?;
         let before = last_before(&self.timeline, time, placed, &self.damaged)?;
@@ -200,11 +208,12 @@ impl<'a> Restore<'a> {
         }
     }
 
-    /// Writes the snapshot to `path`, and opens it. If it is damaged or can't be read, an older one is taken. The caller
-    /// removes the file.
+    /// Downloads the snapshot to `path`, and opens it. If it is damaged or can't be read, an older snapshot is used.
+    /// The caller removes the file.
     ///
     /// # Errors
-    /// Also if the target is a time that can't be mapped with certainty. The text says between which revisions it lies.
+    /// Fails if no usable snapshot leads to the target, or if the target is a time that can't be mapped to a revision
+    /// with certainty. In that case the message says between which revisions the time lies.
     pub async fn fetch<D: Disk>(&mut self, disk: &D, path: &Path) -> Result<Database<D::File>, Fault> {
         if let Target::Time(time) = self.target {
             self.locate(time).await?;
@@ -226,10 +235,11 @@ impl<'a> Restore<'a> {
         }
     }
 
-    /// Applies the entries up to the target. `tables` have the rows of the fetched snapshot, and `write` writes to them.
+    /// Applies the archived entries up to the target. `tables` must hold the contents of the fetched snapshot, and
+    /// `write` commits a batch to them.
     ///
     /// # Errors
-    /// If a delta is damaged, and no other has its entries. The text says which moment can be restored.
+    /// Fails if a delta is damaged and no other delta has its entries. The message says which point can be restored.
     pub async fn replay<T: Tables>(
         mut self,
         tables: T,
@@ -246,7 +256,8 @@ impl<'a> Restore<'a> {
         Ok(Restored { at: replay.at, snapshot: self.snapshot, damaged: self.damaged, caveats: self.caveats })
     }
 
-    /// Fills an empty backend. The snapshot is fetched to `path`, which is removed afterwards.
+    /// Performs the whole restore into `backend`, which must be empty. The snapshot is downloaded to `path`, which is
+    /// removed afterwards.
     pub async fn into_backend<D: Disk, B: Backend>(
         mut self,
         disk: &D,
@@ -263,7 +274,8 @@ impl<'a> Restore<'a> {
         self.replay(backend.clone(), B::write).await
     }
 
-    /// Applies the deltas after `from`, and moves it along.
+    /// Applies the deltas after the entry `from` up to the target, and advances `from` past each applied delta. The
+    /// inner error names a damaged delta.
     async fn follow<T: Tables, W: Fn(&T, Batch) -> Result<(), Fault>>(
         &mut self,
         from: &mut Link,
@@ -297,7 +309,8 @@ impl<'a> Restore<'a> {
     }
 }
 
-/// The deltas after `from`, up to the first one that ends after the target.
+/// Returns the deltas that a restore needs after the entry `from`: up to and including the first one that ends after
+/// `target`.
 fn needed(timeline: &Timeline, from: Link, target: Target) -> Vec<DeltaName> {
     let mut path = timeline.path(from);
     if let Some(last) = path.iter().position(|name| !target.includes(name.end)) {
@@ -307,7 +320,8 @@ fn needed(timeline: &Timeline, from: Link, target: Target) -> Vec<DeltaName> {
     path
 }
 
-/// Chooses the newest snapshot that leads to the target.
+/// Chooses the newest snapshot from which the deltas lead to `target`. Returns it with the initial progress, which has
+/// the total bytes to read.
 fn plan(timeline: &Timeline, target: Target, damaged: &[Damage]) -> Result<(SnapshotName, Progress), Fault> {
     let mut plans =
         timeline.snapshots.iter().rev().filter(|snapshot| target.includes(snapshot.at)).map(|snapshot| {
@@ -320,7 +334,8 @@ fn plan(timeline: &Timeline, target: Target, damaged: &[Damage]) -> Result<(Snap
     newest.or_else(|fault| plans.find_map(Result::ok).ok_or(fault))
 }
 
-/// The last moment that is certainly not after a time, unless entries are missing there.
+/// Returns the last point that is certainly not after `time`, according to `placed`. Fails if there is no such point,
+/// or if entries are missing right after it.
 fn last_before(
     timeline: &Timeline,
     time: UnixMillis,
@@ -368,7 +383,8 @@ fn too_early(timeline: &Timeline, target: Target, damaged: &[Damage]) -> Fault {
     refusal(timeline, target, damaged, &instead)
 }
 
-/// Checks that a path that ends at `end` has the target.
+/// Checks that a sequence of deltas that ends at `end` reaches `target`. The error says what is missing, and which
+/// points can be restored.
 fn check_end(timeline: &Timeline, target: Target, end: Point, damaged: &[Damage]) -> Result<(), Fault> {
     let gap = timeline.gap_after(end.index);
     let lost = |damage: &Damage| ends_after(damage, end);

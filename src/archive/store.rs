@@ -1,58 +1,63 @@
-//! Where an archive is kept: a directory, a bucket, or the simulator's memory.
+//! Defines `ArchiveStore`, the object-store interface through which an archive is read and written. It is implemented
+//! for directories, for cloud buckets, and in memory for tests and the simulator.
 
 use std::{future::Future, io, ops::Range, pin::Pin};
 
 use bytes::Bytes;
 
-/// A call of a store. It may take any time, and be dropped. One that fails or is dropped may still take effect. The text
-/// of an error goes to the log, so it must have no credentials.
+/// The future of one operation on an archive store. It may take arbitrarily long, and the caller may drop it. An
+/// operation that fails or is dropped may still take effect. Error messages are logged, so they must not contain
+/// credentials.
 pub type Call<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
 
-/// How many names are asked for at a time; S3 returns no more in one response.
+/// The number of object names requested in one listing call. S3 returns no more than this in one response.
 pub(crate) const PAGE_MAX: usize = 1000;
 
-/// An object in a listing.
+/// The name and size of one object, as returned by a listing of an archive store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Its whole name.
+    /// The full name of the object, relative to the root of the archive.
     pub name: String,
-    /// Its length.
+    /// The size of the object in bytes.
     pub bytes: u64,
 }
 
-/// Immutable objects by name. A name is relative to the archive's root, and has parts that are separated by `/`. An
-/// object is visible only when it is complete and durable.
+/// A store of named, immutable objects that holds a backup archive. A name is relative to the archive's root, and its
+/// parts are separated by `/`. An object is visible only when it is complete and durable.
 pub trait ArchiveStore: Send + Sync + 'static {
-    /// The first `limit` objects at any depth below `dir` whose whole names are greater than `after`, in ascending order.
-    /// Fewer only if there are no more. `dir` is empty for the root, and has no `/` at its end; a missing one is empty.
+    /// Lists the first `limit` objects, at any depth below `dir`, whose full names sort after `after`, in ascending
+    /// order. Returns fewer only if there are no more. `dir` is empty for the root and has no trailing `/`; a missing
+    /// directory lists as empty.
     ///
-    /// Members call this every few seconds with an `after` near the end, so it should not visit what is before that.
+    /// Members call this every few seconds with an `after` near the end, so an implementation should not visit the
+    /// objects before `after`.
     fn list<'a>(&'a self, dir: &'a str, after: &'a str, limit: usize) -> Call<'a, Vec<Listed>>;
 
-    /// A whole object. [`io::ErrorKind::NotFound`] if there is none.
+    /// Reads a whole object. Fails with [`io::ErrorKind::NotFound`] if it does not exist.
     fn get<'a>(&'a self, name: &'a str) -> Call<'a, Bytes>;
 
-    /// A part of an object. The range is not empty, and within the length that a listing gave.
+    /// Reads a byte range of an object. The caller passes a non-empty range within the size that a listing reported.
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Call<'a, Bytes>;
 
-    /// Creates an object, which may be empty. [`io::ErrorKind::AlreadyExists`] if the name is taken.
+    /// Creates an object, which may be empty. Fails with [`io::ErrorKind::AlreadyExists`] if an object of that name
+    /// exists.
     fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Call<'a, ()>;
 
-    /// Begins a large object. The caller has a name that nobody else uses.
+    /// Starts a streaming upload of a large object. The caller must choose a name that no other writer uses.
     fn upload<'a>(&'a self, name: &'a str) -> Call<'a, Box<dyn Upload>>;
 
-    /// Removes an object. A missing one is no error.
+    /// Removes an object. Succeeds if the object does not exist.
     fn delete<'a>(&'a self, name: &'a str) -> Call<'a, ()>;
 }
 
-/// A large object that is being written.
+/// A streaming upload of a large object to an archive store. The object becomes visible only with `finish`.
 pub trait Upload: Send {
-    /// Appends a piece of any size. It waits while too much is in flight.
+    /// Appends a chunk of any size to the object. Waits while too much data is in flight.
     fn write(&mut self, piece: Bytes) -> Call<'_, ()>;
 
-    /// Makes the object visible.
+    /// Completes the upload, and makes the object visible in the store.
     fn finish(self: Box<Self>) -> Call<'static, ()>;
 
-    /// Discards what was written.
+    /// Cancels the upload, and discards the data written so far.
     fn abort(self: Box<Self>) -> Call<'static, ()>;
 }

@@ -1,4 +1,5 @@
-//! Archives that are made by hand, damaged, and restored.
+//! Tests cataloguing, restoring and verifying an archive. Each test writes snapshots and deltas to an in-memory store,
+//! damages or removes some, and checks what can be restored and what the errors say.
 
 use std::path::Path;
 
@@ -22,7 +23,7 @@ use crate::{
 
 const TIMELINE: TimelineId = TimelineId { number: 1, cluster: ClusterId(0xc1) };
 
-/// A cluster whose entry `n` is applied at second `n`.
+/// A stand-alone state machine that plays a cluster and writes its archive. Entry `n` is applied at second `n`.
 struct Cluster {
     store: MemStore,
     machine: Machine<MemBackend>,
@@ -30,7 +31,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Entry 1 grants a lease, and entry `n` makes revision `n`.
+    /// Creates a cluster with the entries 1 to `last`. Entry 1 grants a lease, and each later entry `n` is a put that
+    /// creates revision `n`.
     fn with_puts(last: u64) -> Self {
         let machine = Machine::open(MemBackend::new(), MachineOptions::default()).unwrap();
         let mut cluster = Self { store: MemStore::default(), machine, log: Vec::new() };
@@ -109,13 +111,14 @@ impl Cluster {
         Ok((restored, backend))
     }
 
-    /// The revision that a restore reaches, or why it fails.
+    /// Restores the archive to `target`, and returns the revision reached or the error message.
     fn reach(&self, target: Target) -> String {
         self.restore(target).map_or_else(|fault| fault.to_string(), |(done, _)| done.at.revision.to_string())
     }
 }
 
-/// Snapshots at 2 and 8; deltas up to 5, 8, 11 and 14.
+/// Returns a cluster with snapshots at the entries 2 and 8 and deltas that end at 5, 8, 11 and 14, and the names of
+/// those snapshots and deltas.
 fn two_snapshots() -> (Cluster, [String; 2], [String; 4]) {
     let mut cluster = Cluster::with_puts(2);
     let first = cluster.snapshot();
@@ -404,7 +407,8 @@ fn names_say_what_they_hold() {
 }
 
 proptest! {
-    /// The checksums are right, so the bytes reach the decoder of runs, and what it accepts reaches the state machine.
+    /// Checks that a restore fails without a panic on a delta with arbitrary contents. The checksums are valid, so the
+    /// bytes reach the entry decoder, and whatever that accepts reaches the state machine.
     #[test]
     fn a_delta_may_hold_any_bytes(
         head in prop::sample::select(vec![&[][..], &[0xb8, 0x17, 3, 1]]),

@@ -1,4 +1,5 @@
-//! Reads objects, and checks them. A restore and a verification make the same checks.
+//! Reads snapshots and deltas from an archive store, and checks them for damage. Restores and verification share this
+//! code, so both make the same checks.
 
 use std::{fmt, io, path::Path};
 
@@ -19,22 +20,22 @@ use crate::{
     types::Revision,
 };
 
-/// How much of a snapshot is read at a time.
+/// The number of bytes of a snapshot that one ranged read fetches from the store.
 pub(crate) const PIECE_BYTES: u64 = 8 << 20;
 
-/// How many reads may be under way, and how many bytes they may ask for.
+/// The maximum number of concurrent reads from the store. `READ_BYTES_MAX` limits their total size.
 const READS_MAX: usize = 32;
 const READ_BYTES_MAX: u64 = 4 * PIECE_BYTES;
 
 const HASH_BYTES: u64 = 32;
 
-/// An object that can't be used.
+/// An archive object that can't be used for a restore, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Damage {
-    /// Its name.
+    /// The full name of the damaged object.
     pub object: String,
-    /// What is wrong with it.
+    /// A description of what is wrong with the object, such as "checksum mismatch".
     pub why: String,
 }
 
@@ -54,13 +55,14 @@ impl fmt::Display for Damage {
     }
 }
 
-/// The outer error is the store's, and says nothing about the object.
+/// The result of reading and checking an archive object. The inner error means that the object is damaged; the outer
+/// error is a failure of the store, and says nothing about the object.
 pub(super) type Checked<T> = Result<Result<T, Damage>, Fault>;
 
-/// Compares a snapshot with the SHA-256 at its end, piece by piece.
+/// An incremental check of a snapshot file against the SHA-256 at its end. The file is passed in chunk by chunk.
 pub(crate) struct SnapshotCheck {
     hash: Sha256,
-    /// How many bytes are still to come before the hash.
+    /// The number of bytes of the snapshot that remain to be hashed before the trailing SHA-256 begins.
     body: u64,
     whole_pages: bool,
     expected: Vec<u8>,
@@ -87,7 +89,8 @@ impl SnapshotCheck {
     }
 }
 
-/// Reads that run ahead of their use, and return in order.
+/// A prefetching queue of reads from an archive store. It runs several reads concurrently, and returns their results in
+/// order.
 pub(super) struct ReadAhead<'a> {
     waiting: Box<dyn Iterator<Item = (u64, Call<'a, Bytes>)> + Send + 'a>,
     running: FuturesOrdered<Call<'a, Bytes>>,
@@ -105,7 +108,7 @@ impl<'a> ReadAhead<'a> {
         }))
     }
 
-    /// The next delta, which is `name`.
+    /// Returns the next prefetched delta, decoded and checked. `name` must be the name of that delta.
     pub async fn delta(&mut self, name: &DeltaName) -> Checked<Delta> {
         let bytes = self.next(name.to_string()).await?.map(Option::unwrap_or_default);
         Ok(bytes.and_then(|bytes| Delta::decode(name, &bytes).map_err(|why| Damage::new(name, why))))
@@ -134,10 +137,11 @@ pub(super) async fn read_delta(store: &dyn ArchiveStore, name: DeltaName) -> Che
     ReadAhead::deltas(store, &[name]).delta(&name).await
 }
 
-/// Reads snapshots. One that a working store does not return counts as damaged, so that another can stand in.
+/// Reads snapshots from an archive store. A snapshot that can't be read while listings still work counts as damaged, so
+/// that the caller can fall back to another snapshot.
 pub(super) struct SnapshotReader<'a> {
     store: &'a dyn ArchiveStore,
-    /// The store's error for the first such snapshot.
+    /// The store's error for the first snapshot that could not be read although listings worked.
     pub denied: Option<Fault>,
 }
 
@@ -146,7 +150,8 @@ impl<'a> SnapshotReader<'a> {
         Self { store, denied: None }
     }
 
-    /// If the delta after a snapshot begins before it, only its contents show that the two are of one history.
+    /// Checks that `snapshot` and the delta that continues it belong to the same cluster history. If that delta begins
+    /// before the snapshot, their names can't show this, so the delta is read.
     pub async fn check_history(&self, timeline: &Timeline, snapshot: &SnapshotName) -> Checked<()> {
         let link = snapshot.link();
         if let Some(next) = timeline.path(link).first().filter(|next| next.after != link)
@@ -157,7 +162,8 @@ impl<'a> SnapshotReader<'a> {
         Ok(Ok(()))
     }
 
-    /// Writes a snapshot to `path`, and opens it. `count` gets the length of each piece.
+    /// Downloads `snapshot` to `path`, checks it and opens it. Calls `count` with the length of each chunk, for
+    /// progress reports.
     pub async fn fetch<D: Disk>(
         &mut self,
         snapshot: &SnapshotName,
@@ -182,7 +188,7 @@ impl<'a> SnapshotReader<'a> {
         }
     }
 
-    /// Passes a snapshot's pieces to `take`, and checks its SHA-256.
+    /// Reads `snapshot` from the store, passes each chunk to `take`, and checks the snapshot's SHA-256.
     async fn read(
         &mut self,
         snapshot: &SnapshotName,
@@ -219,7 +225,8 @@ impl<'a> SnapshotReader<'a> {
     }
 }
 
-/// Opens a snapshot's file, reads all its rows, and compares them with its name.
+/// Opens a downloaded snapshot file, reads all its rows, and checks that its revision and index agree with those in
+/// `name`.
 fn open<F: DiskFile>(file: F, name: &SnapshotName) -> Result<Database<F>, Fault> {
     let database = Database::open(file, "the snapshot")?;
     interchange::check_version(&database, "the snapshot")?;
@@ -235,11 +242,12 @@ fn open<F: DiskFile>(file: F, name: &SnapshotName) -> Result<Database<F>, Fault>
     Ok(database)
 }
 
-/// Reads all objects of a timeline, and returns the damaged ones. [`Timeline::without`] then tells what is left.
-/// `progress` gets the bytes that were read so far, of [`Timeline::bytes`].
+/// Reads all snapshots and deltas of a timeline, and returns the damaged ones. Pass their names to
+/// [`Timeline::without`] to see what can still be restored. `progress` is called with the number of bytes read so far,
+/// out of [`Timeline::bytes`].
 ///
 /// # Errors
-/// If the store fails.
+/// Fails if the store fails. Damaged objects are not errors.
 pub async fn verify(
     store: &dyn ArchiveStore,
     timeline: &Timeline,
@@ -248,7 +256,8 @@ pub async fn verify(
     verify_with(store, timeline, None::<(&MemDisk, _)>, progress).await
 }
 
-/// As [`verify`]. With a `scratch` file, it also opens each snapshot as a restore would.
+/// Reads all snapshots and deltas of a timeline and returns the damaged ones, like [`verify`]. Given a `scratch` file,
+/// it also downloads each snapshot there and opens it as a restore would.
 pub(crate) async fn verify_with(
     store: &dyn ArchiveStore,
     timeline: &Timeline,

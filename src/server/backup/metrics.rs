@@ -1,4 +1,5 @@
-//! Shows the state of the continuous backup in the metrics.
+//! Exports the status of the continuous backup as Prometheus metrics. The values are read from the archiver's `Feed` at
+//! each scrape.
 
 use std::sync::Arc;
 

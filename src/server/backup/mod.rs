@@ -1,4 +1,5 @@
-//! The backups that a running member keeps by itself.
+//! The backups that a running member writes without an operator's request: the continuous backup to an archive, and the
+//! periodic backup at `member/snap/db`.
 //!
 //! | part | what it does |
 //! |---|---|

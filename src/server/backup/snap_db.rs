@@ -1,10 +1,12 @@
-//! Keeps a file at `member/snap/db`, for scripts that copy it or take it as the sign of a member with data.
+//! Maintains a file at `member/snap/db`, for scripts that copy etcd's database from there or take the file as the sign
+//! of a member with data.
 //!
-//! The file is a backup, or else a placeholder that no restore accepts. A thread of its own writes a new file beside it, and
-//! renames that. So a reader gets a whole file, whenever it opens it and however long it reads. A failure never stops the member.
+//! The file is a backup, or else a placeholder that no restore accepts. A dedicated thread writes a new file beside it
+//! and renames that into place, so a reader always gets a complete file, however long it reads. A failure never stops
+//! the member.
 //!
-//! By default, [`pace`] decides when the backup is refreshed and when the placeholder replaces it. A damaged member does
-//! neither, because its backup may be the only good copy.
+//! By default, [`pace`] decides when the backup is refreshed and when the placeholder replaces it. A damaged member
+//! does neither, because its backup may be the only good copy.
 
 mod pace;
 
@@ -43,25 +45,28 @@ use crate::{
     types::{Index, NodeId},
 };
 
-/// How often a member that has just started is looked at, until it has joined its cluster.
+/// The polling interval while the refresher of `member/snap/db` waits for a starting member to join its cluster.
 const POLL: Duration = Duration::from_millis(200);
 
-/// How often the file is looked at, unless `--snap-db-interval` sets that.
+/// The interval between checks of whether `member/snap/db` needs a refresh, unless `--snap-db-interval` sets one.
 const TICK: Duration = Duration::from_secs(1);
 
-/// After a failure, the next attempt comes no later than this. Without `--snap-db-interval`, one failure in this time is reported.
+/// The longest delay before a failed refresh of `member/snap/db` is retried. Without `--snap-db-interval`, at most one
+/// failure is reported in this period.
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// How long a stop waits for a refresh in progress to give up.
+/// How long a shutdown waits for a running refresh of `member/snap/db` to be cancelled.
 const CANCEL_MAX: Duration = Duration::from_secs(2);
 
-/// How long a stop may spend on the last backup.
+/// How long a shutdown may spend on writing the final backup to `member/snap/db`.
 const LAST_BACKUP_MAX: Duration = Duration::from_secs(5);
 
-/// How much is written and synced at a time. A sync of the WAL may have to wait for one of these.
+/// The number of bytes of the backup that are written and synced at a time. A sync of the WAL may have to wait for one
+/// such chunk.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// What `--snap-db-interval` asks for.
+/// When `member/snap/db` is refreshed, as selected by `--snap-db-interval`: paced by its cost, at a fixed interval, or
+/// never.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Paced,
@@ -69,17 +74,19 @@ enum Mode {
     PlaceholderOnly,
 }
 
-/// Keeps one member's file. Its thread and the server's stop take turns.
+/// Keeps one member's `member/snap/db` up to date. A mutex serializes the refresh thread and the final refresh at
+/// shutdown.
 pub(crate) struct Refresher<R: Runtime> {
     file: Arc<tokio::sync::Mutex<DbFile<R>>>,
     is_stopping: AtomicBool,
 }
 
-/// Waits for a duration, and returns false if the thread is to end.
+/// A callback that sleeps for the given duration. It returns `false` if the refresh should be cancelled, as when the
+/// member stops.
 type Sleep<'a> = &'a mut dyn FnMut(Duration) -> bool;
 
 impl<R: Runtime> Refresher<R> {
-    /// Writes the placeholder if the file is missing.
+    /// Creates the refresher of a member's `member/snap/db`, and writes a placeholder there if the file is missing.
     pub fn new(handle: &Handle<R>, extensions: &Extensions, metrics: &Metrics) -> Arc<Self> {
         let mode = match extensions.snap_db_interval {
             _ if extensions.disable_snap_db || extensions.on_trial => Mode::PlaceholderOnly,
@@ -105,12 +112,12 @@ impl<R: Runtime> Refresher<R> {
             clock,
             mode,
         };
-        // The thread tries again, and reports a failure.
+        // An error is ignored here: the refresh thread tries again, and reports a failure.
         let _ = file.create_if_missing();
         Arc::new(Self { file: Arc::new(file.into()), is_stopping: false.into() })
     }
 
-    /// Refreshes the file for as long as the member lives. It blocks the thread.
+    /// Refreshes `member/snap/db` repeatedly until the member stops. Blocks the calling thread.
     pub fn run(&self, sleep: Sleep) {
         let mut sleep = |pause| sleep(pause) && !self.is_stopping.load(Relaxed);
         let mut pause = Some(POLL);
@@ -119,7 +126,8 @@ impl<R: Runtime> Refresher<R> {
         }
     }
 
-    /// Called after a clean stop. By default, it leaves a backup with all data, or else the placeholder.
+    /// Ends the refreshes after a clean stop of the member. Unless `--snap-db-interval` is set, it leaves in
+    /// `member/snap/db` a backup with all data, or else the placeholder.
     pub async fn close(&self) {
         self.is_stopping.store(true, Relaxed);
         let Ok(mut file) = tokio::time::timeout(CANCEL_MAX, self.file.clone().lock_owned()).await else {
@@ -135,7 +143,7 @@ impl<R: Runtime> Refresher<R> {
     }
 }
 
-/// The file, and what is known of its refreshes. Moments are in microseconds of `clock`.
+/// The file `member/snap/db`, and the state of its refreshes. Timestamps are in microseconds of `clock`.
 struct DbFile<R: Runtime> {
     member: WeakHandle<R>,
     disk: R::Disk,
@@ -144,33 +152,35 @@ struct DbFile<R: Runtime> {
     clock: R::Clock,
     mode: Mode,
     metrics: SnapDbMetrics,
-    /// When the last backup was begun, or else when the member started.
+    /// When the last backup was begun, or when the member started if there was none since. In microseconds of `clock`.
     written_at: u64,
-    /// Until the first backup, the age of the file that the start found. So restarts neither hasten nor delay a refresh.
+    /// The age of the file when the member started; zero once a backup was begun. With it, restarts neither hasten nor
+    /// delay a refresh.
     age_at_start: Duration,
-    /// The CPU time of the last backup, even if it failed.
+    /// The CPU time that the last backup took, even if it failed.
     cpu: Duration,
-    /// When the last failure was reported.
+    /// When a failed refresh was last logged, in microseconds of `clock`.
     reported_at: Option<u64>,
-    /// Whether the backup is known to match its hash.
+    /// Whether the backup in `member/snap/db` is known to match its trailing SHA-256.
     is_checked: bool,
     has_warned_of_v2: bool,
 }
 
-/// How an attempt ended, unless it failed.
+/// The outcome of an attempt to refresh `member/snap/db` that did not fail.
 enum Refresh {
-    /// The file has the member's state.
+    /// The file is a backup with everything that the member has applied.
     Current,
-    /// No backup is due.
+    /// No backup was written, because none is due.
     Skipped,
-    /// The member has not joined its cluster yet, or still applies its WAL.
+    /// No backup was written, because the member has not joined its cluster yet or is still applying its WAL.
     NotReady,
-    /// The member stops.
+    /// The refresh was cancelled, because the member is stopping.
     Stopped,
 }
 
 impl<R: Runtime> DbFile<R> {
-    /// Refreshes the file, and reports the result. Returns the pause before the next attempt; None if the member stops.
+    /// Makes one attempt to refresh `member/snap/db`, and reports the result in the metrics and the log. Returns the
+    /// delay before the next attempt, or `None` if the member is stopping.
     fn attempt(&mut self, sleep: Sleep) -> Option<Duration> {
         let (began, unix_millis) = (self.clock.micros(), self.clock.unix_millis());
         let fixed = if let Mode::Every(interval) = self.mode { Some(interval) } else { None };
@@ -194,7 +204,8 @@ impl<R: Runtime> DbFile<R> {
         Some(if fixed.is_some() { period.saturating_sub(took).max(took) } else { period })
     }
 
-    /// The file of a stopped etcd has all writes, and scripts rely on that. So an older backup must not stay.
+    /// Writes a final backup at shutdown, or the placeholder if that would take too long. Scripts rely on the file of a
+    /// stopped etcd having all writes, so an older backup must not remain.
     fn refresh_at_stop(&mut self) -> Result<Refresh, Fault> {
         let (clock, deadline) =
             (self.clock.clone(), self.clock.micros() + LAST_BACKUP_MAX.as_micros() as u64);
@@ -287,7 +298,8 @@ impl<R: Runtime> DbFile<R> {
         }
     }
 
-    /// The last entry that the backup has. None if there is no backup that can be read, or if its cluster lacks `member`.
+    /// Returns the applied index of the backup in `member/snap/db`. Returns `None` if there is no readable, intact
+    /// backup, or if `member` is given and is not in the backup's cluster.
     fn saved_index(&mut self, applied: Index, member: Option<NodeId>) -> Option<Index> {
         let open = || self.disk.open(&self.path, OpenMode::Read).ok();
         let file = open().filter(|file| SnapDb::of_file(file) == SnapDb::Backup)?;
@@ -296,7 +308,7 @@ impl<R: Runtime> DbFile<R> {
             Roster::load(&backup).ok()?.member(member)?;
         }
         let saved = snapshot_body::applied_index(&backup).ok()?;
-        // An older backup is going to be replaced anyway.
+        // The hash of an older backup is not checked, because it is going to be replaced anyway.
         if saved >= applied && !self.is_checked {
             self.is_checked = interchange::checksum(&open()?, SnapDb::NAME).ok()? == Checksum::Right;
             return self.is_checked.then_some(saved);
@@ -304,7 +316,8 @@ impl<R: Runtime> DbFile<R> {
         Some(saved)
     }
 
-    /// Writes a backup, for as long as that leaves `reserve` bytes free.
+    /// Writes a backup and renames it to `member/snap/db`. Fails as soon as completing it would leave less than
+    /// `reserve` bytes free on the disk.
     fn write(&mut self, plan: Plan<impl OneMoment>, reserve: u64, sleep: Sleep) -> Result<Refresh, Fault> {
         let (dir, fault) = (&self.paths.snap, |error| self.fault(error));
         let mut sweep = Sweep::new(Arc::new(plan));
@@ -341,7 +354,7 @@ impl<R: Runtime> DbFile<R> {
         Ok(Refresh::Current)
     }
 
-    /// Writes the placeholder if there is no file, and returns what is there now.
+    /// Writes the placeholder if `member/snap/db` is missing, and returns which kind of file is there afterwards.
     fn create_if_missing(&self) -> io::Result<SnapDb> {
         let mut found = SnapDb::of(&self.disk, &self.paths)?;
         if found == SnapDb::Missing {
@@ -352,7 +365,7 @@ impl<R: Runtime> DbFile<R> {
         Ok(found)
     }
 
-    /// Replaces the file with the placeholder, unless it is that already.
+    /// Replaces `member/snap/db` with the placeholder and logs `why`, unless the file already is the placeholder.
     fn discard(&self, why: &str) -> Result<Refresh, Fault> {
         let fault = |error| self.fault(error);
         if SnapDb::of(&self.disk, &self.paths).map_err(fault)? != SnapDb::Placeholder {
@@ -379,7 +392,8 @@ impl<R: Runtime> DbFile<R> {
         Fault::io(format!("write to {}", self.paths.snap.display()), error)
     }
 
-    /// Keeps a database that etcd's tools or an operator have put here under a name that is free.
+    /// If `member/snap/db` is an etcd database that etcd's tools or an operator have put there, renames it to an unused
+    /// name so that it is not overwritten.
     fn move_etcds_aside(&self) -> io::Result<()> {
         // Unlike `SnapDb::of`, this fails if the process is out of file descriptors.
         if SnapDb::of_file(&self.disk.open(&self.path, OpenMode::Read)?) != SnapDb::Etcd {

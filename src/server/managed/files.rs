@@ -1,12 +1,13 @@
-//! What managed membership keeps in a data directory.
+//! Reads and writes the files that managed membership keeps in a data directory, and moves a removed member's data
+//! aside. The `Manager` uses them to keep its state across restarts.
 //!
 //! | path | what it is |
 //! |---|---|
-//! | `member/kontiki-listed` | the ids of the members that are or were on this member's list, one a line |
-//! | `member/kontiki-forcing` | holds starts after a request to force; once that has begun, the ids of the members before it |
+//! | `member/kontiki-listed` | the ids of the members that are or were in this member's `--initial-cluster`, one per line |
+//! | `member/kontiki-forcing` | blocks normal starts after a request to force a new cluster; once the force has begun, it has the earlier members' ids |
 //! | `member/kontiki-removed` | marks the data of a removed member, which the next start moves aside |
-//! | `removed-N/member` | that data, with the WAL even if it was in `--wal-dir` |
-//! | `removed.part` | the same, while it is being moved |
+//! | `removed-N/member` | a removed member's data, with the WAL even if it was in `--wal-dir` |
+//! | `removed.part` | a removed member's data while it is being moved |
 
 use std::{
     collections::BTreeSet,
@@ -26,10 +27,10 @@ pub(crate) const FORCING: &str = "kontiki-forcing";
 const REMOVED: &str = "kontiki-removed";
 const MOVING: &str = "removed.part";
 
-/// How many removed members' data one directory keeps.
+/// The maximum number of `removed-N` directories, each with a removed member's data, that one data directory keeps.
 const KEPT_MAX: u32 = 16;
 
-/// A data directory.
+/// Access to the files that managed membership keeps in one member's data directory.
 #[derive(Clone)]
 pub(super) struct Files<D> {
     pub disk: D,
@@ -45,8 +46,8 @@ impl<D: Disk> Files<D> {
         self.disk.exists(path).map_err(fault("checking for", path))
     }
 
-    /// Whether there is anything that a member may have promised, or an operator may have put here. Whether it is fit to
-    /// start from is for the server to say.
+    /// Returns whether the data directory holds anything that a member may have acknowledged or voted on, or that an
+    /// operator may have put there. The server decides later whether it can start from that data.
     pub fn has_data(&self) -> Result<bool, Fault> {
         let paths = &self.paths;
         let has_log = wal::exists(&self.disk, &paths.wal)?;
@@ -67,12 +68,13 @@ impl<D: Disk> Files<D> {
         Ok(has_log && !wal::read(&self.disk, &paths.wal, None).is_ok_and(is_initial))
     }
 
-    /// Whether an initial member still waits to be admitted.
+    /// Returns whether the directory belongs to an initial member of a new cluster that has not been admitted yet.
     pub fn is_bootstrapping(&self) -> Result<bool, Fault> {
         self.exists(&self.paths.founding)
     }
 
-    /// Returns None if no managed member has run here.
+    /// Reads the ids of the members that are or were in this member's `--initial-cluster`. Returns `None` if no managed
+    /// member has run in this directory.
     pub fn read_listed(&self) -> Result<Option<BTreeSet<NodeId>>, Fault> {
         // An id that is lost to damage only delays a removal.
         self.read_ids(LISTED)
@@ -82,12 +84,14 @@ impl<D: Disk> Files<D> {
         self.write_ids(LISTED, listed)
     }
 
-    /// None unless a request to force holds the start. The ids are the members before a forced start that has not finished.
+    /// Reads the marker that blocks normal starts after a request to force a new cluster, or returns `None` if there is
+    /// none. The ids are those of the members before an unfinished forced start, and are empty if none has begun.
     pub fn read_forcing(&self) -> Result<Option<BTreeSet<NodeId>>, Fault> {
         self.read_ids(FORCING)
     }
 
-    /// Holds ordinary starts until a force is done or canceled. Returns whether they were held before.
+    /// Writes the marker that blocks normal starts until a request to force a new cluster is carried out or cancelled.
+    /// Returns whether the marker already existed.
     pub fn hold_start(&self) -> Result<bool, Fault> {
         if self.read_forcing()?.is_some() {
             return Ok(true);
@@ -139,8 +143,8 @@ impl<D: Disk> Files<D> {
         (1..=KEPT_MAX).try_fold(false, |found, number| Ok(found || has_member(number)?))
     }
 
-    /// Moves the data aside if it is marked as a removed member's, and returns where it is now. The next start completes
-    /// what a crash interrupted.
+    /// If the data is marked as a removed member's, moves it to a free `removed-N` directory and returns that path. If
+    /// a crash interrupts the move, the next start completes it.
     pub fn move_removed_aside(&self) -> Result<Option<PathBuf>, Fault> {
         let Paths { data, member, wal, .. } = &self.paths;
         let (mark, moving) = (member.join(REMOVED), data.join(MOVING));

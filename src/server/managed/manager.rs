@@ -1,4 +1,6 @@
-//! The loops of managed membership: before a member starts, while it runs, and as it stops.
+//! The `Manager`, which runs managed membership for one process: before its member starts, while it runs, and as it
+//! stops. It probes the peers, passes their reports to the rules in `membership::managed`, and proposes the resulting
+//! changes.
 
 mod join;
 mod restart;
@@ -40,37 +42,47 @@ use crate::{
     types::{Instant, NodeId},
 };
 
-/// How long a probe may take. It includes a DNS lookup and a TLS handshake.
+/// The timeout for probing one peer, in milliseconds. It includes a DNS lookup and a TLS handshake.
 const PROBE_MS: u64 = 6_000;
-/// How long a linearizable read or a proposal may take before the next round.
+/// The timeout, in milliseconds, for a linearizable read or a membership proposal within one round of reconciliation.
 const ATTEMPT_MS: u64 = 2_000;
-/// The pause between rounds while a change is expected soon, and otherwise.
+/// The pause between rounds of probes, in milliseconds, while a membership change is expected soon. `LONG_PAUSE_MS`
+/// applies otherwise.
 const SHORT_PAUSE_MS: u64 = 200;
 const LONG_PAUSE_MS: u64 = 800;
-/// How long a caller is remembered, and how many are.
+/// For how many milliseconds a process that has contacted this one is remembered and probed back. At most `CALLERS_MAX`
+/// such processes are remembered.
 const CALLER_MS: u64 = 12_000;
 const CALLERS_MAX: usize = 32;
-/// How long an initial member waits to be admitted before it decides again.
+/// How long, in milliseconds, an initial member waits to be admitted to its new cluster before it starts over and
+/// probes its peers again.
 const BOOTSTRAP_MS: u64 = 15_000;
-/// How long clients wait at a start for the changes that this member is about to make.
+/// The longest time, in milliseconds, that a starting member delays serving clients until its own pending membership
+/// changes are done.
 const SETTLE_MS: u64 = 5_000;
-/// How long a member tries to leave. By default, Kubernetes kills it after 30 s.
+/// How long, in milliseconds, a stopping member tries to leave its cluster. By default, Kubernetes kills a pod 30 s
+/// after asking it to stop.
 const LEAVE_MS: u64 = 20_000;
-/// How long a wait lasts before it is logged, and until it is logged again.
+/// How long, in milliseconds, the manager waits before it logs the reason for the wait. It repeats the message every
+/// `LOG_AGAIN_MS`.
 const LOG_AFTER_MS: u64 = 3_000;
 const LOG_AGAIN_MS: u64 = 60_000;
 
-/// How a manager reaches other processes.
+/// The network operations with which managed membership reaches other processes. Production implements them over HTTP,
+/// and the simulator has its own implementation.
 pub trait Transport: Send + Sync + 'static {
-    /// Probes the process at `urls`. None if it is unreachable.
+    /// Sends `probe` to the process at the peer URLs `urls`, and returns its report. Returns `None` if the process is
+    /// unreachable.
     fn probe(&self, urls: Urls, probe: Probe) -> impl Future<Output = Option<Report>> + Send;
 
-    /// Asks the process at `urls` for [`Manager::last_entry`]. Without this, a member may be forced beside one with a newer log.
+    /// Requests the last log entry ([`Manager::last_entry`]) of the process at `urls`. The default returns `None`, with
+    /// which a member may force a new cluster although a peer has a newer log.
     fn last_entry(&self, _urls: Urls) -> impl Future<Output = Option<LogReport>> + Send {
         std::future::ready(None)
     }
 
-    /// Sends a request to the client API of members without managed membership, which has published these endpoints.
+    /// Sends a membership change to the client API at `endpoints`. It is used to join a cluster whose voters do not run
+    /// managed membership.
     fn request(
         &self,
         endpoints: Vec<String>,
@@ -78,30 +90,32 @@ pub trait Transport: Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), String>> + Send;
 }
 
-/// A change of the members through the client API.
+/// A membership change that a joining process requests through the client API, because no voter runs managed
+/// membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientRequest {
-    /// `member remove`.
+    /// Removes the member with this id, like `etcdctl member remove`.
     Remove(NodeId),
-    /// `member add --learner`.
+    /// Adds a learner with these peer URLs, like `etcdctl member add --learner`.
     AddLearner(Urls),
 }
 
-/// How the server is to start.
+/// How a server with managed membership is to start: from its data, by bootstrapping a cluster, or by joining one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// From its data.
+    /// Restart from the existing data directory.
     Restart {
-        /// As with `--force-new-cluster`.
+        /// Whether to restart as the only member of a new cluster, as with `--force-new-cluster`.
         force_new_cluster: bool,
     },
-    /// As one of these initial members of a new cluster.
+    /// Bootstrap a new cluster that has these initial members.
     Bootstrap(List),
-    /// As a new member of a cluster that has these members.
+    /// Join an existing cluster that has these members, as a newly added member.
     Join(List),
 }
 
-/// Manages the membership of one process.
+/// Runs managed membership for one process: decides how its server starts, answers the peers' probes, and changes the
+/// cluster's members to match `--initial-cluster`.
 pub struct Manager<R: Runtime, T> {
     runtime: R,
     transport: T,
@@ -117,25 +131,28 @@ pub struct Manager<R: Runtime, T> {
 struct State<R: Runtime> {
     newcomer: Newcomer,
     reconciler: Reconciler,
-    /// None until `prepare` has decided.
+    /// How the server starts; `None` until that has been decided.
     start: Option<Start>,
     handle: Option<Handle<R>>,
-    /// Who called, and when last.
+    /// The peer URLs of the processes that have recently contacted this one, each with the time of its last request.
     callers: BTreeMap<Urls, Instant>,
-    /// Why the process waits, and when that is logged next.
+    /// The reason why the process is waiting, if it is, and when that reason is next logged.
     waiting: Option<(String, Instant)>,
-    /// Whether a probe with the id that this process has drawn has arrived here.
+    /// Whether this process has received a probe with its own random id, which proves that the probed URLs lead to this
+    /// process.
     has_reached_itself: bool,
-    /// The last entry of the WAL before the member's start.
+    /// The term and index of the last log entry on disk, read before the member starts.
     stored_last: Option<LogId>,
-    /// Set from the checks of a force until its refusal, or until the member runs.
+    /// Whether this process is about to force a new cluster: set from the safety checks until the request is rejected
+    /// or the member runs. Peers see it, so that two members don't force at once.
     is_forcing: bool,
     served: bool,
     leaving: bool,
 }
 
 impl<R: Runtime, T: Transport> Manager<R, T> {
-    /// Manages the member that `options` describe. Its list is their `cluster`; if they say `existing`, it never bootstraps.
+    /// Creates the manager for the member that `options` describe. `options.cluster` is the desired list of members. If
+    /// `options.existing` is set, the member never bootstraps a cluster.
     pub fn new(runtime: R, transport: T, options: &MemberOptions) -> Arc<Self> {
         let sorted = |urls: &Urls| urls.iter().cloned().collect::<BTreeSet<_>>().into_iter().collect();
         let list: List = options.cluster.iter().map(|(name, urls)| (name.clone(), sorted(urls))).collect();
@@ -185,8 +202,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         tokio::select! { biased; done = work => Some(done), () = self.sleep(ms) => None }
     }
 
-    /// Looks at the data directory, and moves a removed member's data aside. None means that there is no data: then
-    /// answer probes, and call [`Self::wait_for_cluster`].
+    /// Inspects the data directory, moves a removed member's data aside, and returns how to restart from the existing
+    /// data. Returns `None` if there is no data; the caller then answers probes and calls [`Self::wait_for_cluster`].
     pub fn prepare(&self) -> Result<Option<Start>, Fault> {
         if let Some(kept) = self.files.move_removed_aside()? {
             tracing::warn!(
@@ -205,7 +222,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         Ok(Some(start))
     }
 
-    /// Why this process waits, if it does.
+    /// Returns the reason why managed membership is waiting, or `None` if it is not waiting.
     pub fn waiting_for(&self) -> Option<String> {
         self.state().waiting.as_ref().map(|(why, _)| why.clone())
     }
@@ -228,7 +245,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         });
     }
 
-    /// Notes that a process at `urls` has called, so that the next rounds probe it.
+    /// Records that the process with the peer URLs `urls` has contacted this one, so that the next rounds probe it.
+    /// URLs that don't fit the list of members are ignored.
     pub fn note_caller(&self, mut urls: Urls) {
         urls.sort();
         let now = self.now();
@@ -239,10 +257,10 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         }
     }
 
-    /// Answers a probe. None while the server starts.
+    /// Returns this process's report in response to a peer's `probe`. Returns `None` while the server is starting.
     pub fn report(&self, probe: &Probe) -> Option<Report> {
         let handle = self.state().handle.clone();
-        // Members are probed anyway.
+        // Members of the cluster are probed anyway, so only other callers are recorded.
         if handle.as_ref().is_none_or(|handle| handle.view().roster.member(probe.id).is_none()) {
             self.note_caller(probe.peer_urls.clone());
         }
@@ -274,14 +292,16 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         }))
     }
 
-    /// The last entry of the member's log, also while it waits to start or for a repair. None without data.
+    /// Returns the term and index of the member's last log entry, even while the member waits to start or for a repair.
+    /// Returns `None` if the process has no data.
     pub fn last_entry(&self) -> Option<LogReport> {
         let state = self.state();
         let last = state.handle.as_ref().map(Handle::last_entry).or(state.stored_last)?;
         Some(LogReport { last: (last.term, last.index), is_forcing: state.is_forcing })
     }
 
-    /// Probes the targets and the recent callers, all at once.
+    /// Probes `targets`, and the processes that have recently contacted this one, concurrently. Each probe carries `id`
+    /// as the sender's id.
     async fn probe_all(&self, mut targets: BTreeSet<Urls>, id: NodeId) -> Reports {
         let now = self.now();
         self.state().callers.retain(|_, last| now.since(*last) < CALLER_MS);
@@ -294,7 +314,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         join_all(probes).await.into_iter().collect()
     }
 
-    /// The server has started; from now on this manages its member. Call it before the server serves its peers.
+    /// Attaches the started member to this manager, and spawns the task that reconciles the cluster's membership. Call
+    /// it before the server serves its peers.
     pub fn attach(self: &Arc<Self>, handle: &Handle<R>) -> Result<(), Fault> {
         self.files.remove_forcing()?;
         if !matches!(self.state().start, Some(Start::Restart { .. })) {
@@ -321,7 +342,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         Local { id: handle.id(), cluster: handle.cluster(), members, confirmed, connected, learners_max }
     }
 
-    /// Runs until the member leaves, or has to exit.
+    /// Probes the peers and proposes membership changes in a loop, until the member is leaving or must exit. Returns
+    /// the reason for which the caller should stop the member, if any.
     async fn reconcile(&self, handle: &Handle<R>) -> Result<Option<StopReason>, Fault> {
         let began = self.now();
         let bootstraps = matches!(self.state().start, Some(Start::Bootstrap(_)));
@@ -360,7 +382,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             self.log_wait(if let Step::Wait(why) = &step { Some(why.clone()) } else { None });
             match request {
                 Some(request) if confirmed => self.requests.refuse(request, "a quorum responds"),
-                // A member that completes a quorum must not stop for a request that nobody attends.
+                // The request file has no operator waiting on it, so it must not stop a member that may complete a
+                // quorum.
                 Some(alias @ Alias) if !matches!(step, Step::Wait(_)) => self.requests.refuse(
                     alias,
                     "running peers may have a quorum or newer data. Run `kontiki utl force-new-cluster`, which compares them",
@@ -388,7 +411,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         Ok(None)
     }
 
-    /// Gives a sole member the peer URLs of its list, so that others can join it. It may have moved to TLS, or be a copy.
+    /// If this member is the cluster's only member and none of its registered peer URLs is a configured one, returns
+    /// the change that updates them, so that others can join. The member may have moved to TLS, or be a copy.
     fn move_sole_member(&self, handle: &Handle<R>, local: &Local) -> Option<Change> {
         let [member] = &local.members[..] else { return None };
         let has_moved = !member.peer_urls.iter().any(|url| self.peer_urls.contains(url));
@@ -416,8 +440,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         changed.map_or(Ok(()), |listed| self.files.write_listed(&listed))
     }
 
-    /// Proposes a change, and returns whether the members have changed since. Another member may have been first with the
-    /// same change.
+    /// Proposes a membership change, and returns whether it succeeded or the membership changed meanwhile. Another
+    /// member may have proposed the same change first.
     async fn propose(&self, handle: &Handle<R>, change: Change) -> bool {
         let Change::Single { id, .. } = change else { return false };
         let mut views = handle.views();
@@ -431,15 +455,17 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         self.within(ATTEMPT_MS, proposed).await == Some(true)
     }
 
-    /// Call this when the member is ready. It waits a few seconds at most for the member's promotion, and for the removals
-    /// that its list asks for, so that a rolling update goes on only after them.
+    /// Waits up to a few seconds for the member's promotion, and for the removals that its list of members requires.
+    /// Call it when the member is ready, before serving clients, so that a rolling update continues only after these
+    /// changes.
     pub async fn settled(&self) {
         self.state().served = true;
         let mut settled = self.settled.subscribe();
         self.within(SETTLE_MS, async { drop(settled.wait_for(|settled| *settled).await) }).await;
     }
 
-    /// Call this when the process is asked to stop. Removes the member from its cluster if it was scaled away.
+    /// Removes the member from its cluster if a scale-down has dropped it from the list of members. Call it when the
+    /// process is asked to stop.
     pub async fn leave(&self) {
         self.state().leaving = true;
         let Some(handle) = self.state().handle.clone() else { return };
@@ -478,13 +504,14 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         }
     }
 
-    /// Call this when the server has stopped by itself, or could not start. Returns whether the process is to start again
-    /// at once. One that was removed while it served does not: the operator may be about to stop it.
+    /// Returns whether the process should restart immediately, after its server has stopped by itself or failed to
+    /// start for `reason`. Marks the data of a removed member to be moved aside. A member that was removed while it
+    /// served does not restart, because the operator may be about to stop it.
     pub(crate) fn starts_over(&self, reason: &StopReason) -> Result<bool, Fault> {
         let is_new = !matches!(self.state().start, Some(Start::Restart { .. }));
         match reason {
             StopReason::Removed => self.files.mark_removed().map(|()| !self.state().served),
-            // Only managed membership stops a member so.
+            // Only managed membership stops a member with this reason.
             StopReason::Stopped => Ok(true),
             StopReason::RemovedBeforeRepair(_) => self.files.mark_removed().map(|()| true),
             // The members have changed since the last probes.
@@ -495,8 +522,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         }
     }
 
-    /// Whether this process has bootstrapped a cluster, and has heard from an older one before any client wrote. Its data
-    /// can go aside then, so that it joins that cluster.
+    /// Returns whether this process has bootstrapped a cluster, and has heard from an older cluster before any client
+    /// wrote. Its data can then be moved aside, so that it joins the older cluster.
     fn has_bootstrapped_in_error(&self) -> bool {
         let state = self.state();
         let (Some(Start::Bootstrap(_)), Some(handle)) = (&state.start, &state.handle) else { return false };
@@ -509,7 +536,7 @@ fn draw_id(runtime: &impl Runtime) -> NodeId {
     NodeId(runtime.entropy().next_u64().max(1))
 }
 
-/// Logs a step, and returns the change that it proposes, if any.
+/// Logs a step that the reconciler has decided on, and returns the membership change to propose for it, if any.
 fn change_for<R: Runtime>(handle: &Handle<R>, step: Step) -> Option<Change> {
     let request = handle.new_request_id();
     match step {

@@ -1,5 +1,6 @@
-//! Carries out managed membership: probes the peers, and does what [`crate::membership::managed`] decides. Production and
-//! the simulator run this same code, each with a [`Transport`] of its own.
+//! Carries out managed membership, in which members change their cluster's membership to match `--initial-cluster`. It
+//! probes the peers, and does what [`crate::membership::managed`] decides. Production and the simulator run this same
+//! code, each with its own [`Transport`].
 //!
 //! ```text
 //!   prepare ─▶ wait_for_cluster ─▶ start ─▶ attach ─▶ settled ─▶ serve ─┬─ signal ─▶ leave ─▶ stop
@@ -7,7 +8,7 @@
 //!      └────────────────────────────────── as a new process ◀─────────────────────────────┘
 //! ```
 //!
-//! [`Manager::report`] answers probes all the while.
+//! [`Manager::report`] answers the peers' probes throughout.
 
 mod files;
 mod manager;

@@ -1,5 +1,5 @@
-//! `kontiki managed`: a server with managed membership. This is its part that has sockets: the probes over the peer port,
-//! and the ports of a process that waits to start.
+//! The production I/O of `kontiki managed`, a server with managed membership. It sends and answers probes over the peer
+//! port, serves the ports of a process that waits to start, and hooks the `Manager` into the server.
 
 use std::{
     collections::BTreeMap,
@@ -50,32 +50,33 @@ use crate::{
     sync::{Mutex, lock},
 };
 
-/// The route of probes.
+/// The HTTP path on the peer port at which managed members answer membership probes.
 const PATH: &str = "/kontiki/membership";
 
-/// The route at which a member reports the last entry of its log.
+/// The HTTP path on the peer port at which a managed member reports the last entry of its log.
 const LAST_ENTRY_PATH: &str = "/kontiki/membership/last-entry";
 
-/// The largest probe, in bytes.
+/// The maximum size of a membership probe's request body, in bytes.
 const PROBE_BYTES_MAX: usize = 4096;
 
-/// How long one of a peer's URLs may take to respond.
+/// The timeout for a membership probe to one of a peer's URLs.
 const PROBE_MAX: Duration = Duration::from_secs(5);
 
-/// How often a member under repair looks for a request to force.
+/// How often a member that is repairing itself checks for an operator's request to force a new cluster.
 const FORCE_POLL: Duration = Duration::from_millis(500);
 
-/// For how many URLs the errors of probes are logged.
+/// The maximum number of peer URLs for which probe errors are tracked and logged.
 const ERRORS_MAX: usize = 64;
 
-/// The header in which members of every kind, etcd's too, send their peer URLs.
+/// The HTTP header in which both Kontiki and etcd members send their own peer URLs with peer requests.
 const PEER_URLS: &str = "x-peerurls";
 
 type Managed = Arc<Manager<Production, Http>>;
 
-/// Serves as a plain server does, with managed membership. To start over, it replaces the process with a new one.
+/// Runs a server with managed membership until it stops. If the member has to start over, replaces the process with a
+/// new one.
 pub(crate) async fn serve(config: Config, extensions: Extensions, set_level: SetLevel) -> Served {
-    // A member that can't start must not be added to its cluster.
+    // Check the backup settings first: a member that can't start must not be added to its cluster.
     store::of_member(&config, &extensions)?;
     let starting = end_first_process_at_signals();
     // The server restricts the umask itself, after it has made its sockets with the operator's.
@@ -94,7 +95,8 @@ pub(crate) async fn serve(config: Config, extensions: Extensions, set_level: Set
     }
 }
 
-/// Call this before the process exits with an error. A file `force-new-cluster` must not count at some later start.
+/// Consumes the request file `force-new-cluster` in `data_dir`, if there is one, so that it can't force a new cluster
+/// at some later start. Call this before the process exits with an error.
 pub(crate) fn refuse_force(data_dir: &Path) {
     // Without a member there is nothing to force.
     let _ = Requests::new(Files { disk: OsDisk, paths: Paths::new(data_dir, None) }).take_at_start();
@@ -106,7 +108,8 @@ fn own_program() -> io::Result<Command> {
     Ok(program)
 }
 
-/// Finds out how the server is to start, and sets its flags so.
+/// Creates the manager, and waits until it has decided how the server is to start. Returns the manager, and `config`
+/// with its cluster flags set to match that decision.
 async fn prepare(mut config: Config) -> Result<(Config, Managed), Fault> {
     if config.discovery.is_asked() {
         return Err(Fault::Refused(
@@ -163,7 +166,8 @@ fn flag_of(list: &List) -> String {
     pairs.collect::<Vec<_>>().join(",")
 }
 
-/// Answers probes on the peer port and health checks on the metrics port, until `wait` is over.
+/// Answers membership probes on the peer port and health checks on the metrics port until `wait` completes, and returns
+/// its output.
 async fn answering_probes<T>(
     config: &Config,
     mut sockets: Sockets,
@@ -228,7 +232,9 @@ impl Hooks for Managed {
         self.startup.clone()
     }
 
-    /// A request to force is decided now, by a new start. Left for later, it might meet a cluster that has recovered.
+    /// Returns the probe routes to serve during a repair, and a future that ends the repair when an operator requests a
+    /// forced new cluster. A new start then decides on that request immediately, because the cluster might have
+    /// recovered if it were left for later.
     fn while_repairing(&self) -> Option<(Router, BoxFuture<'_, StopReason>)> {
         let interrupt = async {
             while !self.requests.next_force().is_some_and(|request| self.requests.pass_on(request)) {
@@ -252,16 +258,18 @@ impl Hooks for Managed {
     }
 }
 
-/// Reaches peers over their peer ports, and the client API as `kontiki ctl` does, with the `ETCDCTL_` variables.
+/// The production `Transport`. It probes peers over their peer ports, and reaches the client API by running
+/// `kontiki ctl`, which honours the `ETCDCTL_` variables.
 struct Http {
     tls: Arc<Tls>,
     name: String,
-    /// The error that was logged last for each URL.
+    /// The last probe error that was logged for each peer URL, so that it is not logged again.
     errors: Mutex<BTreeMap<String, String>>,
 }
 
 impl Http {
-    /// Logs each new cause, such as DNS or a certificate, once.
+    /// Logs that a probe of `url` has failed, unless the same error, such as a DNS or certificate failure, was the last
+    /// one logged for that URL.
     fn log_error(&self, url: &str, error: &io::Error) {
         let mut errors = lock(&self.errors);
         let error = error.to_string();

@@ -1,9 +1,11 @@
-//! How an operator asks a managed member to force a new cluster.
+//! The file-based protocol with which an operator asks a managed member to force a new cluster.
 //!
-//! `kontiki utl force-new-cluster` writes its request into a file in the data directory, and holds that file's lock until the member
-//! has appended a response. A request without the lock does not count. So it ends with its command, and no copy of the volume has it.
+//! `kontiki utl force-new-cluster` writes its request into a file in the data directory, and holds that file's lock
+//! until the member has appended a response. A request without the lock is ignored. So a request expires when its
+//! command exits, and has no effect in a copy of the volume.
 //!
-//! The file `force-new-cluster` is an alias, which also works for a stopped member. It counts once, when the member deletes it.
+//! Creating the file `force-new-cluster` is an alias for the command, which also works for a stopped member. It takes
+//! effect once, when the member deletes it.
 
 use std::{
     io,
@@ -20,27 +22,31 @@ use crate::{
 const COMMAND: &str = "kontiki-force-command";
 const ALIAS: &str = "force-new-cluster";
 
-/// Release 0.4 leaves this beside a file [`ALIAS`] that must not count.
+/// A marker file that release 0.4 leaves beside a request file [`ALIAS`] to say that the request must be ignored.
 const ALIAS_IS_VOID: &str = "kontiki-force-ignored";
 
-/// The first line of the file [`COMMAND`].
+/// The first line of the file [`COMMAND`] in a request to force a new cluster.
 const FORCE: &[u8] = b"force\n";
 const CANCEL: &[u8] = b"cancel\n";
 
-/// The second line, if the member does what was asked. Any other is the reason for a refusal.
+/// The response line that the member appends to the request file if it accepts the request. Any other line is the
+/// reason for a rejection.
 const ACCEPTED: &str = "accepted";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Request {
-    /// A command waits for the member to force a new cluster.
+    /// A running `utl force-new-cluster` command asks the member to force a new cluster, and waits for the response.
     Force,
-    /// A command waits for the member to forget an earlier request, and to start as usual.
+    /// A running `utl force-new-cluster --cancel` command asks the member to drop an earlier request and start
+    /// normally.
     Cancel,
-    /// The file `force-new-cluster`, or the flag. Nobody waits for a response.
+    /// A request to force a new cluster, made with the file `force-new-cluster` or the flag `--force-new-cluster`. No
+    /// command waits for a response.
     Alias,
 }
 
-/// The operator's end of a request. The request is withdrawn when this is dropped.
+/// The command's side of a request that a managed member force a new cluster, or cancel an earlier such request.
+/// Dropping it withdraws the request.
 pub struct ForceCommand<D: Disk> {
     disk: D,
     path: PathBuf,
@@ -48,19 +54,21 @@ pub struct ForceCommand<D: Disk> {
 }
 
 impl<D: Disk> ForceCommand<D> {
-    /// The file of the requests to the member in `data_dir`.
+    /// Returns the path of the file through which commands send requests to the member in `data_dir`.
     pub fn path(data_dir: &Path) -> PathBuf {
         data_dir.join(COMMAND)
     }
 
-    /// Makes a request. Returns None if another process has the file's lock at this moment.
+    /// Writes and locks a request to force a new cluster, or to cancel an earlier request if `cancels` is true. Returns
+    /// `None` if another process holds the file's lock or a stale request had to be removed first; the caller should
+    /// then retry.
     pub fn send(disk: D, data_dir: &Path, cancels: bool) -> io::Result<Option<Self>> {
         let path = Self::path(data_dir);
         let mut file = disk.open(&path, OpenMode::Create)?;
         if !file.try_lock()? {
             return Ok(None);
         }
-        // A killed command has left this request, which the lock would bring back.
+        // A killed command has left this request, which would become valid again under our lock.
         if !file.is_empty()? {
             return disk.remove_file(&path).map(|()| None);
         }
@@ -68,7 +76,8 @@ impl<D: Disk> ForceCommand<D> {
         Ok(Some(Self { disk, path, file }))
     }
 
-    /// The member's response, once it is there. The inner error says why the member has refused.
+    /// Returns the member's response, or `None` if it has not responded yet. The inner error is the reason why the
+    /// member rejected the request.
     pub fn response(&self) -> io::Result<Option<Result<(), String>>> {
         let text = String::from_utf8_lossy(&read_all(&self.file)?).into_owned();
         let response = text.split_once('\n').and_then(|(_, rest)| rest.strip_suffix('\n'));
@@ -78,17 +87,19 @@ impl<D: Disk> ForceCommand<D> {
 
 impl<D: Disk> Drop for ForceCommand<D> {
     fn drop(&mut self) {
-        // A file that stays has no effect.
+        // If the removal fails, the unlocked file has no effect.
         let _ = self.disk.remove_file(&self.path);
     }
 }
 
-/// The member's end of the requests. No fault of their files stops a member that runs.
+/// The member's side of operator requests to force a new cluster: it reads them from the data directory, and responds.
+/// An I/O error on these files never stops a running member.
 pub(super) struct Requests<D> {
     files: Files<D>,
-    /// Set while there is a file [`ALIAS`] that could not be deleted. It does not count if that succeeds later.
+    /// Set while the request file [`ALIAS`] exists and could not be deleted. That request is ignored even if a later
+    /// deletion succeeds.
     is_alias_stuck: AtomicBool,
-    /// Set while the file [`ALIAS`] can't be looked up, so that this is logged once.
+    /// Set while checking for the request file [`ALIAS`] fails, so that the error is logged only once.
     is_alias_unreadable: AtomicBool,
 }
 
@@ -97,7 +108,8 @@ impl<D: Disk> Requests<D> {
         Self { files, is_alias_stuck: AtomicBool::new(false), is_alias_unreadable: AtomicBool::new(false) }
     }
 
-    /// The request of a command that waits for its response, or else that of the alias, which is deleted.
+    /// Returns the request of a waiting command, if there is one. Otherwise consumes the file `force-new-cluster` if it
+    /// exists, and returns `Request::Alias`.
     pub fn next(&self) -> Option<Request> {
         self.command().or_else(|| self.take_alias().then_some(Request::Alias))
     }
@@ -117,7 +129,8 @@ impl<D: Disk> Requests<D> {
         (!file.try_lock().ok()?).then_some((request, file))
     }
 
-    /// Responds to the request's command, if that still waits. One that gets no response times out.
+    /// Appends the response `line` to the request file, if the command that sent `request` is still waiting. Errors are
+    /// ignored: a command without a response times out.
     fn respond(&self, request: Request, line: &str) {
         if let Some((_, mut file)) = self.open_command().filter(|(found, _)| *found == request) {
             let _ = file.len().and_then(|end| file.write_at(end, format!("{line}\n").as_bytes()));
@@ -135,7 +148,8 @@ impl<D: Disk> Requests<D> {
         self.respond(request, why);
     }
 
-    /// The next request to force, for a member that has no earlier one to cancel.
+    /// Returns the next request to force a new cluster, if any. A request to cancel is handled here and not returned,
+    /// so this is for a member that is not waiting on an earlier force request.
     pub fn next_force(&self) -> Option<Request> {
         let request = self.next()?;
         if request == Request::Cancel {
@@ -148,7 +162,8 @@ impl<D: Disk> Requests<D> {
         Some(request)
     }
 
-    /// Leaves a request for the start that follows at once. Returns false if it had to be refused instead.
+    /// Makes sure that the process restart that follows immediately finds `request` again, by recreating the file
+    /// `force-new-cluster` if the request came from there. If that fails, rejects the request and returns `false`.
     pub fn pass_on(&self, request: Request) -> bool {
         request != Request::Alias
             || StagedFile::replace(&self.files.disk, &self.files.paths.data, ALIAS, b"")
@@ -156,8 +171,9 @@ impl<D: Disk> Requests<D> {
                 .is_ok()
     }
 
-    /// Whether a start finds an alias that counts. Either way, an alias holds all ordinary starts from now on. One that is found by a
-    /// start that is held already does not count: it may be left from the earlier request.
+    /// Consumes the file `force-new-cluster` at a start, and returns whether it is a valid request to force a new
+    /// cluster. Valid or not, the file blocks all normal starts from then on. It is not valid if starts were already
+    /// blocked, because it may be left over from the earlier request.
     pub fn take_at_start(&self) -> Result<bool, Fault> {
         let Files { disk, paths } = &self.files;
         for marker in [&paths.data, &paths.member].map(|dir| dir.join(ALIAS_IS_VOID)) {
@@ -191,7 +207,8 @@ impl<D: Disk> Requests<D> {
         if let Some(Err(error)) = &removed
             && !was_stuck
         {
-            // Otherwise the next start would obey it. A mount, too, leaves a plain file behind.
+            // Block normal starts, or the next start would obey the file. Even a mounted file leaves a plain file
+            // behind.
             let _ = self.files.hold_start();
             tracing::warn!(
                 path = %path.display(), %error,

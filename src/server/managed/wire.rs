@@ -1,4 +1,5 @@
-//! The JSON of probes and reports. Unknown fields are ignored, so that later releases can add some.
+//! The JSON encoding of the probes and reports that managed members exchange over their peer ports. Unknown fields are
+//! ignored, so that later releases can add fields.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +11,7 @@ use crate::{
     types::{ClusterId, Index, NodeId, Term},
 };
 
-/// How many peer URLs a caller may have.
+/// The maximum number of peer URLs that are accepted from the sender of a probe.
 pub(super) const URLS_MAX: usize = 8;
 
 #[derive(Serialize, Deserialize)]

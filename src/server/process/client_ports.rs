@@ -1,4 +1,5 @@
-//! The client ports and metrics ports of a server. They listen from the first moment of its start, so that probes are answered.
+//! Starts the listeners on a server's client ports and metrics ports. They listen from the very beginning of the start,
+//! before the member runs, so that health probes are answered.
 
 use std::{mem::take, sync::Arc};
 
@@ -18,16 +19,18 @@ use crate::server::{
     startup::{Phase, Startup},
 };
 
-/// Listeners whose gates have yet to be connected to the member.
+/// The running listeners of a server's client and metrics ports. Each has a `Gate`, which answers health probes until
+/// it is connected to the started member.
 pub(crate) struct ClientPorts {
     pub clients: Gate,
-    /// For `--listen-client-http-urls`.
+    /// The gate of the HTTP-only client ports, those of `--listen-client-http-urls`.
     pub clients_http: Gate,
     pub metrics: Gate,
     pub tasks: JoinSet<()>,
-    /// Set to stop the listeners gracefully.
+    /// Sending `true` on this channel stops the listeners gracefully.
     pub stop: watch::Sender<bool>,
-    /// Each of these logs that a port serves clients.
+    /// One callback for each client port, which logs that the port serves clients. They are called once the member is
+    /// ready.
     pub serving_logs: Vec<Box<dyn FnOnce() + Send>>,
 }
 

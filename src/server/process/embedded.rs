@@ -1,6 +1,7 @@
-//! Runs the server inside another program, on a tokio runtime of its own.
+//! Runs the server inside another program, on a tokio runtime of its own. The public embedding API is built on it.
 //!
-//! So the program's tasks can't delay heartbeats, and the end of that runtime ends all of the member's tasks.
+//! With a separate runtime, the program's tasks can't delay heartbeats, and shutting that runtime down ends all of the
+//! member's tasks.
 
 use std::sync::Arc;
 
@@ -24,8 +25,8 @@ use crate::{
     },
 };
 
-/// Serves until `stop` gets a value or is dropped, or the member stops by itself. Blocks the calling thread. On return,
-/// the member's threads have ended, and its ports and files are closed.
+/// Runs an embedded server until `stop` receives a value or its sender is dropped, or the member stops by itself.
+/// Blocks the calling thread. On return, the member's threads have exited, and its ports and files are closed.
 pub(crate) fn run(
     config: Config,
     extensions: Extensions,
@@ -46,13 +47,13 @@ pub(crate) fn run(
             exit = serve(config, extensions, in_process, Arc::clone(&threads), stop, report) => exit,
         }
     });
-    // The network goes first: after a fault, the member must not answer any more.
+    // Shut down the network tasks first: after a fatal error, the member must not respond any more.
     drop(runtime);
     threads.join();
     exit
 }
 
-/// The fault of a member in which a thread or a task has panicked.
+/// Returns the fatal error that is reported when one of an embedded member's threads or tasks has panicked.
 pub(crate) fn panicked() -> Fault {
     Fault::Refused("the member panicked: this is a bug, please report it".into())
 }

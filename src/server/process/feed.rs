@@ -1,4 +1,5 @@
-//! Copies what a member counts into etcd's metrics.
+//! Exports a production member's statistics as etcd's Prometheus metrics. Histograms are updated with each observation;
+//! gauges and counters are refreshed at each scrape.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -17,18 +18,19 @@ use crate::{
 };
 
 impl Handle<Production> {
-    /// Shows the member's counts in its metrics from now on.
+    /// Connects the member's statistics to its Prometheus metrics, which reflect them from then on.
     pub(crate) fn feed_metrics(&self) {
         let metrics = self.metrics();
         self.listen(&metrics);
         let quota = self.settings().limits.quota_bytes_max;
         metrics.server.quota_bytes.set(if quota == u64::MAX { 0 } else { gauge(quota) });
-        // Both are weak: the member holds its metrics, and its metrics hold this.
+        // Both references are weak to avoid a cycle: the member owns its metrics, and the metrics own this callback.
         let (member, shown) = (self.downgrade(), Arc::downgrade(&metrics));
         metrics.on_scrape(move || refresh(&member, &shown));
     }
 
-    /// Shows how the memory budget is used from now on. `requests` is the share of the API.
+    /// Registers the metrics that show the shares of the memory budget and their current use. `requests` is the share
+    /// for API requests.
     pub(crate) fn feed_memory_metrics(&self, requests: &Arc<Budget>) {
         let (budget, shown) = (self.settings().memory, self.metrics().add_memory());
         shown.budget.set(gauge(budget.bytes()));
@@ -107,13 +109,14 @@ fn as_label(success: bool) -> &'static str {
     if success { "true" } else { "false" }
 }
 
-/// Shows observations in a histogram. One unit of the histogram is `unit` observed units.
+/// Forwards each value of `observed` to the histogram `shown`, divided by `unit` (such as 1e6, from microseconds to
+/// seconds).
 fn listen(observed: &Observed, shown: &Histogram, unit: f64) {
     let shown = shown.clone();
     observed.listen(move |value| shown.observe(value / unit));
 }
 
-/// Updates the metrics that are read only when somebody asks for them.
+/// Updates the gauges and counters that are computed only at a scrape. Does nothing if the member is gone.
 fn refresh(member: &WeakHandle<Production>, metrics: &Weak<Metrics>) {
     let (Some(handle), Some(metrics)) = (member.upgrade(), metrics.upgrade()) else { return };
     raft(&handle, &metrics);

@@ -1,12 +1,13 @@
-//! Finds out how much memory the process may use before the kernel kills or throttles it.
+//! Determines how much memory the process may use before the kernel kills or throttles it. The default memory budget is
+//! derived from this limit.
 #![allow(clippy::disallowed_methods, reason = "the kernel's files, and no member's")]
 
 use std::{fs, path::Path};
 
 use rustix::process::{Resource, getrlimit};
 
-/// The lowest of the machine's memory, `RLIMIT_DATA`, and the limits of the process's cgroup and those above it. None if the
-/// system does not say.
+/// Returns the process's memory limit in bytes: the lowest of the machine's memory, `RLIMIT_DATA`, and the limits of
+/// its cgroup and that cgroup's ancestors. Returns `None` if the system reports none of them.
 pub(super) fn memory_limit() -> Option<u64> {
     limit_below(Path::new("/")).into_iter().chain(getrlimit(Resource::Data).current).min()
 }
@@ -26,11 +27,12 @@ fn limit_below(root: &Path) -> Option<u64> {
             }
             _ => continue,
         };
-        // A container may have its own group mounted as the top one, and be told the host's name for it.
+        // Try all ancestors: a container may see the host's path for its cgroup, but have that cgroup mounted as the
+        // root.
         let groups = Path::new(group.trim_start_matches('/')).ancestors();
         for text in groups.flat_map(|group| files.map(|file| read(&Path::new(mount).join(group).join(file))))
         {
-            // Version 1 shows the limits of groups that a container can't see among its statistics.
+            // In cgroup v1, `memory.stat` includes the limits of groups that a container can't see.
             let numbers = text.lines().map(|line| line.trim_start_matches("hierarchical_memory_limit "));
             limits.extend(numbers.filter_map(|number| number.parse::<u64>().ok()));
         }

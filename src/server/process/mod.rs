@@ -1,4 +1,5 @@
-//! A member in production: its runtime, its threads, the wiring of its listeners, and the signals of its process.
+//! Runs a member in production, as a server process or embedded in another program. It provides the production
+//! `Runtime` and the member's threads, connects the listeners to the member, and handles signals.
 
 pub(super) mod client_ports;
 pub(crate) mod embedded;

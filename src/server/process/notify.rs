@@ -1,6 +1,7 @@
-//! `sd_notify`: reports to systemd how far the start has come, and that the process stops.
+//! Implements systemd's `sd_notify` protocol, with which the server reports its start-up phase, its readiness and its
+//! shutdown.
 //!
-//! The `sd-notify` crate can't send to an abstract socket (`NOTIFY_SOCKET=@name`), as etcd can.
+//! The `sd-notify` crate is not used, because unlike etcd it can't send to an abstract socket (`NOTIFY_SOCKET=@name`).
 
 use std::{
     env,
@@ -14,10 +15,12 @@ use tokio::task::JoinSet;
 
 use crate::server::startup::{Phase, Startup};
 
-/// While a member works on its data, it asks systemd this often for six times as much time. Units for etcd allow a start 90 s.
+/// How often a member that is converting, repairing or checking its data asks systemd to extend the start timeout, each
+/// time by six times this interval. Units for etcd allow only 90 s for a start.
 const EXTEND_EVERY: Duration = Duration::from_secs(10);
 
-/// Reports the start-up phase in `STATUS=`, until the member serves or the result is dropped.
+/// Spawns a task that reports each start-up phase to systemd in `STATUS=`. The task ends when the member serves
+/// clients, or when the returned set is dropped.
 pub(crate) fn report_status(startup: &Startup) -> JoinSet<()> {
     let (mut changes, mut task) = (startup.subscribe(), JoinSet::new());
     task.spawn(async move {
@@ -37,12 +40,13 @@ pub(crate) fn report_status(startup: &Startup) -> JoinSet<()> {
     task
 }
 
-/// Sends a state, such as `READY=1`, to `NOTIFY_SOCKET`. Does nothing if that is not set.
+/// Sends a state, such as `READY=1`, to systemd's socket in `NOTIFY_SOCKET`. Does nothing if that variable is not set.
 pub fn notify(state: &str) {
     try_notify(state);
 }
 
-/// Sends `READY=1`, between etcd's two log lines. As with etcd, they come without `NOTIFY_SOCKET`, too.
+/// Sends `READY=1` to systemd, and logs the same lines before and after as etcd. Like etcd, it logs them even if
+/// `NOTIFY_SOCKET` is not set.
 pub(super) fn notify_ready() {
     tracing::info!("notifying init daemon");
     if try_notify("READY=1") {
@@ -50,7 +54,7 @@ pub(super) fn notify_ready() {
     }
 }
 
-/// Returns false, and logs why, if the state can't be sent.
+/// Sends `state` to `NOTIFY_SOCKET`, if that is set. Returns `false`, and logs the error, only if sending fails.
 fn try_notify(state: &str) -> bool {
     let Some(socket) = env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return true };
     send(&socket, state)
@@ -63,7 +67,7 @@ fn send(socket: &OsStr, state: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// The path of a socket, or `@` and the name of an abstract one.
+/// Parses the value of `NOTIFY_SOCKET`: the path of a Unix socket, or `@` followed by the name of an abstract socket.
 fn address(socket: &OsStr) -> io::Result<SocketAddr> {
     #[cfg(target_os = "linux")]
     {

@@ -1,4 +1,5 @@
-//! Turns a [`Config`] and its [`Extensions`] into the [`Settings`] of a member.
+//! Translates the operator's [`Config`] and [`Extensions`] into the [`Settings`] that a member starts with. It also
+//! determines the memory budget, from which several limits are derived.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -17,7 +18,8 @@ use crate::{
     storage::{OsDisk, Paths, wal},
 };
 
-/// The budget that the flag gives, or else the default for this process.
+/// Returns and logs the memory budget: the value of `--memory-budget-bytes`, or else a default derived from the
+/// process's memory limit.
 pub(super) fn memory_budget(extensions: &Extensions) -> MemoryBudget {
     let limit = memory_limit();
     let budget = match extensions.memory_budget_bytes {
@@ -38,7 +40,7 @@ pub(super) fn memory_budget(extensions: &Extensions) -> MemoryBudget {
     budget
 }
 
-/// The options of checks, with what the feature gates switch on.
+/// Returns the options for the member's consistency checks, including the checks that etcd's feature gates enable.
 fn integrity_options(config: &Config, extensions: &Extensions) -> IntegrityOptions {
     let mut options = extensions.integrity;
     options.initial_check |= config.gates.enabled(gates::INITIAL_CORRUPT_CHECK);
@@ -49,13 +51,15 @@ fn integrity_options(config: &Config, extensions: &Extensions) -> IntegrityOptio
     options
 }
 
-/// Whether the data directory has a member, whatever the flags say about the cluster.
+/// Returns whether the data directory already belongs to a member (it has a WAL or a repair marker), regardless of the
+/// flags about the initial cluster.
 pub(super) fn has_member(config: &Config) -> Result<bool, Fault> {
     let paths = Paths::new(&config.data_dir, config.wal_dir.as_deref());
     Ok(wal::exists(&OsDisk, &paths.wal)? || repair::is_marked(&OsDisk, &paths))
 }
 
-/// The settings of the member, once its initial cluster is known.
+/// Builds the member's settings from the configuration. Call it once the initial cluster is known, that is, after
+/// discovery.
 pub(super) fn settings(
     config: &Config,
     extensions: &Extensions,
@@ -78,7 +82,7 @@ pub(super) fn settings(
 fn member_options(config: &Config, memory: MemoryBudget) -> Result<MemberOptions, Fault> {
     let cluster = match config.initial_members() {
         Ok(members) => members,
-        // A member that has data does not need them.
+        // A member that has data does not need the initial members.
         Err(_) if has_member(config)? => BTreeMap::new(),
         Err(error) => return Err(Fault::Refused(error.to_string())),
     };

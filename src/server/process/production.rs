@@ -1,6 +1,7 @@
-//! The runtime of production: tokio, threads, files, RocksDB, and HTTP between peers.
+//! The production implementation of `Runtime`, on tokio, OS threads, real files, RocksDB, and HTTP between peers.
 //!
-//! Only this module may use clocks, threads and random numbers of the system. All others get them through the runtime.
+//! Only this module may use the system's clocks, threads and random numbers. All other code gets them through the
+//! runtime, so that the simulator can replace them.
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
 use std::{
@@ -34,11 +35,11 @@ use crate::{
     types::{ClusterId, Instant, NodeId},
 };
 
-/// The sizes that a memtable of the revisions may have. Larger ones make nothing faster, and take longer to flush. Smaller ones make
-/// too many files.
+/// The allowed range for the size, in bytes, of a RocksDB memtable that holds revisions. Larger memtables make nothing
+/// faster and take longer to flush; smaller ones create too many files.
 const MEMTABLE_BYTES: RangeInclusive<usize> = 2 << 20..=64 << 20;
 
-/// The runtime of production.
+/// The `Runtime` of a real server: tokio, OS threads, the system's clocks and files, RocksDB, and HTTP between peers.
 #[derive(Clone)]
 pub struct Production {
     clock: WallClock,
@@ -53,8 +54,8 @@ pub struct Production {
 }
 
 impl Production {
-    /// Makes a runtime whose clock starts now. A connection to a peer must be there within the `election` timeout.
-    /// `peer_tls` is the TLS for it.
+    /// Creates a runtime whose monotonic clock starts now. `election` is the election timeout, within which a
+    /// connection to a peer must be established. `peer_tls` is the TLS configuration for those connections.
     #[must_use]
     pub fn new(
         election: Duration,
@@ -76,7 +77,7 @@ impl Production {
         }
     }
 
-    /// Starts its workers among `threads`.
+    /// Makes the runtime register its worker threads in `threads`, so that the caller can join them.
     pub(super) fn with_threads(self, threads: Arc<Threads>) -> Self {
         Self { threads, ..self }
     }
@@ -89,7 +90,8 @@ impl Production {
         Self { reported_version, ..self }
     }
 
-    /// The size of a memtable of the revisions in a large store. Three of them fill their share of the memory budget.
+    /// Returns the size, in bytes, to which a memtable for revisions grows in a large store. Three such memtables fill
+    /// the memtables' share of the memory budget.
     pub(super) fn memtable_bytes_max(&self) -> usize {
         (self.memory.share(Part::Memtables) / 3).clamp(*MEMTABLE_BYTES.start(), *MEMTABLE_BYTES.end())
     }
@@ -104,7 +106,8 @@ impl Production {
         }
     }
 
-    /// The metrics of the member `id`. Every call returns the same ones.
+    /// Returns the Prometheus metrics of the member `id`. They are created by the first call, and shared by all later
+    /// calls.
     pub fn metrics(&self, id: NodeId) -> Arc<Metrics> {
         let new = || Arc::new(Metrics::new(id, self.reported_version.as_str(), self.extensive_metrics));
         self.metrics.get_or_init(new).clone()
@@ -112,12 +115,12 @@ impl Production {
 }
 
 impl Handle<Production> {
-    /// The links to the peers.
+    /// Returns the member's HTTP transport to its peers.
     pub fn peers(&self) -> &HttpPeers {
         self.links()
     }
 
-    /// The metrics.
+    /// Returns the member's Prometheus metrics.
     pub fn metrics(&self) -> Arc<Metrics> {
         self.runtime().metrics(self.id())
     }
@@ -212,7 +215,8 @@ impl Runtime for Production {
     }
 }
 
-/// Time since the start of the process, by the system's monotonic clock.
+/// The production `Clock`. It measures monotonic time from the creation of the runtime, and reads wall-clock time from
+/// the system.
 #[derive(Clone, Debug)]
 pub struct WallClock {
     start: std::time::Instant,
@@ -237,7 +241,7 @@ impl Clock for WallClock {
     }
 }
 
-/// Random numbers of the system.
+/// The production source of random numbers, seeded by the operating system.
 #[derive(Clone, Copy, Debug)]
 pub struct OsEntropy;
 

@@ -1,17 +1,21 @@
-//! Keeps an upgrade from turning a store read-only.
+//! Prevents an upgrade from making a store read-only by pushing it over its quota. The storage watch applies this grace
+//! once a second.
 //!
-//! Earlier releases checked the quota against compressed bytes. A store of theirs that is over its quota by the
-//! uncompressed count, or nearly so, keeps the old count. That ends for good when it is clearly below the quota.
+//! Earlier releases checked the quota against compressed bytes. If a store from such a release is over or near its
+//! quota in uncompressed bytes, it continues to count compressed bytes. That ends permanently once it is clearly below
+//! the quota.
 
 use crate::{
     error::Fault,
     storage::{Backend as _, RocksBackend},
 };
 
-/// The grace ends below this share of the quota.
+/// The percentage of the quota below which a store from an earlier release permanently switches from counting
+/// compressed bytes to counting uncompressed bytes.
 const END_PERCENT: u64 = 90;
 
-/// The warning is repeated after this many looks: five minutes.
+/// The number of once-a-second storage checks between repetitions of the warning that the quota still counts compressed
+/// bytes: five minutes.
 const WARN_EVERY: u64 = 300;
 
 #[derive(Default)]
@@ -20,7 +24,8 @@ pub(super) struct QuotaGrace {
 }
 
 impl QuotaGrace {
-    /// How many of the bytes in use do not count against the quota.
+    /// Returns how many of the bytes in use are exempt from `quota` because the store still counts compressed bytes, as
+    /// earlier releases did. Ends that exemption permanently once usage is below `END_PERCENT` of the quota.
     pub fn allowance(&mut self, tables: &RocksBackend, quota: u64) -> Result<u64, Fault> {
         let Some(compressed) = tables.compressed_size()? else { return Ok(0) };
         let in_use = tables.size_in_use()?;

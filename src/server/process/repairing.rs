@@ -1,4 +1,5 @@
-//! The peer ports of a managed member that repairs itself. Its peers need its reports meanwhile, to decide about a force.
+//! Serves the peer ports of a member with managed membership while it repairs itself, before its server has started.
+//! Its peers need its reports meanwhile, to decide whether they may force a new cluster.
 
 use std::sync::Arc;
 
@@ -14,8 +15,8 @@ use crate::server::{
     startup::{Phase, Startup},
 };
 
-/// Serves the routes of a `managed` member once a repair has begun, until this future is dropped. It completes only if that
-/// member ends the repair, which the next start begins again.
+/// Once a repair has begun, serves the routes in `managed` on the peer sockets until this future is dropped. It
+/// completes only if the future in `managed` interrupts the repair, which the next start then begins again.
 pub(super) async fn serve_peers(
     managed: Option<(Router, BoxFuture<'_, StopReason>)>,
     startup: &Startup,

@@ -1,5 +1,5 @@
-//! Replaces the process with a new one of the same program, with the same arguments. The new process does not repeat
-//! what those ask to be done once.
+//! Restarts the server by replacing the process with a new run of the same program, with the same arguments. The new
+//! process skips the one-time actions that those arguments request, such as `--force-new-cluster`.
 #![allow(clippy::disallowed_methods, reason = "it works on the program's own file")]
 
 use std::{
@@ -13,32 +13,35 @@ use rustix::{fs::Mode, process::umask};
 
 use crate::server::settings::Config;
 
-/// The variable with the id of a process that has replaced itself. The id keeps it from applying to a child.
+/// The environment variable that a process sets to its own PID when it restarts itself. Comparing the PID keeps the
+/// variable from applying to child processes.
 const RESTARTED: &str = "KONTIKI_RESTARTED_PID";
 
-/// Clears the options that act once, if this process has replaced itself. They may have come from flags, variables or the
-/// configuration file. The options of a bootstrap need no clearing: they count only in a directory without a member.
+/// Clears the one-time options `force_new_cluster` and `take_over_etcd` if this process has restarted itself, whether
+/// they came from flags, variables or the configuration file. The bootstrap options need no clearing, because they
+/// apply only to a directory without a member.
 pub(crate) fn skip_one_time_actions(config: &mut Config) {
     if env::var(RESTARTED).is_ok_and(|id| id == process::id().to_string()) {
         (config.force_new_cluster, config.take_over_etcd) = (false, false);
     }
 }
 
-/// What a new process has to get back.
+/// The original process state that must be restored when the server restarts itself with `exec`.
 pub(crate) struct Restart {
-    /// The server restricts it once it has made its sockets.
+    /// The umask that the process was started with. The server restricts its umask once it has created its sockets.
     umask: Mode,
 }
 
 impl Restart {
-    /// Call this before the server starts.
+    /// Records the current umask for a later restart. Call this before the server starts and restricts the umask.
     pub fn prepare() -> Self {
         let operators = umask(Mode::RWXG | Mode::RWXO);
         umask(operators);
         Self { umask: operators }
     }
 
-    /// Returns only if it has failed. The process keeps its id, so a service manager sees no restart.
+    /// Replaces this process with a new run of the same program and arguments, and returns only if that fails. The PID
+    /// stays the same, so a service manager sees no restart.
     pub fn exec(self) -> io::Error {
         let mut args = env::args_os();
         let called = PathBuf::from(args.next().unwrap_or_default());

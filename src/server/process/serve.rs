@@ -1,4 +1,5 @@
-//! Runs the server as its process: signals, limits, the umask and `sd_notify`.
+//! Runs the server as the main job of its process. On top of `Server`, it handles what is shared by the whole process:
+//! signals, resource limits, the umask and `sd_notify`.
 
 use std::sync::{
     Arc,
@@ -26,22 +27,24 @@ use crate::{
     storage::OsDisk,
 };
 
-/// Serves until a signal comes, the member is removed, or a fault stops it.
+/// Runs the server until it receives SIGTERM or SIGINT, the member is removed, or a fatal error stops it.
 pub async fn serve(config: Config, set_level: SetLevel) -> Ended {
     serve_extended(config, Extensions::default(), set_level).await
 }
 
-/// As [`serve`], with the options that a [`Config`] has no field for.
+/// Runs the server until it stops, like [`serve`], with additional options in `extensions` that [`Config`] has no field
+/// for.
 pub async fn serve_extended(config: Config, extensions: Extensions, set_level: SetLevel) -> Ended {
     serve_with(config, extensions, set_level, None)
         .await
         .map_or_else(|reason| Ended::Exit(reason.into()), Ended::Signal)
 }
 
-/// The number of the signal that ended a server, or why it stopped by itself.
+/// The result of running a server: the number of the signal that stopped it, or the reason why it stopped by itself.
 pub(crate) type Served = Result<i32, StopReason>;
 
-/// As [`serve_extended`], with hooks.
+/// Runs the server until it stops, like [`serve_extended`], and calls `hooks` during its start and shutdown. Managed
+/// membership uses the hooks.
 pub(crate) async fn serve_with(
     config: Config,
     extensions: Extensions,
@@ -77,8 +80,9 @@ pub(super) async fn start(
     Server::start(config, extensions, host, hooks).await
 }
 
-/// A start may take long, and a signal ends it at once. The kernel sees to that, but not for the first process of a
-/// container. That one ends itself with 0, until the returned flag is cleared.
+/// Makes SIGTERM and SIGINT exit the process with status 0 if it is PID 1, until the returned flag is cleared. A signal
+/// should end a long start at once, and the kernel does that by default for every process except the first of a
+/// container.
 pub(crate) fn end_first_process_at_signals() -> Arc<AtomicBool> {
     let starting = Arc::new(AtomicBool::new(true));
     if std::process::id() == 1 {
@@ -90,16 +94,17 @@ pub(crate) fn end_first_process_at_signals() -> Arc<AtomicBool> {
     starting
 }
 
-/// What stopped the server.
+/// The reason why a server has stopped.
 #[derive(Debug)]
 pub enum Ended {
-    /// The member stopped by itself.
+    /// The member stopped by itself, for the given reason.
     Exit(Exit),
-    /// A signal, by its number.
+    /// The process received the signal with this number.
     Signal(i32),
 }
 
-/// Waits for the first signal that asks the server to stop. Signals count from this call on.
+/// Installs handlers for SIGTERM and SIGINT, and returns a future that yields the number of the first such signal.
+/// Signals are caught from this call on, even before the future is polled.
 pub fn signals() -> impl Future<Output = i32> {
     let heard = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
     async move {

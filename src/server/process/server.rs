@@ -1,4 +1,5 @@
-//! A member with its listeners: starts both, and stops them in order. It changes nothing that is shared by the process.
+//! Assembles a server from a member and its listeners: starts both, and stops them in order. It changes no process-wide
+//! state, so both the server process and embedded servers use it.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -42,45 +43,49 @@ use crate::{
     storage::{Disk, OsDisk, Paths, SyncOption, snapshot_file},
 };
 
-/// A server whose listeners have ended may take this long to flush its backend and save its index, which makes the next start fast.
+/// How long a stopping server may take, after its listeners have closed, to flush its backend and save its key index,
+/// which makes the next start fast.
 const CLOSE_MAX: Duration = Duration::from_secs(30);
-/// The pause before that. etcd creates no file when it stops, so test harnesses delete the data directory right after
-/// their signal, which fails if files appear meanwhile.
+/// The delay before a stopping server flushes its backend and saves its key index. etcd creates no file when it stops,
+/// so test harnesses delete the data directory right after their signal, which fails if files appear meanwhile.
 const CLOSE_DELAY: Duration = Duration::from_millis(50);
 
-/// What managed membership adds to a server.
+/// Callbacks at fixed points of a server's start and shutdown. Managed membership and `ctl trial` use them to extend
+/// the server.
 pub(crate) trait Hooks: Send + Sync {
-    /// The start-up phase, which the hooks may have reported before the server.
+    /// Returns the tracker of the start-up phase that the server should use. The hooks may already have reported phases
+    /// to it.
     fn startup(&self) -> Startup {
         Startup::default()
     }
-    /// For the time of a repair: the peer port's routes, and a future whose end ends the start.
+    /// Returns the routes to serve on the peer port while the member repairs itself, and a future that aborts the start
+    /// if it completes. With `None`, the peer port is not served during a repair.
     fn while_repairing(&self) -> Option<(Router, BoxFuture<'_, StopReason>)> {
         None
     }
-    /// The member has started. Returns the routes to add to the peer port.
+    /// Called when the member has started. Returns the routes to add to the peer port.
     fn started(&self, handle: &Handle<Production>) -> Result<Router, Fault>;
-    /// Awaited after the member is ready, before it serves clients.
+    /// Returns a future that the server awaits after the member is ready, before it serves clients.
     fn before_serving(&self) -> BoxFuture<'_, ()>;
-    /// Awaited after a signal, while the member still serves.
+    /// Returns a future that the server awaits after it was asked to stop, while the member still serves.
     fn before_stopping(&self) -> BoxFuture<'_, ()>;
 }
 
-/// What a server gets from the program that runs it.
+/// The resources that a server gets from the program that runs it, such as its bound sockets and its thread registry.
 pub(super) struct Host {
     pub sockets: Sockets,
     pub connections: Connections,
-    /// Changes the log level, if the program allows that.
+    /// The callback that changes the log level at run time; `None` if the hosting program does not allow that.
     pub set_level: Option<SetLevel>,
     pub startup: Startup,
     pub threads: Arc<Threads>,
-    /// Traces of requests.
+    /// The exporter of request traces; `None` unless distributed tracing is enabled.
     pub spans: Option<Arc<Spans>>,
 }
 
 impl Host {
-    /// Opens the ports, unless the options need a feature that this build lacks. This is the first step of a start: if it
-    /// fails, nothing has been written.
+    /// Binds the server's ports and starts tracing, or fails if the options need a Cargo feature that this build lacks.
+    /// This is the first step of a start, so nothing has been written if it fails.
     pub async fn open(config: &Config, connections: Connections) -> Result<Self, Fault> {
         let spans = start_features(config)?;
         let sockets = Sockets::bind(config).await?;
@@ -94,7 +99,8 @@ impl Host {
         })
     }
 
-    /// Starts the member, and answers probes meanwhile.
+    /// Starts the client and metrics listeners, so that health probes are answered, and then starts the member. Returns
+    /// the running member and those listeners.
     async fn start_member(
         &mut self,
         config: &mut Config,
@@ -125,13 +131,14 @@ impl Host {
     }
 }
 
-/// What a running server reports to that program.
+/// A lifecycle event that a server reports to the program that runs it.
 pub(crate) enum Event {
-    /// Its data directory is open, and it listens for clients at these URLs. Only an embedded server reports this.
+    /// The server has opened its data directory, and listens for clients at these URLs. Only an embedded server reports
+    /// this.
     Started(Vec<Url>),
-    /// It serves clients from now on.
+    /// The server is ready, and serves clients from now on.
     Ready,
-    /// It has begun to stop.
+    /// The server has begun to shut down.
     Stopping,
 }
 
@@ -139,9 +146,9 @@ pub(super) struct Server {
     running: Running<Production>,
     listeners: Listeners,
     snap_db: Arc<Refresher<Production>>,
-    /// Starts to serve clients, once the member is ready.
+    /// The callback that starts serving clients once the member is ready. `None` after it has been called.
     clients: Option<ServeClients>,
-    /// Traces of requests.
+    /// The exporter of request traces; `None` unless distributed tracing is enabled.
     spans: Option<Arc<Spans>>,
 }
 
@@ -211,7 +218,8 @@ impl Server {
         &self.running.handle
     }
 
-    /// Serves until `stop` completes, and returns its output; or until the member stops by itself.
+    /// Serves until `stop` completes, then shuts the server down and returns the output of `stop`. If the member stops
+    /// by itself first, returns the reason as an error.
     pub async fn run<T>(
         mut self,
         stop: impl Future<Output = T>,
@@ -243,12 +251,12 @@ impl Server {
                 }
             }
         };
-        // A service manager would not expect the same process to go on after that.
+        // A repair continues in the same process, which a service manager would not expect after `STOPPING=1`.
         if !matches!(ended, Err(StopReason::Repair { .. })) {
             report(Event::Stopping);
         }
         if ended.as_ref().is_err_and(|reason| !reason.is_orderly()) {
-            // Stop at once: after a fault, nothing that this member says to peers and clients can be trusted.
+            // Stop at once: after a fatal error, nothing that this member sends to peers and clients can be trusted.
             return ended;
         }
         if matches!(ended, Err(StopReason::Removed)) {
@@ -270,7 +278,8 @@ impl Server {
         ended
     }
 
-    /// Ends the listeners and the member. One that `was_asked` to stop goes on serving the requests in flight.
+    /// Shuts down the listeners and the member. If the server `was_asked` to stop, it finishes the requests in flight,
+    /// flushes its backend, and refreshes `member/snap/db`.
     async fn close(mut self, was_asked: bool) {
         let handle = self.running.handle.clone();
         self.listeners.close(self.running, was_asked).await;
@@ -289,7 +298,8 @@ impl Server {
     }
 }
 
-/// Starts the parts that are Cargo features, or refuses the options that ask for one which this build lacks.
+/// Fails if the options need a Cargo feature that this build lacks. Otherwise starts the exporter of request traces if
+/// tracing is enabled, and returns it.
 fn start_features(config: &Config) -> Result<Option<Arc<Spans>>, Fault> {
     if config.enable_pprof && !cfg!(feature = "profiling") {
         return Err(Fault::Refused(
@@ -300,7 +310,8 @@ fn start_features(config: &Config) -> Result<Option<Arc<Spans>>, Fault> {
     spans.map_err(|why| Fault::Refused(format!("--distributed-tracing-address: {why}")))
 }
 
-/// Does what comes before the member's start: finds the initial members, and takes etcd's directory over.
+/// Prepares the member's start: creates the runtime, finds the initial members, and takes over etcd's data directory if
+/// asked to. Returns the runtime and the member's settings.
 async fn prepare(
     config: &mut Config,
     extensions: &Extensions,
@@ -325,8 +336,9 @@ async fn prepare(
     Ok((runtime, settings))
 }
 
-/// A member that has served before, and has applied its log again, knows as much as one that lost its quorum while it ran. Any
-/// other may not know yet that authentication is on.
+/// Returns whether the member has no leader, but has served clients before and has reapplied its committed log. Such a
+/// member knows as much as one that lost its quorum while running. Any other starting member may not know yet that
+/// authentication is enabled.
 fn is_stranded(handle: &Handle<Production>) -> bool {
     let (status, view) = (handle.status(), handle.view());
     let has_served = view.roster.member(handle.id()).is_some_and(|me| !me.client_urls.is_empty());
@@ -359,7 +371,7 @@ fn relay(
     Relay::new(handle.clone(), links, config.client_tls.is_given())
 }
 
-/// Returns what makes the HTTP endpoints of a port, given whether it is a metrics port.
+/// Returns a function that builds the HTTP endpoints for a port. Its argument is whether that port is a metrics port.
 fn endpoints(
     config: &Config,
     handle: &Handle<Production>,
@@ -386,7 +398,8 @@ fn peer_routes(handle: &Handle<Production>, hooks: Option<&dyn Hooks>) -> Result
     Ok(routes.merge(hooks.map_or(Ok(Router::new()), |hooks| hooks.started(handle))?))
 }
 
-/// Starts what looks after the member's files, and feeds its metrics.
+/// Starts the threads that watch the member's storage and refresh `member/snap/db`, and connects the member's metrics.
+/// Returns the refresher of that file.
 fn start_upkeep(
     running: &Running<Production>,
     config: &Config,
@@ -408,8 +421,8 @@ fn start_upkeep(
     Ok(snap_db)
 }
 
-/// Finds and checks the initial members before anything is written. Once there is a WAL, the flags about them are
-/// ignored.
+/// Discovers and validates the cluster's initial members, before anything is written. The flags about initial members
+/// are ignored once the member has a WAL with more than its bootstrap.
 async fn find_initial_members(
     config: &mut Config,
     disk: &impl Disk,

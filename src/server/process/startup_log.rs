@@ -1,4 +1,5 @@
-//! What a server logs when it starts: its configuration, and the lines of etcd that scripts wait for.
+//! The messages that a server logs when it starts: its configuration, and the same lines as etcd, because scripts wait
+//! for them.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::{
     },
 };
 
-/// Logs the versions, and the settings that are in force.
+/// Logs Kontiki's version, the etcd version that it reports, and the main settings in effect.
 pub(super) fn settings(config: &Config, extensions: &Extensions) {
     let duration = |millis| go::format_duration(Duration::from_millis(millis));
     tracing::info!(

@@ -1,7 +1,8 @@
-//! Looks after a running member's storage, once a second, in a thread of its own: a call of the file system may hang.
+//! Monitors and maintains a running member's storage once a second. It has a thread of its own, because a file system
+//! call may hang.
 //!
-//! It stops the member if its files are gone or RocksDB has failed in the background, frees the disk after a compaction,
-//! keeps the [`QuotaGrace`], and tends the transfers of snapshots.
+//! It stops the member if its files are gone or RocksDB has failed in the background, reclaims disk space after a
+//! compaction, updates the [`QuotaGrace`], and maintains the snapshot transfers.
 #![allow(clippy::disallowed_methods, reason = "it works on files of production only")]
 
 use std::{
@@ -22,10 +23,11 @@ use crate::{
 const EVERY: Duration = Duration::from_secs(1);
 
 impl Handle<Production> {
-    /// Watches the storage for as long as the member lives. Call it before clients are served.
+    /// Starts the thread that checks the member's files and backend once a second, until the member stops. Call it
+    /// before clients are served.
     pub(crate) fn watch_storage(&self) -> Result<(), Fault> {
         let mut watch = StorageWatch::new(self.paths())?;
-        // A fault stops the member as a later one does, so that damage leads to a repair.
+        // A fatal error in this first check stops the member as in a later one, so that damage leads to a repair.
         watch.look(self);
         let member = self.downgrade();
         let run = move |mut stop: Stop| {
@@ -42,12 +44,14 @@ impl Handle<Production> {
 }
 
 struct StorageWatch {
-    /// The member's directories. They stay open, so that no new one gets the same inode.
+    /// The path and an open handle of each of the member's directories. They are kept open so that a replacement
+    /// directory can't get the same inode.
     directories: Vec<(PathBuf, File)>,
-    /// The name of the newest WAL segment so far.
+    /// The file name of the newest WAL segment seen so far.
     segment: Option<String>,
     grace: QuotaGrace,
-    /// Whether the last look found too little room to free the disk.
+    /// Whether the last attempt to reclaim the space of compacted revisions failed for lack of free disk space. It
+    /// keeps the warning from being repeated.
     lacks_room: bool,
 }
 
@@ -62,9 +66,10 @@ impl StorageWatch {
         Ok(Self { directories, segment: None, grace: QuotaGrace::default(), lacks_room: false })
     }
 
-    /// None if it has stopped the member.
+    /// Runs one round of storage checks and maintenance. Returns `None` if it found a fatal error and stopped the
+    /// member.
     fn look(&mut self, handle: &Handle<Production>) -> Option<()> {
-        // A repair must not cover up that files are gone.
+        // Stop without a repair, which would cover up that files are gone.
         self.check_files(handle.paths()).map_err(|fault| handle.stop(StopReason::Failed(fault))).ok()?;
         handle.or_stop(self.tend_backend(handle))
     }
@@ -95,7 +100,8 @@ impl StorageWatch {
         Ok(())
     }
 
-    /// Writes to a file that is open succeed after it was deleted or its file system was detached, and are lost.
+    /// Fails if one of the member's directories or its newest WAL segment was deleted, moved or unmounted. Writes to
+    /// files that are already open would still succeed then, but be lost.
     fn check_files(&mut self, paths: &Paths) -> Result<(), Fault> {
         for (path, held) in &self.directories {
             let same = |now: fs::Metadata| {
@@ -108,7 +114,7 @@ impl StorageWatch {
                 Err(error) => return Err(Fault::io(format!("stat {}", path.display()), error)),
             }
         }
-        // Listing needs a file descriptor, and clients may have taken all. The next look tries again.
+        // Listing needs a file descriptor, and clients may have taken all. The next round tries again.
         let Ok(names) = OsDisk.list(&paths.wal) else { return Ok(()) };
         let newest = names.into_iter().rfind(|name| name.ends_with(".wal"));
         if newest.is_none() || newest < self.segment {

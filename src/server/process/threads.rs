@@ -1,4 +1,5 @@
-//! A member's threads. In a server they end with the process; a program that embeds a member ends and joins them.
+//! Tracks a member's OS threads, and reports their panics. In a server process they run until the process exits; a
+//! program that embeds a member stops and joins them.
 #![allow(clippy::disallowed_types, reason = "this is what stands behind the runtime's workers")]
 
 use std::{
@@ -12,16 +13,17 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::sync::{Mutex, lock};
 
-/// The threads of one member.
+/// The OS threads of one member. They can be stopped and joined together, and a panic in any of them is reported.
 #[derive(Default)]
 pub(super) struct Threads {
-    /// Each with what asks it to end.
+    /// The running threads: for each, the sender that asks it to stop, and its join handle.
     running: Mutex<Vec<(oneshot::Sender<()>, JoinHandle<()>)>>,
     panicked: watch::Sender<bool>,
 }
 
 impl Threads {
-    /// Runs `work` on a new thread. It has to return when its [`Stop`] says so.
+    /// Runs `work` on a new thread called `name`. `work` must return when its [`Stop`] argument signals that the thread
+    /// is to exit.
     pub fn spawn(&self, name: &str, work: impl FnOnce(Stop) + Send + 'static) -> io::Result<()> {
         let (stop, stopped) = oneshot::channel();
         let alarm = self.panic_alarm();
@@ -31,7 +33,7 @@ impl Threads {
         Ok(())
     }
 
-    /// Waits until each thread has done the jobs in its queue and has ended.
+    /// Asks each thread to stop, and waits until it has finished its queued jobs and exited.
     pub fn join(&self) {
         let running = std::mem::take(&mut *lock(&self.running));
         for (stop, thread) in running {
@@ -53,7 +55,7 @@ impl Threads {
     }
 }
 
-/// Reports a panic to [`Threads::panicked`].
+/// A handle with which a thread or task reports its panic to [`Threads::panicked`].
 pub(super) struct PanicAlarm(watch::Sender<bool>);
 
 impl PanicAlarm {
@@ -64,11 +66,13 @@ impl PanicAlarm {
     }
 }
 
-/// Lets a thread wait, until [`Threads::join`] ends it. None once nobody can call that any more.
+/// A thread's stop signal, with blocking waits that [`Threads::join`] interrupts. The receiver is `None` once the
+/// `Threads` is gone and no stop can arrive.
 pub(super) struct Stop(Option<oneshot::Receiver<()>>);
 
 impl Stop {
-    /// Waits for the next job. None if all senders are gone, or if the queue is empty and the thread is to end.
+    /// Blocks until the next job arrives in `inbox`. Returns `None` if all senders are gone, or if the queue is empty
+    /// and the thread was asked to stop.
     pub fn recv<T>(&mut self, inbox: &mut mpsc::UnboundedReceiver<T>) -> Option<T> {
         futures_executor::block_on(async {
             if let Some(stop) = &mut self.0 {
@@ -83,7 +87,7 @@ impl Stop {
         })
     }
 
-    /// Waits for `duration`. False if the thread is to end.
+    /// Sleeps for `duration`, and returns `true`. Returns `false` early if the thread is asked to stop.
     pub fn sleep(&mut self, duration: Duration) -> bool {
         let end = Instant::now() + duration;
         loop {

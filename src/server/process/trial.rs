@@ -1,4 +1,5 @@
-//! Runs the learner of `ctl trial`, which must not affect its cluster. `Settings::on_trial` says how it differs.
+//! Runs the temporary learner with which `ctl trial` tries Kontiki in an existing cluster, and which must not affect
+//! that cluster. `Settings::on_trial` describes how it differs from a normal member.
 
 use std::sync::Arc;
 
@@ -17,13 +18,15 @@ use crate::{
     },
 };
 
-/// Checks that the ports can be opened and the certificates read. Returns the TLS for peers.
+/// Checks that the trial learner's ports can be bound and its certificates read. Returns the TLS configuration for peer
+/// connections.
 pub(crate) async fn check(config: &Config) -> Result<Arc<Tls>, Fault> {
     Sockets::bind(config).await?;
     Ok(Transport::prepare(config)?.peers)
 }
 
-/// Blocks until the learner stops by itself; it hears no signals. `started` gets the learner's handle.
+/// Runs the trial learner, and blocks until it stops by itself; it does not handle signals. The learner's handle is
+/// sent to `started` once it runs.
 pub(crate) fn run(
     mut config: Config,
     mut extensions: Extensions,
@@ -31,7 +34,7 @@ pub(crate) fn run(
     started: UnboundedSender<Handle<Production>>,
 ) -> Exit {
     extensions.on_trial = true;
-    // A repair would hide what the trial is to find.
+    // A repair would hide the problems that the trial is meant to find.
     extensions.integrity.repair = false;
     // Older clients take the client URLs of learners, too, when they sync their endpoints.
     config.advertise_client.clear();

@@ -1,4 +1,5 @@
-//! Connects the v2 API with the member.
+//! Builds the HTTP routes of etcd's v2 API for a production member, backed by the v2 store or by its emulation on v3
+//! keys.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use crate::server::{
     v2,
 };
 
-/// The routes under `/v2/`; None unless the API is enabled.
+/// Returns the HTTP routes under `/v2/`, or `None` if the v2 API is not enabled.
 pub(super) fn routes(
     config: &Config,
     options: &V2Options,

@@ -1,6 +1,7 @@
-//! What `--v2-deprecation` does to a member whose v2 store has content.
+//! Enforces `--v2-deprecation` when a member starts with content in its v2 store: depending on the flag's stage, the
+//! start fails or the content is deleted.
 //!
-//! No stage changes how entries are applied, so the members' stores stay equal whatever their flags are.
+//! No stage changes how entries are applied, so the members' v2 stores stay equal whatever their flags are.
 
 use tokio::sync::watch;
 
@@ -10,8 +11,9 @@ use crate::{
     server::{api::LocalMember as _, member::Handle, running::Running, settings::V2Deprecation},
 };
 
-/// Stops a member that has just started if the stage forbids its content. If the stage drops it, that happens once the
-/// member is ready, unless the server has `stopped` by then.
+/// Applies the `--v2-deprecation` stage to a member that has just started. If `stage` forbids v2 content and there is
+/// some, stops the member and returns an error. If `stage` drops v2 content, deletes it once the member is ready,
+/// unless the server has `stopped` by then.
 pub(super) async fn enforce(
     running: Running<Production>,
     stage: V2Deprecation,
@@ -34,7 +36,8 @@ pub(super) async fn enforce(
     Ok(running)
 }
 
-/// Deletes the content through the log. One member's flag must not take it from others that serve it.
+/// Deletes the v2 store's content through the Raft log, if this is the cluster's only member. Otherwise it only warns,
+/// because one member's flag must not remove data that other members serve.
 async fn drop_content(handle: &Handle<Production>) {
     handle.ready().await;
     // The content may be in entries that are yet to be applied.

@@ -1,7 +1,9 @@
-//! The applied entries that the archive may still need. Pure.
+//! Tracks the applied entries that the archive may still need. The apply worker adds entries through the `Feed`, and
+//! the archiver builds deltas from them. This module does no I/O.
 //!
-//! The WAL has the entries, and the newest are cached here. What it lacks are their revisions and times: those are in
-//! *marks*, one for each run of entries. The first mark stands for all entries up to it.
+//! The WAL stores the entries, and the newest are also cached here. The WAL lacks their revisions and times, so those
+//! are kept in *marks*, one for each run of entries (an apply batch, or several merged). The first mark covers all
+//! entries up to it.
 
 use std::collections::VecDeque;
 
@@ -11,32 +13,35 @@ use crate::{
     types::{Index, Instant, Revision},
 };
 
-/// About how much memory an entry takes besides its bytes.
+/// The approximate memory overhead of one cached entry, in bytes, on top of its payload.
 const ENTRY_BYTES: usize = 80;
 
-/// A delta is due at once when this share of the cache waits, and is no larger than it must be then.
+/// The divisor of the entry cache's capacity that gives the target size of a delta. Once that many bytes wait for their
+/// upload, a delta is due immediately.
 const DELTA_SHARE: usize = 8;
 
-/// Beyond so many marks, neighbours are merged.
+/// The maximum number of marks (revision and time of a batch of entries) in the backlog. Beyond it, neighbouring marks
+/// are merged.
 const MARKS_MAX: usize = 16_384;
 
-/// What the applier knows of entries that it has applied.
+/// The revision and timing of a batch of applied entries, which the WAL does not store and a delta needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Stamp {
-    /// The revision after them.
+    /// The store's revision after the batch of entries was applied.
     pub revision: Revision,
-    /// They were committed between these times.
+    /// The earliest wall-clock time at which the entries may have been committed. `time` is the latest.
     pub earliest: UnixMillis,
     pub time: UnixMillis,
-    /// Since when they wait for their upload.
+    /// The monotonic time since which the entries have been waiting for their upload.
     pub since: Instant,
-    /// Whether they changed anything that is worth an upload.
+    /// Whether the entries changed any state that is worth an upload, such as keys, leases or users.
     pub changed: bool,
 }
 
 impl Stamp {
-    /// By how many milliseconds this member's clock is ahead of another that has dated the same entries; 0 if the two
-    /// agree. None if the stamp is too vague, or the difference so near the limit that the result would flap.
+    /// Returns how many milliseconds this stamp is ahead of `other`, the time that another member's clock gave to the
+    /// same entries, or 0 if the clocks agree. Returns `None` if the stamp is too imprecise, or the difference is so
+    /// near `SKEW_MS` that the result would flap.
     pub fn ahead_of(self, other: UnixMillis) -> Option<i64> {
         let distance = self.earliest.0.saturating_sub(other.0).max(other.0.saturating_sub(self.time.0));
         match distance {
@@ -48,11 +53,13 @@ impl Stamp {
     }
 }
 
-/// The end of a run of entries.
+/// The backlog's record of one batch of applied entries: the id of its last entry, its revision and times, and its
+/// size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Mark {
     pub last: LogId,
-    /// None where the member has started or installed a snapshot. All other runs end with a request.
+    /// The index and digest of the batch's last request. `None` for the mark that is created when the member starts or
+    /// installs a snapshot; every other mark ends at a request.
     pub link: Option<Link>,
     pub stamp: Stamp,
     pub bytes: usize,
@@ -63,7 +70,7 @@ impl Mark {
         Point { index: self.last.index, revision: self.stamp.revision, time: self.stamp.time }
     }
 
-    /// The mark of this run and the next together.
+    /// Merges this mark with the `next` one into a single mark that covers the entries of both.
     fn join(self, next: Self) -> Self {
         let stamp = Stamp {
             earliest: self.stamp.earliest.min(next.stamp.earliest),
@@ -76,50 +83,53 @@ impl Mark {
     }
 }
 
-/// Whose history an entry of the archive belongs to.
+/// The result of comparing an archived entry with this member's log, to determine which cluster's history the entry
+/// belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Whose {
-    /// This member's, which is not known to lack any entry after it.
+    /// The archived entry is in this member's log, and the member is not known to lack any entry after it.
     Own,
-    /// Another cluster's.
+    /// The archived entry differs from this member's log, so it belongs to another cluster's history.
     Foreign,
-    /// This member has not come so far.
+    /// This member has not applied up to the archived entry's index yet.
     Ahead,
-    /// This member has no entries so far back.
+    /// This member's log does not reach back to the archived entry.
     Unknown,
 }
 
-/// What the archive lacks.
+/// A summary of the applied changes that have not been uploaded to the archive yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Pending {
-    /// When the oldest change was applied.
+    /// When the oldest change that awaits its upload was applied.
     pub since: Instant,
-    /// Whether it is enough for a delta.
+    /// Whether enough bytes await their upload to fill a delta, which makes the upload due immediately.
     pub large: bool,
 }
 
-/// See the module.
+/// The applied entries that the archive may still need: a bounded cache of the newest entries, and marks with the
+/// revisions and times of all of them.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// Never empty.
+    /// The revision and times of each batch of applied entries, in log order. Never empty.
     marks: VecDeque<Mark>,
-    /// Marks from before the start, of entries that are yet to be applied again.
+    /// Marks that were saved before the restart, for entries that have yet to be applied again.
     ahead: VecDeque<Mark>,
-    /// A snapshot is taken here, so this mark is not merged into the next.
+    /// The index at which a full snapshot is being taken. The mark there is not merged into the next, so that a delta
+    /// can end at this index.
     pinned: Index,
     cache: VecDeque<Entry>,
     cached_bytes: usize,
     bytes_max: usize,
     applied: Index,
-    /// The archive can't be continued from before this index.
+    /// The lowest index from which this member can continue the archive, because earlier entries are gone from its WAL.
     lost: Index,
-    /// The archive is known to have the entries up to this index.
+    /// The index up to which the archive is known to have all entries.
     released: Index,
-    /// The last link that was found in the WAL.
+    /// The archived entry that was most recently looked up and found in the WAL, cached to avoid reading it again.
     looked_up: Option<Link>,
     pending_since: Option<Instant>,
     pending_bytes: usize,
-    /// Of the entries since [`Self::take_for_saving`].
+    /// The size, in bytes, of the entries that were applied since the last call of [`Self::take_for_saving`].
     unsaved_bytes: usize,
 }
 
@@ -128,7 +138,8 @@ fn bytes_of<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> usize {
 }
 
 impl Backlog {
-    /// The backlog of a member that has applied the entries up to `last`. The archive may lack any of them.
+    /// Creates the backlog of a member that has applied the entries up to `last`, any of which the archive may lack.
+    /// `saved` are the marks from before the restart, and `bytes_max` limits the entry cache.
     pub fn new(last: LogId, stamp: Stamp, saved: Vec<Mark>, bytes_max: usize) -> Self {
         let (marks, ahead) = saved.into_iter().partition(|mark| mark.last.index <= last.index);
         let pending_since = Some(stamp.since);
@@ -138,7 +149,7 @@ impl Backlog {
         backlog
     }
 
-    /// A snapshot has replaced the entries up to `index`.
+    /// Resets the backlog after the member has installed a Raft snapshot, which replaces the entries up to `index`.
     pub fn install(&mut self, index: Index, now: Instant) {
         let stamp = Stamp { since: self.pending_since.unwrap_or(now), changed: true, ..Stamp::default() };
         let new = Self::new(LogId { index, ..LogId::default() }, stamp, Vec::new(), self.bytes_max);
@@ -157,7 +168,7 @@ impl Backlog {
         self.bytes_max
     }
 
-    /// The first entry that the WAL should keep.
+    /// Returns the index of the first entry that the WAL should keep for the archiver.
     pub fn needed(&self) -> Index {
         self.lost.max(self.released)
     }
@@ -170,7 +181,8 @@ impl Backlog {
         bytes >= self.bytes_max / DELTA_SHARE
     }
 
-    /// Takes the next applied entries. The oldest ones leave the cache if there is no room.
+    /// Appends the next applied entries, with their revision and times in `stamp`. Evicts the oldest entries from the
+    /// cache if it is over its limit.
     pub fn push(&mut self, entries: &[Entry], stamp: Stamp) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
         assert!(first.index == self.applied.next(), "backlog expected entry {}", self.applied.next());
@@ -211,7 +223,7 @@ impl Backlog {
         if self.marks.back().is_some_and(|before| before.last.index >= mark.last.index) {
             return;
         }
-        // The entries are a part of a run that was dated before the start.
+        // These entries belong to a batch that was timestamped before the restart.
         if let Some(saved) = self.ahead.front() {
             (mark.stamp.earliest, mark.stamp.time) = (saved.stamp.earliest, saved.stamp.time);
         }
@@ -226,7 +238,7 @@ impl Backlog {
         }
     }
 
-    /// Adds a mark, or merges it with the last one if that blurs their times by no more than `grain` milliseconds.
+    /// Appends `mark`, or merges it into the last mark if their times differ by at most `grain` milliseconds.
     fn append(&mut self, mark: Mark, grain: u64) {
         let merged = self.marks.back().filter(|before| {
             let (one, other) = (before.stamp, mark.stamp);
@@ -248,24 +260,28 @@ impl Backlog {
         (first.earliest, first.changed) = (UnixMillis(0), true);
     }
 
-    /// Where the last request is.
+    /// Returns the link (index and digest) of the last applied request, and the revision after it. Returns `None` if no
+    /// request was applied since the member started or installed a snapshot.
     pub fn head(&self) -> Option<(Link, Revision)> {
         let mark = self.marks.back()?;
         Some((mark.link?, mark.stamp.revision))
     }
 
-    /// As [`Self::head`]. A delta can end there until the next call.
+    /// Returns the last applied request and its revision, like [`Self::head`], and keeps its mark from being merged. A
+    /// delta can therefore end at that entry until the next call.
     pub fn pin_head(&mut self) -> Option<(Link, Revision)> {
         self.head().inspect(|(link, _)| self.pinned = link.index)
     }
 
-    /// The position of the first mark after `index`.
+    /// Returns the position in `marks` of the first mark whose last entry is after `index`.
     fn first_after(&self, index: Index) -> usize {
         self.marks.partition_point(|mark| mark.last.index <= index)
     }
 
+    /// Determines from memory whether the archived entry `link` belongs to this member's history.
+    ///
     /// # Errors
-    /// If the entry has to be read from the WAL. The error is the mark of its run.
+    /// If the entry has to be read from the WAL to decide, returns the mark of the batch that contains it.
     pub fn whose(&self, link: Link) -> Result<Whose, Mark> {
         if link.index > self.applied {
             return Ok(Whose::Ahead);
@@ -280,12 +296,13 @@ impl Backlog {
         }
     }
 
-    /// The mark of the run with this entry.
+    /// Returns the mark of the batch that contains the entry `index`, or `None` if the entry is after the last mark.
     pub fn run_of(&self, index: Index) -> Option<Mark> {
         self.marks.get(self.marks.partition_point(|mark| mark.last.index < index)).copied()
     }
 
-    /// Whether this member is known to have had another revision after that entry.
+    /// Returns whether the backlog's marks prove that this member's revision at `point.index` differed from
+    /// `point.revision`.
     pub fn contradicts(&self, point: Point) -> bool {
         let before = self.marks.range(..self.first_after(point.index)).next_back().copied();
         let revision =
@@ -294,23 +311,24 @@ impl Backlog {
             || revision(self.run_of(point.index)).is_some_and(|most| point.revision > most)
     }
 
-    /// The WAL has this entry.
+    /// Records that the archived entry `link` was found in the WAL, so that it need not be read again.
     pub fn found(&mut self, link: Link) {
         self.looked_up = Some(link);
     }
 
-    /// The WAL lacks entries that are needed to go on from `index`.
+    /// Records that the WAL lacks entries that are needed to continue the archive from `index`.
     pub fn lose(&mut self, index: Index) {
         self.lost = self.lost.max(index.next());
     }
 
-    /// The entries `first..=last`, if they are in the cache.
+    /// Returns the entries `first..=last`, or `None` if `first` is no longer in the cache.
     pub fn cached(&self, first: Index, last: Index) -> Option<Vec<Entry>> {
         let offset = |index: Index| Some(index.0.checked_sub(self.cache.front()?.index.0)? as usize);
         Some(self.cache.range(offset(first)?..=offset(last)?).cloned().collect())
     }
 
-    /// The runs of the next delta after `index`, up to `until` at most. None if their entries are gone.
+    /// Returns the marks of the entry batches for the next delta, which begins after `index` and ends at `until` at the
+    /// latest. Returns `None` if those entries are gone from the WAL.
     pub fn delta(&self, index: Index, until: Index) -> Option<Vec<Mark>> {
         let mut bytes = 0;
         let runs = self.marks.range(self.first_after(index)..).take_while(|mark| {
@@ -321,13 +339,13 @@ impl Backlog {
         (index >= self.lost).then(|| runs.copied().collect())
     }
 
-    /// The entries after `index`, up to the mark at `until`, are no requests: they need no upload.
+    /// Records that the entries after `index`, up to the mark at `until`, contain no requests and so need no upload.
     pub fn dismiss(&mut self, index: Index, until: Index) {
         let idle = self.first_after(index)..self.first_after(until);
         self.marks.range_mut(idle).for_each(|mark| (mark.stamp.changed, mark.bytes) = (false, 0));
     }
 
-    /// The archive has the entries up to `index`, and no later ones.
+    /// Records that the archive has the entries up to `index` and no later ones, and recomputes what awaits its upload.
     pub fn archived(&mut self, index: Index) {
         let missing = || self.marks.range(self.first_after(index)..);
         let bytes = missing().map(|mark| mark.bytes).sum();
@@ -335,7 +353,8 @@ impl Backlog {
         (self.pending_since, self.pending_bytes) = (oldest.map(|mark| mark.stamp.since), bytes);
     }
 
-    /// Gives up the entries before `index`. The caller frees them, after it has released its lock.
+    /// Drops the entries before `index`, which are safely archived, from the cache and lets the WAL remove them.
+    /// Returns the evicted entries, so that the caller can free them after releasing its lock.
     #[must_use]
     pub fn release(&mut self, index: Index) -> Vec<Entry> {
         self.released = index;
@@ -348,7 +367,8 @@ impl Backlog {
         gone
     }
 
-    /// Bytes of entries that wait for their upload, and whose marks a crash would lose.
+    /// Returns the size, in bytes, of the entries that await their upload and whose marks (revisions and times) a crash
+    /// would lose.
     pub fn unsaved_bytes(&self) -> usize {
         self.unsaved_bytes.min(self.pending_bytes)
     }
@@ -382,14 +402,14 @@ mod tests {
         Backlog::new(LogId { term: Term(2), index: Index(applied) }, Stamp::default(), saved, bytes_max)
     }
 
-    /// Applies entries at the time of the last one's index.
+    /// Appends the entries up to index `last` to `backlog` as one batch, whose revision and time also equal `last`.
     fn push(backlog: &mut Backlog, last: u64, changed: bool) {
         let entries: Vec<_> = (backlog.applied().0 + 1..=last).map(|index| request(index, index)).collect();
         let (revision, time) = (Revision(last as i64), UnixMillis(last));
         backlog.push(&entries, Stamp { revision, earliest: time, time, since: Instant(last), changed });
     }
 
-    /// The index and the time of each run.
+    /// Returns the last index and the time of each batch in the next delta after the entry `after`.
     fn delta(backlog: &Backlog, after: u64) -> Option<Vec<(u64, u64)>> {
         let runs = backlog.delta(Index(after), Index(u64::MAX))?;
         Some(runs.iter().map(|mark| (mark.last.index.0, mark.stamp.time.0)).collect())

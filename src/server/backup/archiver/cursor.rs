@@ -1,6 +1,7 @@
-//! What a member knows of one timeline from its listings, and whether a snapshot is due. Pure.
+//! Tracks what a member has learned about one timeline from its listings, and decides whether a full snapshot is due.
+//! The archiver keeps one `Cursor` for each timeline that may be its own. This module does no I/O.
 //!
-//! It keeps the snapshots' names and the newest deltas', however long the timeline is.
+//! A cursor keeps the names of all snapshots but only of the newest deltas, however long the timeline is.
 
 use std::time::Duration;
 
@@ -9,50 +10,54 @@ use crate::{
     types::Index,
 };
 
-/// Members that upload at once use the same numbers. So a delta with entries after a snapshot may have a number that is a
-/// little lower than the snapshot's.
+/// How many delta numbers before the expected one a listing starts. Members that upload concurrently use the same
+/// numbers, so a delta with entries after a snapshot may have a slightly lower number than the snapshot.
 pub(super) const NUMBER_SLACK: u64 = 4;
 
-/// How many names of deltas are kept.
+/// The maximum number of recent delta names that a `Cursor` keeps.
 const RECENT_MAX: usize = 64;
 
 /// Why a full snapshot is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reason {
-    /// No snapshot leads to the newest delta.
+    /// No verified snapshot is connected to the newest delta by an unbroken chain of deltas.
     Missing,
-    /// The last one is older than the interval.
+    /// The last snapshot is older than the snapshot interval, and entries were archived since.
     Old,
-    /// The deltas since the last one are larger than it is, so that a restore would mostly replay.
+    /// The deltas since the last snapshot are larger than that snapshot, so a restore would spend most of its time
+    /// replaying.
     Outgrown,
-    /// This member was repaired since the last one, so what it has uploaded may have the damage.
+    /// This member was repaired after the last snapshot, so the objects that it uploaded before may contain the damaged
+    /// data.
     Suspect,
-    /// A recheck has found that the last one does not lead to the newest delta.
+    /// The last snapshot, or a delta between it and the newest delta, was found to be damaged or wrong.
     Damaged,
-    /// An operator has asked for one.
+    /// An operator has requested a snapshot.
     Requested,
 }
 
-/// See the module.
+/// A member's view of one timeline in the archive, built from listings and its own uploads: the snapshots, the metadata
+/// and the newest deltas.
 #[derive(Clone, Debug)]
 pub(super) struct Cursor {
     pub id: TimelineId,
-    /// By index, each with whether it was read back.
+    /// The timeline's snapshots sorted by index, each with whether it was verified by reading it back.
     pub snapshots: Vec<(SnapshotName, bool)>,
     pub about: About,
-    /// A base whose chain has failed a recheck.
+    /// The snapshot whose chain (the snapshot and the deltas after it) was found to be damaged, if any.
     pub damaged: Option<SnapshotName>,
-    /// The delta that reaches furthest.
+    /// The delta that ends at the highest index in the timeline.
     pub tail: Option<DeltaName>,
-    /// A delta that this member has read back.
+    /// The last delta that this member has read back from the store to check it.
     pub checked: Option<DeltaName>,
-    /// The last deltas that were listed or written.
+    /// The deltas most recently listed or written, at most `RECENT_MAX`.
     pub recent: Vec<DeltaName>,
-    /// The number at which the last listing ended.
+    /// The sequence number of the delta at which the last listing ended.
     listed: u64,
-    /// The highest number of a delta.
+    /// The highest sequence number among the deltas that were listed or written.
     number: Option<u64>,
-    /// How far the deltas lead from the base.
+    /// The index up to which deltas follow the newest verified snapshot without a gap. `None` if there is no such
+    /// snapshot.
     reach: Option<Index>,
     bytes_since_base: u64,
 }
@@ -74,7 +79,7 @@ impl Cursor {
         }
     }
 
-    /// The newest snapshot that was read back.
+    /// Returns the base snapshot: the newest one that was verified by reading it back.
     pub fn base(&self) -> Option<SnapshotName> {
         self.snapshots.iter().rfind(|(_, verified)| *verified).map(|(name, _)| *name)
     }
@@ -83,18 +88,20 @@ impl Cursor {
         self.snapshots.is_empty() && self.tail.is_none()
     }
 
-    /// About how many deltas follow the base, and the bytes of all these objects.
+    /// Returns the approximate number of deltas after the newest verified snapshot, and the total bytes of that
+    /// snapshot and those deltas.
     pub fn chain_size(&self) -> (u64, u64) {
         self.base()
             .map_or((0, 0), |base| (self.next_number() - base.number, base.bytes + self.bytes_since_base))
     }
 
-    /// About how many deltas the timeline has.
+    /// Returns the approximate number of deltas in the timeline.
     pub fn deltas(&self) -> u64 {
         self.next_number() - self.snapshots.first().map_or(0, |(oldest, _)| oldest.number)
     }
 
-    /// How far the deltas can be relied on. The tail may be damaged until it is read back.
+    /// Returns the index up to which the archived deltas can be relied on. The newest delta counts only once it has
+    /// been read back, because it may be damaged.
     pub fn settled(&self) -> Index {
         self.tail.map_or(
             Index(0),
@@ -102,7 +109,7 @@ impl Cursor {
         )
     }
 
-    /// Takes a whole listing of the snapshots.
+    /// Replaces the known snapshots with those in `listing`, a complete listing of the timeline's snapshot directory.
     pub fn take_snapshots(&mut self, listing: &[Listed]) {
         let objects = || listing.iter().filter_map(|listed| Object::parse(&listed.name, listed.bytes));
         let before = self.base();
@@ -119,14 +126,15 @@ impl Cursor {
         }
     }
 
-    /// Makes the next listing begin at the base.
+    /// Forgets the known deltas, so that the next listing starts at the newest verified snapshot.
     pub fn forget_deltas(&mut self) {
         (self.tail, self.bytes_since_base) = (None, 0);
         (self.number, self.reach) = (None, self.base().map(|base| base.at.index));
     }
 
-    /// Begins a listing of deltas, and returns where. It has the tail again, unless that was removed, and what others have
-    /// written beside this member's own uploads.
+    /// Prepares for a listing of deltas, and returns the object name after which to list. The listing will include the
+    /// newest known delta again, unless that was removed, and the deltas that other members wrote concurrently with
+    /// this member's uploads.
     pub fn begin_listing(&mut self) -> String {
         self.recent.clear();
         let base = self.base().map_or(0, |base| base.number);
@@ -134,13 +142,13 @@ impl Cursor {
         self.id.deltas_from(first.saturating_sub(NUMBER_SLACK))
     }
 
-    /// Takes the next delta of a listing.
+    /// Records the next delta that a listing has returned, and how far the listing has reached.
     pub fn take_listed(&mut self, name: DeltaName) {
         self.listed = name.number;
         self.take_delta(name);
     }
 
-    /// Takes a delta that was listed or written.
+    /// Updates the cursor with a delta that was listed in the store or written by this member.
     pub fn take_delta(&mut self, name: DeltaName) {
         self.recent.drain(..self.recent.len().saturating_sub(RECENT_MAX - 1));
         self.recent.push(name);
@@ -161,19 +169,22 @@ impl Cursor {
         snapshots.chain(self.number).max().map_or(0, |number| number + 1)
     }
 
-    /// Whether a snapshot and the deltas after it lead to the tail.
+    /// Returns whether a verified snapshot and an unbroken, undamaged chain of deltas lead to the timeline's newest
+    /// delta.
     pub fn is_restorable(&self) -> bool {
         self.reach.is_some()
             && self.damaged != self.base()
             && self.reach >= self.tail.map(|tail| tail.end.index)
     }
 
-    /// A snapshot whose writer has not read it back, and that would be the base.
+    /// Returns the newest snapshot if its writer has not verified it by reading it back. Once verified, it would become
+    /// the base snapshot.
     pub fn unverified(&self) -> Option<SnapshotName> {
         self.snapshots.last().filter(|(_, verified)| !verified).map(|(name, _)| *name)
     }
 
-    /// Deltas of less than `bytes_min` have not outgrown a snapshot, however small it is.
+    /// Returns why a full snapshot is due, or `None` if none is. Deltas that total at most `bytes_min` never count as
+    /// having outgrown the last snapshot, however small that snapshot is.
     pub fn snapshot_due(&self, now: UnixMillis, interval: Duration, bytes_min: u64) -> Option<Reason> {
         if self.damaged.is_some() && self.damaged == self.base() {
             return Some(Reason::Damaged);
@@ -202,7 +213,8 @@ mod tests {
         Point { index: Index(index), revision: Revision(1), time: UnixMillis(second * 1000) }
     }
 
-    /// Snapshots by index, second, and whether they are verified.
+    /// Returns a cursor that knows the given snapshots. Each tuple has the index, the time in seconds, and whether the
+    /// snapshot is verified.
     fn cursor(snapshots: &[(u64, u64, bool)]) -> Cursor {
         let mut listing = Vec::new();
         for &(index, second, verified) in snapshots {

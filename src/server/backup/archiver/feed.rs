@@ -1,4 +1,5 @@
-//! What the archiver shares with the rest of the member: the applier puts entries in, and the metrics read its state.
+//! The state that the archiver shares with the rest of the member. The apply worker adds applied entries to it, the
+//! archiver takes them for upload, and the metrics read the backup's status from it.
 
 use std::sync::Arc;
 
@@ -25,23 +26,26 @@ use crate::{
     types::{Index, Instant, NodeId, Revision},
 };
 
-/// The share of the memory budget that the backlog may take on top of it.
+/// The divisor of the memory budget that gives the default size of the backlog's entry cache. The cache is in addition
+/// to the budget.
 const BACKLOG_SHARE: u64 = 16;
 
-/// The marks are saved when so many bytes of entries wait without saved ones.
+/// The size, in bytes, of entries awaiting their upload at which their unsaved marks (revisions and times) are written
+/// to disk.
 pub(super) const UNSAVED_BYTES_MAX: usize = 32 << 20;
 
-/// See the module.
+/// The state that a member shares with its archiver: the backlog of applied entries to upload, their timing, and the
+/// backup's status for the metrics.
 pub(crate) struct Feed {
     pub(super) archive: Archive,
     backlog: Mutex<Backlog>,
     timing: Mutex<Timing>,
     /// Wakes the archiver when an upload becomes due sooner.
     pub(super) wake: Notify,
-    /// Has the marks and the steps of the clock saved.
+    /// Wakes the task that saves the backlog's marks (revisions and times) and the clock steps to disk.
     pub(super) save: Notify,
     known: Mutex<Known>,
-    /// Calls of the store that have succeeded.
+    /// The number of operations on the archive store that have succeeded. A shutdown watches it to detect progress.
     pub(super) calls: Count,
     pub uploaded_bytes: Count,
     pub failures: Count,
@@ -49,23 +53,27 @@ pub(crate) struct Feed {
     pub gaps: Count,
 }
 
-/// What the archiver has learned of the archive.
+/// The status of the continuous backup, as this member's archiver last saw it. The metrics and the backup's age are
+/// derived from it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Known {
-    /// Since when this member has not seen a chain that leads to the newest delta.
+    /// Since when this member has not seen a snapshot and deltas that lead to the newest delta. `None` while the
+    /// archive is restorable.
     pub unrestorable_since: Option<Instant>,
-    /// For how many milliseconds changes had been missing at the member's start; 0 once the archive has them.
+    /// How long changes had already been missing from the archive when the member started, in milliseconds. Reset to 0
+    /// once the archive has them.
     pub age_at_start: u64,
-    /// Changes that this member had applied by the second instant may date from the first, when it was cut off.
+    /// The period in which this member was last cut off from the quorum. Changes that it applied by the second instant
+    /// may have been committed as early as the first.
     late: (Instant, Instant),
-    /// All changes up to this time can be restored.
+    /// The wall-clock time up to which all changes can be restored from the archive.
     pub complete_at: UnixMillis,
-    /// The newest snapshot that was read back.
+    /// The newest snapshot in the archive that was verified by reading it back.
     pub snapshot: Option<SnapshotName>,
     pub revision: Revision,
     pub uploads: bool,
     pub owned: Option<Ownership>,
-    /// An operator has asked for a snapshot that has this entry.
+    /// The index that the snapshot most recently requested by an operator must include.
     pub wanted: Index,
 }
 
@@ -96,7 +104,8 @@ impl<C: Clock> BackupHooks<C> for Feed {
         let (cut_off, since) = (timing.cut_off_since(reading.now), reading.now);
         timing.applied = last.index;
         drop(timing);
-        // This adds to the age, but brings no upload forward: the leader has better times for these entries.
+        // This increases the backup's age but makes no upload due sooner, because the leader has better times for these
+        // entries.
         if let Some(cut_off) = cut_off {
             let oldest = self.pending_since().map_or(cut_off, |pending| pending.min(cut_off));
             self.known().late = (oldest, since);
@@ -128,7 +137,8 @@ impl<C: Clock> BackupHooks<C> for Feed {
 }
 
 impl Feed {
-    /// The feed of a member that goes on with `machine`. None if the member has no archive.
+    /// Creates the feed for a member that starts from the state of `machine`, and loads the marks and clock steps saved
+    /// before the restart. Returns `None` if no archive is configured.
     pub fn open<R: Runtime>(
         runtime: &R,
         settings: &Settings,
@@ -167,7 +177,8 @@ impl Feed {
         }))
     }
 
-    /// Reads the clocks. If the wall clock was set, that is saved and uploaded at once.
+    /// Reads the monotonic and the wall clock, and passes the reading to `timing`. If the wall clock was set, wakes the
+    /// tasks that save and upload that clock step.
     pub(super) fn observe(&self, timing: &mut Timing, clock: &impl Clock) -> Reading {
         let reading = read_clocks(clock);
         if timing.observe(reading) {
@@ -177,15 +188,17 @@ impl Feed {
         reading
     }
 
-    /// When the oldest change that waits for its upload may have been committed.
+    /// Returns the earliest instant at which the oldest change that awaits its upload may have been committed, or
+    /// `None` if no change is waiting.
     pub(super) fn pending_since(&self) -> Option<Instant> {
         let applied = self.backlog().pending()?.since;
         let (from, until) = self.known().late;
         Some(if applied <= until { applied.min(from) } else { applied })
     }
 
-    /// For how many milliseconds a change may have been missing from what can be restored. A member that does not reach
-    /// the quorum or the store can't rule that out.
+    /// Returns the backup's age: for how many milliseconds a change may have been missing from what can be restored.
+    /// The age also grows while the member can't reach the quorum or the store, because it then can't rule out missing
+    /// changes.
     pub fn age(&self, now: Instant) -> u64 {
         let pending = self.pending_since();
         let cut_off = self.timing().cut_off_since(now);
@@ -194,7 +207,8 @@ impl Feed {
         since.map_or(0, |since| now.since(since) + known.age_at_start)
     }
 
-    /// Has the archiver take a full snapshot with all requests that are applied now. Returns the last one's index.
+    /// Asks the archiver for a full snapshot that includes all requests applied so far. Returns the index of the last
+    /// such request.
     pub fn request_snapshot(&self) -> Index {
         let index = self.backlog().head().unwrap_or_default().0.index;
         self.known().wanted = index;

@@ -1,4 +1,5 @@
-//! The archiver's long work, beside which deltas go on: full snapshots, retention, and rechecks.
+//! The archiver's long-running jobs: uploading full snapshots, enforcing the retention, and rechecking archived
+//! objects. They run one at a time, while the archiver continues to upload deltas.
 
 use std::sync::Arc;
 
@@ -19,52 +20,57 @@ use crate::{
     types::{Index, Revision},
 };
 
-/// How many objects are removed at once.
+/// The maximum number of objects that retention deletes concurrently.
 const DELETES_MAX: usize = 16;
 
-/// A write may wait for all that a store has in flight, and so may the end of an upload.
+/// The number of bytes that a store is assumed to have in flight for one upload. It sizes the timeout for writing a
+/// chunk or finishing the upload, either of which may wait for all those bytes.
 const IN_FLIGHT_BYTES: u64 = 8 * PIECE_BYTES;
 
-/// One piece of long work.
+/// A long-running job of the archiver, which runs concurrently with the uploads of deltas.
 pub(super) enum Job<V> {
-    /// Upload this view of the backend, which is compacted up to this revision, and read it back.
+    /// Uploads a full snapshot under the given name, and reads it back. The other fields are the view of the backend to
+    /// upload, and the revision up to which that view is compacted.
     Snapshot(SnapshotName, V, Revision),
-    /// Read back a snapshot whose writer did not.
+    /// Reads back and verifies a snapshot that its writer left unverified.
     Verify(SnapshotName),
     Expire(Expiry),
     Recheck(Recheck),
 }
 
-/// Checks that deltas lead from a snapshot to an index, and that no other cluster has written any.
+/// The parameters of a job that checks that deltas lead from the snapshot `base` to the index `until`, and that no
+/// other cluster has written any of them.
 #[derive(Clone, Copy)]
 pub(super) struct Recheck {
     pub base: SnapshotName,
     pub until: Index,
-    /// Whether the chain's objects are read, and not only listed.
+    /// Whether the recheck reads and checks the contents of the snapshot and its deltas, instead of only listing them.
     pub reads: bool,
-    /// Whether another cluster's deltas are sought in the whole timeline. A restore refuses for an old one, too.
+    /// Whether the recheck searches the whole timeline for another cluster's deltas, instead of only the newest chain.
+    /// Even an old delta of another cluster makes a restore fail.
     pub searches_all: bool,
 }
 
-/// How a job has ended.
+/// The result of a finished archiver job.
 pub(super) enum Done {
     Snapshot(Result<(), Fault>),
     Expiry(Result<(), Fault>),
-    /// [`Fault::Corrupt`] if the chain is broken.
+    /// The snapshot at which the rechecked chain begins, and the result. The error is [`Fault::Corrupt`] if the chain
+    /// is broken.
     Recheck(SnapshotName, Result<Histories, Fault>),
 }
 
-/// How many clusters have written the deltas that a recheck has seen.
+/// Whether a recheck found that the deltas of a timeline were written by one cluster or by two.
 pub(super) enum Histories {
     One,
     Two,
 }
 
-/// Does the jobs.
+/// Runs the archiver's long jobs: full snapshots, retention and rechecks.
 pub(super) struct Jobs<R: Runtime> {
     pub member: CheckedMember<R>,
     pub remote: Remote<R::Clock>,
-    /// How much of the backend is read at a time.
+    /// The maximum number of bytes of a snapshot that are read from the backend and uploaded in one step.
     pub piece_bytes_max: usize,
 }
 
@@ -80,7 +86,8 @@ impl<R: Runtime> Jobs<R> {
         }
     }
 
-    /// It removes nothing: a damaged object may be the only copy of something.
+    /// Checks that a chain of deltas in the archive is intact and was written by one cluster. It removes nothing,
+    /// because a damaged object may be the only copy of some data.
     async fn recheck(
         &self,
         Recheck { base, until, reads, searches_all }: Recheck,
@@ -121,7 +128,9 @@ impl<R: Runtime> Jobs<R> {
         Ok(Histories::One)
     }
 
-    /// A view that the check does not cover is dropped. The next round finds that the snapshot is still due.
+    /// Uploads `view` as a full snapshot and verifies it, once a consistency check has confirmed the member's contents.
+    /// If the check does not cover the view, nothing is uploaded, and the archiver's next round finds the snapshot
+    /// still due.
     async fn snapshot<V: OneMoment + 'static>(
         &self,
         name: SnapshotName,
@@ -135,14 +144,14 @@ impl<R: Runtime> Jobs<R> {
         self.verify(SnapshotName { bytes, ..name }).await
     }
 
-    /// Returns the object's length.
+    /// Streams `view` to the store as the snapshot `name`, and returns the size of the object in bytes.
     async fn upload<V: OneMoment + 'static>(&self, name: SnapshotName, view: V) -> Result<u64, Fault> {
         let (remote, name) = (&self.remote, name.to_string());
         let mut upload = remote.call("write", &name, 0, remote.store().upload(&name)).await?;
         match self.stream(&name, view, &mut *upload).await {
             Ok(bytes) => remote.call("write", &name, IN_FLIGHT_BYTES, upload.finish()).await.map(|()| bytes),
             Err(fault) => {
-                // What an upload leaves behind is not visible.
+                // An error is ignored, because the remains of an unfinished upload are not visible.
                 let _ = remote.call("abort", &name, 0, upload.abort()).await;
                 Err(fault)
             }
@@ -182,21 +191,22 @@ impl<R: Runtime> Jobs<R> {
         Ok(())
     }
 
-    /// Reads a snapshot, and removes it if it is damaged.
+    /// Reads a snapshot back and checks its SHA-256. If it is damaged, removes it from the store and returns an error.
     async fn check(&self, name: SnapshotName) -> Result<(), Fault> {
         let Err(why) = self.read_again_if_damaged(name).await? else { return Ok(()) };
         self.remove(name).await?;
         Err(Fault::corrupt(format!("{name} was damaged in the store ({why}), and is removed")))
     }
 
-    /// A second read tells damage in the store from damage on the way.
+    /// Reads a snapshot and checks its SHA-256; the inner error describes the damage. After a mismatch it reads again,
+    /// to distinguish damage in the store from damage in transit.
     async fn read_again_if_damaged(&self, name: SnapshotName) -> Result<Result<(), &'static str>, Fault> {
         if self.read(name).await?.is_ok() { Ok(Ok(())) } else { self.read(name).await }
     }
 
     async fn read(&self, snapshot: SnapshotName) -> Result<Result<(), &'static str>, Fault> {
         let (remote, name) = (&self.remote, snapshot.to_string());
-        // Its length in the store counts, which may not be the one that was written.
+        // Use the size that the store reports, which may differ from the size that was written.
         let listed = remote.list_all(&snapshot.timeline.snapshots_dir()).await?;
         let bytes = listed.iter().find(|listed| listed.name == name).map(|listed| listed.bytes);
         let bytes = bytes.ok_or_else(|| Fault::corrupt(format!("{name} is missing from the store")))?;
@@ -219,7 +229,8 @@ impl<R: Runtime> Jobs<R> {
         self.remote.delete(name.to_string()).await
     }
 
-    /// The snapshots go first: wherever this is interrupted, each one that is left has its deltas.
+    /// Removes the expired snapshots, and then the deltas and clock records before the snapshot `kept`. In this order,
+    /// every remaining snapshot still has its deltas if the job is interrupted.
     async fn expire(&self, Expiry { kept, older }: Expiry) -> Result<(), Fault> {
         if !older.is_empty() {
             self.check(kept).await?;

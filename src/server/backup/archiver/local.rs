@@ -1,4 +1,5 @@
-//! The archiver's work that must go on while the store hangs: confirming that the member keeps up, and saving the times.
+//! The archiver's loops that must keep running while the store hangs: confirming that the member keeps up with its
+//! cluster, watching the wall clock, and saving the times of entries that await their upload.
 
 use std::time::Duration;
 
@@ -14,12 +15,14 @@ use crate::{
     server::member::Handle,
 };
 
-/// Changes that wait for so many lags have their marks saved.
+/// How long changes may await their upload, in multiples of the maximum backup lag, before their revisions and times
+/// are saved to disk.
 const SAVE_AFTER_LAGS: u64 = 2;
 
 const WATCH_CLOCK_EVERY: Duration = Duration::from_millis(500);
 
-/// Makes the linearizable reads of [`super::timing`].
+/// Makes a linearizable read every `CONFIRM_EVERY_MS` and after each change of leader. [`super::timing`] uses these
+/// reads to bound when entries were committed. Never returns.
 pub(super) async fn confirm<R: Runtime>(handle: &Handle<R>, feed: &Feed) {
     let (clock, mut leader) = (handle.runtime().clock(), handle.leaders());
     loop {
@@ -38,7 +41,7 @@ pub(super) async fn confirm<R: Runtime>(handle: &Handle<R>, feed: &Feed) {
     }
 }
 
-/// Notices steps of the wall clock while the member is idle.
+/// Polls the wall clock, so that a clock step is noticed even while the member applies no entries. Never returns.
 pub(super) async fn watch_clock(feed: &Feed, clock: &impl Clock) {
     loop {
         clock.sleep(WATCH_CLOCK_EVERY).await;
@@ -46,7 +49,8 @@ pub(super) async fn watch_clock(feed: &Feed, clock: &impl Clock) {
     }
 }
 
-/// Saves the marks while the backup is behind, and removes their file when it has caught up.
+/// Saves the backlog's marks (revisions and times) to disk while the backup is behind, and removes their file when it
+/// has caught up. Also saves the clock steps when they change. Never returns.
 pub(super) async fn keep_marks<R: Runtime>(handle: &Handle<R>, remote: &Remote<R::Clock>) {
     let (feed, lag, mut has_file) = (&remote.feed, remote.schedule.lag(), true);
     let mut saved_steps = feed.timing().steps.clone();
@@ -69,7 +73,8 @@ pub(super) async fn keep_marks<R: Runtime>(handle: &Handle<R>, remote: &Remote<R
     }
 }
 
-/// Saves the marks, after the steps of the clock that has dated them. Returns whether there were any marks.
+/// Writes the pending clock steps, and then the marks (revisions and times) of the entries that await their upload, to
+/// disk. Returns whether there were any marks to save.
 pub(super) async fn save_marks<R: Runtime>(handle: &Handle<R>, remote: &Remote<R::Clock>) -> bool {
     let marks = {
         let mut backlog = remote.feed.backlog();

@@ -1,4 +1,5 @@
-//! The member's committed entries as the archiver reads them: from the backlog's cache, or else from the WAL.
+//! Gives the archiver access to the member's committed entries, from the backlog's cache or else from the WAL. The
+//! archiver uses them to build deltas, and to check whether an archived entry is from this cluster.
 
 use std::sync::Arc;
 
@@ -17,13 +18,14 @@ use crate::{
     types::Index,
 };
 
-/// How much of the WAL is read at a time. Appends wait meanwhile.
+/// The number of bytes that the archiver reads from the WAL at a time. Appends to the WAL wait during each read.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Entries whose marks a crash has lost must go into one delta, because only the revision at their end is known.
+/// The allowance, in bytes, for entries whose marks (revisions and times) were lost in a crash. Such entries must all
+/// go into one delta, because only the revision after the last of them is known.
 const UNMARKED_BYTES_MAX: usize = 4 * UNSAVED_BYTES_MAX;
 
-/// See the module.
+/// The archiver's reader of the member's committed entries. It uses the backlog's cache, or else the WAL.
 pub(super) struct Log<R: Runtime> {
     handle: Handle<R>,
     remote: Arc<Remote<R::Clock>>,
@@ -35,10 +37,10 @@ impl<R: Runtime> Log<R> {
         Self { handle, remote, lookup: Lookup::default() }
     }
 
-    /// The entries of `runs` from `first` on.
+    /// Returns the entries from index `first` to the end of the last mark in `runs`.
     ///
     /// # Errors
-    /// [`Fault::Corrupt`] if they are gone.
+    /// Returns [`Fault::Corrupt`] if the WAL no longer has the entries.
     pub async fn read(&mut self, first: Index, runs: &[Mark]) -> Result<Vec<Entry>, Fault> {
         let Some(&Mark { last, link, .. }) = runs.last() else { return Ok(Vec::new()) };
         if let Some(entries) = self.remote.feed.backlog().cached(first, last.index) {
@@ -64,11 +66,13 @@ impl<R: Runtime> Log<R> {
         Ok(entries)
     }
 
-    /// An entry that was listed before a linearizable read, and is ahead after it, is not from this cluster.
+    /// Determines whether the archived entry `link` belongs to this member's history, reading the WAL if necessary. An
+    /// entry that is still ahead of the member after a linearizable read is from another cluster, because it was listed
+    /// before that read.
     pub async fn whose(&mut self, link: Link) -> Result<Whose, Fault> {
         let feed = self.remote.feed.clone();
         let is_ahead = link.index > feed.backlog().applied();
-        // The only member needs no read, which it can't make while it stops.
+        // A sole member needs no linearizable read, and could not make one during its shutdown.
         let is_alone = self.handle.view().roster.members().map(|member| member.id).eq([self.handle.id()]);
         let has_all =
             is_alone && feed.timing().has_led() && self.handle.last_index() <= feed.backlog().applied();

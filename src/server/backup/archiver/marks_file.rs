@@ -1,5 +1,5 @@
-//! `member/kontiki-backlog`: the marks of the entries that wait for their upload, so that a restart keeps their revisions and
-//! times. It is written only while the backup is behind.
+//! Reads and writes `member/kontiki-backlog`, which holds the marks of the entries that await their upload, so that
+//! their revisions and times survive a restart. The archiver writes it only while the backup is behind.
 //!
 //! ```text
 //!   file   frames (`framed`) of marks
@@ -23,7 +23,8 @@ const NAME: &str = "kontiki-backlog";
 const MAGIC: &[u8; framed::MAGIC_BYTES] = b"konmark1";
 const FIELDS: usize = 8;
 
-/// None if the file is missing or damaged. The marks wait for their upload `since` then.
+/// Reads the backlog marks that were saved before a restart, and treats them as awaiting their upload from the instant
+/// `since`. Returns `None` if the file is missing or damaged.
 pub(super) fn read(disk: &impl Disk, paths: &Paths, since: Instant) -> Option<Vec<Mark>> {
     let mut frames = Frames::new(MAGIC);
     frames.push(&read_all(&disk.open(&paths.member.join(NAME), OpenMode::Read).ok()?).ok()?);
@@ -47,7 +48,7 @@ pub(super) fn read(disk: &impl Disk, paths: &Paths, since: Instant) -> Option<Ve
     Some(frames.next_frame().ok()??.chunks_exact(8 * FIELDS).map(decode).collect())
 }
 
-/// Without marks, it removes the file.
+/// Atomically replaces the file of saved backlog marks with `marks`. Removes the file if `marks` is empty.
 pub(super) fn write(disk: &impl Disk, paths: &Paths, marks: &[Mark]) -> io::Result<()> {
     if marks.is_empty() {
         let path = paths.member.join(NAME);

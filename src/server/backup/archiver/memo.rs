@@ -1,5 +1,5 @@
-//! The file in which a member notes its timeline. It lets the member go back there after the entries that prove the
-//! timeline its own are gone.
+//! Reads and writes `member/kontiki-timeline`, in which a member records the name of its timeline in the archive. With
+//! it, the archiver can resume that timeline even after the WAL has dropped the entries that prove its ownership.
 
 use std::io;
 
@@ -10,7 +10,8 @@ use crate::{
 
 const NAME: &str = "kontiki-timeline";
 
-/// None if there is no such file, or a crash has torn it.
+/// Reads the name of the member's timeline from its data directory. Returns `None` if the file is missing, or a crash
+/// has left it incomplete.
 pub(super) fn read(disk: &impl Disk, paths: &Paths) -> Option<TimelineId> {
     let file = disk.open(&paths.member.join(NAME), OpenMode::Read).ok()?;
     String::from_utf8(read_all(&file).ok()?).ok()?.strip_suffix('\n')?.parse().ok()

@@ -1,4 +1,5 @@
-//! Continuous backup: writes this cluster's [archive](crate::archive).
+//! The archiver: the background task with which a member writes its cluster's continuous backup to an
+//! [archive](crate::archive).
 //!
 //! ```text
 //!         member ── feed ──▶ backlog ──▶ task ── deltas ─────────────▶ store
@@ -6,22 +7,24 @@
 //!                               schedule ─┘ └─▶ jobs ── snapshots, retention, rechecks ─▶ store
 //! ```
 //!
-//! Each member with an archive keeps the entries that are not in it yet, and lists it to learn which those are. The leader
-//! uploads. A follower does when entries stay missing, as under a leader that runs etcd. The members share nothing but
-//! the store, and two that upload at once do no harm: committed entries are the same everywhere.
+//! Each member with an archive keeps the entries that are not archived yet, and lists the archive to learn which those
+//! are. Normally the leader uploads. A follower uploads when entries stay missing, as under a leader that runs etcd.
+//! The members coordinate only through the store, and two that upload at once do no harm, because committed entries are
+//! the same everywhere.
 //!
 //! Invariants:
 //!
-//! - Nothing but this module waits for the store. The WAL keeps the entries meanwhile. Beyond its limit they are lost to
-//!   the archive, and a new chain begins with a full snapshot.
-//! - A snapshot is uploaded only after its member's contents were compared with the others'.
-//! - A delta is read back before another one follows it, and a snapshot before an older one is removed.
-//! - A member writes to a timeline, and removes from it, only if the timeline's last entry is in its own log. If it has
-//!   lost that part of the log, it first gives the others time to go on. Then it goes back to the timeline that its data
-//!   directory names, or begins a new one. It leaves a timeline to which another cluster has written.
-//! - A step of a clock is in the archive before any delta that this clock has dated since.
+//! - Only this module waits for the store. The WAL keeps the entries meanwhile. Entries beyond the WAL's limit are lost
+//!   to the archive, and a new chain begins with a full snapshot.
+//! - A snapshot is uploaded only after its member's contents were compared with those of the other members.
+//! - A delta is read back before the next delta follows it, and a snapshot before an older snapshot is removed.
+//! - A member writes to a timeline, or removes objects from it, only if the timeline's last entry is in its own log. If
+//!   it has lost that part of the log, it first gives the other members time to continue the timeline. Then it resumes
+//!   the timeline that its data directory names, or begins a new one. It abandons a timeline to which another cluster
+//!   has written.
+//! - A clock step is recorded in the archive before any delta that this clock has timestamped since.
 //!
-//! `backlog`, `cursor`, `retention`, `schedule` and `timing` are pure.
+//! `backlog`, `cursor`, `retention`, `schedule` and `timing` do no I/O.
 
 mod backlog;
 mod cursor;
@@ -50,11 +53,12 @@ use crate::{
     server::integrity::CheckedMember,
 };
 
-/// A stop waits for the last uploads while a call of the store succeeds in each such period, for so many periods.
+/// How long a shutdown waits for the final uploads without any store operation succeeding. While operations succeed, it
+/// waits for up to `LAST_CALLS` such periods.
 const LAST_CALL_MAX: Duration = Duration::from_secs(2);
 const LAST_CALLS: u32 = 10;
 
-/// The running archiver of a member.
+/// The handle of a member's archiver, the background task that uploads the continuous backup.
 pub(crate) struct Archiver {
     stop: oneshot::Sender<()>,
     task: Task,
@@ -67,7 +71,8 @@ impl Archiver {
         Self { stop, task: Task::start(handle.runtime(), run(handle.clone(), remote, stopped)) }
     }
 
-    /// Uploads what is still missing, and warns if it can't.
+    /// Stops the archiver after it has uploaded the changes that the archive still lacks. Logs a warning if that fails
+    /// or takes too long.
     pub async fn stop(self) {
         let _ = self.stop.send(());
         self.task.ended().await;
@@ -87,7 +92,8 @@ async fn run<R: Runtime>(
             local::watch_clock(feed, &remote.clock),
             local::keep_marks(&handle, &remote),
         );
-        // A member that is dropped without a stop ends its archiver, too. Its directory may be about to move.
+        // The archiver also exits if its member is dropped without a clean stop, because the data directory may be
+        // about to move.
         is_orderly = tokio::select! {
             biased;
             stop = stopped => stop.is_ok(),

@@ -1,4 +1,5 @@
-//! The store as the archiver uses it: each call has a time limit, and an error says what was tried.
+//! Wraps the `ArchiveStore` for the archiver: each operation gets a timeout, and errors name the operation and the
+//! object. It also provides paged listings, and a thread for CPU-heavy work.
 
 use std::{io, sync::Arc};
 
@@ -14,7 +15,8 @@ use crate::{
     types::Index,
 };
 
-/// A store, and a thread for the work on the bytes that go there.
+/// The archiver's access to the archive store, with timeouts, and a worker thread for encoding, decoding and hashing
+/// objects.
 pub(super) struct Remote<C> {
     pub feed: Arc<Feed>,
     pub clock: C,
@@ -37,7 +39,8 @@ impl<C: Clock> Remote<C> {
         &*self.feed.archive.store
     }
 
-    /// Waits for a call that moves `bytes`.
+    /// Awaits a store operation, with a timeout that allows for transferring `bytes`. `verb` and `name` describe the
+    /// operation in the error.
     pub async fn call<T>(&self, verb: &str, name: &str, bytes: u64, call: Call<'_, T>) -> Result<T, Fault> {
         let patience = self.schedule.patience(bytes);
         let done = tokio::select! {
@@ -51,7 +54,8 @@ impl<C: Clock> Remote<C> {
         done.map_err(|error| Fault::io(format!("{verb} {name}"), error))
     }
 
-    /// Passes the objects below `dir` that come `after` to `take`, until it returns false.
+    /// Lists the objects below `dir` whose names sort after `after`, page by page, and passes each to `take` until it
+    /// returns `false`.
     pub async fn list(
         &self,
         dir: &str,
@@ -79,7 +83,8 @@ impl<C: Clock> Remote<C> {
         Ok(all)
     }
 
-    /// Creates an object. If it exists, an earlier try has made it: equal names stand for equal contents.
+    /// Creates an object in the store. An existing object counts as success: an earlier attempt has created it, and
+    /// equal names imply equal contents.
     pub async fn put(&self, name: &str, bytes: Bytes) -> Result<(), Fault> {
         let length = bytes.len() as u64;
         match self.call("write", name, length, self.store().put_new(name, bytes)).await {
@@ -88,7 +93,8 @@ impl<C: Clock> Remote<C> {
         }
     }
 
-    /// Reads a delta. If it is damaged, a second read tells that from damage on the way.
+    /// Reads and decodes a delta; the inner error means that it is damaged. After a decoding error it reads again, to
+    /// distinguish damage in the store from damage in transit.
     pub async fn read_delta(&self, delta: DeltaName) -> Result<Result<Delta, Broken>, Fault> {
         let read = || async move {
             let name = delta.to_string();
@@ -101,8 +107,9 @@ impl<C: Clock> Remote<C> {
         }
     }
 
-    /// The first entry from which `overlaps` show two histories. A delta that can't be read is no evidence.
-    /// The overlaps in `cleared` are skipped; afterwards it has those that are of one history.
+    /// Reads the deltas of `overlaps`, and returns the first index from which two clusters may have written the
+    /// timeline. Unreadable deltas are ignored. `cleared` caches the overlaps already found to be consistent, which are
+    /// not read again.
     pub async fn find_fork(&self, overlaps: Vec<Overlap>, cleared: &mut Vec<Overlap>) -> Option<Index> {
         cleared.retain(|overlap| overlaps.contains(overlap));
         for overlap in overlaps {
@@ -118,7 +125,7 @@ impl<C: Clock> Remote<C> {
         None
     }
 
-    /// The deltas of a timeline from the number `first` on, by their last index.
+    /// Lists the deltas of `timeline` from the sequence number `first` on, sorted by their last index.
     pub async fn list_deltas(&self, timeline: TimelineId, first: u64) -> Result<Vec<DeltaName>, Fault> {
         let mut deltas = Vec::new();
         let take = |listed: Listed| {
@@ -140,7 +147,8 @@ impl<C: Clock> Remote<C> {
         self.call("remove", &name, 0, self.store().delete(&name)).await
     }
 
-    /// Does work that would hold up other tasks.
+    /// Runs blocking or CPU-heavy `work` on the archiver's worker thread, so that it does not hold up other async
+    /// tasks.
     pub async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

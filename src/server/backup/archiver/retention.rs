@@ -1,11 +1,13 @@
-//! Which snapshots have expired. Pure.
+//! Decides which snapshots in the archive are past the retention period, so that the archiver can remove them. This
+//! module does no I/O.
 //!
-//! A wall clock may be wrong for seconds, or since the start. So two measures must agree that a snapshot is old:
+//! A wall clock may be wrong for a few seconds, or ever since the member started. So two measures must agree that a
+//! snapshot is old:
 //!
-//! - the wall clock, in all its readings for some time;
-//! - the time for which there is other evidence: this member has known the snapshot for so long by its monotonic clock, or
-//!   later snapshots lead up to now. A long pause between two of those counts only in part, and one pause
-//!   is not counted: a step of the clock may have made it up.
+//! - the wall clock, in all its readings over some period;
+//! - an age for which there is other evidence: either this member has known the snapshot for that long by its monotonic
+//!   clock, or the intervals between later snapshots add up to it. A long interval counts only in part, and one
+//!   interval is not counted at all, because a clock step may have caused it.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -18,24 +20,27 @@ use crate::{
     types::{Index, Instant},
 };
 
-/// For how long the readings of the wall clock must agree, unless half the retention is less.
+/// The period, in milliseconds, over which all wall-clock readings must agree that a snapshot has expired. Half the
+/// retention is used if that is shorter.
 const AGREEMENT_MS: u64 = 600_000;
 
-/// About how many readings of that time are kept.
+/// The approximate number of wall-clock readings that are kept over the period `AGREEMENT_MS`.
 const READINGS: u64 = 16;
 
-/// What retention removes: the snapshots `older` than `kept`, and then the deltas before it.
+/// The objects that retention should remove: the snapshots in `older`, and then the deltas before `kept`, the oldest
+/// snapshot that stays.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Expiry {
     pub kept: SnapshotName,
     pub older: Vec<SnapshotName>,
 }
 
-/// See the module. Times are in milliseconds.
+/// Decides which archived snapshots have expired, in a way that a wrong wall clock can't remove history early. All
+/// durations are in milliseconds.
 #[derive(Debug)]
 pub(super) struct Retention {
     span: u64,
-    /// How much of a pause between two snapshots counts.
+    /// The most milliseconds that the interval between two consecutive snapshots can add to a snapshot's age.
     pause_max: u64,
     readings: VecDeque<Reading>,
     known_since: BTreeMap<Index, Instant>,
@@ -49,7 +54,8 @@ impl Retention {
         Self { span, pause_max, readings: VecDeque::new(), known_since: BTreeMap::new() }
     }
 
-    /// The earliest time that it is by the recent readings. None until they cover enough time.
+    /// Records `reading`, and returns the earliest current time, in milliseconds since 1970, that any recent clock
+    /// reading implies. Returns `None` until the readings span the agreement period.
     fn agreed_time(&mut self, reading: Reading) -> Option<u64> {
         let (agreement, age) = (AGREEMENT_MS.min(self.span / 2), |old: &Reading| reading.now.since(old.now));
         if self.readings.back().is_none_or(|last| age(last) >= agreement / READINGS) {
@@ -62,11 +68,12 @@ impl Retention {
         self.readings.iter().chain([&reading]).map(|old| old.time.0 + age(old)).min()
     }
 
-    /// Keeps the newest snapshot from before the retention: the oldest moment within it is restored from that one.
-    /// `snapshots` are in the order of the log, each with whether it was read back.
+    /// Returns what retention should remove, or `None` if no snapshot has expired. The newest verified snapshot from
+    /// before the retention period is kept, because the oldest point within the period is restored from it. `snapshots`
+    /// are in log order, each with whether it was verified.
     pub fn expiry(&mut self, snapshots: &[(SnapshotName, bool)], reading: Reading) -> Option<Expiry> {
         let time = self.agreed_time(reading);
-        // A look that has found no timeline says nothing about the known snapshots.
+        // A listing that found no timeline says nothing about the known snapshots.
         snapshots.first()?;
         let since = |index| (index, self.known_since.get(&index).copied().unwrap_or(reading.now));
         self.known_since = snapshots.iter().map(|(name, _)| since(name.at.index)).collect();
@@ -80,8 +87,8 @@ impl Retention {
             age = age.max(known_for);
             known_for.max(age.saturating_sub(self.pause_max)) >= self.span
         })?;
-        // A clock that was behind does not make the snapshots before its own expire, and one that was far ahead does not
-        // keep them for ever.
+        // A snapshot timestamped by a clock that was behind does not expire the snapshots before it, and one
+        // timestamped far in the future does not keep them forever.
         let within = |name: &SnapshotName| name.at.time.0.abs_diff(time) < self.span;
         let expired = snapshots[..=proven].iter().take_while(|(name, _)| !within(name)).count();
         let kept =
@@ -103,7 +110,9 @@ mod tests {
 
     const HOUR: u64 = 3_600_000;
 
-    /// With the default options: the hour of the oldest snapshot that stays, after readings of (minutes since the start, hour).
+    /// Returns the hour of the oldest snapshot that the default retention keeps, or `None` if none has expired. The
+    /// snapshots were taken at `hours`. Each reading has the minutes since the member's start, and the hour on its wall
+    /// clock.
     fn kept(hours: impl IntoIterator<Item = u64>, readings: &[(u64, u64)]) -> Option<u64> {
         kept_for(ArchiveOptions::default().retention, hours, readings)
     }

@@ -1,4 +1,5 @@
-//! Which member uploads when. Pure. All times are shares of the greatest lag.
+//! Decides when each member uploads to the archive, lists it and retries, so that normally only one member uploads.
+//! This module does no I/O. All delays are multiples of the *lag*, the value of `--backup-max-lag`.
 //!
 //! | who | uploads a change after |
 //! |---|---|
@@ -11,26 +12,30 @@ use std::time::Duration;
 use super::backlog::Pending;
 use crate::{archive::PAGE_MAX, types::Instant};
 
-/// The timelines and snapshots are listed once in so many lags, also when nothing changes.
+/// The interval between surveys (full listings of the timelines and their snapshots), in multiples of the maximum
+/// backup lag. Surveys run even when nothing changes.
 const SURVEY_LAGS: u64 = 12;
 
-/// A follower leaves a snapshot to a connected member for so many lags, as that may be uploading it.
+/// How long a follower leaves a due snapshot to another connected member, which may be uploading it, in multiples of
+/// the maximum backup lag.
 const OTHERS_JOB_LAGS: u64 = 720;
 
-/// After failures, a snapshot is tried again once in so many lags at least.
+/// The longest delay before a failed snapshot or retention job is retried, in multiples of the maximum backup lag.
 const JOB_RETRY_LAGS: u64 = 120;
 
-/// For each so many deltas or bytes of the newest chain, a survey passes between two reads of it; but no more than so many.
+/// Each `REREAD_DELTAS` deltas and each `REREAD_BYTES` bytes in the newest chain add one survey interval to the time
+/// between two full reads of that chain, up to `REREAD_SURVEYS_MAX` intervals.
 const REREAD_DELTAS: u64 = 20;
 const REREAD_BYTES: u64 = 1 << 20;
 const REREAD_SURVEYS_MAX: u64 = 360;
 
-/// A member's part in the uploads.
+/// A member's role in uploading the continuous backup, which determines how long it waits before it uploads a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     Leader,
     StandIn,
-    /// With how many followers come before it.
+    /// A follower that uploads only if the members ahead of it fail to. The value is the number of followers whose turn
+    /// comes first.
     Standby(u64),
 }
 
@@ -40,7 +45,8 @@ impl Role {
     }
 }
 
-/// See the module.
+/// Computes when the archiver uploads, lists and retries. All delays are derived from `lag`, the maximum backup lag in
+/// milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Schedule {
     lag: u64,
@@ -63,7 +69,8 @@ impl Schedule {
         }
     }
 
-    /// When to upload. A standby does not blame the others for the time before the store came back at `recovered`.
+    /// Returns when a member in `role` should upload the `pending` changes. A standby counts its delay from `recovered`
+    /// at the earliest, because the other members could not upload before the store came back.
     pub fn upload_at(self, role: Role, pending: Pending, recovered: Instant) -> Instant {
         match role {
             Role::Leader | Role::StandIn if pending.large => pending.since,
@@ -72,17 +79,19 @@ impl Schedule {
         }
     }
 
-    /// When to begin a chain, for a member that found none to go on with at `since`. If one of the `others` may be able to go
-    /// on with a timeline, each of them has had its turn by then. A member that `resumes` none of the timelines also waits
-    /// until those that do have noticed, and have waited in their turn: nothing ever removes an abandoned timeline.
+    /// Returns when to begin a new chain with a full snapshot, for a member that at `since` found no chain to continue.
+    /// The delay gives each of the `others`, the members that may be able to continue a timeline, a turn. Unless the
+    /// member `resumes` an existing timeline, it also waits until members that could resume one have noticed and waited
+    /// in turn, because nothing ever removes an abandoned timeline.
     pub fn begin_at(self, role: Role, since: Instant, others: u64, resumes: bool) -> Instant {
         let round = if others == 0 { 0 } else { self.delay(Role::Standby(others)) + self.lag };
         let turns = if resumes { round } else { 3 * round };
         since.after(turns + if role.uploads() { 0 } else { self.delay(role) })
     }
 
-    /// When to take up a snapshot that has been due `since`. Another member that wrote the newest delta and
-    /// `is_there` may be at it.
+    /// Returns when to start a full snapshot that became due at `since`. `is_there` means that another member wrote the
+    /// newest delta and is still connected; a standby then waits much longer, because that member may be taking the
+    /// snapshot.
     pub fn job_at(self, role: Role, since: Instant, is_there: bool) -> Instant {
         match role {
             Role::Leader | Role::StandIn => since,
@@ -95,33 +104,39 @@ impl Schedule {
         last.after(SURVEY_LAGS * self.lag)
     }
 
-    /// When a timeline that was `last` written to gets a heartbeat: at the next survey, unless that is soon.
+    /// Returns the earliest time for a heartbeat in a timeline that was last written at `last`. The delay is half a
+    /// survey interval, so the heartbeat is written at the next survey unless that comes very soon.
     pub fn heartbeat_after(self, last: Instant) -> Instant {
         last.after(SURVEY_LAGS * self.lag / 2)
     }
 
-    /// When to list so many deltas again: a page for each survey.
+    /// Returns when a recheck that last listed `deltas` deltas at `last` should list them again. The delay grows by one
+    /// survey interval for each page of the listing.
     pub fn relist_after(self, last: Instant, deltas: u64) -> Instant {
         self.heartbeat_after(last).after(deltas / PAGE_MAX as u64 * SURVEY_LAGS * self.lag)
     }
 
-    /// When to read a chain again.
+    /// Returns when a chain of `deltas` deltas and `bytes` bytes, last read in full at `last`, should be read and
+    /// checked again. Larger chains are read less often.
     pub fn reread_after(self, last: Instant, deltas: u64, bytes: u64) -> Instant {
         let surveys = (deltas / REREAD_DELTAS + bytes / REREAD_BYTES).min(REREAD_SURVEYS_MAX);
         last.after(surveys * SURVEY_LAGS * self.lag)
     }
 
-    /// When to look again after so many rounds in a row came to nothing.
+    /// Returns when to run the archiver's next round after `failures` consecutive rounds made no progress. The backoff
+    /// is exponential, up to the maximum backup lag.
     pub fn retry_after(self, now: Instant, failures: u32) -> Instant {
         now.after(((self.lag / 10) << failures.min(4)).min(self.lag))
     }
 
-    /// The same for a job, which may read the whole backend.
+    /// Returns when to retry a snapshot or retention job after `failures` consecutive failures. The backoff is
+    /// exponential and longer than for a round, because a job may read the whole backend.
     pub fn job_retry_after(self, now: Instant, failures: u32) -> Instant {
         now.after(((self.lag / 4) << failures.min(10)).min(JOB_RETRY_LAGS * self.lag))
     }
 
-    /// For how long a call of the store that moves so many bytes may take: it is not given up above 128 KiB a second.
+    /// Returns the timeout for a store operation that transfers `bytes`. An operation that runs faster than 128 KiB per
+    /// second does not time out.
     pub fn patience(self, bytes: u64) -> Duration {
         Duration::from_millis(4 * self.lag.max(500) + bytes / 128)
     }

@@ -1,5 +1,5 @@
-//! `member/kontiki-clock-steps`: the steps of the wall clock that the archive does not have yet, so that a restart keeps them.
-//! Each line is the name that the step's object will have.
+//! Reads and writes `member/kontiki-clock-steps`, which holds the wall-clock steps that the archiver has not uploaded
+//! yet, so that they survive a restart. Each line is the name that the step's object will have in the archive.
 
 use std::{collections::VecDeque, io};
 
@@ -10,14 +10,15 @@ use crate::{
 
 const NAME: &str = "kontiki-clock-steps";
 
-/// Empty if the file is missing.
+/// Reads the clock steps that were saved before a restart. Returns none if the file is missing.
 pub(super) fn read(disk: &impl Disk, paths: &Paths) -> VecDeque<ClockStep> {
     let bytes = disk.open(&paths.member.join(NAME), OpenMode::Read).and_then(|file| read_all(&file));
     let step = |line| if let Fact::Step(step) = Fact::parse(line)? { Some(step) } else { None };
     String::from_utf8_lossy(&bytes.unwrap_or_default()).lines().filter_map(step).collect()
 }
 
-/// Without steps, it removes the file. Durable on return, or a power loss would bring old steps into a later archive.
+/// Replaces the file of saved clock steps with `steps`, or removes it if there are none. The change is durable on
+/// return; otherwise a power loss could bring old steps into a later archive.
 pub(super) fn write(disk: &impl Disk, paths: &Paths, steps: &VecDeque<ClockStep>) -> io::Result<()> {
     if steps.is_empty() {
         let path = paths.member.join(NAME);

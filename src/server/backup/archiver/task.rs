@@ -1,4 +1,5 @@
-//! The archiver's task. Each round looks at the archive, uploads the deltas that are due, and starts the long work that is.
+//! The archiver's main loop. Each round lists the archive, uploads the deltas that are due, and starts any long job
+//! that is due (a full snapshot, retention or a recheck).
 
 mod clocks;
 mod upkeep;
@@ -28,7 +29,7 @@ use crate::{
     types::{Index, Instant, NodeId, Revision},
 };
 
-/// A trouble that lasts is logged this often.
+/// The minimum interval, in milliseconds, between repeated warnings about a persistent backup failure or lag.
 const WARN_EVERY_MS: u64 = 60_000;
 
 fn may_warn(next: &mut Instant, now: Instant) -> bool {
@@ -39,7 +40,7 @@ fn may_warn(next: &mut Instant, now: Instant) -> bool {
     may
 }
 
-/// Runs until `finish` fires, and then uploads once more.
+/// Runs the archiver's upload loop and its jobs until `finish` fires, and then uploads the remaining changes.
 pub(super) async fn run<R: Runtime>(
     handle: CheckedMember<R>,
     remote: Arc<Remote<R::Clock>>,
@@ -75,17 +76,18 @@ pub(super) async fn run<R: Runtime>(
     }
 }
 
-/// What this member has last seen of the newest chain.
+/// The state of the archive's newest chain (a snapshot and the deltas after it), as this member last saw it.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Chain {
     #[default]
     Unseen,
     Whole,
-    /// The gap was reported.
+    /// The chain has a gap, which has already been logged and counted.
     Broken,
 }
 
-/// Jobs of one kind that have failed in a row, and when the next may begin.
+/// The retry state for one kind of archiver job: the number of consecutive failures, and the earliest time for the next
+/// attempt.
 #[derive(Default)]
 struct Backoff {
     failures: u32,
@@ -94,43 +96,49 @@ struct Backoff {
 
 #[derive(Default)]
 struct State {
-    /// Whether this member has uploaded as a follower, and no other has since.
+    /// Whether this follower has taken over the uploads from the leader. It is cleared when another member uploads or
+    /// the leader changes.
     stands_in: bool,
-    /// The tail at the last look.
+    /// The timeline's newest delta, as of the previous round or this member's last upload.
     tail: Option<DeltaName>,
     survey_at: Instant,
-    /// Rounds in a row that came to nothing, and when the next may begin.
+    /// The number of consecutive rounds that failed or found no timeline to continue. It determines `not_before`, the
+    /// earliest time for the next round.
     stalls: u32,
     not_before: Instant,
-    /// Whether the last round failed, and when one last succeeded after that.
+    /// Whether the archiver's last round failed. `recovered` is when a round last succeeded after a failure.
     failing: bool,
     recovered: Instant,
-    /// When a failure may be logged again, and when a lag.
+    /// The earliest time at which a failed round may be logged again. `lag_warn_at` does the same for the warning that
+    /// the backup is behind.
     failure_warn_at: Instant,
     lag_warn_at: Instant,
-    /// When this member proposed an entry because it had no timeline to go on with.
+    /// When this member proposed an entry to prepare a new chain, because it found no timeline to continue. The wait
+    /// for the other members counts from then.
     announced: Option<Instant>,
     job_runs: bool,
     job_due_since: Option<Instant>,
     snapshots: Backoff,
     expiry: Backoff,
     chain: Chain,
-    /// How far the archive's times were compared with this member's, and the results that are not recorded yet.
+    /// The index up to which the archive's timestamps have been compared with this member's clock. `skews` holds the
+    /// differences that are not yet recorded in the archive.
     compared: Index,
     skews: VecDeque<ClockSkew>,
     /// When this member last wrote a delta or a heartbeat.
     written: Instant,
-    /// The last request for a snapshot that was noticed.
+    /// The index of the last operator request for a snapshot that the upload loop has noticed.
     wanted: Index,
-    /// Where this member last began a snapshot.
+    /// The index of the last full snapshot that this member started.
     snapshot_taken: Index,
-    /// When a recheck last listed the newest chain, and when one read it.
+    /// When a recheck job last listed the newest chain, and when one last read its objects. `None` before the first
+    /// recheck.
     rechecked: Option<(Instant, Instant)>,
-    /// When one last searched the whole timeline for another cluster's deltas.
+    /// When a recheck job last searched the whole timeline for another cluster's deltas.
     searched: Option<Instant>,
-    /// Rechecks in a row in which the store has failed.
+    /// The number of consecutive recheck jobs that failed because of a store error.
     unreadable: u32,
-    /// The snapshot before which retention has removed everything.
+    /// The oldest snapshot that the last retention job kept. All older objects have been removed, or are being removed.
     expired: Option<SnapshotName>,
 }
 
@@ -141,7 +149,8 @@ struct Uploader<R: Runtime> {
     schedule: Schedule,
     timelines: Timelines<R>,
     retention: Retention,
-    /// The index of this member's last repair.
+    /// The log index at which this member was last repaired. A snapshot from before that index may contain damaged
+    /// data, and is replaced.
     repaired: Index,
     start_job: mpsc::UnboundedSender<Job<BackendView<R>>>,
     state: State,
@@ -164,7 +173,7 @@ impl<R: Runtime> Uploader<R> {
                 Some(done) = ended.recv() => self.job_ended(done),
                 Ok(()) = leader.changed() => {
                     self.state.stands_in = false;
-                    // A new leader takes over what the last one left undone.
+                    // A new leader takes over the uploads that its predecessor left undone.
                     if self.role().uploads() {
                         self.state.survey_at = clock.now();
                     }
@@ -218,7 +227,8 @@ impl<R: Runtime> Uploader<R> {
             .max(self.state.not_before)
     }
 
-    /// Returns whether the member has a timeline to go on with.
+    /// Runs one round of the archiver: lists the archive, and then continues this member's timeline or prepares a new
+    /// chain. Returns `false` if the member has no timeline to continue yet, so that the caller backs off.
     async fn round(&mut self) -> Result<bool, Fault> {
         let (began, survey) = (self.now(), self.now() >= self.state.survey_at);
         let found = self.timelines.look(survey).await;
@@ -250,24 +260,24 @@ impl<R: Runtime> Uploader<R> {
     async fn go_on(&mut self, mut cursor: Cursor, survey: bool) -> Result<(), Fault> {
         self.state.announced = None;
         if !survey && !cursor.is_restorable() && self.state.chain == Chain::Whole {
-            // A newer snapshot may have made the missing objects needless.
+            // Survey before reporting a gap: a newer snapshot may have made the missing objects unnecessary.
             self.state.survey_at = self.now();
             return Ok(());
         }
         self.check_revisions(&mut cursor);
         self.note(&cursor);
         self.start_expiry(&cursor, survey);
-        // A tail that nothing follows may be one whose writer crashed before it could read it back.
+        // If no delta has followed the tail since the last round, its writer may have crashed before reading it back.
         let rests = std::mem::replace(&mut self.state.tail, cursor.tail) == cursor.tail;
         self.state.stands_in &= cursor.tail.is_some_and(|tail| tail.writer == self.handle.id());
-        // A member that works through a burst needs no second one beside it.
+        // If another member is working through a burst of writes, a second uploader would not help.
         let is_catching_up = !rests && self.feed.backlog().pending().is_some_and(|pending| pending.large);
         if self.state.failing || is_catching_up {
             self.state.recovered = self.now();
         }
         let due = self.is_upload_due();
         if due && !survey && !self.role().uploads() {
-            // The others may have gone on in a newer timeline.
+            // Survey first: the other members may have moved to a newer timeline.
             self.state.survey_at = self.now();
             return Ok(());
         }
@@ -289,7 +299,8 @@ impl<R: Runtime> Uploader<R> {
         Ok(())
     }
 
-    /// Uploads what is missing, and waits for a snapshot without which that can't be restored.
+    /// Runs the archiver's final round at shutdown. Uploads the remaining changes, and waits for a running snapshot job
+    /// if they can't be restored without that snapshot.
     async fn last_round(&mut self, mut ended: mpsc::UnboundedReceiver<Done>) -> Result<(), Fault> {
         let (mut next, in_doubt) = loop {
             let mut cursor = match self.timelines.look(true).await? {
@@ -310,7 +321,8 @@ impl<R: Runtime> Uploader<R> {
             ended.recv().await.into_iter().for_each(|done| self.job_ended(done));
         };
         self.feed.known().unrestorable_since.get_or_insert(self.now());
-        // It is too late for a snapshot. But an empty timeline keeps a restore from taking an older one for this cluster's.
+        // It is too late for a snapshot. But claiming an empty timeline keeps a restore from mistaking an older one for
+        // this cluster's.
         let head = self.feed.backlog().head().filter(|_| !in_doubt && next.id.number > 1);
         if let Some((head, _)) = head
             && self.timelines.claim(&mut next, head).await?
@@ -333,7 +345,7 @@ impl<R: Runtime> Uploader<R> {
         match result {
             Err(error) => {
                 self.feed.failed(&error);
-                // Nobody could have gone on meanwhile.
+                // The store failed, so no other member could have continued the timeline meanwhile. Restart the wait.
                 self.state.announced = self.state.announced.map(|_| now);
                 self.state.survey_at = now;
                 if may_warn(&mut self.state.failure_warn_at, now) {
@@ -353,7 +365,8 @@ impl<R: Runtime> Uploader<R> {
         }
     }
 
-    /// Tells the backlog and the metrics how far this member's own timeline is.
+    /// Updates the backlog and the backup's status from `cursor`, this member's own timeline. Releases the archived
+    /// entries, and reports a gap if the newest chain has broken.
     fn note(&mut self, cursor: &Cursor) {
         let Some(tail) = cursor.tail else { return };
         self.compare_clocks(cursor);
@@ -374,7 +387,7 @@ impl<R: Runtime> Uploader<R> {
         known.owned = Some(Ownership { timeline: cursor.id, history, link: tail.link() });
         if !cursor.is_restorable() {
             known.unrestorable_since = known.unrestorable_since.into_iter().chain([missing_since]).min();
-            // The last process may have known of the damage for long.
+            // The damage may be old, and known to the process that ran before the restart.
             let may_be_old = known.revision == Revision(0) || cursor.damaged == cursor.base();
             if let Some(base) = cursor.base().filter(|_| may_be_old && known.age_at_start == 0) {
                 known.age_at_start = self.time().0.saturating_sub(base.at.time.0);
@@ -395,7 +408,8 @@ impl<R: Runtime> Uploader<R> {
         self.feed.known().complete_at = complete_at;
     }
 
-    /// Counts and logs a loss of history, once until the chain is whole again.
+    /// Logs a gap in the backup and counts it in the metrics. Further gaps are not reported until the archive has been
+    /// restorable again.
     fn report_gap(&mut self, cause: &str) {
         if std::mem::replace(&mut self.state.chain, Chain::Broken) != Chain::Broken {
             self.feed.gaps.add(1);

@@ -1,4 +1,6 @@
-//! Finds this cluster's timeline in the archive, and follows its end.
+//! Finds this cluster's timeline in the archive by comparing archived entries with the member's log, and tracks the
+//! timeline's newest delta. It also claims a new timeline when none can be continued. The archiver's loop calls it in
+//! every round.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -13,48 +15,52 @@ use crate::{
     server::member::Handle,
 };
 
-/// How many timelines with this cluster's id are looked at, the newest first.
+/// The maximum number of timelines with this cluster's id that the archiver inspects, starting with the newest.
 const CANDIDATES_MAX: usize = 4;
 
-/// A tail that is listed, and can't be read so many times in a row, is passed over.
+/// The number of consecutive failures to read a timeline's newest delta, although it is listed, after which the
+/// archiver treats the chain as damaged and moves on.
 const TAIL_READS_MAX: u32 = 12;
 
-/// What a look at the archive has found.
+/// The result of searching the archive for this cluster's timeline.
 pub(super) enum Found {
-    /// The timeline that this member can go on with.
+    /// The cluster's timeline was found, and this member can continue it.
     Own(Cursor),
-    /// It takes another look, as when a timeline is ahead of a member that can't reach its cluster.
+    /// The search has to be repeated, for example because a timeline is ahead of this member and the member can't reach
+    /// its cluster.
     Undecided,
-    /// No timeline that this member can go on with. A new chain would be in `next`.
+    /// This member can't continue any existing chain. `next` is the timeline in which it would begin a new chain.
     Nothing {
         next: Cursor,
-        /// Whether another member may be able to go on with one.
+        /// Whether another member may be able to continue a timeline, because its log reaches further back than this
+        /// member's.
         in_doubt: bool,
     },
 }
 
-/// The timelines that may be this cluster's.
+/// The archiver's view of the timelines in the archive that may belong to this cluster, and of which one does.
 pub(super) struct Timelines<R: Runtime> {
     handle: Handle<R>,
     remote: Arc<Remote<R::Clock>>,
     pub log: Log<R>,
-    /// The newest first.
+    /// The timelines that may belong to this cluster, the newest first.
     candidates: Vec<Cursor>,
-    /// The one that was this member's own when it last knew.
+    /// The timeline that this member last identified as its own. It is also saved in the data directory.
     own: Option<TimelineId>,
     restored_from: Option<Parent>,
     foreign: BTreeSet<TimelineId>,
-    /// Empty ones that another cluster has claimed.
+    /// The empty timelines that another cluster has claimed, and that this member therefore must not begin.
     contested: BTreeSet<TimelineId>,
-    /// Those that have objects, and were not among the listed ones.
+    /// The timelines that were found to have objects although `timelines/` has no marker for them.
     unlisted: BTreeSet<TimelineId>,
-    /// Those that `timelines/` lists.
+    /// The timelines that have a marker object in the archive's `timelines/` directory.
     marked: BTreeSet<TimelineId>,
-    /// The highest number of any cluster's timeline.
+    /// The highest timeline number in the archive, whichever cluster it belongs to.
     number: u32,
-    /// Overlaps of recent deltas that are of one history.
+    /// The overlaps among recent deltas that were already checked and found to belong to one history, so they need not
+    /// be read again.
     cleared: Vec<Overlap>,
-    /// Reads of the tail that have failed in a row.
+    /// The number of consecutive failed reads of the timeline's newest delta.
     failed_reads: u32,
 }
 
@@ -83,12 +89,13 @@ impl<R: Runtime> Timelines<R> {
         self.own
     }
 
-    /// The identity of this member's history, once it has learned it.
+    /// Returns the history id of this member's cluster, or `None` if the member has not learned it yet.
     pub fn history(&self) -> Option<HistoryId> {
         self.handle.past_of(self.handle.id()).history
     }
 
-    /// Lists the newest deltas; in a `survey` also the timelines and their snapshots.
+    /// Lists the newest deltas of each candidate timeline, and determines which timeline this member can continue. If
+    /// `survey` is true, it also lists the timelines themselves, and their snapshots and metadata.
     pub async fn look(&mut self, survey: bool) -> Result<Found, Fault> {
         if survey {
             self.list_timelines().await?;
@@ -128,7 +135,7 @@ impl<R: Runtime> Timelines<R> {
         if let Some(next) = resumable {
             return Ok(Found::Nothing { next, in_doubt });
         }
-        // A copy of an archive may lack the empty objects that list the timelines.
+        // A copy of an archive may lack the empty marker objects in `timelines/`.
         let mut next = Cursor::new(id);
         self.list(&mut next, true).await?;
         if next.is_empty() && !self.contested.contains(&id) {
@@ -140,8 +147,9 @@ impl<R: Runtime> Timelines<R> {
         Ok(Found::Undecided)
     }
 
-    /// Leaves this member's timeline if a delta before the recent ones contradicts its last entry, and returns whether
-    /// it did. That takes a whole listing, so it is only for a member that stops and can't catch up.
+    /// Abandons this member's timeline if an older delta, before the recently listed ones, contradicts the member's
+    /// last entry. Returns whether it did. This lists all deltas, so it is only used by a member that is stopping and
+    /// can't catch up.
     pub async fn leave_if_overtaken(&mut self) -> Result<bool, Fault> {
         let own = self.candidates.iter().find(|cursor| Some(cursor.id) == self.own);
         let (oldest, head) =
@@ -159,7 +167,7 @@ impl<R: Runtime> Timelines<R> {
         Ok(fork.is_some())
     }
 
-    /// Another cluster has written to this timeline.
+    /// Stops considering `timeline` as this cluster's, because another cluster has written to it.
     pub fn leave(&mut self, timeline: TimelineId) {
         if self.own == Some(timeline) {
             tracing::warn!(%timeline, "this cluster's history has left that of its timeline; the backup goes on in a new one");
@@ -170,19 +178,20 @@ impl<R: Runtime> Timelines<R> {
         self.candidates.retain(|other| other.id != timeline);
     }
 
-    /// Remembers what is known of a timeline.
+    /// Stores `cursor` as the current state of its timeline among the candidates.
     pub fn keep(&mut self, cursor: &Cursor) {
         self.candidates.retain(|other| other.id != cursor.id);
         self.candidates.push(cursor.clone());
         self.candidates.sort_by_key(|cursor| std::cmp::Reverse(cursor.id));
     }
 
-    /// The chain of this snapshot has failed a recheck.
+    /// Records that the chain beginning at the snapshot `base` is damaged, which makes a new full snapshot due.
     pub fn distrust(&mut self, base: SnapshotName) {
         self.candidates.iter_mut().for_each(|cursor| cursor.damaged = Some(base));
     }
 
-    /// Has `timelines/` list a timeline, so that later ones get higher numbers.
+    /// Writes the marker object of a timeline in `timelines/` unless it exists, so that later timelines get higher
+    /// numbers.
     pub async fn mark(&mut self, id: TimelineId) -> Result<(), Fault> {
         if !self.marked.contains(&id) {
             self.remote.put(&id.marker(), Bytes::new()).await?;
@@ -191,7 +200,8 @@ impl<R: Runtime> Timelines<R> {
         Ok(())
     }
 
-    /// Writes a fact. Its object is not empty, because some tools don't copy empty ones.
+    /// Writes the object that records `fact` in the timeline's `about/` directory, and adds the fact to `cursor`. The
+    /// object repeats its name as its contents, because some tools don't copy empty objects.
     pub async fn record(&mut self, cursor: &mut Cursor, fact: Fact) -> Result<(), Fault> {
         self.remote.put(&fact.name_in(cursor.id), format!("{fact}\n").into()).await?;
         cursor.about.add(fact);
@@ -199,10 +209,11 @@ impl<R: Runtime> Timelines<R> {
         Ok(())
     }
 
-    /// Prepares a timeline for a new chain. Returns false if another cluster may begin it.
+    /// Claims the timeline of `cursor` for a new chain, and records its parent timeline if it has one. Returns `false`
+    /// if another cluster may be beginning the same timeline.
     ///
-    /// Not every store can create an object only if it is absent. So each cluster writes a claim with an entry of its own,
-    /// `head`, and then lists the claims: of two clusters, at least one sees the other's.
+    /// Not every store can create an object only if it is absent. So each cluster writes a claim that names an entry of
+    /// its own log, `head`, and then lists the claims: of two clusters, at least one sees the other's claim.
     pub async fn claim(&mut self, cursor: &mut Cursor, head: Link) -> Result<bool, Fault> {
         self.mark(cursor.id).await?;
         let was_own = self.own == Some(cursor.id);
@@ -234,7 +245,8 @@ impl<R: Runtime> Timelines<R> {
         Ok(true)
     }
 
-    /// Records this member's restore if it is earlier than the recorded one: only that much of the parent is common to all.
+    /// Records the point to which this member was restored as the timeline's branch point, if it is earlier than the
+    /// recorded point. Only the parent's history up to the earliest such point is common to all members.
     pub async fn lower_branch(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
         match self.restored_from.zip(cursor.about.parent) {
             Some((own, its))
@@ -247,7 +259,8 @@ impl<R: Runtime> Timelines<R> {
         }
     }
 
-    /// The end of the last delta in `timeline` that this member's log has, too, and all other clusters that wrote there.
+    /// Finds where this cluster's history branches from `timeline`: the end of the last delta that is shared by this
+    /// member's log and by all clusters that wrote there. Returns `None` if no such delta is found.
     async fn branch_point(&mut self, timeline: TimelineId) -> Result<Option<Parent>, Fault> {
         let history = self.remote.about(timeline).await?.history;
         let mut deltas = self.remote.list_deltas(timeline, 0).await?;
@@ -266,7 +279,7 @@ impl<R: Runtime> Timelines<R> {
         Ok(shared.map(|at| Parent { timeline, at, bump: 0, since: at.time, history }))
     }
 
-    /// Makes a timeline this member's own.
+    /// Makes the timeline of `cursor` this member's own, and saves its name in the data directory.
     pub async fn adopt(&mut self, cursor: &Cursor) {
         let id = cursor.id;
         self.keep(cursor);
@@ -324,8 +337,10 @@ impl<R: Runtime> Timelines<R> {
         }
     }
 
-    /// The log decides, and the identities where it can't. But a forced cluster always leaves the timeline, because the
-    /// members that it has removed may go on with it. And a timeline with two histories is nobody's.
+    /// Determines whether the timeline of `cursor`, whose last entry is `tail`, belongs to this cluster. The member's
+    /// log decides, or the history ids if the log does not reach back. A cluster started with `--force-new-cluster`
+    /// always leaves its old timeline, because the members that it removed may continue it. A timeline that two
+    /// clusters have written to belongs to neither.
     async fn judge(&mut self, cursor: &Cursor, tail: Link) -> Result<Whose, Fault> {
         let identities = cursor.about.history.zip(self.history());
         if identities
@@ -338,7 +353,8 @@ impl<R: Runtime> Timelines<R> {
             Whose::Foreign => true,
             Whose::Unknown => identities.is_some_and(|(its, own)| its.origin != own.origin),
             Whose::Own | Whose::Ahead => {
-                // A member that can't catch up, as at its stop, can still look for its last entry in the deltas.
+                // A member that can't catch up, as during its shutdown, can still compare its last entry with the
+                // deltas.
                 let head = self.remote.feed.backlog().head().map(|(link, _)| link);
                 self.remote.find_fork(Overlap::among(&cursor.recent, head), &mut self.cleared).await.is_some()
             }
@@ -346,7 +362,8 @@ impl<R: Runtime> Timelines<R> {
         Ok(if is_foreign { Whose::Foreign } else { whose })
     }
 
-    /// Reads the tail, and removes it if it is damaged.
+    /// Reads back the timeline's newest delta, unless it was already checked. If the delta is damaged, removes it from
+    /// the store and returns an error.
     pub async fn check_tail(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
         let Some(tail) = cursor.tail.filter(|tail| Some(*tail) != cursor.checked) else { return Ok(()) };
         let failed_reads = std::mem::take(&mut self.failed_reads) + 1;

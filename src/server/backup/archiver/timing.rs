@@ -1,7 +1,8 @@
-//! How much a member's clock says about when an entry was committed. Pure.
+//! Bounds the wall-clock time at which an entry was committed, and detects steps of the member's wall clock. The
+//! archiver stores these times in deltas, for restores to a point in time. This module does no I/O.
 //!
-//! A member applies entries late after a restart, a partition or a pause. So it makes a linearizable read each second: what it
-//! applies after the read was committed after the read began.
+//! A member applies entries late after a restart, a partition or a pause. So it makes a linearizable read each second:
+//! any entry that it applies after the read was committed after the read began.
 
 use std::collections::VecDeque;
 
@@ -10,56 +11,64 @@ use crate::{
     types::{Index, Instant, NodeId, Term},
 };
 
-/// The time between two reads.
+/// The interval, in milliseconds, between the linearizable reads with which the archiver confirms that the member keeps
+/// up with its cluster.
 pub(super) const CONFIRM_EVERY_MS: u64 = SKEW_MS / 2;
 
-/// Both clocks of a member, read together.
+/// A simultaneous reading of a member's monotonic clock (`now`) and its wall clock (`time`).
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Reading {
     pub now: Instant,
     pub time: UnixMillis,
 }
 
-/// See the module.
+/// Bounds when applied entries were committed, using periodic linearizable reads, and detects steps of the member's
+/// wall clock.
 #[derive(Debug)]
 pub(super) struct Timing {
-    /// When the last successful read began. Until there is one, the member's start and no time.
+    /// The clock reading at the start of the last successful linearizable read. Before the first such read, it holds
+    /// the instant of the member's start and a wall-clock time of 0.
     confirmed: Reading,
-    /// The term in which this member led then.
+    /// The term in which this member was the leader during the last successful linearizable read, or `None` if it was
+    /// not the leader.
     led: Option<Term>,
     last: Reading,
     member: NodeId,
-    /// The last entry that was dated.
+    /// The index of the last applied entry that was given a timestamp.
     pub applied: Index,
-    /// The steps of the wall clock that the archive does not have yet.
+    /// The steps of the wall clock that have not been recorded in the archive yet, the oldest first.
     pub steps: VecDeque<ClockStep>,
     step_number: u64,
 }
 
 impl Timing {
-    /// `steps` are those that the last process has saved.
+    /// Creates the timing state of a member that starts at the reading `start`, having applied up to `applied`. `steps`
+    /// are the clock steps that were saved before the restart.
     pub fn new(member: NodeId, start: Reading, applied: Index, steps: VecDeque<ClockStep>) -> Self {
         let confirmed = Reading { time: UnixMillis(0), ..start };
         let step_number = steps.back().map_or(0, |step| step.number);
         Self { confirmed, led: None, last: start, member, applied, steps, step_number }
     }
 
-    /// A linearizable read has succeeded.
+    /// Records that a linearizable read, started at `began`, has succeeded. `led` is the term if this member was the
+    /// leader during the read.
     pub fn confirm(&mut self, began: Reading, led: Option<Term>) {
         (self.confirmed, self.led) = (began, led);
     }
 
-    /// Whether this member was the leader at the last read.
+    /// Returns whether this member was the leader during the last successful linearizable read.
     pub fn has_led(&self) -> bool {
         self.led.is_some()
     }
 
-    /// Since when the cluster may have had writes that this member does not know of. None while it keeps up.
+    /// Returns the instant since which the cluster may have committed writes that this member does not know of. Returns
+    /// `None` if a linearizable read that began within the last `SKEW_MS` has succeeded.
     pub fn cut_off_since(&self, now: Instant) -> Option<Instant> {
         Some(self.confirmed.now).filter(|since| now.since(*since) > SKEW_MS)
     }
 
-    /// Takes the next reading. Returns whether the wall clock was set since the last one.
+    /// Records the next clock reading. Returns `true`, and queues a clock step for the archive, if the wall clock was
+    /// set since the previous reading.
     pub fn observe(&mut self, reading: Reading) -> bool {
         let last = std::mem::replace(&mut self.last, reading);
         let millis = reading.time.0 as i64 - (last.time.0 + reading.now.since(last.now)) as i64;
@@ -72,7 +81,9 @@ impl Timing {
         is_step
     }
 
-    /// When entries of these terms, which are applied now, were committed at the earliest. A leader commits its own.
+    /// Returns the earliest time at which a batch of entries that is applied at `reading` may have been committed.
+    /// `terms` are those of its first and last entry. For a current leader's own entries this is the time of `reading`,
+    /// because the leader commits them itself.
     pub fn earliest(&self, reading: Reading, terms: [Term; 2]) -> UnixMillis {
         if terms.map(Some) == [self.led; 2] && self.cut_off_since(reading.now).is_none() {
             return reading.time;

@@ -1,4 +1,5 @@
-//! Decides when the backup at `member/snap/db` is worth its cost, unless `--snap-db-interval` is given.
+//! Decides when to refresh the backup at `member/snap/db`, so that its disk writes, CPU time and space stay within
+//! fixed budgets. The refresher uses this policy unless `--snap-db-interval` is given.
 
 use std::time::Duration;
 
@@ -6,45 +7,46 @@ use crate::storage::snapshot_body::ROOM_MIN;
 
 const MIB: u64 = 1 << 20;
 
-/// What the backups may write on average.
+/// The average rate, in bytes per second, at which refreshes of `member/snap/db` may write to the disk.
 const BYTES_PER_SECOND: u64 = 256 << 10;
 
-/// The backups take at most one part in so many of a core's time.
+/// Limits the refreshes of `member/snap/db` to `1 / CPU_PARTS` of one core's time.
 const CPU_PARTS: u32 = 100;
 
-/// While there is no backup at all, [`BYTES_PER_SECOND`] delays the next by no more than this for each GiB or part of one.
-/// The CPU time of a first backup is not known beforehand, and this wait keeps it near the limit of [`CPU_PARTS`].
+/// The longest wait that [`BYTES_PER_SECOND`] may impose while there is no backup at all, for each GiB (rounded up) of
+/// the store. The CPU time of a first backup is not known beforehand, and this wait keeps it near the limit of
+/// [`CPU_PARTS`].
 const PLACEHOLDER_WAIT_MAX: Duration = Duration::from_secs(600);
 
-/// A store up to this size is backed up at a clean stop.
+/// The largest store, in bytes, for which a clean stop writes a final backup to `member/snap/db`.
 const SMALL_BYTES: u64 = 256 * MIB;
 
-/// What the decision depends on.
+/// The inputs to the decision whether to refresh, keep or discard the backup at `member/snap/db`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Facts {
     pub store_bytes: u64,
-    /// None if the file is no backup of this member.
+    /// The size of the existing backup in bytes, or `None` if `member/snap/db` is not a backup of this member.
     pub backup_bytes: Option<u64>,
     pub free_bytes: u64,
     /// The time since the last backup was begun.
     pub age: Duration,
     /// The CPU time that the last backup took.
     pub cpu: Duration,
-    /// Whether the backup has all that the member has applied.
+    /// Whether the existing backup contains everything that the member has applied.
     pub is_current: bool,
-    /// Whether the member stops, so that this is the last chance.
+    /// Whether the member is stopping, so that this is the last chance to write a backup.
     pub is_last: bool,
 }
 
-/// What to do with the file.
+/// The action to take on the file `member/snap/db`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Keep,
     Write,
-    /// Have the placeholder until a backup is due: the file has none of the store's data, or less than half,
-    /// or not all of it at a stop.
+    /// Replace the file with the placeholder until a backup is due. This applies if the file has none of the store's
+    /// data or less than half, or lacks any of it at a stop.
     Discard,
-    /// Have the placeholder until the disk has more space.
+    /// Replace the file with the placeholder until the disk has more free space.
     FreeSpace,
 }
 
@@ -73,18 +75,21 @@ impl Facts {
         }
     }
 
-    /// The space that a backup must leave free: for the WAL, for a defragmentation and a received snapshot, and up to the
-    /// 1 GiB that the continuous backup wants. A tiny backup makes no difference to the last.
+    /// Returns the disk space, in bytes, that a backup must leave free: for the WAL, for a defragmentation and a
+    /// received snapshot, and up to 1 GiB for the continuous backup. That last part is smaller for a tiny store, whose
+    /// backup makes no difference to it.
     pub fn reserve_bytes(&self) -> u64 {
         ROOM_MIN + 2 * self.store_bytes + (64 * self.store_bytes).min(1024 * MIB)
     }
 
-    /// The free space at which a backup is begun. Half-empty pages can make the file twice as large as the store.
+    /// Returns the free disk space, in bytes, that is required to begin a backup. Half-empty pages can make the file
+    /// twice as large as the store.
     pub fn needed_bytes(&self) -> u64 {
         self.reserve_bytes() + 2 * self.store_bytes
     }
 
-    /// The cost of a backup in writes: that of the last or of the next, whichever is more.
+    /// Returns the estimated bytes that a backup writes: the size of the store or of the last backup, whichever is
+    /// larger.
     fn bytes(&self) -> u64 {
         self.store_bytes.max(self.backup_bytes.unwrap_or(0))
     }

@@ -1,4 +1,5 @@
-//! An archive in a bucket, through the `object_store` crate.
+//! Implements `ArchiveStore` for a bucket of S3, Google Cloud Storage or Azure, on top of the `object_store` crate. It
+//! adds timeouts, multipart uploads, and fallbacks for servers that lack conditional writes or checksum headers.
 
 use std::{
     io::{self, ErrorKind},
@@ -23,7 +24,8 @@ use super::{
 };
 use crate::archive::{ArchiveStore, Call, Listed, PAGE_MAX, Upload};
 
-/// The size of each part of an upload but the last; some stores insist that they are equal. S3 takes 10,000 parts.
+/// The size, in bytes, of each part of a multipart upload except the last; some stores require equal parts. S3 accepts
+/// at most 10,000 parts.
 const PART_BYTES: usize = 16 << 20;
 
 pub(super) struct Bucket {
@@ -46,7 +48,7 @@ impl Bucket {
         }
     }
 
-    /// Runs `call` with the path of `name`.
+    /// Runs `call` on the store's own runtime, passing it the bucket path of the object `name`.
     fn at<T: Send + 'static, F: Future<Output = io::Result<T>> + Send + 'static>(
         &self,
         name: &str,
@@ -95,14 +97,16 @@ impl ArchiveStore for Bucket {
     }
 }
 
-/// The requests to a bucket, with their timeouts.
+/// Sends requests to one bucket with timeouts, and remembers which optional features its server supports.
 struct Requests {
     client: Client,
-    /// Empty, or with a slash at its end.
+    /// The key prefix under which the archive is stored in the bucket. It is empty or ends with a slash.
     prefix: String,
-    /// False once the store has turned out not to know `If-None-Match`.
+    /// Whether writes are made conditional with `If-None-Match`. Set to false once the server has rejected that as
+    /// unsupported.
     has_conditions: AtomicBool,
-    /// Whether writes have the default checksum header. Some servers take it only outside of multipart uploads.
+    /// Whether single-request writes carry the default checksum header. Multipart uploads have their own flag, because
+    /// some servers reject the header only there.
     checksum_in_puts: AtomicBool,
     checksum_in_parts: AtomicBool,
 }
@@ -160,13 +164,15 @@ impl Requests {
         self.client.without_checksum.as_ref().filter(|_| !with_checksum).unwrap_or(&self.client.store)
     }
 
-    /// Whether a write may have failed for having the checksum header, or for lacking it. Servers have no common code.
+    /// Returns whether a write may have failed with `error` because it had the checksum header, or because it lacked
+    /// it. Servers have no common error code for that.
     fn may_be_checksum(&self, error: &io::Error) -> bool {
         self.client.without_checksum.is_some()
             && matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported)
     }
 
-    /// Writes with or without the checksum header, whichever worked last, and tries the other if that is rejected.
+    /// Writes an object in one request, with or without the checksum header, whichever worked last. If the server
+    /// rejects the request, retries with the opposite choice.
     async fn put(&self, path: &Path, payload: &PutPayload, mode: PutMode) -> io::Result<()> {
         let put = |with_checksum| {
             let request = self.writer(with_checksum).put_opts(path, payload.clone(), mode.clone().into());
@@ -184,8 +190,9 @@ impl Requests {
         Ok(())
     }
 
-    /// Objects of the same name have the same contents. So nothing is lost if a store ignores the condition, or if two
-    /// members get past the check at once.
+    /// Creates an object, and fails with `AlreadyExists` if it exists. The check need not be atomic: objects of the
+    /// same name have the same contents, so nothing is lost if a store ignores the condition or two members pass the
+    /// check at once.
     async fn put_new(&self, path: &Path, payload: PutPayload) -> io::Result<()> {
         if self.has_conditions.load(Relaxed) {
             match self.put(path, &payload, PutMode::Create).await {
@@ -205,20 +212,22 @@ impl Requests {
     }
 }
 
-/// An object that is sent one part at a time. One that fits into a part takes one request.
+/// An upload to a bucket that sends the object one part at a time. An object that fits into one part is sent in a
+/// single request.
 struct PartsUpload {
     requests: Arc<Requests>,
     executor: Arc<Executor>,
     path: Path,
-    /// The next part, and its length.
+    /// The buffered chunks that will form the next part of the upload. `bytes` is their total length.
     pieces: Vec<Bytes>,
     bytes: usize,
-    /// None until the first part is full, and while a call has it.
+    /// The multipart upload that was started in the store. `None` until the first part is full, and while a request is
+    /// using it.
     begun: Option<Begun>,
 }
 
 impl PartsUpload {
-    /// Sends the next part, and completes the object after the `last`.
+    /// Sends the buffered data as the next part of the upload. If `last` is true, also completes the object.
     async fn send_part(&mut self, last: bool) -> io::Result<()> {
         let (part, bytes): (PutPayload, _) = (self.pieces.drain(..).collect(), self.bytes);
         let (requests, path, begun) = (Arc::clone(&self.requests), self.path.clone(), self.begun.take());
@@ -239,14 +248,14 @@ impl PartsUpload {
                 requests.send(bytes, parts.put_part(part)).await?;
             }
             if last {
-                // A store may join the parts before it responds.
+                // Allow extra time, because a store may join the parts before it responds.
                 requests.send(4 * PART_BYTES, parts.complete()).await?;
                 begun.parts = None;
             }
             Ok(Some(begun))
         };
         self.begun = self.executor.run(Box::pin(send)).await.inspect_err(|error| {
-            // The earlier parts are gone, so it is the member's next upload that tries the other way.
+            // The earlier parts are gone, so only the member's next upload can try the opposite checksum setting.
             if is_multipart && self.requests.may_be_checksum(error) {
                 self.requests.checksum_in_parts.store(!with_checksum, Relaxed);
             }
@@ -255,7 +264,7 @@ impl PartsUpload {
         Ok(())
     }
 
-    /// After a call that failed or was dropped, the bytes of a part are counted but gone.
+    /// Fails if an earlier write of this upload failed or was cancelled, which has lost the data of a part.
     fn check_whole(&self) -> io::Result<()> {
         if self.bytes == PART_BYTES { Err(io::Error::other("the upload has failed before")) } else { Ok(()) }
     }
@@ -293,9 +302,10 @@ impl Upload for PartsUpload {
     }
 }
 
-/// An upload that the store knows of. It is aborted if it is dropped, because a store bills for its parts.
+/// A multipart upload that has been started in the store. Dropping it aborts the upload, because stores charge for
+/// unfinished parts.
 struct Begun {
-    /// None once it is complete or aborted.
+    /// The `object_store` handle of the multipart upload; `None` once the upload is completed or aborted.
     parts: Option<Box<dyn MultipartUpload>>,
     executor: Arc<Executor>,
 }

@@ -1,7 +1,8 @@
-//! Makes the client of an object store from environment variables.
+//! Builds the `object_store` client for a bucket from environment variables, and classifies and redacts its errors. The
+//! bucket store sends its requests through this client.
 //!
-//! The `object_store` crate panics at its first request if a value is not fit for a URL or a header, so they are checked
-//! here.
+//! The `object_store` crate panics at its first request if a value is not valid in a URL or a header, so the values are
+//! checked here.
 
 use std::{
     error::Error,
@@ -33,14 +34,17 @@ use crate::{
     storage::{Disk as _, OpenMode, OsDisk, read_all},
 };
 
-/// Members and commands try again by themselves, so these only bridge a hiccup.
+/// The maximum number of times that the `object_store` crate retries a request. It only covers brief failures, because
+/// members and commands have their own retries.
 const RETRIES_MAX: usize = 3;
 const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Their values are documents, with line breaks.
+/// The name suffixes of the environment variables whose values are whole documents, and may therefore contain line
+/// breaks.
 const DOCUMENTS: [&str; 2] = ["SERVICE_ACCOUNT_KEY", "PROXY_CA_CERTIFICATE"];
 
-/// The variables for the address of the store itself.
+/// The environment variables that set the endpoint URL of the object store itself, as opposed to that of a credential
+/// service.
 const ENDPOINTS: [&str; 6] = [
     "AWS_ENDPOINT",
     "AWS_ENDPOINT_URL",
@@ -50,25 +54,27 @@ const ENDPOINTS: [&str; 6] = [
     "GOOGLE_BASE_URL",
 ];
 
-/// These become a part of a host name.
+/// The environment variables whose values become part of a host name, and may therefore contain only letters, digits,
+/// `-` and `_`.
 const LABELS: [&str; 3] = ["AWS_REGION", "AWS_DEFAULT_REGION", "AZURE_STORAGE_ACCOUNT_NAME"];
 
-/// What Azure's own tools call the crate's variables.
+/// Pairs of an environment variable that Azure's own tools use and the equivalent variable of the `object_store` crate.
 const ALIASES: [(&str, &str); 2] = [
     ("AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT_NAME"),
     ("AZURE_STORAGE_KEY", "AZURE_STORAGE_ACCOUNT_KEY"),
 ];
 
-/// Chooses the checksum header of writes to S3, which Object Lock requires.
+/// The environment variable that selects the checksum header for writes to S3. Object Lock requires such a header.
 const CHECKSUM: &str = "AWS_CHECKSUM_ALGORITHM";
 
-/// A bucket's client.
+/// The `object_store` client for one bucket, and the state needed to report its errors without secrets.
 pub(super) struct Client {
     pub store: Arc<dyn ObjectStore>,
-    /// For an S3 server that rejects the default checksum header. None if the operator has set [`CHECKSUM`].
+    /// A second client that sends no checksum header, for S3 servers that reject the default one. `None` for other
+    /// services, or if the operator has set [`CHECKSUM`].
     pub without_checksum: Option<Arc<dyn ObjectStore>>,
     redactor: Redactor,
-    /// Appended to errors: the credentials that are set and not used.
+    /// Text appended to error messages that names the credentials that are set but not used. Empty if there are none.
     note: String,
 }
 
@@ -92,14 +98,15 @@ impl Client {
         let mut without_checksum = None;
         if service == Service::S3 && variables.iter().all(|(name, _)| name != CHECKSUM) {
             without_checksum = Some(build(&variables)?);
-            // The signature needs this digest anyway.
+            // Default to SHA-256, because the request's signature needs that digest anyway.
             variables.push((CHECKSUM.into(), "sha256".into()));
         }
         variables.retain(|(name, value)| name != CHECKSUM || !value.eq_ignore_ascii_case("none"));
         Ok(Self { store: build(&variables)?, without_checksum, redactor, note })
     }
 
-    /// An error of the crate, as one that may be logged.
+    /// Converts an error of the `object_store` crate into an `io::Error` whose message has no secrets, and so may be
+    /// logged.
     pub fn error(&self, error: &object_store::Error) -> io::Error {
         let mut text = self.redactor.describe(error);
         let kind = kind(error, &text);
@@ -110,10 +117,11 @@ impl Client {
     }
 }
 
-/// Classifies an error, whose HTTP status the crate has only in its `text`.
+/// Maps an error of the `object_store` crate to an `ErrorKind`. The HTTP status is parsed from the error's `text`,
+/// because the crate exposes it nowhere else.
 ///
-/// Three kinds may pass: `ResourceBusy` for throttling, `NotConnected`, and `ConnectionAborted` for a broken response or
-/// an internal error of the server.
+/// Three kinds are transient: `ResourceBusy` for throttling, `NotConnected`, and `ConnectionAborted` for a broken
+/// response or an internal server error.
 fn kind(error: &object_store::Error, text: &str) -> ErrorKind {
     let has = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
     let status = text.split_once("status code: ").and_then(|(_, rest)| rest.get(..3)?.parse::<u16>().ok());
@@ -148,7 +156,8 @@ fn prefix(service: Service) -> &'static str {
     }
 }
 
-/// The service's variables, checked and sorted. Templates leave empty ones, and files leave a line break at the end.
+/// Returns the environment variables that configure `service`, validated and sorted. Empty values, which templates
+/// leave, are dropped, and whitespace such as a file's final line break is trimmed.
 fn variables(service: Service, environment: &Environment) -> Result<Vec<(String, String)>, String> {
     let mut variables = Vec::new();
     for (name, value) in environment {
@@ -174,7 +183,7 @@ fn is_used(service: Service, name: &str) -> bool {
     }
 }
 
-/// The crate's setting that a variable stands for.
+/// Returns the `object_store` configuration key for the environment variable `name`, if there is one.
 fn key<K: FromStr>(name: &str) -> Option<K> {
     name.to_ascii_lowercase().parse().ok()
 }
@@ -204,7 +213,7 @@ fn check(name: &str, value: &str) -> Result<(), &'static str> {
 }
 
 fn options(variables: &[(String, String)]) -> Result<ClientOptions, String> {
-    // An operator who writes `http://` means it.
+    // Allow plain HTTP if the operator has explicitly given an `http://` endpoint.
     let is_plain = variables
         .iter()
         .any(|(name, value)| ENDPOINTS.contains(&name.as_str()) && value.starts_with("http://"));
@@ -248,7 +257,7 @@ fn build(
         };
     }
     Ok(match service {
-        // Objects are deleted one by one, and not all stores have the request for many.
+        // Objects are deleted one by one, and not all stores support bulk deletes.
         Service::S3 => Arc::new(
             configured!(AmazonS3Builder::new().with_disable_bulk_delete(true))
                 .with_bucket_name(bucket)

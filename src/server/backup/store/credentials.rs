@@ -1,6 +1,7 @@
-//! Names the credentials that the providers' own tools would use, and the `object_store` crate does not.
+//! Detects credentials that the cloud providers' own tools would use but the `object_store` crate ignores, so that
+//! members and commands can warn about them.
 //!
-//! They are no reason to refuse a start: other credentials, such as the machine's identity, may work.
+//! Such credentials do not prevent a start, because others, such as the machine's identity, may work.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -11,13 +12,15 @@ use crate::{
     storage::{Disk as _, OpenMode, OsDisk, read_all},
 };
 
-/// A process's variables by name.
+/// A process's environment variables, as a map from name to value.
 pub(super) type Environment = BTreeMap<String, String>;
 
 struct Provider {
-    /// Variables that are never read.
+    /// The environment variables that the provider's own tools use for credentials, but the `object_store` crate never
+    /// reads.
     unsupported: &'static [&'static str],
-    /// Sources of credentials in the crate's order, each a variable and those that it needs. The first complete one counts.
+    /// The sources of credentials, in the order in which the `object_store` crate tries them. Each is an environment
+    /// variable followed by the others that it requires. The first source whose variables are all set is used.
     sources: &'static [&'static [&'static str]],
     advice: &'static str,
 }
@@ -91,7 +94,8 @@ const AZURE: Provider = Provider {
     advice: "set AZURE_STORAGE_ACCOUNT with AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN",
 };
 
-/// A message on the credentials in `environment` that have no effect, if there are any. It quotes no secret.
+/// Returns a warning that lists the credentials in `environment` that have no effect for `service`, or `None` if there
+/// are none. The message contains no secrets.
 pub(super) fn unused(service: Service, environment: &Environment) -> Option<String> {
     let value = |name: &str| {
         let values = environment.iter().filter(|(other, _)| is_same_setting(name, other));
@@ -132,13 +136,14 @@ pub(super) fn unused(service: Service, environment: &Environment) -> Option<Stri
     (!notes.is_empty()).then(|| format!("{}; {outcome}", notes.join("; ")))
 }
 
-/// Most of Azure's settings have several names.
+/// Returns whether two environment variables configure the same setting. Most of Azure's settings have several names.
 fn is_same_setting(name: &str, other: &str) -> bool {
     let key = |name: &str| name.to_ascii_lowercase().parse::<AzureConfigKey>().ok();
     name == other || (other.starts_with("AZURE_") && key(name).is_some() && key(name) == key(other))
 }
 
-/// Describes the credentials file at `path` if the crate can't use its type, such as `external_account`.
+/// Returns a description of the Google credentials file at `path` if the `object_store` crate does not support its
+/// type, such as `external_account`.
 fn unsupported_google_type(path: &str) -> Option<String> {
     let json = read_all(&OsDisk.open(Path::new(path), OpenMode::Read).ok()?).ok()?;
     match serde_json::from_slice::<serde_json::Value>(&json).ok()?["type"].as_str()? {

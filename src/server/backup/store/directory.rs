@@ -1,6 +1,8 @@
-//! An archive in a directory, which several members may share. An object is a file that got its name when it was durable.
+//! Implements `ArchiveStore` for a directory, which several members may share. Each object is a file that is renamed to
+//! its final name only once it is durable.
 //!
-//! The `object_store` crate has such a store, too. But its files are not private, and its listings have no order.
+//! The `object_store` crate has a directory store too, but its files are readable by other users, and its listings are
+//! unordered.
 #![allow(clippy::disallowed_methods, reason = "it works on files of production only")]
 
 use std::{
@@ -22,22 +24,24 @@ use crate::{
     storage::{Disk as _, DiskFile as _, OpenMode, OsDisk, StagedFile, read_all},
 };
 
-/// What an archive leaves free on a disk that the member uses, too: for its WAL and for compactions of its backend.
+/// The bytes that an archive leaves free on a disk that it shares with the member, for the member's WAL and backend
+/// compactions.
 const RESERVE_BYTES: u64 = 1 << 30;
 
-/// An upload syncs after this many bytes, so that no sync is long.
+/// The number of bytes after which a file that is being written is synced, so that no single sync takes long.
 const UNSYNCED_MAX: usize = 4 << 20;
 
-/// An unfinished file that nobody has written to for this long was left by a crash.
+/// How long a temporary file must be unmodified before it counts as left over from a crash, and is removed.
 const STALE_AFTER: Duration = Duration::from_secs(3600);
 
-/// How many directories the name of an object has at most. Deeper ones are not listed.
+/// The maximum number of directory levels in an object's name. Listings do not descend further.
 const DEPTH_MAX: usize = 3;
 
 pub(super) struct Directory {
     root: PathBuf,
     mount: Arc<Mount>,
-    /// The member's own directories, `member` first.
+    /// The member's own directories, with the `member` directory first. The archive leaves free space on their disks.
+    /// Empty when a command opened the store.
     guarded: Arc<[PathBuf]>,
     executor: Arc<Executor>,
 }
@@ -52,7 +56,8 @@ impl Directory {
         }
     }
 
-    /// Runs `work` with the path of `name`.
+    /// Runs `work` on a blocking thread with the file path of the object `name`, and checks before and afterwards that
+    /// the archive is still mounted. `bytes` is the size of the transfer, which extends the timeout.
     fn at<T: Send + 'static>(
         &self,
         name: &str,
@@ -133,20 +138,22 @@ fn absent_is_none<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// The name that a [`StagedFile`] called `name` was to get; None for other files.
+/// If `name` is the temporary name of a [`StagedFile`], returns the final name that the file was to get. Returns `None`
+/// for other files.
 fn final_name(name: &str) -> Option<&str> {
     let (writer, rest) = name.strip_prefix("tmp")?.split_once('.')?;
     writer.parse::<u64>().is_ok().then_some(rest)
 }
 
-/// Whether `path` ends with the name of an archive's object.
+/// Returns whether `path` ends with a valid name of an archive object.
 fn is_object(path: &Path) -> bool {
     path.ancestors()
         .filter_map(|root| path.strip_prefix(root).ok()?.to_str())
         .any(|name| Object::parse(name, 0).is_some() || Fact::of_name(name).is_some())
 }
 
-/// Removes what crashes have left in `dir`. What can't be removed now is tried again with the next call.
+/// Removes stale temporary files that crashed writers have left in `dir`. Errors are ignored, because the next call
+/// tries again.
 fn remove_stale(dir: &Path) {
     let is_unfinished = |name: &&String| final_name(name).is_some_and(|name| is_object(&dir.join(name)));
     for name in OsDisk.list(dir).iter().flatten().filter(is_unfinished) {
@@ -158,7 +165,7 @@ fn remove_stale(dir: &Path) {
     }
 }
 
-/// A listing that is being made.
+/// The state of a recursive directory listing: it collects up to `limit` objects whose names sort after `after`.
 struct Listing {
     after: String,
     limit: usize,
@@ -166,13 +173,14 @@ struct Listing {
 }
 
 impl Listing {
-    /// Adds the objects below `dir`, whose names begin with `prefix`. Another member may remove any of them meanwhile.
+    /// Adds the objects below `dir`, whose object names begin with `prefix`, to the listing in sorted order. Files that
+    /// another member removes meanwhile are skipped.
     fn visit(&mut self, dir: &Path, prefix: &str) -> io::Result<()> {
         let mut entries = Vec::new();
         for entry in absent_is_none(fs::read_dir(dir))?.into_iter().flatten() {
             let entry = entry?;
             let Ok(name) = entry.file_name().into_string() else { continue };
-            // File servers have such directories as `.snapshot`.
+            // Skip hidden directories, such as the `.snapshot` of a file server.
             if name.starts_with('.')
                 || final_name(&name).is_some()
                 || !foreign::is_in_archive(&format!("{prefix}{name}/"))
@@ -196,7 +204,7 @@ impl Listing {
                     }
                 }
             } else if name > self.after
-                // A broken link fails its own read, and not the listing.
+                // A broken symlink is still listed, so that it fails its own read instead of the whole listing.
                 && let Some(found) = absent_is_none(path.metadata().or_else(|_| path.symlink_metadata()))?
             {
                 self.found.push(Listed { name, bytes: found.len() });
@@ -206,11 +214,12 @@ impl Listing {
     }
 }
 
-/// An object that is being written. If it is dropped, its file is removed.
+/// The temporary file of an object that is being written. Dropping it before `finish` removes the file.
 struct NewFile {
     file: StagedFile<OsDisk>,
     path: PathBuf,
-    /// Its directory, if that is on one of the member's disks.
+    /// The object's directory, if that is on a disk that the member uses too. Each write then checks the free space
+    /// there.
     shared_disk: Option<PathBuf>,
     unsynced: usize,
 }
@@ -218,7 +227,8 @@ struct NewFile {
 impl NewFile {
     fn create(path: &Path, guarded: &[PathBuf]) -> io::Result<Self> {
         let (dir, name) = path.parent().zip(path.file_name()).ok_or(ErrorKind::InvalidFilename)?;
-        // A file in the way of a directory must not pass for the object.
+        // If a file is in the way of a directory, don't report `AlreadyExists`: callers would take the object for
+        // written.
         OsDisk.create_dir_all(dir).map_err(|error| match error.kind() {
             ErrorKind::AlreadyExists => ErrorKind::NotADirectory.into(),
             _ => error,
@@ -246,8 +256,9 @@ impl NewFile {
         Ok(())
     }
 
-    /// Not all network file systems can rename without replacing. Objects of the same name have the same contents, so
-    /// nothing is lost if two members get past the check at once.
+    /// Syncs the file and renames it to the object's name, or fails with `AlreadyExists`. The check is not atomic,
+    /// because not all network file systems can rename without replacing. Objects of the same name have the same
+    /// contents, so nothing is lost if two members pass the check at once.
     fn finish(mut self) -> io::Result<()> {
         self.file.sync()?;
         if OsDisk.exists(&self.path)? {
@@ -258,13 +269,15 @@ impl NewFile {
 }
 
 struct FileUpload {
-    /// None while a call has it, and after one has failed or was dropped.
+    /// The file that is being written. `None` while an operation is using it, and after an operation has failed or was
+    /// cancelled.
     file: Option<NewFile>,
     executor: Arc<Executor>,
 }
 
 impl FileUpload {
-    /// Passes the file to `work`.
+    /// Moves the upload's file to a blocking thread, and runs `work` on it there. `bytes` is the amount to write, which
+    /// extends the timeout.
     fn with_file<T: Send + 'static>(
         &mut self,
         bytes: usize,
@@ -298,7 +311,7 @@ impl Upload for FileUpload {
 }
 
 impl Drop for FileUpload {
-    /// Removing the file may block.
+    /// Removes the unfinished file on a blocking thread, because the removal may hang.
     fn drop(&mut self) {
         if let Some(file) = self.file.take() {
             self.executor.runtime().spawn_blocking(move || drop(file));

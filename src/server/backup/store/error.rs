@@ -1,8 +1,10 @@
-//! The errors of a store.
+//! The error type that marks an `io::Error` as coming from an archive store. Commands use it to choose a different exit
+//! code for a store failure than for a local one.
 
 use std::io;
 
-/// The content of each [`io::Error`] of a store, by which it is told from an error of a local file.
+/// The payload of every [`io::Error`] that a directory or bucket store returns. Callers check for it to distinguish a
+/// store failure from an error on a local file.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 #[cfg_attr(not(feature = "object-store"), allow(dead_code))]

@@ -1,4 +1,5 @@
-//! The threads of a store. Signing, TLS and a file system that hangs stay away from those that serve clients.
+//! The private tokio runtime on which the directory and bucket stores do their I/O, with timeouts. It keeps request
+//! signing, TLS and a hanging file system off the threads that serve clients.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -11,18 +12,20 @@ use tokio::{
 use super::error::StoreError;
 use crate::{archive::Call, go};
 
-/// How long a store may take to respond, or to send the next bytes of a response.
+/// How long an archive store may take to respond to a request, or to send the next bytes of a response.
 const RESPONSE_MAX: Duration = Duration::from_secs(30);
 
-/// A request gets a second more for each this many bytes that it carries.
+/// The slowest transfer rate that timeouts allow for: a request's timeout grows by one second for each this many bytes
+/// that it carries.
 const BYTES_PER_SECOND_MIN: usize = 128 << 10;
 
-/// How many calls may block at a time. Those that hang stay among them, so they can't pile up.
+/// The maximum number of concurrent blocking file operations. An operation that hangs keeps its slot after its timeout,
+/// so hung threads can't pile up.
 const BLOCKING_MAX: usize = 4;
 
-/// A runtime that does not wait for its tasks when it is dropped.
+/// The private tokio runtime of an archive store. Dropping it does not wait for its tasks, which may hang.
 pub(super) struct Executor {
-    /// None only while it is dropped.
+    /// The tokio runtime; `None` only while the executor is being dropped.
     runtime: Option<Runtime>,
     blocking: Arc<Semaphore>,
 }
@@ -41,7 +44,8 @@ impl Executor {
         self.runtime.as_ref().expect("the store's runtime was shut down")
     }
 
-    /// Runs `call` when the result is first polled, and cancels it when the result is dropped.
+    /// Returns a future that runs `call` on the store's runtime. The call starts when that future is first polled, and
+    /// is cancelled when it is dropped.
     pub fn run<T: Send + 'static>(self: &Arc<Self>, call: Call<'static, T>) -> Call<'static, T> {
         let executor = Arc::clone(self);
         Box::pin(async move {
@@ -51,7 +55,7 @@ impl Executor {
         })
     }
 
-    /// Runs `work`, which writes `bytes`, on a thread that may block.
+    /// Runs `work` on a thread that may block, with a timeout that allows for transferring `bytes`.
     pub fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         bytes: usize,
@@ -77,7 +81,8 @@ impl Drop for Executor {
     }
 }
 
-/// Gives up on a request of `bytes` that takes too long.
+/// Awaits `request` with a timeout that grows with `bytes`, the size of its payload. Fails with `TimedOut` when the
+/// timeout expires.
 pub(super) async fn in_time<T>(bytes: usize, request: impl Future<Output = T>) -> io::Result<T> {
     let limit = RESPONSE_MAX + Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64);
     tokio::time::timeout(limit, request).await.map_err(|_| {

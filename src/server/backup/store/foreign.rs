@@ -1,7 +1,8 @@
-//! Keeps the objects of other programs out of listings.
+//! Keeps the objects of other programs out of an archive's listings, so that the archive can share a bucket or a
+//! directory with them.
 //!
-//! The `object_store` crate fails a whole listing for one key such as `a//b`, and takes the folder marker `a/` for the
-//! object `a`. It has no option for that, so such keys are replaced before it parses the response.
+//! The `object_store` crate fails a whole listing because of one key such as `a//b`, and mistakes the folder marker
+//! `a/` for an object `a`. It has no option to change that, so such keys are replaced before it parses the response.
 
 use futures_util::future::BoxFuture;
 use object_store::{
@@ -15,14 +16,16 @@ use object_store::{
 
 use crate::archive::{TIMELINES, TimelineId};
 
-/// Whether `name` is below a directory of the archive.
+/// Returns whether the object `name` is below one of the archive's top-level directories: `timelines/`, or that of a
+/// timeline.
 pub(super) fn is_in_archive(name: &str) -> bool {
     let Some((top, _)) = name.split_once('/') else { return false };
     let is_month = |id: TimelineId| id.number >= 1970 && id.cluster.0 <= 0x12;
     top == TIMELINES || top.parse().is_ok_and(|id: TimelineId| id.to_string() == top && !is_month(id))
 }
 
-/// Whether members write to `dir`, which is in the archive and ends with a slash.
+/// Returns whether `dir` is one of the directories to which members write. `dir` must be inside the archive, and end
+/// with a slash.
 pub(super) fn is_written(dir: &str) -> bool {
     match dir.split_terminator('/').collect::<Vec<_>>()[..] {
         [_] | [_, "about" | "deltas" | "snapshots"] => true,
@@ -31,7 +34,8 @@ pub(super) fn is_written(dir: &str) -> bool {
     }
 }
 
-/// A later name than the foreign `name`, with nothing of the archive between them.
+/// Given the `name` of another program's object, returns a later name to which a listing can skip without missing any
+/// archive object. Returns `None` if there is none.
 pub(super) fn skip_from(name: &str) -> Option<String> {
     // The archive's names begin with a digit or with `timelines/`.
     let later = match name.bytes().next()? {
@@ -42,7 +46,8 @@ pub(super) fn skip_from(name: &str) -> Option<String> {
     (*later > *name).then_some(later)
 }
 
-/// Makes HTTP clients that replace the odd keys in listings.
+/// An HTTP connector for the `object_store` crate. Its clients rewrite listing responses, to replace the keys that the
+/// crate would reject or misread.
 #[derive(Debug)]
 pub(super) struct Connector;
 
@@ -73,7 +78,7 @@ impl HttpService for KeyFilter {
             };
             let (head, body) = response.into_parts();
             let xml = replace_odd_keys(&String::from_utf8_lossy(&body.bytes().await?), element, depth);
-            // The crate would take either for the end of the listing.
+            // The crate would mistake either response for the end of the listing.
             if xml.contains("<Error>")
                 || (xml.contains("<IsTruncated>true") && !xml.contains("<NextContinuationToken>"))
             {
@@ -84,8 +89,9 @@ impl HttpService for KeyFilter {
     }
 }
 
-/// Replaces each odd key by `-`; a page without keys would look like a stall. The first `depth` segments of a key are
-/// the listing's prefix, which may have XML escapes.
+/// Replaces with `-` each key in an XML listing that the `object_store` crate would reject or misread. Keys are not
+/// dropped, because a page without keys would look like a stall. `element` is the XML tag of a key. The first `depth`
+/// segments of a key are the listing's prefix, and are not checked because they may have XML escapes.
 fn replace_odd_keys(xml: &str, element: &str, depth: usize) -> String {
     let (open, close) = (format!("<{element}"), format!("</{element}>"));
     let replace = |piece: &str| {

@@ -1,5 +1,5 @@
-//! The stores that keep an [archive](crate::archive) in production: a directory, or a bucket of S3, Google Cloud Storage
-//! or Azure.
+//! The production implementations of `ArchiveStore`, which hold an [archive](crate::archive) in a directory or in a
+//! bucket of S3, Google Cloud Storage or Azure. Members and commands open them from an archive URL.
 
 #[cfg(feature = "object-store")]
 mod bucket;
@@ -35,7 +35,7 @@ use crate::{
 };
 pub(crate) use error::StoreError;
 
-/// Opens the archive of `--backup-url`, if that is given.
+/// Opens the archive that `--backup-url` names, for a member to write to. Returns `None` if the flag is not set.
 pub(crate) fn of_member(config: &Config, extensions: &Extensions) -> Result<Option<Archive>, Fault> {
     let Some(url) = &extensions.backup_url else { return Ok(None) };
     let Paths { member, wal, .. } = Paths::new(&config.data_dir, config.wal_dir.as_deref());
@@ -44,7 +44,8 @@ pub(crate) fn of_member(config: &Config, extensions: &Extensions) -> Result<Opti
     Ok(Some(Archive::new(store, extensions.backup)))
 }
 
-/// Opens a store for a command, whose reads outlast an outage. `warn` gets the messages for the operator.
+/// Opens an archive store for a command-line tool, with reads that are retried through an outage. Warnings for the
+/// operator are passed to `warn`.
 #[cfg(feature = "cli")]
 pub(crate) fn of_command(url: &ArchiveUrl, warn: fn(&str)) -> Result<Arc<dyn ArchiveStore>, String> {
     let store = open(url, Vec::new())?;
@@ -54,7 +55,8 @@ pub(crate) fn of_command(url: &ArchiveUrl, warn: fn(&str)) -> Result<Arc<dyn Arc
     Ok(store)
 }
 
-/// Logs the settings of the archive, if there is one.
+/// Logs the settings of the continuous backup, and warns about credentials that have no effect. Does nothing without
+/// `--backup-url`.
 pub(crate) fn log_settings(extensions: &Extensions) {
     let Some(Ok(url)) = extensions.backup_url.as_deref().map(ArchiveUrl::parse) else { return };
     tracing::info!(
@@ -84,8 +86,9 @@ fn environment() -> credentials::Environment {
         .collect()
 }
 
-/// Opens a store, with the credentials in this process's environment. It sends no request and creates nothing, so it
-/// succeeds while the store is away. A directory leaves room on the disks of the directories in `guarded`.
+/// Opens the archive store at `url`, with the credentials in this process's environment. It sends no request and
+/// creates nothing, so it succeeds even while the store is unavailable. A directory store leaves free space on any disk
+/// that it shares with a directory in `guarded`.
 #[cfg(feature = "object-store")]
 pub(crate) fn open(url: &ArchiveUrl, guarded: Vec<PathBuf>) -> Result<Arc<dyn ArchiveStore>, String> {
     let executor =

@@ -1,6 +1,7 @@
-//! Notices that the file system of a directory was unmounted, which leaves an empty directory that can be written.
+//! Detects that the file system of an archive directory was unmounted. That leaves an empty, writable directory, in
+//! which the directory store would otherwise continue the backup on the wrong disk.
 //!
-//! It remembers the mount point, and not the device, whose number may change with each mount.
+//! It remembers the mount point instead of the device, whose number may change with each mount.
 
 use std::{
     io::{self, ErrorKind},
@@ -13,13 +14,14 @@ use crate::{
     sync::{Mutex, lock},
 };
 
-/// A member's file with two lines, the archive's directory and its mount point: a mount is most often lost in a reboot.
+/// The file in the member directory that records the archive's directory and its mount point, on two lines. It is kept
+/// on disk because a mount is most often lost in a reboot.
 const NOTE: &str = "kontiki-archive-mount";
 
 pub(super) struct Mount {
-    /// The mount point that the directory had at the last check.
+    /// The mount point of the archive's directory at the last check.
     point: Mutex<PathBuf>,
-    /// Where the [`NOTE`] is kept; None for a command.
+    /// The member directory, in which the [`NOTE`] file is kept. `None` when a command opened the store.
     member: Option<PathBuf>,
 }
 
@@ -33,7 +35,8 @@ impl Mount {
         Self { point: Mutex::new(member.as_ref().and_then(noted).unwrap_or_else(|| "/".into())), member }
     }
 
-    /// Fails if `dir` is no longer below its mount point. A mount that appears further down takes that one's place.
+    /// Fails if `dir` is no longer on or below its remembered mount point. If another file system was mounted further
+    /// down, that mount point is remembered instead.
     pub fn check(&self, dir: &Path) -> io::Result<()> {
         // The call that follows reports why the directory can't be reached.
         let Ok(current) = mount_point(dir) else { return Ok(()) };
@@ -55,7 +58,7 @@ impl Mount {
     }
 }
 
-/// The mount point of the file system on which `dir` is, or would be created.
+/// Returns the mount point of the file system on which `dir` is, or would be created.
 fn mount_point(dir: &Path) -> io::Result<PathBuf> {
     let dir = std::path::absolute(dir)?;
     let mut found = dir.ancestors().map(|dir| dir.join(".").canonicalize());
@@ -71,7 +74,8 @@ fn mount_point(dir: &Path) -> io::Result<PathBuf> {
     Ok(point)
 }
 
-/// The device stands in before Linux 5.8; it does not show a bind mount within one file system.
+/// Returns an id for the mount that contains `path`. Before Linux 5.8 it falls back to the device number, which does
+/// not reveal a bind mount within one file system.
 fn mount_id(path: &Path) -> io::Result<u64> {
     #[cfg(target_os = "linux")]
     {

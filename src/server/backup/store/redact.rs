@@ -1,25 +1,27 @@
-//! Turns the errors of an object store's client into one line without secrets.
+//! Turns the errors of an object store's client into one line without secrets, so that they can be logged.
 //!
-//! They quote the request's URL, which may be signed, and the response. S3's response to a wrong signature repeats the
-//! request's headers, with the session token.
+//! The errors quote the request's URL, which may be signed, and the response. S3's response to a wrong signature
+//! repeats the request's headers, including the session token.
 
 use std::error::Error;
 
 use crate::server::net::explanation;
 
-/// What a message has in place of a secret, as in the server's log.
+/// The text that replaces a secret in an error message, as elsewhere in the server's log.
 const HIDDEN: &str = "xxxxx";
 
-/// A proxy may respond with a whole page.
+/// The maximum length of an error message, in characters. Without a limit, it could quote a whole HTML page from a
+/// proxy.
 const CHARS_MAX: usize = 600;
 
-/// A variable is a secret if its name has one of these.
+/// An environment variable's value is treated as a secret if its name contains one of these words.
 const SECRET_WORDS: [&str; 3] = ["KEY", "SECRET", "TOKEN"];
 
-/// Shorter values are no secrets, and hiding them would garble the rest: `AWS_SSE_BUCKET_KEY_ENABLED=true`.
+/// The minimum length of a value that is treated as a secret. Hiding shorter values, as in
+/// `AWS_SSE_BUCKET_KEY_ENABLED=true`, would garble the rest of a message.
 const SECRET_CHARS_MIN: usize = 6;
 
-/// Knows the secrets that a store was configured with.
+/// Removes the secrets that an object store was configured with from its error messages.
 pub(super) struct Redactor {
     secrets: Vec<String>,
 }
@@ -33,12 +35,12 @@ impl Redactor {
         };
         let mut secrets: Vec<_> =
             variables.iter().filter(is_secret).map(|(_, value)| value.clone()).collect();
-        // One may be a part of another.
+        // Replace the longest first, because one secret may contain another.
         secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         Self { secrets }
     }
 
-    /// The error with its first cause, which the client leaves out.
+    /// Formats `error` as one line without secrets. Appends its root cause, which the client's own message omits.
     pub fn describe(&self, error: &(dyn Error + 'static)) -> String {
         let mut text = error.to_string();
         let first = std::iter::successors(Some(error), |&error| error.source()).last();
@@ -57,7 +59,7 @@ impl Redactor {
     }
 }
 
-/// Of an error response in XML, keeps the code and the message.
+/// If `text` contains an XML error response, reduces that response to its code and its message.
 fn without_details(text: &str) -> String {
     let element =
         |name: &str| Some(text.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0);
@@ -70,7 +72,8 @@ fn without_details(text: &str) -> String {
     }
 }
 
-/// If the word has a URL, leaves out its user, password and query.
+/// Returns `word` with the user and password of its URL hidden, and the query removed. A word without a URL is returned
+/// unchanged.
 fn bare_url(word: &str) -> String {
     let Some((scheme, rest)) = word.split_once("://") else { return word.to_owned() };
     let rest = rest.split('?').next().unwrap_or_default();

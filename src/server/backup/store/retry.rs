@@ -1,5 +1,8 @@
-//! Makes a command wait for a store that throttles or fails for a while: a restore has thousands of reads, and can't be
-//! resumed. The retries of the `object_store` crate are silent, and as long for a wrong endpoint as for a busy store.
+//! Wraps an archive store for the command-line tools, so that reads are retried while the store throttles or fails for
+//! a while. A restore makes thousands of reads, and can't be resumed.
+//!
+//! The retries of the `object_store` crate don't suffice: they are silent, and last as long for a wrong endpoint as for
+//! a busy store.
 
 use std::{
     io::{self, ErrorKind},
@@ -18,29 +21,32 @@ use crate::{
     sync::{Mutex, lock},
 };
 
-/// How long a read is retried.
+/// The longest time for which a command retries one read from an archive store.
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
-/// How long broken responses are retried while the endpoint may be wrong.
+/// How long a read is retried after broken responses if the store has never responded, so that the endpoint may simply
+/// be wrong.
 const FIRST_RETRY_MAX: Duration = Duration::from_secs(10);
 
-/// How long broken responses are retried while listings work: the fault is then the object's.
+/// How long a read is retried after broken responses while listings succeed, which suggests that the problem is with
+/// that one object.
 const OBJECT_RETRY_MAX: Duration = Duration::from_secs(45);
 
 const BACKOFF: Range<Duration> = Duration::from_millis(200)..Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(15);
 
-/// What earlier reads have shown of the store.
+/// The availability of an archive store as observed in earlier reads. It determines how long a failed read is retried.
 #[derive(Clone, Copy)]
 pub(super) enum Health {
     Unknown,
     Responded,
-    /// A read has used up [`RETRY_MAX`]. A restore that goes through the older snapshots must not wait again for each.
+    /// A read has failed for all of [`RETRY_MAX`]. Further reads are not retried, so that a restore that falls back to
+    /// older snapshots does not wait again for each.
     Down,
 }
 
 impl Health {
-    /// How long a read that fails with `kind` is retried.
+    /// Returns how long a read that fails with `kind` is retried, or `None` if it is not retried.
     pub fn retry_time(self, kind: ErrorKind) -> Option<Duration> {
         use ErrorKind::{ConnectionAborted, NotConnected, ResourceBusy, TimedOut};
         match (self, kind) {
@@ -52,7 +58,7 @@ impl Health {
     }
 }
 
-/// A store whose reads are retried.
+/// A wrapper around an archive store that retries failed reads and listings with backoff. Writes are not retried.
 pub(super) struct Retrying {
     store: Arc<dyn ArchiveStore>,
     warn: fn(&str),

@@ -1,4 +1,5 @@
-//! The stores beside the one in memory, and the client against a mock on loopback.
+//! Tests the directory and bucket stores. Their behaviour is compared with that of `MemStore`, and the bucket client
+//! runs against a mock HTTP server on the loopback interface.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "real files")]
 
 use std::{
@@ -40,7 +41,8 @@ fn client(service: Service, variables: &[(&str, &str)]) -> Result<Client, String
     Client::new(service, "bucket", &environment(variables))
 }
 
-/// With static credentials, so that no metadata service is asked.
+/// Creates an S3 client for `endpoint`, with the additional environment variables in `more`. Its credentials are
+/// static, so that it contacts no metadata service.
 fn s3(endpoint: &str, more: &[(&str, &str)]) -> Result<Client, String> {
     let usual = [
         ("AWS_ENDPOINT_URL", endpoint),
@@ -54,7 +56,8 @@ fn bucket(client: Client) -> Bucket {
     Bucket::new(client, "some prefix", Executor::start().unwrap())
 }
 
-/// Serves what `respond` says. Returns its URL, and each request's method and query.
+/// Starts a mock HTTP server that answers each request with the status and body from `respond`. Returns its URL, and a
+/// channel with the method and query of each request.
 async fn mock<B: Into<Body> + Send + 'static>(
     respond: fn(&Request) -> (u16, B),
 ) -> (String, mpsc::UnboundedReceiver<String>) {
@@ -348,7 +351,7 @@ async fn odd_keys_do_not_fail_a_listing() {
     }
 }
 
-/// An object in a listing of S3.
+/// Returns the XML element for the object `prefix/name` in an S3 listing.
 fn row(prefix: &str, name: &str) -> String {
     format!(
         "<Contents><Key>{prefix}/{name}</Key><Size>1</Size><LastModified>2026-03-01T00:00:00Z</LastModified></Contents>"
@@ -387,7 +390,8 @@ async fn foreign_directories_are_not_entered() {
     assert_eq!(names(&store).await, ["0001-a/about/b", "0001-a/loop"]);
 }
 
-/// A link to another file system stands in for a mount, which needs root.
+/// Checks that a directory store fails while its mount is lost. A symlink to another file system simulates the mount,
+/// because a real one needs root.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_lost_mount_fails_until_it_is_back() {

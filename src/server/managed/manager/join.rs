@@ -1,4 +1,5 @@
-//! Runs the decisions of a process without data, until it may bootstrap a cluster or join one. [`Newcomer`] has the rules.
+//! The part of the `Manager` for a process without data: it probes the peers until the process may bootstrap a cluster
+//! or join one. [`Newcomer`] makes the decisions.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +10,12 @@ use crate::{
 };
 
 impl<R: Runtime, T: Transport> Manager<R, T> {
-    /// Waits until this process, which has no data, may bootstrap a cluster or has been added to one.
+    /// Probes the peers until this process, which has no data, may bootstrap a cluster or has been added to one.
+    /// Returns how the server is to start.
     pub async fn wait_for_cluster(&self) -> Start {
         let began = self.now();
-        // A process that has run a member is probed even after it has stopped calling. Its silence then prevents a bootstrap.
+        // Keep probing any process that has reported an established cluster: if it then falls silent, that prevents a
+        // bootstrap.
         let (mut reports, mut with_data) = (Reports::new(), BTreeSet::new());
         loop {
             if let Some(request) = self.requests.next_force() {
@@ -28,7 +31,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             with_data.extend(running.map(|(urls, _)| urls.clone()));
             let decision = {
                 let mut state = self.state();
-                // Whoever called during this round is unreachable until it has been probed.
+                // A process that contacted this one during the round counts as unreachable until it has been probed.
                 for urls in state.callers.keys() {
                     reports.entry(urls.clone()).or_default();
                 }
@@ -72,7 +75,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         start
     }
 
-    /// Sends a request to the client API, and returns what this process waits for then.
+    /// Sends a membership change to the client API of the voters in `reports`. Returns a message that says what this
+    /// process is now waiting for.
     async fn request(&self, reports: &Reports, request: ClientRequest) -> String {
         let voters = reports.values().flat_map(|report| match report {
             Some(Report::Running(running)) => running.members.as_slice(),

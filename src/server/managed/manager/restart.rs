@@ -1,6 +1,7 @@
-//! Decides whether a member with data starts as usual, forces a new cluster, or waits. [`Survivor`] has the rules.
+//! The part of the `Manager` for a member with data: it determines whether the member starts normally, forces a new
+//! cluster, or waits. [`Survivor`] makes the decisions.
 //!
-//! The member waits, and does not exit, because an operator can run a command only in a pod that runs.
+//! The member waits instead of exiting, because an operator can run a command only in a running pod.
 
 use std::collections::BTreeSet;
 
@@ -21,13 +22,15 @@ use crate::{
     types::{Index, NodeId},
 };
 
-/// The members that a failed force has removed may have gone on since. So only another force, which asks them first, may finish it.
+/// The message for a member whose forced start removed the other members but did not finish. Those members may have
+/// continued since, so only another force, which probes them first, may finish it.
 const HALF_FORCED: &str = "an earlier forced start removed the other members, and did not finish. Run `kontiki utl \
      force-new-cluster` again. If it refuses because the others have a quorum, delete this member's volume, and it joins them";
 
 impl<R: Runtime, T: Transport> Manager<R, T> {
-    /// Call this before each restart, and answer probes meanwhile. Waits until the member may start, and returns whether it forces
-    /// a new cluster. It `is_asked` to by the flag, or by the result of [`Self::prepare`].
+    /// Waits until a member with data may start, and returns whether it is to force a new cluster. Call it before each
+    /// restart, and answer probes meanwhile. `is_asked` is true if `--force-new-cluster` or the result of
+    /// [`Self::prepare`] requests a force.
     pub(crate) async fn wait_for_restart(&self, is_asked: bool) -> Result<bool, Fault> {
         let (own, logged) = self.read_members();
         self.state().stored_last = Some(LogId { term: own.last.0, index: own.last.1 });
@@ -49,7 +52,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                 Some(request) => match self.objection(&own).await {
                     Some(why) => {
                         self.requests.refuse(request, &why);
-                        // A command reports its refusal, and leaves the member as it was.
+                        // A command shows the rejection to the operator itself, so it does not block the start.
                         refusal = (request == Request::Alias).then_some(why).or(refusal);
                     }
                     None if request == Request::Force && self.requests.command() != Some(request) => {}
@@ -79,8 +82,9 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         Ok(forces)
     }
 
-    /// The member as its backend and WAL describe it, and the members after all changes in the WAL, which may end between a force's
-    /// removals and their commit index. What is wrong with an unreadable WAL is for the server to say.
+    /// Reads the member's stored state from its backend and WAL. Also returns the member ids after all changes in the
+    /// WAL, even uncommitted ones, because the WAL may end between a force's removals and their commit index. Read
+    /// errors are left for the server to report.
     fn read_members(&self) -> (Survivor, BTreeSet<NodeId>) {
         let (disk, paths) = (self.runtime.disk(), &self.files.paths);
         let (id, cluster) =
@@ -97,7 +101,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         (Survivor { id, cluster, members, removed, last: (last.term, last.index), needs_repair }, logged)
     }
 
-    /// Probes the listed and the stored members, and then those that only they know.
+    /// Probes the members in `--initial-cluster` and in the stored membership, and then any further members that their
+    /// reports name.
     async fn probe_members(&self, own: &Survivor) -> Reports {
         let listed = self.list.values().filter(|urls| **urls != self.peer_urls).cloned();
         let mut reports = self.probe_all(listed.chain(own.targets(&Reports::new())).collect(), own.id).await;
@@ -108,7 +113,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         reports
     }
 
-    /// None if the directory is etcd's, too.
+    /// Opens the member's backend read-only. Returns `None` if there is none, or if the data directory belongs to etcd.
     fn read_backend(&self) -> Result<Option<R::Backend>, Fault> {
         if BackendState::of(&self.files.disk, &self.files.paths)? == BackendState::Superseded {
             return Ok(None);
@@ -121,9 +126,10 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         stored::check_whole(&self.files.disk, &self.files.paths, backend.as_ref())
     }
 
-    /// Why the member must not be forced.
+    /// Checks the member's data and probes its peers. Returns the reason why the member must not force a new cluster,
+    /// or `None` if it may.
     async fn objection(&self, own: &Survivor) -> Option<String> {
-        // This takes long, so it comes before the probes, whose results age.
+        // This check is slow, so it runs before the probes, whose results would otherwise be stale.
         if let Err(fault) = self.check_data() {
             return Some(format!(
                 "this member is damaged ({fault}). Force a sound one. If there is none with as new a log, this member has the best \
@@ -141,7 +147,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         let missed = join_all(missed).await.into_iter().flatten().collect();
         let logs = self.last_entries(own, &reports).await;
         match own.objection(&reports, &missed) {
-            // Each peer would name this member.
+            // Give specific advice: every peer would refer the operator back to this member.
             Some(_) if own.needs_repair && own.has_newest_log(&logs) => Some(format!(
                 "this member has the newest log, and needs a repair. {}",
                 Advice::SALVAGE_NEWEST
@@ -151,7 +157,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         }
     }
 
-    /// The last entry of each peer that reports one.
+    /// Requests the last log entry from each peer that may have a log. Returns the responses, each with the peer's
+    /// URLs.
     async fn last_entries(&self, own: &Survivor, reports: &Reports) -> Vec<(LogReport, Urls)> {
         let logs = own.peers_with_logs(reports).into_iter().map(|urls| async move {
             Some((self.within(PROBE_MS, self.transport.last_entry(urls.clone())).await??, urls))
@@ -159,7 +166,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         join_all(logs).await.into_iter().flatten().collect()
     }
 
-    /// Why the member must not start as usual.
+    /// Returns the reason why the member must not start normally, or `None` if it may. It checks whether the member's
+    /// stored peer URLs still lead to this process, and probes the peers if that is in doubt.
     async fn obstacle(&self, own: &Survivor) -> Option<String> {
         let stored = own.urls_for_peers(&Reports::new())?;
         let reaches_old_urls = self.reaches_itself(stored.clone()).await;
@@ -168,7 +176,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             return None;
         }
         let reports = self.probe_members(own).await;
-        // Peers that wait, too, send no report.
+        // Peers that are also waiting to start send no report, but do respond with their last entry.
         let reaches_peer =
             reports.values().any(Option::is_some) || !self.last_entries(own, &reports).await.is_empty();
         let contact =
@@ -176,7 +184,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         own.obstacle(&self.peer_urls, &reports, contact, &self.files.paths.data.display().to_string())
     }
 
-    /// Whether a probe of `urls` arrives at this process. It has no peer URLs, so that another process there does not call back.
+    /// Returns whether a probe sent to `urls` arrives at this process. The probe carries no peer URLs, so that another
+    /// process at `urls` does not probe back.
     async fn reaches_itself(&self, urls: Urls) -> bool {
         let probe = Probe { peer_urls: Urls::new(), id: self.state().newcomer.state.id };
         self.within(PROBE_MS, self.transport.probe(urls, probe)).await;

@@ -1,4 +1,5 @@
-//! Records in the archive when this member's clock was set, or differs from the clock that has dated the entries.
+//! The part of the archiver's loop that records clock problems in the archive: steps of this member's wall clock, and
+//! differences from the clock that timestamped the entries. A restore to a point in time uses these records.
 
 use super::Uploader;
 use crate::{
@@ -10,7 +11,8 @@ use crate::{
 };
 
 impl<R: Runtime> Uploader<R> {
-    /// Compares the time of each new delta with when this member has applied the delta's last entry.
+    /// Compares the timestamp of each new delta with the time at which this member applied the delta's last entry.
+    /// Queues a clock skew record if the difference has changed by more than `SKEW_MS`.
     pub(super) fn compare_clocks(&mut self, cursor: &Cursor) {
         let (member, state) = (self.handle.id(), &mut self.state);
         let recorded = cursor.about.clocks.skews_at(Index(u64::MAX)).find(|skew| skew.member == member);
@@ -38,7 +40,7 @@ impl<R: Runtime> Uploader<R> {
         }
     }
 
-    /// Writes what this member has noticed.
+    /// Writes this member's queued clock steps and clock skews to the archive, and logs a warning about them.
     pub(super) async fn record_clocks(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
         self.feed.observe(&mut self.feed.timing(), &self.remote.clock);
         loop {
@@ -63,7 +65,8 @@ impl<R: Runtime> Uploader<R> {
         Ok(())
     }
 
-    /// Ends the skew of a member that was removed, and so can't do that itself.
+    /// Writes a record that ends the clock skew of a member that was removed from the cluster, and so can't write that
+    /// record itself.
     pub(super) async fn end_orphaned_skew(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
         let (view, end) = (self.handle.view(), cursor.settled());
         let is_orphaned = |skew: &ClockSkew| {

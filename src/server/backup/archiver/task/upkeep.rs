@@ -1,4 +1,5 @@
-//! When the archiver's long work is due: full snapshots, retention, and rechecks of the newest chain.
+//! The part of the archiver's loop that starts long jobs when they are due, and handles their results: full snapshots,
+//! retention, and rechecks of the newest chain.
 
 use std::time::Duration;
 
@@ -17,13 +18,15 @@ use crate::{
     },
 };
 
-/// Deltas have not outgrown a snapshot until they are so many times the backlog's limit.
+/// The minimum total size of the deltas since the last snapshot, in multiples of the backlog's cache limit, before
+/// their size can trigger another full snapshot.
 const OUTGROWN_BACKLOGS: u64 = 4;
 
-/// A chain that can't be read in so many rechecks in a row, though it is listed, counts as damaged.
+/// The number of consecutive rechecks that may fail with a store error before the listed chain counts as damaged.
 const UNREADABLE_RECHECKS: u32 = 3;
 
-/// After so many failures to read back a snapshot that this process has not written, it takes another.
+/// The number of consecutive failures to verify a snapshot that this process did not write, after which the member
+/// takes a new snapshot instead.
 const VERIFICATIONS_MAX: u32 = 6;
 
 impl<R: Runtime> Uploader<R> {
@@ -34,12 +37,13 @@ impl<R: Runtime> Uploader<R> {
         self.state.job_runs = self.start_job.send(job).is_ok();
     }
 
-    /// Starts retention if it is due. It comes before any upload, as it makes room.
+    /// Starts a retention job if snapshots have expired. A round calls this before it uploads, because retention frees
+    /// space in a full store.
     pub(super) fn start_expiry(&mut self, cursor: &Cursor, surveyed: bool) {
         let reading = read_clocks(&self.remote.clock);
         let Some(expiry) = self.retention.expiry(&cursor.snapshots, reading) else { return };
         let state = &self.state;
-        // While the store is full, no follower can become the stand-in.
+        // A failing follower may run retention too: while the store is full, it can't take over the uploads.
         let is_in_charge = (self.role().uploads() || state.failing) && !self.handle.is_accused();
         if !is_in_charge
             || state.job_runs
@@ -56,8 +60,9 @@ impl<R: Runtime> Uploader<R> {
         }
     }
 
-    /// A member whose data differ may upload deltas with wrong revisions, which no restore gets past, or a
-    /// snapshot that too few others could check.
+    /// Marks the newest chain as damaged if a recent delta has a revision that contradicts this member's, or if this
+    /// member wrote the chain's snapshot and its data differs from another member's. A diverged member may upload
+    /// deltas with wrong revisions, which stop any restore, or a snapshot that too few other members could check.
     pub(super) fn check_revisions(&mut self, cursor: &mut Cursor) {
         let Some(base) = cursor.base().filter(|_| cursor.is_restorable()) else { return };
         let is_wrong =
@@ -73,7 +78,7 @@ impl<R: Runtime> Uploader<R> {
         self.timelines.distrust(base);
     }
 
-    /// Starts a full snapshot or a recheck, if one is due.
+    /// Starts a full snapshot, the verification of one, or a recheck of the newest chain, if such a job is due.
     pub(super) async fn start_job(&mut self, cursor: &mut Cursor, surveyed: bool) -> Result<(), Fault> {
         let (options, now) = (self.feed.archive.options, self.now());
         let bytes_min = OUTGROWN_BACKLOGS.saturating_mul(self.feed.backlog().bytes_max() as u64);
@@ -81,7 +86,7 @@ impl<R: Runtime> Uploader<R> {
         let is_wanted = cursor.base().is_some_and(|base| base.at.index < self.state.wanted);
         let due = cursor.snapshot_due(self.time(), options.snapshot_interval, bytes_min);
         let reason = is_wanted.then_some(Reason::Requested).or(due).or(suspect.map(|_| Reason::Suspect));
-        // A member whose data differ from the others' must not put them in the place of good snapshots.
+        // A member named by a CORRUPT alarm must not replace good snapshots with its own data.
         let Some(reason) = reason.filter(|_| !self.state.job_runs && !self.handle.is_accused()) else {
             self.state.job_due_since = None;
             self.start_recheck(cursor, surveyed);
@@ -94,7 +99,7 @@ impl<R: Runtime> Uploader<R> {
         };
         let at = match reason {
             Reason::Requested => since,
-            // No other member need know of these.
+            // The other members may not know of these reasons, so don't leave the snapshot to them.
             Reason::Suspect | Reason::Damaged => self.schedule.job_at(self.role(), since, false),
             Reason::Missing | Reason::Old | Reason::Outgrown => {
                 self.schedule.job_at(self.role(), since, cursor.tail.is_some_and(is_there))
@@ -107,7 +112,7 @@ impl<R: Runtime> Uploader<R> {
             name.at.index >= self.state.wanted && !is_hopeless
         };
         if at > now || !surveyed {
-            // While nothing can be restored, the metrics should show soon when that ends.
+            // While nothing can be restored, survey more often, so that the metrics soon show the recovery.
             let soon = (!cursor.is_restorable()).then(|| now.after(self.schedule.lag()));
             self.state.survey_at = soon.into_iter().fold(self.state.survey_at.min(at), Ord::min);
             self.start_recheck(cursor, surveyed);
@@ -120,11 +125,12 @@ impl<R: Runtime> Uploader<R> {
         Ok(())
     }
 
-    /// Each member rechecks for itself, so that the age that it reports rests on what it has seen.
+    /// Starts a job that rechecks the newest chain in the archive, if one is due. Every member runs its own rechecks,
+    /// so that the backup age that it reports rests on what it has seen itself.
     fn start_recheck(&mut self, cursor: &Cursor, surveyed: bool) {
         let Some(base) = cursor.tail.and(cursor.base()) else { return };
         let (now, (deltas, bytes)) = (self.now(), cursor.chain_size());
-        // A start does not know what the last process has found, so it reads all at once.
+        // The findings from before a restart are unknown, so the first recheck reads everything.
         let (listed, read) = self.state.rechecked.unzip();
         let recent = read.filter(|read| {
             now < self.schedule.reread_after(*read, deltas, bytes) && self.state.unreadable == 0

@@ -1,4 +1,5 @@
-//! What the archiver's rounds write: deltas, the beginnings of chains and snapshots, and the facts about the timeline.
+//! The part of the archiver's loop that writes to the archive: it uploads deltas, begins chains and full snapshots, and
+//! records the timeline's metadata and heartbeats.
 
 use bytes::Bytes;
 
@@ -37,7 +38,8 @@ impl<R: Runtime> Uploader<R> {
         self.upload_until(cursor, applied).await
     }
 
-    /// Uploads the runs after the tail that end by `until`.
+    /// Uploads deltas with the entries after the timeline's newest delta, up to the last batch that ends at or before
+    /// `until`.
     async fn upload_until(&mut self, cursor: &mut Cursor, until: Index) -> Result<(), Fault> {
         self.timelines.check_tail(cursor).await?;
         let gone = |why| {
@@ -70,7 +72,8 @@ impl<R: Runtime> Uploader<R> {
         Ok(())
     }
 
-    /// Where the deltas of an empty timeline begin, so that two members that begin it at once leave no gap between them.
+    /// Returns the earliest claimed entry of an empty timeline, if it is still in this member's cache. The first delta
+    /// starts after that entry, so two members that begin the timeline at once leave no gap between them.
     fn first_claim(&self, cursor: &Cursor) -> Option<Link> {
         let (claim, backlog) = (*cursor.about.claims.iter().min()?, self.feed.backlog());
         let is_recent = cursor.is_empty()
@@ -92,7 +95,8 @@ impl<R: Runtime> Uploader<R> {
         }
     }
 
-    /// Writes a delta, and reads it back.
+    /// Writes the delta `name` to the store, reads it back to check it, and records it in `cursor`. A follower that
+    /// does this takes over the uploads from the leader.
     async fn put(&mut self, cursor: &mut Cursor, name: DeltaName, bytes: Bytes) -> Result<(), Fault> {
         let (name, text) = (DeltaName { bytes: bytes.len() as u64, ..name }, name.to_string());
         self.record_clocks(cursor).await?;
@@ -113,9 +117,12 @@ impl<R: Runtime> Uploader<R> {
         Ok(())
     }
 
-    /// Begins a chain when its time has come. First the member proposes its own attributes, as at a start. That shows that
-    /// it is up to date, and gives all members an entry to know the chain by. A member that can go on with the last chain
-    /// uploads that entry, and then none is begun.
+    /// Begins a new chain with a full snapshot, once the other members have had time to continue the old chain. Returns
+    /// whether it made progress.
+    ///
+    /// First the member proposes its own attributes, as at startup. That proves that it is up to date, and gives all
+    /// members an entry by which to recognize the chain. If another member can continue the old chain, it uploads that
+    /// entry, and no new chain is begun.
     pub(super) async fn begin(
         &mut self,
         mut cursor: Cursor,
@@ -136,7 +143,7 @@ impl<R: Runtime> Uploader<R> {
             return Ok(false);
         }
         if !self.timelines.claim(&mut cursor, head).await? {
-            // The other cluster may have given way, too.
+            // The other cluster may have backed off too, so retry after a random delay.
             let pause = self.handle.runtime().entropy().next_u64() % self.schedule.lag();
             self.state.announced = Some(self.now().after(pause));
             return Ok(false);
@@ -150,7 +157,8 @@ impl<R: Runtime> Uploader<R> {
         Ok(true)
     }
 
-    /// Why history is missing before a chain that begins now, if any is.
+    /// Returns a message that explains why history is missing before a chain that begins now, or `None` if nothing is
+    /// missing.
     fn gap_before(&self, cursor: &Cursor) -> Option<String> {
         if let Some(last) = cursor.tail {
             return Some(format!("entries after {} were gone before they could be backed up", last.end));
@@ -167,9 +175,11 @@ impl<R: Runtime> Uploader<R> {
         }
     }
 
-    /// Starts a full snapshot. A delta ends where it is, so that the others know the place and who is at work.
+    /// Takes a view of the backend, and starts the job that uploads it as a full snapshot. First it uploads a delta
+    /// that ends at the snapshot's index, so that the other members learn where the snapshot is and which member takes
+    /// it.
     pub(super) async fn snapshot(&mut self, cursor: &mut Cursor, begins_chain: bool) -> Result<(), Fault> {
-        // A later entry puts the snapshot after one that it replaces, whatever the clock says.
+        // Commit another entry, so that this snapshot sorts after the one it replaces whatever the clock says.
         let head = self.feed.backlog().head().map(|(link, _)| link.index);
         if head <= cursor.base().map(|base| base.at.index) && !self.handle.announce().await {
             return Err(Fault::Refused("a full snapshot needs a quorum".into()));
@@ -193,7 +203,7 @@ impl<R: Runtime> Uploader<R> {
             let name = self.name(cursor, link, link, at);
             self.put(cursor, name, archive::encode(&name, &[])).await?;
         }
-        // If a job runs, the snapshot is found missing when it has ended.
+        // If a job is still running, a later round finds that the snapshot is missing.
         if !self.state.job_runs {
             let number = cursor.tail.map_or(0, |tail| tail.number);
             let name =
@@ -203,7 +213,8 @@ impl<R: Runtime> Uploader<R> {
         Ok(())
     }
 
-    /// Writes the facts that the timeline lacks.
+    /// Writes the metadata that the timeline still lacks: its marker in `timelines/`, the history id, and the note that
+    /// the cluster has v2 keys.
     pub(super) async fn record(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
         self.timelines.mark(cursor.id).await?;
         if let Some(history) = self.timelines.history().filter(|_| cursor.about.history.is_none()) {
@@ -216,7 +227,8 @@ impl<R: Runtime> Uploader<R> {
         Ok(())
     }
 
-    /// Records that an idle cluster is alive, and has nothing beyond the tail. Two such objects are kept.
+    /// Writes a heartbeat object if one is due, to record that the idle cluster is alive and has no changes after the
+    /// newest delta. Only the newest two heartbeats are kept.
     pub(super) async fn heartbeat(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
         let (now, time) = (self.now(), self.time());
         let Some(tail) = cursor.tail.filter(|tail| cursor.checked == Some(*tail)) else { return Ok(()) };
@@ -224,11 +236,11 @@ impl<R: Runtime> Uploader<R> {
             return Ok(());
         }
         self.state.written = now;
-        // One that a wrong clock has dated in the future goes first.
+        // Remove first any heartbeat that a wrong clock has dated in the future.
         cursor.about.heartbeats.sort_by_key(|heartbeat| heartbeat.time <= time);
         while let [oldest, _, ..] = cursor.about.heartbeats[..] {
             if let Err(error) = self.remote.delete(Fact::Heartbeat(oldest).name_in(cursor.id)).await {
-                // Without retention, a member need not be allowed to remove objects.
+                // If retention is off, the member may lack the permission to remove objects.
                 tracing::debug!(%error, "failed to replace the backup's heartbeat");
                 return Ok(());
             }
