@@ -3,8 +3,8 @@
 //!
 //! | path | what it is |
 //! |---|---|
-//! | `member/kontiki-listed` | the ids of the members that are or were in this member's `--initial-cluster`, one per line |
-//! | `member/kontiki-forcing` | blocks normal starts after a request to force a new cluster; once the force has begun, it has the earlier members' ids |
+//! | `member/kontiki-listed` | the ids of the members that are or were in `--initial-cluster`, one per line |
+//! | `member/kontiki-forcing` | blocks normal starts after a force request; has the earlier members' ids once the force begins |
 //! | `member/kontiki-removed` | marks the data of a removed member, which the next start moves aside |
 //! | `removed-N/member` | a removed member's data, with the WAL even if it was in `--wal-dir` |
 //! | `removed.part` | a removed member's data while it is being moved |
