@@ -1,4 +1,5 @@
-//! Finds others by their domain or in a registry: the first members of a cluster, and the endpoints of a running one.
+//! Discovery through DNS or a registry. A starting server uses it to find the initial members of a new cluster, and
+//! clients and proxies use it to find the endpoints of a running one.
 //!
 //! ```text
 //!   --discovery-srv ───────── SRV records (srv.rs) ──▶ names.rs ─────┐
@@ -6,7 +7,8 @@
 //!   --discovery ───────────── a v2 service (v2.rs) ────┴▶ registry.rs┘
 //! ```
 //!
-//! `names` and `registry` decide who the initial members are; the others carry bytes. Only a member without a log asks.
+//! `names` and `registry` decide who the initial members are; the other modules do the I/O. A member runs discovery
+//! only until its bootstrap is complete.
 
 mod names;
 mod observer;
@@ -41,24 +43,30 @@ use crate::{
     },
 };
 
-/// How long DNS may take to know the hosts of `--initial-cluster`, as with etcd: a pod may begin before its name is known.
+/// How long to retry the DNS lookup of a host in `--initial-cluster`, as in etcd. A pod may start before its name
+/// resolves.
 const LOOKUP_MAX: Duration = Duration::from_secs(30);
 const LOOKUP_PAUSE: Duration = Duration::from_secs(1);
 
-/// Fills in the first members, if they are to be found, and has this one call itself as they do. `again` says that it has
-/// already begun to found the cluster, and was stopped.
+/// Runs the discovery that `config` asks for, if any, and stores the initial members in `config`. It may also change
+/// the advertised peer URLs to the spelling that the other members use.
+///
+/// `again` means that this member had started to bootstrap the cluster before and was interrupted, so it may already be
+/// registered.
 pub async fn find_members(config: &mut Config, again: bool) -> Result<(), Fault> {
     discover(config, again).await.map_err(|(Undiscovered::Full(fault) | Undiscovered::Failed(fault))| fault)
 }
 
-/// Why the initial members were not found.
+/// Why discovery could not determine the initial members of a new cluster.
 pub(crate) enum Undiscovered {
-    /// The cluster has all of its members already.
+    /// The discovery registry already lists as many members as the cluster is to have, and this member is not among
+    /// them.
     Full(Fault),
     Failed(Fault),
 }
 
-/// [`find_members`], with the kind of its failure.
+/// Determines the initial members like [`find_members`], but returns an error that distinguishes a full cluster from
+/// other failures.
 pub(crate) async fn discover(config: &mut Config, again: bool) -> Result<(), Undiscovered> {
     let refused = |why| Undiscovered::Failed(Fault::Refused(why));
     let discovery = &config.discovery;
@@ -91,14 +99,16 @@ pub(crate) async fn discover(config: &mut Config, again: bool) -> Result<(), Und
     Ok(())
 }
 
-/// `--initial-cluster` may have a host's name where this member advertises its address, or the other way round. If both lead
-/// to the same place, this member advertises what all members are given. Otherwise [`Config::initial_roster`] fails.
+/// Replaces the advertised peer URLs by this member's URLs in `--initial-cluster`, if both resolve to the same
+/// addresses. One may use a host name where the other uses an IP address. If they don't match, `config` stays unchanged
+/// and [`Config::initial_roster`] fails.
 #[deprecated = "`find_members` does this"]
 pub async fn take_given_urls(config: &mut Config) {
     let _ = match_advertised_urls(config).await;
 }
 
-/// Has this member advertise its URLs as `--initial-cluster` spells them. The error says what the names resolved to.
+/// Replaces the advertised peer URLs by this member's URLs as `--initial-cluster` spells them. Fails if the two don't
+/// resolve to the same addresses, with an error that says what the names resolved to.
 pub(crate) async fn match_advertised_urls(config: &mut Config) -> Result<(), ConfigError> {
     let given = config.given_urls()?;
     let resolved = resolve(resolved::names_to_resolve(&config.advertise_peer, &given)).await;
@@ -107,7 +117,7 @@ pub(crate) async fn match_advertised_urls(config: &mut Config) -> Result<(), Con
     Ok(())
 }
 
-/// Looks up hosts, all at the same time. Tries again until DNS knows them, for [`LOOKUP_MAX`] at most.
+/// Resolves `hosts` concurrently. Retries each failed DNS lookup for at most [`LOOKUP_MAX`].
 pub(crate) async fn resolve(hosts: impl IntoIterator<Item = String>) -> Resolved {
     let look_up = |host: String| async move {
         let mut result = Err(format!("lookup {host}: i/o timeout"));
@@ -126,7 +136,8 @@ pub(crate) async fn resolve(hosts: impl IntoIterator<Item = String>) -> Resolved
     join_all(hosts.into_iter().map(look_up)).await.into_iter().collect()
 }
 
-/// Registers this member, and waits until the others have come.
+/// Registers this member with the discovery registry and waits until all initial members have registered. Stores the
+/// resulting initial cluster and its token in `config`.
 async fn register(config: &mut Config, again: bool) -> Result<(), Denial> {
     let discovery = &config.discovery;
     let token = if discovery.url.is_empty() { &discovery.registry.token } else { &discovery.url };
@@ -147,7 +158,8 @@ async fn register(config: &mut Config, again: bool) -> Result<(), Denial> {
     Ok(())
 }
 
-/// Takes the members that SRV records name. Those with TLS and those without may both be there.
+/// Sets the initial cluster in `config` from the SRV records of the `--discovery-srv` domain. Members with and without
+/// TLS may be mixed.
 async fn ask_dns(config: &mut Config) -> Result<(), String> {
     let mut own = Vec::new();
     for url in &config.advertise_peer {
@@ -175,7 +187,7 @@ async fn ask_dns(config: &mut Config) -> Result<(), String> {
     if mine.is_empty() {
         return Err(format!("cannot find local etcd member {:?} in SRV records", config.name));
     }
-    // The same addresses, by the names that all members know.
+    // Advertise the same addresses under the host names that all members get from the SRV records.
     if mine.len() == config.advertise_peer.len() {
         config.advertise_peer = mine;
     }
@@ -183,11 +195,12 @@ async fn ask_dns(config: &mut Config) -> Result<(), String> {
     Ok(())
 }
 
-/// The hosts that records name, without those that have no address.
+/// Looks up the SRV records of `service` in `domain` and resolves their targets. Skips targets that don't resolve, and
+/// fails if none is left.
 async fn peers(service: &str, domain: &str) -> Result<Vec<Peer>, String> {
     let (mut peers, mut unknown) = (Vec::new(), String::new());
     for target in srv::lookup(service, domain).await? {
-        // The final dot keeps the search list away from the name.
+        // The trailing dot stops the resolver from applying its search list to the name.
         match host_addresses(&format!("{}.", target.host), target.port).await {
             Ok(addresses) => peers.push(Peer { host: target.address(), addresses }),
             Err(error) => unknown = error,

@@ -1,29 +1,32 @@
-//! The first members, as SRV records name them.
+//! Turns the targets of SRV records into the `name=url` pairs of `--initial-cluster`, for `--discovery-srv`.
 //!
-//! DNS tells where members are and not what they are called. A member finds itself by its address, and numbers the
-//! others.
+//! SRV records give the members' addresses but not their names. A member recognizes its own record by its address, and
+//! uses numbers as the names of the others.
 
 use std::net::SocketAddr;
 
 use crate::membership::urls::{Scheme, Url};
 
-/// A host that serves peers, and its addresses.
+/// The target of an SRV record for the peer service, with the addresses that it resolves to.
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
-    /// `host:port`.
+    /// The target of the SRV record, as `host:port`.
     pub(super) host: String,
     pub(super) addresses: Vec<SocketAddr>,
 }
 
-/// One of this member's URLs, and its addresses.
+/// One of this member's advertised peer URLs, with the addresses that it resolves to.
 #[derive(Clone, Debug)]
 pub(super) struct Own {
     pub(super) url: Url,
     pub(super) addresses: Vec<SocketAddr>,
 }
 
-/// Names the members that the records of a service list: `name=url` for each. An error is etcd's sentence; one about
-/// some of them counts only if there are no others.
+/// Returns a `name=url` pair for each SRV target in `peers`. A target that shares an address with `own` gets `name`,
+/// and the others are numbered.
+///
+/// This member's record is skipped if its scheme differs from the advertised one. That mismatch is returned as an
+/// error, in etcd's words, only if no pair is left.
 pub(super) fn members(
     service: &str,
     scheme: Scheme,

@@ -1,4 +1,5 @@
-//! Finds the initial members for a proxy, which is not one of them and registers nowhere.
+//! Finds the initial members on behalf of a proxy. It uses the same discovery sources as a member, but only reads them
+//! and never registers.
 
 use super::{
     service::{Denial, observe},
@@ -6,7 +7,8 @@ use super::{
 };
 use crate::{error::Fault, server::settings::Config};
 
-/// The peer URLs of the initial members: at least one, sorted. Waits until all of a registry's members have registered.
+/// Returns the sorted peer URLs of the initial members; the list is never empty. With a discovery registry, waits until
+/// all members have registered.
 pub(crate) async fn peer_urls(config: &Config) -> Result<Vec<String>, Fault> {
     let refused = |error| Fault::Refused(format!("error setting up initial cluster: {error}"));
     let mut config = config.clone();
@@ -22,7 +24,8 @@ pub(crate) async fn peer_urls(config: &Config) -> Result<Vec<String>, Fault> {
     Ok(urls)
 }
 
-/// The value of `--initial-cluster`; None if no discovery is asked for.
+/// Runs the configured discovery and returns the result in the format of `--initial-cluster`. Returns `None` if no
+/// discovery is configured.
 async fn discover(config: &Config) -> Result<Option<String>, Denial> {
     let discovery = &config.discovery;
     let cluster = if !discovery.url.is_empty() {

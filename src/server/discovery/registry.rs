@@ -1,8 +1,9 @@
-//! Derives the initial cluster from a discovery registry in which the members register.
+//! Derives the initial cluster from the contents of a discovery registry. This module does no I/O: `service.rs` reads
+//! the registry and carries out the decisions.
 //!
-//! The one who sets the registry up writes how many members there are to be. Each member then adds an entry of its own.
-//! The earliest, up to that size, bootstrap the cluster; later ones are rejected. All members
-//! read the same entries in the same order, so all come to the same result.
+//! The operator stores the expected cluster size in the registry, and each member then adds its own entry. The earliest
+//! members, up to that size, bootstrap the cluster; later ones are rejected. All members read the same entries in the
+//! same order, so all reach the same result.
 
 use std::collections::BTreeMap;
 
@@ -10,37 +11,38 @@ use thiserror::Error;
 
 use crate::membership::urls::Url;
 
-/// What a member has written down.
+/// One member's registration in a discovery registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
-    /// Its id, in hexadecimal.
+    /// The id of the registered member, in hexadecimal.
     pub(super) member: String,
-    /// A number that is higher for those who came later.
+    /// The revision or v2 index at which the registration was created. It orders the members by time of registration.
     pub(super) created: i64,
-    /// `name=url`, as in `--initial-cluster`; with commas for several URLs.
+    /// The member's name and peer URLs as in `--initial-cluster`: one `name=url` for each URL, separated by commas.
     pub(super) urls: String,
 }
 
-/// A registry at some moment.
+/// The contents of a discovery registry as last read: the expected cluster size and the registered members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Registry {
-    /// How many members there are to be, as it is written there; None if nothing is.
+    /// The expected number of initial members, as the unparsed value of the registry's size key. `None` if that key is
+    /// missing.
     pub(super) size: Option<String>,
     pub(super) entries: Vec<Entry>,
 }
 
-/// What a member does next.
+/// The next step for a member after it has read the discovery registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Next {
-    /// Write itself down.
+    /// Add this member's entry to the registry.
     Register,
-    /// Wait until somebody comes; so many are missing.
+    /// Wait for more members to register. The value is how many are still missing.
     Wait(usize),
-    /// Found the cluster that this `--initial-cluster` describes.
+    /// Bootstrap the cluster. The string lists its initial members in the format of `--initial-cluster`.
     Found(String),
 }
 
-/// Why a registry is of no use; etcd's sentences.
+/// Why the contents of a discovery registry don't yield an initial cluster. The messages are etcd's.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[allow(missing_docs)]
 pub(super) enum RegistryError {
@@ -57,7 +59,8 @@ pub(super) enum RegistryError {
 }
 
 impl Registry {
-    /// Decides for the member with the id `me`. None is a proxy, which never registers.
+    /// Decides whether the member with the id `me` registers, waits for others or bootstraps the cluster. `me` is
+    /// `None` for a proxy, which never registers.
     pub(super) fn next(mut self, me: Option<&str>) -> Result<Next, RegistryError> {
         let size = self.size.as_deref().ok_or(RegistryError::NoSize)?;
         let size = size.parse::<usize>().ok().filter(|size| *size > 0).ok_or(RegistryError::BadSize)?;
@@ -96,8 +99,10 @@ mod tests {
 
     use super::*;
 
+    /// Runs the golden script for the decisions of `Registry::next`. The script has one command:
+    ///
     /// ```text
-    /// next ID size=SIZE [ID="NAME=URL,..."]...    what the member ID does next; the entries are in order of time
+    /// next ID size=SIZE [ID="NAME=URL,..."]...    prints the next step of member ID; entries are oldest first
     /// ```
     struct Runner;
 
@@ -118,7 +123,7 @@ mod tests {
                     None => return Err("whose entry is it?".into()),
                 }
             }
-            // A service lists them in any order.
+            // A discovery service may list the entries in any order.
             registry.entries.reverse();
             Ok(match registry.next(Some(&me.value)) {
                 Ok(Next::Register) => "registers".into(),

@@ -1,19 +1,20 @@
-//! A member registers for a new cluster, and waits for the others.
+//! The loop in which a member registers with a discovery service and waits for the other initial members. It retries
+//! transient failures, and uses the v2 and v3 services through the [`Service`] trait.
 
 use std::time::Duration;
 
 use super::registry::{Next, Registry, RegistryError};
 
-/// Why a registry gave no answer.
+/// Why a request to the discovery service failed, classified by whether to retry it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// It may give one later.
+    /// A transient failure, which is retried after a backoff.
     Passing(String),
-    /// It never will.
+    /// A permanent failure, which ends discovery.
     Final(Denial),
 }
 
-/// Why a member will never get its cluster from a registry.
+/// A permanent error of discovery through a registry, which no retry can fix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Denial {
     #[error(transparent)]
@@ -30,27 +31,30 @@ impl From<String> for Denial {
     }
 }
 
-/// Where a registry is kept.
+/// A client of the discovery service that stores the registry, using etcd's v2 or v3 API.
 pub(super) trait Service {
-    /// Reads it. The number is for [`Service::changed`].
+    /// Reads the registry. Also returns the revision or v2 index of the read, to pass to [`Service::changed`].
     async fn read(&mut self) -> Result<(Registry, i64), Failure>;
 
-    /// Adds an entry for `member`.
+    /// Adds an entry for `member` to the registry. `urls` holds the member's `name=url` pairs.
     async fn register(&mut self, member: &str, urls: &str) -> Result<(), Failure>;
 
-    /// Waits until the registry may have changed after it was read.
+    /// Waits until the registry may have changed after the revision or v2 index `since`.
     async fn changed(&mut self, since: i64) -> Result<(), Failure>;
 }
 
-/// The longest pause after a failure is 2 to the power of this, in seconds; etcd's value.
+/// Caps the exponential backoff after a failed discovery request at 2 to the power of this value, in seconds, as in
+/// etcd.
 const DOUBLINGS_MAX: u32 = 8;
 
-/// Returns the `--initial-cluster` that all members agree on, once there are enough of them.
+/// Registers the member with the id `me` and waits until enough members have registered. Returns the
+/// `--initial-cluster` that they all agree on.
 pub(super) async fn join(service: &mut impl Service, me: &str, urls: &str) -> Result<String, Denial> {
     follow(service, Some(me), urls).await
 }
 
-/// The same for a proxy, which does not register.
+/// Waits until enough members have registered and returns their `--initial-cluster`, without registering. Proxies use
+/// this.
 pub(super) async fn observe(service: &mut impl Service) -> Result<String, Denial> {
     follow(service, None, "").await
 }
@@ -74,7 +78,8 @@ async fn follow(service: &mut impl Service, me: Option<&str>, urls: &str) -> Res
     }
 }
 
-/// Does what the registry asks for. Returns the cluster if that is complete.
+/// Reads the registry once, and then registers this member or waits for a change, as needed. Returns the initial
+/// cluster once all its members have registered, and `None` before that.
 async fn step(service: &mut impl Service, me: Option<&str>, urls: &str) -> Result<Option<String>, Failure> {
     let (registry, read_at) = service.read().await?;
     match registry.next(me).map_err(|error| Failure::Final(error.into()))? {

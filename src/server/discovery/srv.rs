@@ -1,41 +1,44 @@
-//! SRV records: the hosts and ports at which a domain serves something.
+//! Looks up the DNS SRV records of etcd's services, for `--discovery-srv` in the server, the command-line clients and
+//! the proxies.
 //!
-//! The system looks up the addresses of the hosts, as it does when they are connected to.
+//! Only host names and ports are returned. The system resolves the names to addresses, as it does for any connection.
 
 use crate::{go::net::join_host_port, server::net::resolver};
 
-/// A host that serves something.
+/// The target of a DNS SRV record: a host and port that offer a service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
-    /// Hosts with a lower one are tried first.
+    /// The priority of the SRV record. Targets with a lower value are tried first.
     pub priority: u16,
-    /// How much of the load it takes of those with the same priority.
+    /// The weight of the SRV record: this target's share of the load among targets of equal priority.
     pub weight: u16,
-    /// Its name.
+    /// The host name of the target, without a trailing dot.
     pub host: String,
-    /// Its port.
+    /// The port on which the target offers the service.
     pub port: u16,
 }
 
 impl Target {
-    /// Where to connect: `host:port`.
+    /// Returns the target's address as `host:port`.
     pub fn address(&self) -> String {
         join_host_port(&self.host, self.port)
     }
 }
 
-/// The name of a service in SRV records: `service-ssl` over TLS, and then a suffix if there is one.
+/// Returns the service name to look up in SRV records: `service`, then `-ssl` if `tls` is set, then `-` and `suffix` if
+/// the suffix is not empty.
 pub fn service(service: &str, tls: bool, suffix: &str) -> String {
     let ssl = if tls { "-ssl" } else { "" };
     let dash = if suffix.is_empty() { "" } else { "-" };
     format!("{service}{ssl}{dash}{suffix}")
 }
 
-/// Looks up who serves `service` over TCP in `domain`, best first. A domain without a final dot may be short for
-/// one in the search list. An error is Go's sentence.
+/// Looks up the SRV records of `service` over TCP in `domain`, and returns their targets sorted by priority and then by
+/// descending weight. A domain without a trailing dot may be completed from the resolver's search list. Errors are
+/// worded as in Go.
 pub async fn lookup(service: &str, domain: &str) -> Result<Vec<Target>, String> {
     let records = resolver::services(&format!("_{service}._tcp.{domain}")).await?;
-    // The root as a host says that there is no such service.
+    // A target of "." means that the domain does not offer the service.
     let mut targets: Vec<Target> = records
         .into_iter()
         .filter(|srv| !srv.target.is_root())
@@ -50,25 +53,25 @@ pub async fn lookup(service: &str, domain: &str) -> Result<Vec<Target>, String> 
     Ok(targets)
 }
 
-/// A member that serves clients.
+/// A client endpoint of a cluster, found through DNS SRV records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Whether it speaks TLS.
+    /// Whether the endpoint requires TLS.
     pub tls: bool,
-    /// Where it is.
+    /// The host and port of the endpoint, from its SRV record.
     pub target: Target,
 }
 
 impl Endpoint {
-    /// Its URL as etcd writes it, with the dot that ends a name in DNS.
+    /// Returns the endpoint's URL as etcd formats it, with a trailing dot after the host name.
     pub fn url(&self) -> String {
         let scheme = if self.tls { "https" } else { "http" };
         format!("{scheme}://{}.:{}", self.target.host, self.target.port)
     }
 }
 
-/// Looks up who serves clients in `domain`: `_etcd-client-ssl._tcp` and `_etcd-client._tcp`, with a suffix if there is
-/// one.
+/// Returns the client endpoints in the SRV records `_etcd-client-ssl._tcp` and `_etcd-client._tcp` of `domain`. A
+/// non-empty `suffix` is appended to both service names. Fails only if both lookups fail.
 pub async fn endpoints(domain: &str, suffix: &str) -> Result<Vec<Endpoint>, String> {
     let (mut found, mut refused) = (Vec::new(), Vec::new());
     let ask = async |tls| (tls, lookup(&service("etcd-client", tls, suffix), domain).await);

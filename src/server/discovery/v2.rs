@@ -1,4 +1,5 @@
-//! A discovery service of etcd's v2 API (`--discovery URL`): a directory whose path ends with the token.
+//! The client for a discovery service that speaks etcd's v2 API (`--discovery URL`). It implements [`Service`] over
+//! HTTP. The registry is a v2 directory whose path ends with the discovery token.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -18,28 +19,29 @@ use crate::{
     server::net::{HttpConnection, Malformed, Proxy, Route},
 };
 
-/// How long an answer may take, unless it waits for an event; etcd's value.
+/// The timeout for a request to the v2 discovery service, as in etcd. It does not apply to watches.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// How long a connection may take to open; etcd's value.
+/// The timeout for connecting to the v2 discovery service, as in etcd.
 const DIAL_MAX: Duration = Duration::from_secs(30);
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// The service's codes for a key that is not there, and for one that is there already.
+/// The v2 API's error codes for a missing key (`NO_KEY`) and for a key that already exists (`KEY_EXISTS`).
 const NO_KEY: u64 = 100;
 const KEY_EXISTS: u64 = 105;
 
-/// The registry of one new cluster.
+/// A client for the directory on a v2 discovery service in which the members of a new cluster register.
 pub(super) struct Directory {
     route: Route,
-    /// `host:port` of the service.
+    /// The `host:port` of the discovery service.
     address: String,
     path: String,
     me: String,
-    /// Whether the entry of this member, if there is one, is its own. Otherwise its disk was lost or its URLs are taken.
+    /// Whether this member may already have registered. If not, an existing entry with its id is an error: the member
+    /// has lost its disk, or another member uses its URLs.
     registered: bool,
 }
 
-/// A successful answer, or an error.
+/// The JSON body of a v2 API response: a node on success, or an error if `error_code` is not 0.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Answer {
@@ -59,7 +61,7 @@ struct Node {
     created_index: i64,
 }
 
-/// The scheme and `host:port` of a URL.
+/// Parses an HTTP or HTTPS URL into its scheme, its `host:port` and the full URI. Returns `None` for any other URL.
 fn target(url: &str) -> Option<(Scheme, String, Uri)> {
     let uri: Uri = url.parse().ok()?;
     let (scheme, port) = match uri.scheme_str()? {
@@ -72,7 +74,8 @@ fn target(url: &str) -> Option<(Scheme, String, Uri)> {
 }
 
 impl Directory {
-    /// The directory at `url`. `registered` says whether the member `me` may have an entry there.
+    /// Creates a client for the discovery directory at `url`, reached through `proxy` unless that is empty.
+    /// `registered` says whether the member `me` may already have an entry there.
     pub(super) fn new(url: &str, proxy: &str, me: &str, registered: bool) -> Result<Self, String> {
         let (scheme, address, uri) = target(url)
             .ok_or_else(|| format!("invalid --discovery={url}: expected a URL such as https://HOST/TOKEN"))?;
@@ -86,7 +89,8 @@ impl Directory {
         Ok(Self { route, address, path, me: me.into(), registered })
     }
 
-    /// Makes a request. `path` is below the directory's.
+    /// Sends one request to the discovery service, for `path` relative to the registry's directory. Returns the
+    /// response and its `X-Etcd-Index`.
     async fn ask(&self, method: Method, path: &str, form: String) -> io::Result<(Answer, i64)> {
         let mut connection = timeout(DIAL_MAX, HttpConnection::open(self.route.clone(), None)).await??;
         let request = Request::builder()
@@ -112,7 +116,7 @@ impl Directory {
     }
 }
 
-/// Reads an answer. Invalid data means that this is no such service.
+/// Parses a response of the v2 API. An `InvalidData` error means that the server is not a discovery service.
 fn read(status: StatusCode, body: &Bytes) -> io::Result<Answer> {
     if status.is_server_error() {
         return Err(io::Error::other(status.to_string()));
@@ -121,7 +125,7 @@ fn read(status: StatusCode, body: &Bytes) -> io::Result<Answer> {
 }
 
 impl Answer {
-    /// An error as etcd's client writes it.
+    /// Converts this error response into a permanent failure, with the message that etcd's v2 client would print.
     fn failed(&self) -> Failure {
         let Self { error_code, message, cause, index, .. } = self;
         Failure::Final(format!("{error_code}: {message} ({cause}) [{index}]").into())
@@ -155,7 +159,7 @@ impl Service for Directory {
         let escaped: String = urls.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let path = format!("/{member}?prevExist=false");
         let (answer, _) = self.ask_soon(Method::PUT, &path, format!("value={escaped}")).await?;
-        // It may have been this member whose answer was lost.
+        // `KEY_EXISTS` may come from an earlier attempt by this member whose response was lost.
         self.registered = true;
         match answer.error_code {
             0 | KEY_EXISTS => Ok(()),

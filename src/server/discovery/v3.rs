@@ -1,4 +1,5 @@
-//! A registry in another cluster (`--discovery-endpoints`), under `/_etcd/registry/TOKEN`.
+//! The client for v3 discovery (`--discovery-endpoints`). It implements [`Service`] over gRPC. The registry is stored
+//! in another etcd cluster, under `/_etcd/registry/TOKEN`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,7 +24,7 @@ use crate::{
     },
 };
 
-/// The registry of one new cluster.
+/// A client for the etcd cluster that stores the discovery registry of a new cluster.
 pub(super) struct Cluster {
     pool: Arc<Pool>,
     prefix: String,
@@ -39,7 +40,7 @@ impl From<Status> for Failure {
 }
 
 impl Cluster {
-    /// Starts to connect to it.
+    /// Creates the client and starts connecting to the discovery endpoints in the background.
     pub(super) fn new(options: &settings::Registry) -> Result<Self, String> {
         let files: [&str; 3] = [&options.cert, &options.key, &options.trusted_ca];
         let reach = Reach {
@@ -64,7 +65,8 @@ impl Cluster {
         })
     }
 
-    /// Makes a request of a connected member, with a token if there is a user.
+    /// Runs `call` on a connection to the discovery cluster, after authenticating if a user is configured. If the call
+    /// fails, the connection and the auth token are discarded.
     async fn ask<T>(
         &mut self,
         call: impl AsyncFn(Channel, &Self) -> Result<T, Status>,
@@ -84,7 +86,7 @@ impl Cluster {
         Ok(answer?)
     }
 
-    /// Fetches a token; there is none if authentication is off there.
+    /// Authenticates `user` and returns the auth token, or `None` if the discovery cluster has authentication disabled.
     async fn authenticate(
         &self,
         picked: &Picked,
@@ -110,7 +112,7 @@ impl Cluster {
         request
     }
 
-    /// The keys of all that belongs to this cluster, as a range.
+    /// Returns the `key` and `range_end` that cover all keys of this discovery token's registry.
     fn range(&self) -> (Bytes, Bytes) {
         let first = format!("{}/", self.prefix);
         let end = prefix_end(first.as_bytes());

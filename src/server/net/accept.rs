@@ -1,4 +1,5 @@
-//! Accepts connections over TLS: finds out who they are from, and rejects bad ones.
+//! The server side of TLS for the client and peer listeners. It runs the handshake on an accepted socket, identifies
+//! the remote end by its certificate, and logs rejected connections.
 
 use std::{io, sync::Arc};
 
@@ -13,32 +14,35 @@ use super::{
     tls::{HANDSHAKE_MAX, Tls},
 };
 
-/// How a listener speaks TLS.
+/// The TLS acceptor of a listener: runs the server's handshake on incoming connections and checks their client
+/// certificates.
 #[derive(Debug)]
 pub struct Secure {
     tls: Arc<Tls>,
-    /// `client` or `peer`, for the log.
+    /// The kind of listener, `client` or `peer`, as shown in the log message about a rejected connection.
     from: &'static str,
-    /// Whether a connection must come from an address that its certificate is valid for.
+    /// Whether a client certificate must be valid for the IP address that its connection comes from.
     check_source: bool,
     refusals: Refusals,
 }
 
-/// The first byte of a TLS connection.
+/// The first byte that a TLS client sends: the content type of a handshake record.
 const HANDSHAKE: u8 = 22;
 
-/// The answer of Go's library to plain HTTP.
+/// The response of Go's `net/http` to a plain HTTP request on a TLS port.
 const PLAIN_HTTP: &[u8] =
     b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
 
 impl Secure {
-    /// Accepts connections with `tls`. The log calls the other end `from`.
+    /// Creates an acceptor that uses `tls`. `from` is `client` or `peer`, and appears in log messages. With
+    /// `check_source`, a client certificate must be valid for the address that the connection comes from.
     pub fn new(tls: Arc<Tls>, from: &'static str, check_source: bool) -> Self {
         Self { tls, from, check_source, refusals: Refusals::new() }
     }
 
-    /// Turns an accepted socket into a connection: a plain one only if `plain_too` is set. Also returns the common
-    /// name that the other end has proved. Returns None if the connection is rejected; the log says why.
+    /// Runs the TLS handshake on an accepted socket, or lets a plaintext connection through if `plain_too` is set.
+    /// Returns the stream and the common name of the verified client certificate, if any. Returns `None` and logs the
+    /// reason if the connection is rejected.
     pub async fn accept(&self, socket: Socket, plain_too: bool) -> Option<(Stream, Option<String>)> {
         let remote = socket.remote();
         let error = match self.try_accept(socket, plain_too).await {
@@ -101,7 +105,8 @@ impl Secure {
 #[error("EOF")]
 struct Silent;
 
-/// Answers a client that speaks plain HTTP, so that its user sees what is wrong.
+/// Sends a 400 response to a client that speaks plain HTTP on a TLS port, so that its user sees what is wrong. Returns
+/// the error to log.
 async fn refuse_plain(mut socket: Socket) -> io::Error {
     // It does not matter whether the client reads the answer.
     let _ = socket.write_all(PLAIN_HTTP).await;

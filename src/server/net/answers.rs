@@ -1,5 +1,5 @@
-//! HTTP answers in the form of Go's library, because scripts depend on it. The client port and the peer port share
-//! them.
+//! Builds HTTP responses in the format of Go's `net/http`, because scripts written for etcd depend on it. The handlers
+//! of the client port and the peer port share these helpers.
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -9,22 +9,22 @@ use hyper::{
 };
 use serde_json::json;
 
-/// The content type of plain text, as Go's library writes it.
+/// The `Content-Type` of plain-text responses, spelled as in Go's `net/http`.
 pub const TEXT: &str = "text/plain; charset=utf-8";
 
-/// The versions that a member reports.
+/// The versions that a member reports at `/version`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Versions {
-    /// Its own, such as `3.5.21`.
+    /// The member's etcd version, such as `3.5.21`.
     pub server: String,
-    /// The cluster's, such as `3.5.0`; None until the leader has set it.
+    /// The cluster version, such as `3.5.0`. `None` until the leader has set it.
     pub cluster: Option<String>,
-    /// The storage's, which etcd 3.6 reports. None leaves it out, as etcd 3.5 does.
+    /// The storage version, which etcd 3.6 reports. `None` omits the field, as etcd 3.5 does.
     pub storage: Option<String>,
 }
 
 impl Versions {
-    /// The body of `/version`, on the client port and the peer port.
+    /// Returns the JSON body of `/version`, for the client port and the peer port.
     pub fn to_json(&self) -> String {
         // Written by hand, to keep etcd's order of the fields.
         let cluster = self.cluster.as_deref().unwrap_or("not_decided");
@@ -37,7 +37,7 @@ impl Versions {
     }
 }
 
-/// An answer with a body.
+/// Builds an HTTP response with the given status and body. `kind` is the content type.
 pub(crate) fn answer(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Response<Body> {
     let mut response = Response::new(Body::from(body.into()));
     *response.status_mut() = status;
@@ -45,25 +45,26 @@ pub(crate) fn answer(status: StatusCode, kind: &'static str, body: impl Into<Byt
     response
 }
 
-/// Marks a response as a stream. Otherwise nginx holds the end of a message back until more data follow.
+/// Adds `X-Accel-Buffering: no` to a streaming response. Without it, nginx holds back the end of a message until more
+/// data follows.
 pub(crate) fn unbuffered(mut response: Response<Body>) -> Response<Body> {
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
 }
 
-/// An error in the form of Go's library: the text and a newline, and the header `nosniff`.
+/// Builds an error response like Go's `http.Error`: `text` and a newline, with `X-Content-Type-Options: nosniff`.
 pub(crate) fn go_error(status: StatusCode, text: &str) -> Response<Body> {
     let mut response = answer(status, TEXT, format!("{text}\n"));
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }
 
-/// 404, with the text of Go's library.
+/// Builds a 404 response with the text that Go's `net/http` uses.
 pub(crate) fn not_found() -> Response<Body> {
     go_error(StatusCode::NOT_FOUND, "404 page not found")
 }
 
-/// 405, with the method that is allowed.
+/// Builds a 405 response whose `Allow` header is `allowed`.
 pub(crate) fn not_allowed(allowed: &'static str) -> Response<Body> {
     let mut response = go_error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
     response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));

@@ -1,4 +1,5 @@
-//! Reads certificates, keys and revocation lists from files. Each error names the file.
+//! Loads certificates, private keys and revocation lists from the operator's files, for the TLS configuration. It
+//! builds on the parsers in `pki`, and each error names the file.
 #![allow(clippy::disallowed_methods, reason = "the operator's files, which no member writes")]
 
 use std::{collections::BTreeSet, fmt, io, net::IpAddr, sync::Arc};
@@ -13,23 +14,23 @@ use x509_parser::{prelude::FromDer, revocation_list::CertificateRevocationList};
 
 use super::pki::{Certificate, PrivateKey, pem, rfc3339, without_leading_zeros};
 
-/// Why a file can't be used.
+/// Why a certificate, key or revocation list could not be loaded from its file.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum FileError {
-    /// It can't be read.
+    /// The file could not be opened or read.
     #[error("open {path}: {why}")]
     Open {
-        /// Its path.
+        /// The path of the unreadable file.
         path: String,
-        /// The system's error.
+        /// The operating system's error message.
         why: String,
     },
-    /// Its content is wrong.
+    /// The file was read, but its content is invalid.
     #[error("{path}: {why}")]
     Content {
-        /// Its path.
+        /// The path of the invalid file.
         path: String,
-        /// What is wrong.
+        /// A description of what is wrong with the file's content.
         why: String,
     },
 }
@@ -51,7 +52,8 @@ fn read(path: &str) -> Result<Vec<u8>, FileError> {
     })
 }
 
-/// Reads the PEM blocks of a file whose labels `is_wanted` takes. There must be at least one.
+/// Reads a PEM file and returns the DER of each block whose label satisfies `is_wanted`. Fails if there is no such
+/// block.
 fn certificate_blocks(path: &str, is_wanted: fn(&str) -> bool) -> Result<Vec<Vec<u8>>, FileError> {
     let blocks = pem::blocks(&read(path)?).into_iter().filter(|block| is_wanted(&block.label));
     let found: Vec<_> = blocks.map(|block| block.der).collect();
@@ -61,7 +63,7 @@ fn certificate_blocks(path: &str, is_wanted: fn(&str) -> bool) -> Result<Vec<Vec
     }
 }
 
-/// Reads a file of trusted certificates. etcd takes them under older labels, too, such as `X509 CERTIFICATE`.
+/// Reads a PEM file of trusted CA certificates. Like etcd, it also accepts older labels such as `X509 CERTIFICATE`.
 pub(super) fn trusted(path: &str) -> Result<Vec<Certificate>, FileError> {
     let blocks = certificate_blocks(path, |label| label.ends_with("CERTIFICATE"))?;
     let parse = |(at, der): (usize, &Vec<u8>)| {
@@ -71,14 +73,16 @@ pub(super) fn trusted(path: &str) -> Result<Vec<Certificate>, FileError> {
     blocks.iter().enumerate().map(parse).collect()
 }
 
-/// Reads a certificate, and the encodings of all in its file. Those behind the first are for the other end to judge.
+/// Reads a certificate chain from a PEM file. Returns the parsed leaf, and the DER of all certificates including the
+/// leaf. The others are not parsed, because the remote end verifies them.
 fn chain(path: &str) -> Result<(Certificate, Vec<CertificateDer<'static>>), FileError> {
     let blocks = certificate_blocks(path, |label| label == "CERTIFICATE")?;
     let leaf = Certificate::parse(&blocks[0]).map_err(|why| FileError::content(path, why))?;
     Ok((leaf, blocks.into_iter().map(Into::into).collect()))
 }
 
-/// Reads a certificate with its key, and the certificates that lead to its CA.
+/// Loads a certificate chain and its private key from the two files, and checks that the key matches. Returns the
+/// parsed leaf certificate, and the chain and key in the form that rustls needs.
 pub(super) fn identity(
     certificate: &str,
     key: &str,
@@ -96,11 +100,12 @@ pub(super) fn identity(
     Ok((leaf, Arc::new(CertifiedKey::new(chain, signer))))
 }
 
-/// Reads the serial numbers of a revocation list, PEM or DER. As in etcd, its issuer and its dates are not checked.
+/// Reads a certificate revocation list, in PEM or DER, and returns the revoked serial numbers. As in etcd, the list's
+/// issuer and dates are not checked.
 pub(super) fn revoked(path: &str) -> Result<BTreeSet<Vec<u8>>, FileError> {
     let bytes = read(path)?;
     let blocks: Vec<_> = pem::blocks(&bytes).into_iter().filter(|block| block.label == "X509 CRL").collect();
-    // A list that is skipped would let its certificates in.
+    // Reject a malformed list: skipping it would accept the certificates that it revokes.
     let begun = String::from_utf8_lossy(&bytes)
         .lines()
         .filter(|line| line.starts_with("-----BEGIN X509 CRL"))
@@ -127,7 +132,8 @@ pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     Certificate::parse(certificate).ok()?.common_name
 }
 
-/// Refuses the certificate of a file if it has a common name. A proxy that shows it would be that user for all its clients.
+/// Fails if the certificate in the file at `path` has a common name. A proxy that presented such a certificate would
+/// authenticate all its clients as that user.
 pub fn without_name(path: &str) -> Result<(), String> {
     let (leaf, _) = chain(path).map_err(|error| error.to_string())?;
     match leaf.common_name.filter(|name| !name.is_empty()) {
@@ -136,7 +142,7 @@ pub fn without_name(path: &str) -> Result<(), String> {
     }
 }
 
-/// The addresses and the host names that a certificate is valid for.
+/// Returns the IP addresses and DNS names that a certificate is valid for. Both are empty if it can't be parsed.
 pub(super) fn hosts(certificate: &CertificateDer<'_>) -> (Vec<IpAddr>, Vec<String>) {
     let parsed = Certificate::parse(certificate);
     parsed.map(|parsed| (parsed.addresses().collect(), parsed.dns_names().to_vec())).unwrap_or_default()
@@ -146,7 +152,7 @@ pub(super) fn unix_seconds(time: UnixTime) -> i64 {
     i64::try_from(time.as_secs()).unwrap_or(i64::MAX)
 }
 
-/// Logs the certificate that was read from a file. Warns if others will refuse it because of its dates.
+/// Logs that `certificate` was loaded from `path`, or warns if it has expired or is not yet valid.
 pub(super) fn announce(path: &str, certificate: &Certificate) {
     let (subject, now) = (&certificate.subject_text, unix_seconds(UnixTime::now()));
     let until = rfc3339(certificate.not_after);

@@ -1,4 +1,5 @@
-//! How clients of the gRPC API reach a server: endpoints as etcdctl takes them, with TLS or without.
+//! Connects a client to a server's endpoint, for gRPC or HTTP/1.1. It parses endpoints as etcdctl does and decides
+//! whether to use TLS. The connection pool and the command-line clients build on it.
 
 use std::{io, sync::Arc};
 
@@ -22,16 +23,18 @@ use crate::{
     server::settings::{TlsFiles, TlsRules},
 };
 
-/// What is shown to servers, and which of them are trusted.
+/// A client's TLS configuration: the certificate that it presents to servers, and the CAs that it trusts.
 #[derive(Clone, Debug, Default)]
 pub struct Security {
     tls: Arc<Tls>,
-    /// Whether endpoints that don't say so speak TLS.
+    /// Whether to use TLS for an endpoint that has neither an `http://` nor an `https://` scheme.
     preferred: bool,
 }
 
 impl Security {
-    /// Reads the files, of which any may be empty. `preferred` asks for TLS without naming one.
+    /// Loads a client's TLS configuration from the paths of a certificate, its key and a CA file, each of which may be
+    /// empty. `trust_any` skips the verification of servers. `preferred` selects TLS for endpoints without a scheme
+    /// even if no file is given.
     pub fn new([cert, key, trusted_ca]: [&str; 3], trust_any: bool, preferred: bool) -> Result<Self, String> {
         let files = TlsFiles {
             cert: cert.into(),
@@ -43,7 +46,8 @@ impl Security {
         Self::of_files(files, preferred)
     }
 
-    /// The same, with all that such files can be about.
+    /// Loads a client's TLS configuration from a complete `TlsFiles`. Endpoints without a scheme use TLS if `preferred`
+    /// is set, or if a certificate, CA file or server name is given.
     pub fn of_files(files: TlsFiles, preferred: bool) -> Result<Self, String> {
         files.check().map_err(|error| error.to_string())?;
         let given = [&files.cert, &files.trusted_ca, &files.server_name];
@@ -53,8 +57,9 @@ impl Security {
         Ok(Self { tls: Arc::new(tls), preferred })
     }
 
-    /// How an endpoint is spoken to, and its `host:port` or socket. An unknown scheme and a path mean nothing. As in
-    /// etcd, `dns:///host:port` is taken for an address, and fails when it is dialled.
+    /// Parses an endpoint into the scheme to connect with, and its `host:port` or Unix socket path. An unknown scheme
+    /// and a URL path are ignored. As in etcd, `dns:///host:port` is treated as an address, and fails when it is
+    /// dialled.
     fn target(&self, endpoint: &str) -> (Scheme, String) {
         let endpoint = endpoint.trim();
         if let Some((name @ ("unix" | "unixs"), path)) = endpoint.split_once(':') {
@@ -79,7 +84,7 @@ impl Security {
         (scheme, address)
     }
 
-    /// An endpoint as a URL without a path.
+    /// Returns `endpoint` as a URL with a scheme and without a path.
     #[cfg(feature = "cli")]
     pub(crate) fn origin(&self, endpoint: &str) -> String {
         let (scheme, address) = self.target(endpoint);
@@ -87,7 +92,7 @@ impl Security {
         format!("{}://{address}", scheme.name())
     }
 
-    /// The `host:port` of an endpoint, or its socket.
+    /// Returns the `host:port` or Unix socket path of `endpoint`.
     pub(super) fn address(&self, endpoint: &str) -> String {
         self.target(endpoint).1
     }
@@ -98,13 +103,14 @@ impl Security {
         self.tls.dial(scheme, &address, None).await
     }
 
-    /// The way to an endpoint for HTTP/1.1, through the proxy that the environment names.
+    /// Returns the route for HTTP/1.1 requests to `endpoint`, through the proxy from the environment variables if one
+    /// applies.
     pub(crate) fn route(&self, endpoint: &str) -> io::Result<Route> {
         let (scheme, address) = self.target(endpoint);
         Route::new(&self.tls, scheme, &address)
     }
 
-    /// Gets what an endpoint serves at `path` over HTTP, as text.
+    /// Sends an HTTP GET for `path` to `endpoint`, and returns the response body as text, whatever the status.
     pub async fn get(&self, endpoint: &str, path: &str) -> io::Result<String> {
         let request = Request::get(path).body(Body::empty()).map_err(io::Error::other)?;
         let mut connection = HttpConnection::open(self.route(endpoint)?, None).await?;
@@ -112,7 +118,8 @@ impl Security {
         Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned())
     }
 
-    /// Connects to an endpoint; `configure` sets limits. The receiver tells whether it speaks HTTP/2.
+    /// Opens a gRPC channel to `endpoint`, after `configure` has set the channel's options. The returned receiver
+    /// reports whether the server turned out to speak HTTP/2.
     pub async fn connect(
         &self,
         endpoint: &str,
@@ -139,7 +146,7 @@ impl Security {
         Ok((configure(target).connect_with_connector(connector).await?, greeted))
     }
 
-    /// Opens a connection for gRPC, through the proxy that the environment names.
+    /// Dials `endpoint` for gRPC, through the proxy from the environment variables if one applies.
     pub(crate) async fn dial_grpc(self, endpoint: String) -> io::Result<Stream> {
         let (scheme, address) = self.target(&endpoint);
         let proxy = Proxy::for_grpc(scheme, &address)?;

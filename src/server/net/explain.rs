@@ -1,4 +1,5 @@
-//! Describes TLS errors with the texts of Go's library, because operators search for those.
+//! Translates rustls errors into the messages of Go's `crypto/tls` and `crypto/x509`, because those are what etcd's
+//! operators search for. Both the listeners and the dialers report their errors through this module.
 
 use std::{error::Error, io};
 
@@ -6,19 +7,20 @@ use rustls::{
     AlertDescription as Alert, CertificateError, Error as TlsError, InvalidMessage, PeerIncompatible,
 };
 
-/// A failure of TLS, in the words of Go's library.
+/// A TLS error, with its message worded as in Go's `crypto/tls`.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct TlsFailure(pub String);
 
 impl TlsFailure {
-    /// Whether `error` is such a failure.
+    /// Returns whether `error` wraps a `TlsFailure`.
     pub fn is(error: &io::Error) -> bool {
         error.get_ref().is_some_and(|error| error.is::<Self>())
     }
 }
 
-/// Gives an error the text of its cause, if the cause is a TLS error.
+/// If a TLS error caused `error`, replaces its message by the one that Go's `crypto/tls` would give. Other errors are
+/// returned unchanged.
 pub fn explained(error: io::Error) -> io::Error {
     match explanation(&error) {
         Some(text) => io::Error::new(error.kind(), TlsFailure(text)),
@@ -26,8 +28,8 @@ pub fn explained(error: io::Error) -> io::Error {
     }
 }
 
-/// The error of a failed HTTP request. With TLS 1.3, the other end may refuse this end's certificate after the handshake.
-/// The refusal then arrives instead of the first response.
+/// Converts the error of a failed HTTP request, using Go's message if TLS caused it. With TLS 1.3, a server may reject
+/// the client's certificate after the handshake, and its alert then arrives in place of the first response.
 pub(crate) fn request_error(error: hyper::Error) -> io::Error {
     match explanation(&error) {
         Some(text) => io::Error::other(TlsFailure(text)),
@@ -35,7 +37,8 @@ pub(crate) fn request_error(error: hyper::Error) -> io::Error {
     }
 }
 
-/// Returns the text of a TLS error: this error, or one of its causes. None if there is none.
+/// Searches `error` and its causes for a TLS error, and returns the message that Go would give for it. Returns `None`
+/// if there is no TLS error.
 pub fn explanation(error: &(dyn Error + 'static)) -> Option<String> {
     let mut cause = Some(error);
     while let Some(error) = cause {
@@ -74,7 +77,8 @@ fn text(error: &TlsError) -> String {
     }
 }
 
-/// Handshakes of [`Tls`](super::Tls) fail with the verifier's own, more exact text instead.
+/// Returns Go's `x509:` message for a certificate error of rustls. This is a fallback: handshakes made by
+/// [`Tls`](super::Tls) report their verifier's more precise message.
 fn certificate(error: &CertificateError) -> String {
     match error {
         CertificateError::Expired

@@ -1,4 +1,5 @@
-//! Whether a server speaks HTTP/2. The system accepts connections also for a server that does not serve yet.
+//! Checks the first bytes of a gRPC client's connection to see whether the server speaks HTTP/2. A successful connect
+//! does not prove that, because the operating system also accepts connections for a server that is not serving yet.
 
 use std::{
     io,
@@ -13,27 +14,28 @@ use tokio::{
 
 use super::{explain::explained, stream::Stream};
 
-/// The type of the frame with which a server begins.
+/// The HTTP/2 frame type SETTINGS, which a server must send first.
 const SETTINGS: u8 = 4;
 
-/// A connection that tells how its first read went.
+/// A client connection that reports, after its first read, whether the server speaks HTTP/2.
 pub struct Greeted {
     stream: Stream,
     report: Option<oneshot::Sender<io::Result<()>>>,
 }
 
 impl Greeted {
-    /// `report` is None if nobody waits for the result.
+    /// Wraps `stream`. The outcome of the first read is sent to `report`, if one is given.
     pub fn new(stream: Stream, report: Option<oneshot::Sender<io::Result<()>>>) -> Self {
         Self { stream, report }
     }
 }
 
-/// What the first bytes mean.
+/// Checks that a server's first bytes can be the start of an HTTP/2 SETTINGS frame. Empty `bytes` mean that the server
+/// closed the connection.
 fn judge(bytes: &[u8]) -> io::Result<()> {
     match bytes {
         [] => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "EOF")),
-        // Three bytes have the frame's length.
+        // The frame type follows three bytes of length.
         [_, _, _, kind, ..] if *kind != SETTINGS => Err(io::Error::other("the server does not speak HTTP/2")),
         _ => Ok(()),
     }
@@ -48,7 +50,7 @@ impl AsyncRead for Greeted {
         let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
         let Some(report) = self.report.take() else { return Poll::Ready(read) };
-        // Nobody listens any more if it took too long.
+        // The receiver may have timed out and been dropped, so send errors are ignored.
         match read {
             Ok(()) => {
                 let _ = report.send(judge(&buffer.filled()[before..]));

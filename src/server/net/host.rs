@@ -1,18 +1,20 @@
-//! Under which name an HTTP request has reached this server, and whether TLS vouches for that name.
+//! Tells HTTP handlers which host name a request was addressed to, and whether it arrived over TLS, which vouches for
+//! that name.
 
 use hyper::{Request, header};
 
-/// In the extensions of each request that came over TLS.
+/// A marker in the extensions of each HTTP request that arrived over TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OverTls;
 
-/// The host that the request names, with the port if it has one.
+/// Returns the request's `Host` header, or else the authority of its URI, including any port. Returns an empty string
+/// if it has neither.
 pub(crate) fn authority_of<B>(request: &Request<B>) -> &str {
     let header = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
     header.or(request.uri().authority().map(|authority| authority.as_str())).unwrap_or_default()
 }
 
-/// The host that the request names, without the port.
+/// Returns the host that the request is addressed to, without the port or IPv6 brackets.
 pub(crate) fn host_of<B>(request: &Request<B>) -> String {
     let host = authority_of(request);
     match host.rsplit_once(':') {

@@ -1,4 +1,5 @@
-//! A client's HTTP/1.1 connections, direct or through a proxy.
+//! Outgoing HTTP/1.1 connections, direct or through a proxy, built on hyper. The peer protocol, v2 discovery and other
+//! HTTP clients in the crate use them.
 
 use std::{io, pin::pin, sync::Arc, task::Poll, time::Duration};
 
@@ -21,8 +22,8 @@ use tokio::task::AbortHandle;
 use super::{Proxy, Stream, Tls, request_error, timed_io::TimedIo, turn::Turns};
 use crate::membership::urls::Scheme;
 
-/// The way to an HTTP server. As in Go, an HTTP proxy gets requests without TLS to forward, and is asked for a tunnel
-/// for those with TLS.
+/// How to reach an HTTP server: its address, the TLS settings and an optional proxy. As in Go, an HTTP proxy forwards
+/// plaintext requests itself, and opens a tunnel for TLS.
 #[derive(Clone)]
 pub(crate) struct Route {
     tls: Arc<Tls>,
@@ -32,17 +33,20 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    /// To `host:port` or to a unix socket's path, through the proxy that the environment names.
+    /// Creates a route to `address`, which is `host:port` or the path of a Unix socket, through the proxy from the
+    /// environment variables if one applies.
     pub(crate) fn new(tls: &Arc<Tls>, scheme: Scheme, address: &str) -> io::Result<Self> {
         Ok(Self::through(Proxy::for_http(scheme, address)?, tls, scheme, address))
     }
 
-    /// The same through this proxy, or through none.
+    /// Creates a route to `address` through `proxy`, or a direct one for `None`. The proxy environment variables are
+    /// ignored.
     pub(crate) fn through(proxy: Option<Proxy>, tls: &Arc<Tls>, scheme: Scheme, address: &str) -> Self {
         Self { tls: Arc::clone(tls), scheme, address: address.into(), proxy }
     }
 
-    /// The proxy that reads the requests and forwards them. It needs their whole URLs.
+    /// Returns the proxy if it forwards the requests itself instead of tunnelling them. Such a proxy needs absolute
+    /// URLs in the requests.
     pub(crate) fn forwarder(&self) -> Option<&Proxy> {
         self.proxy.as_ref().filter(|proxy| !self.scheme.is_tls() && proxy.speaks_http())
     }
@@ -55,7 +59,8 @@ impl Route {
         }
     }
 
-    /// Completes a request whose URI is a path and a query, with its host and with what a proxy needs.
+    /// Prepares a request whose URI has only a path and a query: sets `Host`, and adds the absolute URL and the
+    /// credentials if a forwarding proxy needs them.
     pub(crate) fn prepare<B>(&self, request: &mut Request<B>) -> io::Result<()> {
         // The path of a unix socket can't be used as a host name.
         let host = if self.scheme.is_unix() { "localhost" } else { &self.address };
@@ -68,7 +73,7 @@ impl Route {
         Ok(())
     }
 
-    /// Adds the login for a proxy that forwards the request.
+    /// Adds the `Proxy-Authorization` header if the route uses a forwarding proxy that has credentials.
     pub(crate) fn authorize(&self, headers: &mut HeaderMap) {
         if let Some(value) = self.forwarder().and_then(Proxy::authorization) {
             headers.insert(header::PROXY_AUTHORIZATION, value);
@@ -76,10 +81,11 @@ impl Route {
     }
 }
 
-/// Does a connection's I/O.
+/// The future that performs the I/O of an HTTP/1.1 connection. Requests make progress only while it is polled.
 type Driver = BoxFuture<'static, ()>;
 
-/// Begins HTTP/1.1 on a stream.
+/// Sets up an HTTP/1.1 client on `stream`. Returns the handle for sending requests and the future that drives the
+/// connection.
 async fn handshake(
     stream: Stream,
     write_timeout: Option<Duration>,
@@ -90,14 +96,14 @@ async fn handshake(
     Ok((sender, connection.map(drop).boxed()))
 }
 
-/// Sends the only request of a connection, which ends when the response has been read or dropped.
+/// Sends a single HTTP/1.1 request on `stream`. The connection closes when the response has been read or dropped.
 pub(crate) async fn send_once(stream: Stream, request: Request<Body>) -> hyper::Result<Response<Incoming>> {
     let (mut sender, driver) = handshake(stream, None).await?;
     tokio::spawn(driver);
     sender.send_request(request).await
 }
 
-/// Waits for `work`, and does the connection's I/O meanwhile.
+/// Awaits `work` while polling the connection's I/O future, `driver`, in the same task.
 async fn driving<T>(
     driver: &mut Option<Driver>,
     work: impl Future<Output = hyper::Result<T>>,
@@ -110,11 +116,12 @@ async fn driving<T>(
     Turns::run(round, |_| Poll::Pending).await
 }
 
-/// A connection for one request at a time. Dropping it closes it, so it must outlive the response's body.
+/// An HTTP/1.1 client connection that carries one request at a time. Dropping it closes the connection, so it must
+/// outlive the response body.
 pub(crate) struct HttpConnection {
     sender: http1::SendRequest<Body>,
     route: Route,
-    /// Taken by the first request.
+    /// The future that performs the connection's I/O. The first request takes it out, to spawn or poll it.
     driver: Option<Driver>,
     task: Option<AbortHandle>,
 }
@@ -126,14 +133,15 @@ impl Drop for HttpConnection {
 }
 
 impl HttpConnection {
-    /// Opens it. After that, a write fails if it waits for longer than `write_timeout`.
+    /// Opens an HTTP/1.1 connection along `route`. Later writes on it fail if they block for longer than
+    /// `write_timeout`.
     pub(crate) async fn open(route: Route, write_timeout: Option<Duration>) -> io::Result<Self> {
         let (sender, driver) =
             handshake(route.dial().await?, write_timeout).await.map_err(io::Error::other)?;
         Ok(Self { sender, route, driver: Some(driver), task: None })
     }
 
-    /// Sends a request whose URI is a path and a query, and waits for the head of its response.
+    /// Sends a request whose URI has only a path and a query, and waits for the response headers.
     pub(crate) async fn send(&mut self, mut request: Request<Body>) -> io::Result<Response<Incoming>> {
         if let Some(driver) = self.driver.take() {
             self.task = Some(tokio::spawn(driver).abort_handle());
@@ -142,8 +150,9 @@ impl HttpConnection {
         self.exchange(request).await.map_err(request_error)
     }
 
-    /// Like [`Self::send`], for the connection's only request. The task that reads the response's body does the I/O, too. With two
-    /// tasks, each chunk would wake a second thread.
+    /// Sends the connection's only request, and returns a response whose body is a stream of chunks. Unlike with
+    /// [`Self::send`], the task that reads the body also performs the I/O; with two tasks, each chunk would wake a
+    /// second thread.
     pub(crate) async fn open_stream(
         &mut self,
         mut request: Request<Body>,

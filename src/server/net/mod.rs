@@ -1,10 +1,11 @@
-//! Connections, for the client port and the peer port alike.
+//! Sockets, TLS and HTTP connections, shared by the client port and the peer port.
 //!
-//! [`Tls`] opens connections to others, and a listener accepts connections with [`Secure`]. Both return a
-//! [`Stream`], plain or with TLS. A [`Pool`] keeps gRPC's connections to several servers, and an
-//! `HttpConnection` is one for HTTP/1.1. These two go through the proxies that the environment names.
+//! [`Tls`] opens outgoing connections, and a listener accepts incoming ones with [`Secure`]. Both return a [`Stream`],
+//! with or without TLS. A [`Pool`] keeps gRPC connections to several servers, and an `HttpConnection` is a single
+//! HTTP/1.1 connection. Both honour the proxy environment variables.
 //!
-//! Under madsim, `simulated` replaces the sockets, TLS and proxies. HTTP/1.1 and HTTP/2 above them are the same code.
+//! Under madsim, `simulated` replaces the sockets, TLS and proxies. The HTTP/1.1 and HTTP/2 code above them is the same
+//! as in production.
 
 #[cfg(not(madsim))]
 mod accept;

@@ -1,4 +1,5 @@
-//! Connections to several endpoints, for a client that talks to whichever answers.
+//! A pool of gRPC connections to a cluster's endpoints, which picks a connected endpoint round-robin and reconnects in
+//! the background. The command-line client, the gRPC proxy and v3 discovery use it.
 
 use std::{
     error::Error,
@@ -19,38 +20,41 @@ use crate::{
     sync::{Mutex, MutexGuard, lock},
 };
 
-/// First and longest pause between attempts to connect.
+/// The initial and the maximum backoff between attempts to connect to an endpoint.
 const CONNECT_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
-/// The shortest time between probes. gRPC raises a shorter setting to this.
+/// The minimum interval between keepalive pings. As in grpc-go, a shorter setting is raised to this.
 const KEEPALIVE_MIN: Duration = Duration::from_secs(10);
 
-/// How long a probe may go unanswered if its timeout is zero; gRPC's default.
+/// The timeout for a keepalive ping if the configured one is zero. It is grpc-go's default.
 const KEEPALIVE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);
 
-/// How long a server may take to greet; gRPC's limit.
+/// How long to wait for a server's HTTP/2 preface before the connection attempt fails, as in grpc-go.
 const GREETING_MAX: Duration = Duration::from_secs(20);
 
-/// How long an eager pool waits for the greeting.
+/// How long a pool created by `Pool::open_eager` waits for a server's HTTP/2 preface before it uses the connection
+/// anyway.
 const GREETING_EAGER: Duration = Duration::from_millis(500);
 
-/// Where a cluster serves clients, and how it is connected to.
+/// The connection settings of a gRPC client: a cluster's endpoints, the TLS configuration, and the dial and keepalive
+/// timeouts.
 #[derive(Clone, Debug)]
 pub struct Reach {
-    /// As given: `host:port`, `http://…` or `unix://…`.
+    /// The cluster's client endpoints as the user gave them, such as `host:port`, `http://…` or `unix://…`.
     pub endpoints: Vec<String>,
-    /// The client's certificate, and which servers are trusted.
+    /// The client's TLS configuration: its certificate, and which servers it trusts.
     pub security: Security,
-    /// How long a connection may take to open.
+    /// The timeout for opening a connection to an endpoint.
     pub dial_timeout: Duration,
-    /// Idle time after which a connection is probed; zero for never.
+    /// The idle time after which a connection is checked with a keepalive ping. Zero disables the pings.
     pub keepalive_time: Duration,
-    /// How long a probe may go unanswered.
+    /// How long to wait for the response to a keepalive ping before the connection is closed.
     pub keepalive_timeout: Duration,
-    /// Whether a connection is also probed while no request is under way.
+    /// Whether to send keepalive pings even while no request is in flight.
     pub keepalive_idle: bool,
 }
 
-/// A connection to each endpoint. One that breaks is opened again.
+/// Keeps one gRPC connection to each of a cluster's endpoints, and hands them out round-robin. A connection that is
+/// reported as broken is reopened in the background.
 #[derive(Debug)]
 pub struct Pool {
     reach: Reach,
@@ -61,34 +65,37 @@ pub struct Pool {
 
 #[derive(Debug)]
 struct State {
-    /// None while it is being connected to.
+    /// The connection to each endpoint, by the endpoint's index. An entry is `None` while its connection is being
+    /// opened.
     channels: Vec<Option<Picked>>,
-    /// The index of the endpoint that is next in turn.
+    /// The index of the endpoint to try first on the next round-robin pick.
     next: usize,
-    /// How many connections there have been.
+    /// The number of connections opened so far, which provides the id of each connection.
     connections: u64,
-    /// Why the last attempt to connect failed.
+    /// The error of the last failed connection attempt, or empty if none has failed.
     error: String,
 }
 
-/// The channel that was picked for a call.
+/// A gRPC channel that a [`Pool`] has picked for a call. Pass it to [`Pool::broken`] if the connection fails.
 #[derive(Clone, Debug)]
 pub struct Picked {
-    /// The index of its endpoint.
+    /// The index of the channel's endpoint in the pool's list of endpoints.
     pub(crate) index: usize,
-    /// Tells it from earlier channels to the same endpoint.
+    /// The id of the connection, which distinguishes it from earlier connections to the same endpoint.
     connection: u64,
-    /// The channel.
+    /// The gRPC channel on which to make the call.
     pub channel: Channel,
 }
 
 impl Pool {
-    /// Starts to connect to all endpoints. Must run inside a runtime.
+    /// Creates a pool and starts connecting to all endpoints in the background. It must be called within a tokio
+    /// runtime.
     pub fn open(reach: Reach) -> Arc<Self> {
         Self::start(reach, false)
     }
 
-    /// As [`Self::open`], but also uses a server that has not greeted, as a member behind its [gate](super::gate).
+    /// Creates a pool like [`Self::open`], which also uses a server that has accepted the connection but not sent its
+    /// HTTP/2 preface. A member that is still starting up behaves like that.
     #[cfg(feature = "cli")]
     pub(crate) fn open_eager(reach: Reach) -> Arc<Self> {
         Self::start(reach, true)
@@ -102,22 +109,22 @@ impl Pool {
         pool
     }
 
-    /// What it connects to.
+    /// Returns the endpoints and connection settings of the pool.
     pub fn reach(&self) -> &Reach {
         &self.reach
     }
 
-    /// Why the last attempt to connect failed; empty if none has.
+    /// Returns the error of the last failed connection attempt, or an empty string if none has failed.
     pub fn last_error(&self) -> String {
         self.lock().error.clone()
     }
 
-    /// Waits until an endpoint is connected, and picks the next in turn.
+    /// Waits until at least one endpoint is connected, and returns the next connected one in round-robin order.
     pub async fn pick(&self) -> Picked {
         self.pick_except(&[]).await
     }
 
-    /// Like [`Self::pick`], but skips the endpoints with these indices.
+    /// Picks a connected endpoint like [`Self::pick`], but never one whose index is in `skipped`.
     pub(crate) async fn pick_except(&self, skipped: &[usize]) -> Picked {
         loop {
             let ready = self.ready.notified();
@@ -128,7 +135,8 @@ impl Pool {
         }
     }
 
-    /// Marks a picked channel as broken, so that it is opened again before its next use. All calls on it may say so.
+    /// Reports that the connection of `picked` has failed, so that the pool drops it and reconnects. Further reports
+    /// about the same connection are ignored.
     pub fn broken(self: &Arc<Self>, picked: &Picked) {
         let mut state = self.lock();
         let current = &mut state.channels[picked.index];
@@ -157,7 +165,8 @@ impl Pool {
         None
     }
 
-    /// Connects to an endpoint, and tries again until it works or nobody needs the pool.
+    /// Spawns a task that connects to the endpoint at `index`, retrying with backoff until it succeeds or the pool is
+    /// dropped.
     fn connect(self: &Arc<Self>, index: usize) {
         tokio::spawn(connect(Arc::downgrade(self), self.reach.clone(), index, self.is_eager));
     }
@@ -185,16 +194,17 @@ async fn connect(pool: Weak<Pool>, reach: Reach, index: usize, is_eager: bool) {
     }
 }
 
-/// An endpoint without its scheme.
+/// Returns `endpoint` without a leading `http://` or `https://`.
 pub fn without_scheme(endpoint: &str) -> &str {
     endpoint.trim_start_matches("http://").trim_start_matches("https://")
 }
 
-/// The largest window that HTTP/2 has.
+/// The largest flow-control window that HTTP/2 allows, in bytes.
 const WINDOW_MAX: u32 = (1 << 31) - 1;
 
 impl Reach {
-    /// Connects to one endpoint. An error is the text of Go's gRPC.
+    /// Opens a gRPC channel to `endpoint` with these settings, and waits for the server's HTTP/2 preface. Errors are
+    /// worded as in grpc-go.
     pub async fn dial(&self, endpoint: &str) -> Result<Channel, String> {
         self.connect(endpoint, false).await
     }
@@ -205,7 +215,7 @@ impl Reach {
                 .map_err(|why| format!("parse {}: {why}", quote(endpoint.as_bytes())))?;
         }
         let limited = |target: Endpoint| {
-            // What one stream does not read must not keep others from being answered: each has a window of its own.
+            // Use the largest connection window, so that one stream's unread data can't block the others.
             let target = target.connect_timeout(self.dial_timeout).initial_connection_window_size(WINDOW_MAX);
             if self.keepalive_time.is_zero() {
                 return target;
@@ -232,7 +242,7 @@ impl Reach {
     }
 }
 
-/// Why there is no connection, as Go's gRPC says it.
+/// Formats the error of a failed connection attempt to `address` as grpc-go would.
 fn dial_failed(address: &str, error: &(dyn Error + 'static)) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
@@ -251,14 +261,16 @@ fn dial_failed(address: &str, error: &(dyn Error + 'static)) -> String {
     format!("transport: Error while dialing dial tcp {address}: connect: {text}")
 }
 
-/// Returns true if the connection failed, false if the server refused the call.
+/// Returns `true` if `status` comes from a failed connection, and `false` if it is an error response from the server.
 pub fn is_transport(status: &Status) -> bool {
     status.source().is_some()
 }
 
-/// Returns true if the request can't have reached the server: there was no connection, or it was being retired.
+/// Returns `true` if the failed request can't have been processed by the server, so that it is safe to resend: the
+/// connection was refused, or was shutting down gracefully.
 ///
-/// h2 reports a GOAWAY only to the streams above its last stream id. hyper cancels only requests that are still queued.
+/// This relies on h2 reporting a GOAWAY only to streams above the frame's last stream id, and on hyper cancelling only
+/// requests that are still queued.
 pub fn is_unsent(status: &Status) -> bool {
     let is_retired = |error: &h2::Error| {
         error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR)
@@ -278,7 +290,8 @@ mod tests {
 
     use super::*;
 
-    /// A write that may have arrived must not be sent again.
+    /// Among I/O errors, only a refused connection counts as unsent, because a write that may have reached the server
+    /// must not be resent.
     #[test]
     fn only_a_refused_connection_has_surely_carried_nothing() {
         let failed = |kind| Status::from_error(Box::new(io::Error::from(kind)));
@@ -288,7 +301,8 @@ mod tests {
         assert!(!is_unsent(&Status::unavailable("connection refused")));
     }
 
-    /// A write that may have been applied must not be sent again.
+    /// After a GOAWAY, only streams above its last stream id count as unsent, because a write that may have been
+    /// applied must not be resent.
     #[tokio::test]
     async fn only_streams_above_the_last_id_of_a_goaway_are_unprocessed() {
         for (last_id, unprocessed) in [(0, true), (1, false)] {

@@ -1,7 +1,8 @@
-//! Which proxy a connection goes through: `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY` by Go's rules.
+//! Chooses the proxy for an outgoing connection from `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`, by Go's rules.
+//! `tunnel` then connects through it.
 //!
-//! hyper's own matcher has curl's rules, which know no ports and do not exempt the loopback addresses. No error and no
-//! `Debug` output here contains a proxy's URL, because it may hold a password.
+//! hyper's own matcher follows curl's rules, which ignore ports and don't exempt loopback addresses. No error or
+//! `Debug` output here contains a proxy's URL, because it may include a password.
 
 use std::{io, net::IpAddr, sync::OnceLock};
 
@@ -18,7 +19,7 @@ use crate::{
     membership::urls::Scheme,
 };
 
-/// How a proxy is spoken to.
+/// The protocol that is used to talk to a proxy server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
     Http,
@@ -26,29 +27,29 @@ pub(super) enum Protocol {
     Socks5,
 }
 
-/// A proxy server.
+/// An HTTP, HTTPS or SOCKS5 proxy server for outgoing connections, parsed from its URL.
 #[derive(Clone)]
 pub(crate) struct Proxy {
     pub(super) protocol: Protocol,
-    /// `host`, or `host:port`.
+    /// The proxy's address from its URL, as `host` or `host:port`.
     host: String,
-    /// The port if `host` has none.
+    /// The proxy's port if `host` does not include one.
     default_port: u16,
-    /// A user's name and password.
+    /// The user name and password for authenticating to the proxy, if its URL has them.
     pub(super) login: Option<(String, String)>,
 }
 
-/// A text that names no proxy.
+/// Why a string is not a valid proxy address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Malformed {
-    /// It is no URL. In a variable, Go ignores it.
+    /// The string is not a URL. Go ignores such a value in an environment variable.
     Syntax,
-    /// Go would connect to no host, or to one whose name may be a part of the password.
+    /// The URL has no usable host: Go would connect to an empty host, or to one whose name may be part of the password.
     Host,
 }
 
 impl Malformed {
-    /// The error for the variable or flag `name`.
+    /// Returns the error message for an invalid proxy address in the environment variable or flag `name`.
     pub(crate) fn describe(name: &str) -> String {
         format!(
             "invalid proxy address in {name}: expected [SCHEME://][USER:PASSWORD@]HOST[:PORT], \
@@ -58,24 +59,25 @@ impl Malformed {
 }
 
 impl Proxy {
-    /// The proxy for HTTP requests to `address`: that of `HTTPS_PROXY` with TLS, and of `HTTP_PROXY` without.
+    /// Returns the proxy for HTTP requests to `address`, from `HTTPS_PROXY` if `scheme` uses TLS and from `HTTP_PROXY`
+    /// otherwise. `None` means a direct connection.
     pub(crate) fn for_http(scheme: Scheme, address: &str) -> io::Result<Option<Self>> {
         Variables::of_process().choose(scheme, address).map_err(|why| io::Error::other(DialError(why)))
     }
 
-    /// The proxy for gRPC to `address`. As in gRPC's Go library it is that of `HTTPS_PROXY`, with TLS or without, and
-    /// it is spoken to in plain HTTP whatever its scheme.
+    /// Returns the proxy for gRPC connections to `address`, or `None` for a direct connection. As in grpc-go,
+    /// `HTTPS_PROXY` applies with or without TLS, and the proxy itself is always reached by plain HTTP.
     pub(crate) fn for_grpc(scheme: Scheme, address: &str) -> io::Result<Option<Self>> {
         let proxy = Self::for_http(if scheme.is_unix() { scheme } else { Scheme::Https }, address)?;
         Ok(proxy.map(|proxy| Self { protocol: Protocol::Http, default_port: 443, ..proxy }))
     }
 
-    /// Whether the proxy can read HTTP requests and forward them.
+    /// Returns whether this is an HTTP or HTTPS proxy, which can forward HTTP requests, rather than a SOCKS5 proxy.
     pub(super) fn speaks_http(&self) -> bool {
         self.protocol != Protocol::Socks5
     }
 
-    /// Reads a proxy's URL. Its scheme may be left out.
+    /// Parses a proxy's URL. Without a scheme, `http` is assumed.
     pub(crate) fn parse(text: &str) -> Result<Self, Malformed> {
         let url = match url::parse(text) {
             Ok(url) if !url.scheme.is_empty() && !url.host.is_empty() => url,
@@ -94,7 +96,7 @@ impl Proxy {
         Ok(Self { protocol, host: url.host, default_port, login })
     }
 
-    /// Its `host:port`.
+    /// Returns the proxy's address as `host:port`.
     pub(super) fn address(&self) -> String {
         match split_host_port(&self.host) {
             Ok((_, port)) if !port.is_empty() => self.host.clone(),
@@ -102,7 +104,7 @@ impl Proxy {
         }
     }
 
-    /// The value of `Proxy-Authorization`, if there is a login.
+    /// Returns the value for the `Proxy-Authorization` header, or `None` if the proxy has no credentials.
     pub(super) fn authorization(&self) -> Option<HeaderValue> {
         let (name, password) = self.login.as_ref()?;
         let text = format!("Basic {}", BASE64_STANDARD.encode(format!("{name}:{password}")));
@@ -112,7 +114,7 @@ impl Proxy {
     }
 }
 
-/// What the environment says about proxies.
+/// The parsed environment variables `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
 struct Variables {
     http: Option<Result<Proxy, String>>,
     https: Option<Result<Proxy, String>>,
@@ -137,7 +139,7 @@ impl Variables {
             }
         };
         let mut http = proxy("HTTP_PROXY");
-        // A web server gives a CGI program the request's header `Proxy` in this variable.
+        // Under CGI, the web server sets this variable from the request's `Proxy` header.
         if http.is_some() && set("REQUEST_METHOD").is_some() {
             http = Some(Err("refusing to use HTTP_PROXY value in CGI environment".into()));
         }
@@ -163,21 +165,21 @@ impl Variables {
     }
 }
 
-/// An entry of `NO_PROXY`.
+/// One entry of `NO_PROXY`: hosts, and optionally a port, that are reached without a proxy.
 struct Exemption {
     hosts: Hosts,
-    /// Empty for all ports.
+    /// The port that the `NO_PROXY` entry applies to, or empty for all ports.
     port: String,
 }
 
 enum Hosts {
-    /// `*`.
+    /// The entry `*`, which matches every host.
     All,
-    /// `10.0.0.0/8`, or one address.
+    /// An IP network such as `10.0.0.0/8`, or a single IP address.
     Network(IpNet),
-    /// `example.com`: that host and those below it.
+    /// An entry such as `example.com`, which matches that host and its subdomains.
     Domain(String),
-    /// `.example.com` or `*.example.com`: only those below it.
+    /// An entry such as `.example.com` or `*.example.com`, which matches only subdomains.
     Below(String),
 }
 
@@ -198,7 +200,8 @@ impl Exemption {
         Some(Self { hosts, port: port.into() })
     }
 
-    /// `ip` is the host's address if it is given as one. Names are not looked up.
+    /// Returns whether this `NO_PROXY` entry matches `host` and `port`. `ip` is set if `host` is an IP address; host
+    /// names are never resolved.
     fn covers(&self, host: &str, ip: Option<IpAddr>, port: &str) -> bool {
         let is_below = |domain: &str| host.strip_suffix(domain).is_some_and(|rest| rest.ends_with('.'));
         let has_host = match (&self.hosts, ip) {
@@ -219,7 +222,8 @@ mod tests {
     use super::*;
     use crate::membership::urls::Url;
 
-    /// `tests/go/names` has recorded what Go's `http.ProxyFromEnvironment` returns.
+    /// Compares the choice of proxy with the results of Go's `http.ProxyFromEnvironment`, which `tests/go/names`
+    /// recorded in a fixture.
     #[test]
     fn the_proxy_is_the_one_that_go_chooses() {
         let cases = include_str!("../../../tests/fixtures/names/proxies.jsonl");

@@ -1,4 +1,5 @@
-//! Limits the rate of log lines about rejected connections and requests.
+//! Rate-limits the log lines about rejected connections and requests, so that one noisy client can neither flood the
+//! log nor hide other clients' errors. The TLS acceptor is among its users.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -6,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::sync::{Mutex, lock};
 
-/// Limits the log's lines about rejected connections.
+/// A rate limiter for log lines about rejected connections and requests.
 #[derive(Debug)]
 pub(crate) struct Refusals {
     start: Instant,
@@ -18,20 +19,21 @@ impl Refusals {
         Self { start: Instant::now(), window: Mutex::default() }
     }
 
-    /// Returns None if this rejection must not be logged. Otherwise returns how many were not logged since the last
-    /// line.
+    /// Records a rejection of `source` with `error`. Returns `None` if it must not be logged, and otherwise the number
+    /// of rejections suppressed since the last logged one.
     pub(crate) fn should_log(&self, source: Option<IpAddr>, error: &str) -> Option<u64> {
         let second = self.start.elapsed().as_secs();
         lock(&self.window).should_log(second, source, error)
     }
 }
 
-/// What was logged in a second: one line for the same source with the same error, and [`LogWindow::LINES_MAX`] in all.
+/// The rejections logged during the current second. It allows one line for each pair of source address and error, and
+/// [`LogWindow::LINES_MAX`] lines in total.
 #[derive(Debug, Default)]
 struct LogWindow {
     second: u64,
     lines: BTreeSet<(Option<IpAddr>, String)>,
-    /// How many rejections were not logged since the last line.
+    /// The number of rejections that were suppressed since the last one was logged.
     suppressed: u64,
 }
 

@@ -1,22 +1,23 @@
-//! A value that is read from files, and again whenever they change.
+//! Caches a value that is loaded from files, and reloads it when they change. `tls` uses it so that certificates, keys,
+//! CAs and revocation lists can be replaced without a restart.
 //!
-//! Invariants: At most one thread at a time reads the files, so a disk that hangs holds one thread. Files that can't be
-//! used leave the value as it was, and the log says why.
+//! Invariants: at most one thread at a time reads the files, so a hung disk blocks only one thread. If the new files
+//! are unusable, the old value stays and the error is logged.
 
 use std::{io, os::unix::fs::MetadataExt};
 
 use super::certificates::FileError;
 use crate::sync::{Mutex, lock};
 
-/// Identifies the version of a file: its inode, its size, and the time of the inode's last change. A copy can't
-/// preserve that time, unlike the time of modification.
+/// Identifies the version of a file by its inode number, size and ctime (seconds and nanoseconds), or is `None` if the
+/// file can't be found. Unlike the mtime, the ctime can't be preserved by a copy.
 type Stamp = Option<(u64, u64, i64, i64)>;
 
-/// A value, and the versions of the files that it was read from.
+/// A value loaded from TLS files, with the versions of those files, so that it can be reloaded when they change.
 #[derive(Debug)]
 pub(super) struct Reloaded<T> {
     loaded: Mutex<Option<(Vec<Stamp>, T)>>,
-    /// Locked while the files are read. Holds the last error.
+    /// The lock that a thread holds while it reads the files. It stores the error of the last load, if that failed.
     reading: Mutex<Option<FileError>>,
 }
 
@@ -32,7 +33,7 @@ fn stamp(path: &str) -> Stamp {
 }
 
 impl<T: Clone> Reloaded<T> {
-    /// The last value that was read, or why there is none.
+    /// Returns the most recently loaded value, or an error that says why none has been loaded yet.
     pub fn get(&self) -> io::Result<T> {
         let value = lock(&self.loaded).as_ref().map(|(_, value)| value.clone());
         value.ok_or_else(|| match self.reading.try_lock().as_deref() {
@@ -41,7 +42,8 @@ impl<T: Clone> Reloaded<T> {
         })
     }
 
-    /// Calls `read` if the files at `paths` have changed, unless there is a value and another thread is reading.
+    /// Reloads the value with `read` if any file in `paths` has changed. Returns at once if another thread is already
+    /// reloading and an older value is available.
     pub fn refresh(
         &self,
         paths: &[&str],

@@ -1,8 +1,9 @@
-//! Looks up names as Go's resolver does, with its error texts.
+//! Name resolution for dialling, discovery and the check of peer certificates. It behaves like Go's resolver, and uses
+//! the same error messages.
 //!
-//! The system finds the addresses of hosts. It has no call for SRV records or for all names of an address, so
-//! `hickory-resolver` asks the servers of `/etc/resolv.conf` for those, or the one that `KONTIKI_DNS=ADDRESS:PORT` names.
-//! Nothing is cached: the files and the records may change while a member runs.
+//! The system resolver looks up the addresses of hosts. It has no call for SRV records or for all names of an address,
+//! so `hickory-resolver` queries the servers in `/etc/resolv.conf` for those, or the server in
+//! `KONTIKI_DNS=ADDRESS:PORT`. Nothing is cached, because the files and the records may change while a member runs.
 
 use std::{
     collections::VecDeque,
@@ -29,12 +30,14 @@ use tokio::task::spawn_blocking;
 
 use crate::go::net::{parse_ip, parse_port, split_host_port};
 
-/// Names a DNS server that is asked in place of the system's.
+/// The environment variable that names a DNS server to use instead of those in `/etc/resolv.conf`, for SRV and reverse
+/// lookups.
 const SERVER: &str = "KONTIKI_DNS";
 const DNS_PORT: u16 = 53;
 const NO_SUCH_HOST: &str = "no such host";
 
-/// The addresses of `host:port`; at least one. An empty host is the unspecified address, which means this machine.
+/// Resolves `host:port` to at least one socket address. An empty host gives the unspecified address, which means this
+/// machine.
 pub(crate) async fn addresses(host_port: &str) -> Result<Vec<SocketAddr>, String> {
     let (host, port) = split_host_port(host_port)?;
     let port = parse_port(port)?;
@@ -44,7 +47,7 @@ pub(crate) async fn addresses(host_port: &str) -> Result<Vec<SocketAddr>, String
     host_addresses(host, port).await
 }
 
-/// The addresses of a name or of an IP address in any spelling, with `port`; at least one.
+/// Resolves `host`, a DNS name or an IP address in any notation, to at least one socket address with `port`.
 pub(crate) async fn host_addresses(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     match parse_ip(host) {
         // Only a link-local address needs its zone. The system knows the interface's number.
@@ -89,13 +92,13 @@ fn in_hosts_file(name: Name, kind: RecordType) -> Vec<Record> {
     listed.map(|listed| listed.answers().to_vec()).unwrap_or_default()
 }
 
-/// The names of an address in `/etc/hosts`, aliases included.
+/// Returns the host names that `/etc/hosts` lists for `address`, including aliases.
 pub(crate) async fn names_in_hosts_file(address: IpAddr) -> Vec<String> {
     let listed = spawn_blocking(move || in_hosts_file(address.into(), RecordType::PTR)).await;
     pointers(listed.unwrap_or_default())
 }
 
-/// The names of an address in DNS.
+/// Returns the host names of `address` from a reverse DNS lookup.
 pub(crate) async fn names_in_dns(address: IpAddr) -> Result<Vec<String>, String> {
     let name = Name::from(address).to_ascii();
     Ok(pointers(Dns::of_system()?.lookup(&name, RecordType::PTR).await?))
@@ -109,7 +112,7 @@ fn pointers(records: Vec<Record>) -> Vec<String> {
     records.into_iter().filter_map(name).collect()
 }
 
-/// The SRV records of a name; at least one.
+/// Looks up the SRV records of `name` in DNS. Fails if there are none.
 pub(crate) async fn services(name: &str) -> Result<Vec<SRV>, String> {
     let service = |record: Record| match record.data {
         RData::SRV(service) => Some(service),
@@ -118,15 +121,15 @@ pub(crate) async fn services(name: &str) -> Result<Vec<SRV>, String> {
     Ok(Dns::of_system()?.lookup(name, RecordType::SRV).await?.into_iter().filter_map(service).collect())
 }
 
-/// A name without its final dot.
+/// Returns a DNS name as a string without its trailing dot.
 pub(crate) fn host_name(name: &Name) -> String {
     name.to_ascii().trim_end_matches('.').into()
 }
 
-/// The name servers, and how they are asked.
+/// A DNS client with the name servers, search list and options from `resolv.conf`.
 ///
-/// Each query goes to hickory's `NameServerPool` with one server. Its `Resolver` would answer for 127.0.0.0/8 without
-/// asking, and would use up the whole timeout on servers that are down.
+/// Each query uses a hickory `NameServerPool` with a single server. hickory's `Resolver` would answer for 127.0.0.0/8
+/// without sending a query, and would spend the whole timeout on servers that are down.
 struct Dns {
     servers: VecDeque<SocketAddr>,
     search: Vec<Name>,
@@ -145,7 +148,7 @@ impl Dns {
         Ok(dns)
     }
 
-    /// Reads `resolv.conf`, and skips what is malformed. If it names no server, this machine is asked.
+    /// Parses the contents of `resolv.conf`, skipping malformed parts. If no name server is listed, localhost is used.
     fn parse(file: &str) -> Result<Self, String> {
         let file = file.lines().map(without_malformed_domains).collect::<Vec<_>>().join("\n");
         let local = format!("nameserver {}\nnameserver {}", Ipv4Addr::LOCALHOST, Ipv6Addr::LOCALHOST);
@@ -162,7 +165,8 @@ impl Dns {
         Ok(Self { servers, search, options })
     }
 
-    /// The absolute names that `name` may stand for, in the order of `resolv.conf(5)`.
+    /// Returns the fully qualified names to try for `name`, applying the search list in the order that `resolv.conf(5)`
+    /// specifies.
     fn candidates(&self, mut name: Name) -> Vec<Name> {
         if name.is_fqdn() {
             return vec![name];
@@ -175,7 +179,8 @@ impl Dns {
         names
     }
 
-    /// The records of the first candidate that has any.
+    /// Looks up the records of type `kind` for `name`, trying each expansion from the search list in turn. Returns the
+    /// records of the first expansion that has any.
     async fn lookup(mut self, name: &str, kind: RecordType) -> Result<Vec<Record>, String> {
         let mut failure = format!("lookup {name}: {NO_SUCH_HOST}");
         let Ok(parsed) = Name::from_str_relaxed(name) else { return Err(failure) };
@@ -194,14 +199,15 @@ impl Dns {
                 if answer.is_ok() {
                     break;
                 }
-                // The next candidate begins with the server that has answered.
+                // Try the next server. The next candidate then starts with the one that responded.
                 self.servers.rotate_left(1);
             }
         }
         Err(failure)
     }
 
-    /// Asks one server, over TCP if the answer is too long for UDP. There are no records if the name does not exist.
+    /// Sends `query` to one name server, falling back to TCP if the response is too long for UDP. Returns no records if
+    /// the name does not exist.
     async fn ask(&self, server: SocketAddr, query: Query) -> Result<Vec<Record>, NetError> {
         let mut config = NameServerConfig::udp_and_tcp(server.ip());
         config.connections.iter_mut().for_each(|connection| connection.port = server.port());
@@ -221,7 +227,8 @@ impl Dns {
     }
 }
 
-/// A line of `resolv.conf` without the search domains for which hickory would refuse the whole file.
+/// Removes malformed domains from a `search` or `domain` line of `resolv.conf`, because hickory would reject the whole
+/// file for them.
 fn without_malformed_domains(line: &str) -> String {
     let lists_domains = matches!(line.split_whitespace().next(), Some("search" | "domain"));
     let words = line.split_whitespace().filter(|word| !lists_domains || Name::from_str_relaxed(word).is_ok());

@@ -1,4 +1,5 @@
-//! Creates the certificates that a member signs itself (`--auto-tls`, `--peer-auto-tls`), where etcd keeps them.
+//! Creates a member's self-signed certificates for `--auto-tls` and `--peer-auto-tls`, and stores them where etcd does.
+//! They are reused across restarts until they expire.
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -29,24 +30,25 @@ const YEAR: Duration = Duration::from_secs(365 * 86_400);
 
 const FILES: [&str; 2] = ["cert.pem", "key.pem"];
 
-/// Returns the files of a self-signed certificate for `hosts` in `folder`.
+/// Returns the paths of a self-signed certificate and key in `folder`, creating them for `hosts` with a validity of
+/// `years` if needed.
 ///
-/// A pair that is there is used as it is, because clients may trust it. If it has expired, is damaged or lacks a half, it
-/// is moved to `replaced-N` in `folder`, and a new one is created. No file is ever overwritten.
+/// An existing pair is reused, because clients may trust it. If it has expired, is damaged or lacks one of its two
+/// files, it is moved to `replaced-N` in `folder`, and a new one is created. No file is ever overwritten.
 pub fn self_signed(folder: &Path, hosts: Vec<String>, years: u64) -> Result<TlsFiles, FileError> {
     let [cert, key] = FILES.map(|name| folder.join(name).display().to_string());
     let failed = |error: io::Error| FileError::content(&folder.display().to_string(), error);
     let unusable = match certificates::identity(&cert, &key, &aws_lc_rs::default_provider()) {
         Ok((leaf, _)) if leaf.not_after >= certificates::unix_seconds(UnixTime::now()) => None,
         Ok(_) => Some("the certificate has expired".to_owned()),
-        // A file that can't be read may well be sound.
+        // An unreadable file may still be valid, so don't replace it.
         Err(FileError::Open { path, why }) if Path::new(&path).exists() => {
             return Err(FileError::Open { path, why });
         }
         Err(error) => Some(error.to_string()),
     };
     if let Some(reason) = unusable {
-        // This may create the data directory, too. etcd's mode is the same for all of them.
+        // This may also create the data directory. etcd uses the same mode for all these directories.
         OsDisk.create_dir_all(folder).map_err(failed)?;
         if let Some(kept) = move_aside(folder).map_err(failed)? {
             let to = kept.display().to_string();
@@ -58,7 +60,8 @@ pub fn self_signed(folder: &Path, hosts: Vec<String>, years: u64) -> Result<TlsF
     Ok(TlsFiles { cert, key, auto: true, trust_any: true, ..TlsFiles::default() })
 }
 
-/// Moves the files that exist into a new directory, and returns that. None if there are no files.
+/// Moves any existing certificate and key file in `folder` into a new `replaced-N` subdirectory, and returns its path.
+/// Returns `None` if neither file exists.
 fn move_aside(folder: &Path) -> io::Result<Option<PathBuf>> {
     let found: Vec<_> = FILES.iter().filter(|name| folder.join(name).symlink_metadata().is_ok()).collect();
     if found.is_empty() {

@@ -1,4 +1,5 @@
-//! Checks that a peer's certificate is valid for the address that its connection comes from, by etcd's rules.
+//! Checks that a peer's certificate is valid for the IP address that its connection comes from, by etcd's rules. The
+//! TLS acceptor runs this check after the handshake.
 
 use std::net::IpAddr;
 
@@ -8,8 +9,9 @@ use rustls::pki_types::CertificateDer;
 use super::{certificates::hosts, resolver};
 use crate::go::quote_list;
 
-/// The certificate must have the address, or a name of the address, or a name that has the address. One without
-/// addresses and names is valid for all.
+/// Checks that the certificate `shown` is valid for `source`, the IP address of the peer that presented it. The
+/// certificate must list that address, a name that the address resolves back to, or a name that resolves to the
+/// address. A certificate without any addresses or names is always accepted.
 pub(super) async fn check(shown: &CertificateDer<'_>, source: IpAddr) -> Result<(), String> {
     let (addresses, names) = hosts(shown);
     if addresses.contains(&source) || addresses.is_empty() && names.is_empty() {
@@ -30,7 +32,8 @@ pub(super) async fn check(shown: &CertificateDer<'_>, source: IpAddr) -> Result<
     })
 }
 
-/// Whether one of a certificate's names has the address. The error has the last lookup that failed, if any did.
+/// Succeeds if one of a certificate's DNS `names` resolves to `source`. The error holds the message of the last failed
+/// lookup, if any failed.
 async fn forward(names: &[String], source: IpAddr) -> Result<(), Option<String>> {
     let mut failure = None;
     for name in names.iter().filter(|name| !name.starts_with("*.")) {
@@ -43,13 +46,15 @@ async fn forward(names: &[String], source: IpAddr) -> Result<(), Option<String>>
     Err(failure)
 }
 
-/// Whether a certificate has one of the address's names.
+/// Succeeds if a reverse DNS lookup of `source` yields a host that one of a certificate's `names` matches. The error
+/// holds a message if the lookup itself failed.
 async fn reverse(names: &[String], source: IpAddr) -> Result<(), Option<String>> {
     let found = resolver::names_in_dns(source).await?;
     if covers_any(names, &found) { Ok(()) } else { Err(None) }
 }
 
-/// Here `*` stands for any number of labels, unlike in the check of a server's name.
+/// Returns whether any of a certificate's DNS `names` matches any of `hosts`. A leading `*` stands for any number of
+/// labels here, unlike in the verification of a server's name.
 fn covers_any(names: &[String], hosts: &[String]) -> bool {
     let covers = |name: &str, host: &str| match name.strip_prefix('*') {
         Some(suffix) if suffix.starts_with('.') => host.ends_with(suffix),

@@ -1,4 +1,5 @@
-//! One type for connections over TCP or a unix socket, plain or with TLS.
+//! The socket, connection and listener types that the rest of the server uses. They hide whether a connection runs over
+//! TCP or a Unix socket, with or without TLS, and they listen and dial as Go does.
 
 use std::{
     future::ready,
@@ -24,16 +25,17 @@ use tower::{Service as _, service_fn};
 use super::resolver;
 use crate::membership::urls::Url;
 
-/// How often the system probes the other end of a silent TCP connection; etcd's value.
+/// The idle time before the first TCP keepalive probe, and the interval between probes, as in etcd.
 const PROBE_PERIOD: Duration = Duration::from_secs(30);
 
-/// How long the other end may take to read why its connection closes.
+/// How long `Socket::see_off` waits for the remote end to read a final error and close its side.
 const FAREWELL_MAX: Duration = Duration::from_secs(1);
 
-/// How many connections may wait to be accepted, as with etcd: after a restart all clients come at once.
+/// The listen backlog: how many connections may wait to be accepted. It is large, as with etcd, because all clients
+/// reconnect at once after a restart.
 const BACKLOG: u32 = 4096;
 
-/// A socket that can have the address `address`, or reach it.
+/// Creates an IPv4 or IPv6 TCP socket, to match the family of `address`.
 fn tcp_socket(address: SocketAddr) -> io::Result<TcpSocket> {
     if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
 }
@@ -49,8 +51,8 @@ fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Listens at `host:port` as Go does: at a name's IPv4 address if it has one, and for `0.0.0.0` and `[::]` alike at all
-/// addresses of both kinds.
+/// Listens on `host:port` as Go does. A host name is bound at its IPv4 address if it has one, and both `0.0.0.0` and
+/// `[::]` mean all IPv4 and IPv6 addresses.
 pub(crate) async fn listen_at(address: &str, reuse_port: bool) -> io::Result<TcpListener> {
     let address =
         address.strip_prefix("localhost:").map_or(address.into(), |port| format!("127.0.0.1:{port}"));
@@ -68,7 +70,7 @@ pub(crate) async fn listen_at(address: &str, reuse_port: bool) -> io::Result<Tcp
     }
 }
 
-/// What the system said, without what the connector says of it.
+/// Extracts the operating system's I/O error from an error of hyper's connector, dropping the connector's own message.
 fn cause(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     match error.source().and_then(|source| source.downcast_ref::<io::Error>()) {
         Some(source) => match source.raw_os_error() {
@@ -79,35 +81,36 @@ fn cause(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     }
 }
 
-/// Why no connection was opened, if the system's error would not say it: a whole sentence in Go's style.
+/// A dial error with a complete message in Go's style, for failures that an operating system error would not explain,
+/// such as an unknown host or a failed proxy.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct DialError(pub(super) String);
 
 impl DialError {
-    /// Whether an error is one of these.
+    /// Returns whether `error` wraps a `DialError`.
     pub(crate) fn is(error: &io::Error) -> bool {
         error.get_ref().is_some_and(|inner| inner.is::<Self>())
     }
 
-    /// An address is malformed, or its host is not known.
+    /// Returns the dial error for a malformed address or an unknown host.
     pub(super) fn address(why: String) -> io::Error {
         io::Error::other(Self(format!("dial tcp: {why}")))
     }
 }
 
-/// A socket that the system has accepted or connected.
+/// An accepted or connected TCP or Unix socket, before any TLS handshake.
 #[derive(Debug)]
 pub enum Socket {
-    /// Over a network.
+    /// A TCP connection.
     Tcp(TcpStream),
-    /// On this machine.
+    /// A connection over a Unix domain socket.
     Unix(UnixStream),
 }
 
 impl Socket {
-    /// Connects to `host:port`, or to a unix socket's path. `from` is the own address that the other end is to see; None
-    /// leaves it to the system.
+    /// Connects to `address`, which is `host:port`, or the path of a Unix socket if `unix` is set. `from` is the local
+    /// IP address to connect from; with `None` the system chooses it.
     pub async fn connect(address: &str, unix: bool, from: Option<IpAddr>) -> io::Result<Self> {
         if unix {
             return UnixStream::connect(address).await.map(Self::Unix);
@@ -115,7 +118,7 @@ impl Socket {
         let found = resolver::addresses(address).await.map_err(DialError::address)?;
         let port = found.first().map_or(0, SocketAddr::port);
         let to = Uri::try_from(format!("http://resolved:{port}"));
-        // It tries IPv4 and IPv6 beside each other: a name may have addresses of both, and one kind lead nowhere.
+        // The connector races IPv4 and IPv6, since a name may have both kinds and one may be unreachable.
         let resolver = service_fn(move |_: Name| ready(io::Result::Ok(found.clone().into_iter())));
         let mut connector = HttpConnector::new_with_resolver(resolver);
         connector.set_local_address(from.map(|address| address.to_canonical()));
@@ -123,8 +126,8 @@ impl Socket {
         connected.map(|stream| Self::of_tcp(stream.into_inner())).map_err(cause)
     }
 
-    /// Sets the options of a TCP connection. Small writes are sent at once, and the loss of the other end is
-    /// noticed within minutes.
+    /// Wraps a TCP connection and sets its options: `TCP_NODELAY`, so that small writes are sent at once, and
+    /// keepalive, so that a dead remote end is noticed within minutes.
     fn of_tcp(stream: TcpStream) -> Self {
         // These fail only if the connection is broken. The next read then reports that.
         let _ = stream.set_nodelay(true);
@@ -134,8 +137,9 @@ impl Socket {
         Self::Tcp(stream)
     }
 
-    /// Closes the connection after the other end has read what it was told last. It would lose that if the connection
-    /// closed while bytes that it sent are not read.
+    /// Closes the connection gracefully: shuts down writing, then discards input until the remote end closes or a short
+    /// timeout passes. Closing with unread input would reset the connection, and the remote end could lose the last
+    /// bytes sent to it.
     pub async fn see_off(mut self) {
         let read = async {
             self.shutdown().await?;
@@ -143,11 +147,11 @@ impl Socket {
             while self.read(&mut rest).await? > 0 {}
             io::Result::Ok(())
         };
-        // It does not matter if the other end has gone before.
+        // Errors are ignored: the remote end may already have closed.
         let _ = timeout(FAREWELL_MAX, read).await;
     }
 
-    /// The address of the other end; None on a unix socket.
+    /// Returns the address of the remote end, or `None` for a Unix socket.
     pub fn remote(&self) -> Option<SocketAddr> {
         match self {
             Self::Tcp(stream) => {
@@ -158,18 +162,19 @@ impl Socket {
         }
     }
 
-    /// The IP address of the other end.
+    /// Returns the IP address of the remote end, or `None` for a Unix socket.
     pub fn remote_ip(&self) -> Option<IpAddr> {
         self.remote().map(|address| address.ip())
     }
 }
 
-/// A connection. The plain ones cost no more than their sockets.
+/// A connection with or without TLS. The TLS state is boxed, so a plaintext connection needs no more memory than its
+/// socket.
 #[derive(Debug)]
 pub enum Stream {
-    /// Without TLS.
+    /// A plaintext connection.
     Plain(Socket),
-    /// With TLS.
+    /// A TLS connection whose handshake is complete.
     Tls(Box<TlsStream<Socket>>),
 }
 
@@ -178,7 +183,8 @@ impl Stream {
         matches!(self, Self::Tls(_))
     }
 
-    /// Makes closing a TCP connection reset it. The system would otherwise go on trying to send what it holds.
+    /// Makes closing a TCP connection reset it and discard unsent data. Otherwise the kernel would keep trying to
+    /// deliver that data after the close.
     #[cfg(not(fuzzing))]
     pub(crate) fn discard_unsent_on_close(&self) -> io::Result<()> {
         let socket = match self {
@@ -202,7 +208,7 @@ impl From<TcpStream> for Stream {
     }
 }
 
-/// Passes each call on to the variant that carries the bytes.
+/// Implements `AsyncRead` and `AsyncWrite` for an enum by delegating to the stream in each variant.
 macro_rules! passed_on {
     ($kind:ident: $($variant:ident)+) => {
         impl AsyncRead for $kind {
@@ -246,16 +252,16 @@ macro_rules! passed_on {
 passed_on!(Socket: Tcp Unix);
 passed_on!(Stream: Plain Tls);
 
-/// Accepts connections.
+/// A listening TCP or Unix socket.
 #[derive(Debug)]
 pub enum Listener {
-    /// Over a network.
+    /// A listener on a TCP port.
     Tcp(TcpListener),
-    /// On this machine.
+    /// A listener on a Unix domain socket, with the guard that removes the socket's file.
     Unix(UnixListener, SocketFile),
 }
 
-/// The file of a unix socket. It is removed together with its listener.
+/// The path of a listening Unix socket. Dropping this guard removes the file.
 #[derive(Debug)]
 pub struct SocketFile(PathBuf);
 
@@ -274,8 +280,8 @@ impl From<TcpListener> for Listener {
 }
 
 impl Listener {
-    /// Listens at a URL. As with etcd, `localhost` means 127.0.0.1, and a unix socket's file that a crash has left
-    /// is replaced. Several processes can listen at the same TCP port if all of them set `reuse_port`.
+    /// Starts listening on `url`. As in etcd, `localhost` means 127.0.0.1, and a Unix socket file left by a crash is
+    /// replaced. Several processes can listen on the same TCP port if all of them set `reuse_port`.
     #[allow(clippy::disallowed_methods, reason = "a socket, and no member's file")]
     pub async fn bind(url: &Url, reuse_port: bool) -> io::Result<Self> {
         if !url.scheme().is_unix() {

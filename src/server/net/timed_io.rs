@@ -1,4 +1,5 @@
-//! A stream that collects small writes, for both ends of a connection.
+//! The I/O wrapper under the HTTP connections of both servers and clients. It coalesces small writes, enforces a write
+//! timeout, and passes incoming HTTP/2 frames through the frame filter.
 
 use std::{
     future::Future,
@@ -17,13 +18,14 @@ use super::{
     http2::filter::{pings::CALM_DOWN, repaired::Repaired},
 };
 
-/// Collects small writes into large ones. A write fails if the other end accepts nothing for too long.
+/// A connection that coalesces small writes into large ones. With a timeout, a write fails if the remote end accepts no
+/// bytes for that long.
 ///
-/// It does not announce vectored writes, although it could do them. With vectored writes, h2 would write each DATA
-/// frame above 256 bytes separately, and most key-values are that large.
+/// It does not advertise vectored writes, although it could do them. With vectored writes, h2 would write each DATA
+/// frame above 256 bytes separately, and most key-value pairs are that large.
 pub(crate) struct TimedIo {
     io: TokioIo<Repaired<Stream>>,
-    /// Bytes that were accepted. Those before `written` have been written.
+    /// The write buffer. The bytes before offset `written` have already been passed to the socket.
     held: Vec<u8>,
     written: usize,
     held_max: usize,
@@ -34,7 +36,8 @@ pub(crate) struct TimedIo {
     goaway_sent: bool,
 }
 
-/// How many bytes are held until a flush. If there are more, they are written at once.
+/// The default size of a connection's write buffer, in bytes. A write that would overflow it goes to the socket at
+/// once, without waiting for a flush.
 const HELD_BYTES_MAX: usize = 16 * 1024;
 const CORKED_BYTES_MAX: usize = 128 * 1024;
 
@@ -53,18 +56,18 @@ impl TimedIo {
         }
     }
 
-    /// Also closes the connection if the client's pings are often less than `time_min` apart.
+    /// Makes the connection close if the client repeatedly sends HTTP/2 pings less than `time_min` apart.
     pub(crate) fn with_pings(mut self, time_min: Duration) -> Self {
         self.io.inner_mut().count_pings(time_min);
         self
     }
 
-    /// For an owner that flushes only when it has written all that it has: more is held.
+    /// Enlarges the write buffer, for a caller that flushes only after it has written everything that is ready.
     pub(super) fn corked(self) -> Self {
         Self { held_max: CORKED_BYTES_MAX, ..self }
     }
 
-    /// The bytes that wait for a flush.
+    /// Returns the contents of the write buffer, which wait for a flush.
     pub(super) fn held(&self) -> &[u8] {
         &self.held
     }
@@ -74,13 +77,13 @@ impl TimedIo {
         self.io.inner_mut().is_http2().await
     }
 
-    /// Waits until a client that speaks HTTP/2 begins a request.
+    /// Waits until an HTTP/2 client starts its first request, without consuming any input.
     pub(crate) async fn first_request(&mut self) -> io::Result<()> {
         self.io.inner_mut().first_request().await
     }
 
-    /// Writes the held bytes, then `more`. Returns how many bytes of `more` were written; 0 only if `more` is
-    /// empty.
+    /// Writes the buffered bytes to the socket, followed by `more`. Returns how many bytes of `more` were written,
+    /// which is 0 only if `more` is empty.
     fn write_on(&mut self, context: &mut Context<'_>, more: &[u8]) -> Poll<io::Result<usize>> {
         loop {
             let held = self.held.len() - self.written;
@@ -105,7 +108,8 @@ impl TimedIo {
         }
     }
 
-    /// Starts the timeout at a write's first `Pending`, and stops it when a byte is accepted.
+    /// Applies the write timeout to `polled`, the result of polling a write or flush. The timer starts at the first
+    /// `Pending` and stops when the socket makes progress; on expiry this returns `TimedOut`.
     fn watch<T>(&mut self, context: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         let Some(timeout) = self.timeout else { return polled };
         if polled.is_ready() {
@@ -153,7 +157,7 @@ impl Write for TimedIo {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.write_on(context, &[]))?;
-        // Idle connections are many.
+        // Free a large buffer, because there may be many idle connections.
         if self.held.capacity() > HELD_BYTES_MAX {
             self.held = Vec::new();
         }

@@ -1,5 +1,5 @@
-//! TLS with files that may change at any time. Each handshake checks whether they have changed, and uses their
-//! current content.
+//! Builds the rustls configuration for listeners and outgoing connections from certificate files that may change at any
+//! time. Each handshake checks the files for changes and uses their current content.
 //!
 //! ```text
 //!   files ── changed? ──► Loaded ──► ServerConfig ──► handshakes of a listener
@@ -7,8 +7,8 @@
 //!     └─ invalid: keep ◄────┴──────► ClientConfig ──► handshakes with dialled servers
 //! ```
 //!
-//! Invariants: Each [`Part`] is reloaded by itself, so a file that is missing, invalid or hangs holds back no other. Open
-//! connections are not affected.
+//! Invariants: each [`Part`] is reloaded independently, so a file that is missing, is invalid or hangs does not delay
+//! the others. A reload does not affect open connections.
 
 use std::{
     collections::BTreeSet,
@@ -44,13 +44,15 @@ use crate::{
     server::settings::{TlsFiles, TlsRules, TlsVersion},
 };
 
-/// How long a handshake may take; etcd's limit.
+/// The timeout for a TLS handshake, as in etcd.
 pub(super) const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
-/// How long a handshake waits for the check whether the files have changed.
+/// How long a handshake waits for the TLS files to be checked for changes and reloaded. After that it uses the content
+/// loaded before.
 const LOOK_MAX: Duration = Duration::from_millis(500);
 
-/// What is reloaded as one: a file, or a certificate with its key.
+/// A part of the TLS configuration that is reloaded as a unit: the server certificate and key, the client certificate
+/// and key, the trusted CAs, or the revocation list.
 #[derive(Clone, Copy)]
 enum Part {
     Own,
@@ -59,12 +61,13 @@ enum Part {
     Revoked,
 }
 
-/// TLS for connections with clients, or for those with peers.
+/// The TLS configuration for either client or peer connections. It performs the handshakes of incoming and outgoing
+/// connections, and reloads its certificate files when they change.
 #[derive(Debug, Default)]
 pub struct Tls {
     files: TlsFiles,
     rules: TlsRules,
-    /// The local address of outgoing connections. With None the system chooses it.
+    /// The local IP address that outgoing connections are bound to. With `None` the system chooses it.
     from: Option<IpAddr>,
     own: Reloaded<Arc<CertifiedKey>>,
     shown: Reloaded<Arc<CertifiedKey>>,
@@ -72,33 +75,36 @@ pub struct Tls {
     revoked: Reloaded<Arc<BTreeSet<Vec<u8>>>>,
 }
 
-/// The content of the files.
+/// The certificates, keys, CAs and revoked serial numbers from the TLS files, as used for one handshake.
 #[derive(Debug, Default)]
 struct Loaded {
-    /// The certificate that it listens with.
+    /// The certificate and key that a listener presents to its clients.
     own: Option<Arc<CertifiedKey>>,
-    /// The certificate for servers that ask for one; None uses `own`.
+    /// The client certificate and key to present on outgoing connections. With `None`, the server certificate `own` is
+    /// used.
     shown: Option<Arc<CertifiedKey>>,
-    /// None uses the system's CAs.
+    /// The trusted CAs from the CA file. `None` means that the system's CAs are trusted.
     roots: Option<Arc<Roots>>,
-    /// The serial numbers in the revocation list.
+    /// The serial numbers of the certificates in the revocation list.
     revoked: Arc<BTreeSet<Vec<u8>>>,
 }
 
-/// The system's CAs, read when they are first needed.
+/// Returns the operating system's trusted CAs, which are loaded once, on first use.
 fn system_roots() -> Arc<Roots> {
     static ROOTS: OnceLock<Arc<Roots>> = OnceLock::new();
     Arc::clone(ROOTS.get_or_init(|| Arc::new(Roots::of_system())))
 }
 
-/// The name that the server at `address` must have a certificate for. For a unix socket it comes from the file's name.
+/// Returns the host name that the certificate of the server at `address` must be valid for. For a Unix socket it is
+/// derived from the file name.
 fn server_name(address: &str) -> &str {
     let address = address.rsplit('/').next().unwrap_or(address);
     split_host_port(address).map_or(address, |(host, _)| host)
 }
 
 impl Tls {
-    /// Uses these files. Nothing is read yet.
+    /// Creates a TLS configuration from certificate files and the rules for versions and cipher suites. The files are
+    /// not read until [`Self::load`] or the first handshake.
     pub fn new(files: TlsFiles, rules: TlsRules) -> Self {
         Self { files, rules, ..Self::default() }
     }
@@ -108,7 +114,8 @@ impl Tls {
         Self { from, ..self }
     }
 
-    /// Reads the files now, for callers that must know at once whether they can be used. Writes nothing.
+    /// Loads and validates the TLS files immediately, for callers that must fail early if they are unusable. It writes
+    /// no files.
     pub fn load(&self) -> Result<(), FileError> {
         self.parts().try_for_each(|part| self.refresh(part))?;
         if self.files.cert.is_empty() {
@@ -118,7 +125,7 @@ impl Tls {
         config.map(drop).map_err(|error| FileError::content(&self.files.cert, error))
     }
 
-    /// The parts that are configured.
+    /// Returns the parts of the TLS configuration for which a file is set.
     fn parts(&self) -> impl Iterator<Item = Part> + use<> {
         let TlsFiles { cert, client_cert, trusted_ca, crl, .. } = &self.files;
         let all =
@@ -126,7 +133,7 @@ impl Tls {
         all.map(|(part, path)| (!path.is_empty()).then_some(part)).into_iter().flatten()
     }
 
-    /// Reads the files of a part if they have changed.
+    /// Reloads one part of the TLS configuration if its files have changed.
     fn refresh(&self, part: Part) -> Result<(), FileError> {
         let TlsFiles { cert, key, client_cert, client_key, trusted_ca, crl, .. } = &self.files;
         let identity = |certificate: &str, key: &str| {
@@ -144,7 +151,8 @@ impl Tls {
         }
     }
 
-    /// The last valid content of each part. Fails if a part never had any.
+    /// Returns the last valid content of each configured TLS file. Fails if one of them has never been loaded
+    /// successfully.
     fn loaded(&self) -> io::Result<Loaded> {
         let mut loaded = Loaded::default();
         for part in self.parts() {
@@ -158,7 +166,7 @@ impl Tls {
         Ok(loaded)
     }
 
-    /// AWS-LC's cryptography, with the cipher suites that are allowed.
+    /// Returns the AWS-LC crypto provider, restricted to the configured cipher suites.
     fn provider(&self) -> CryptoProvider {
         let mut provider = aws_lc_rs::default_provider();
         if !self.rules.cipher_suites.is_empty() {
@@ -197,13 +205,15 @@ impl Tls {
         };
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        // Sessions can't be resumed: the client would show no certificate, and it may have been revoked since.
+        // Disable session resumption: a resuming client presents no certificate, and its certificate may have been
+        // revoked since.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(config)
     }
 
-    /// Returns the files' current content, or the previous one if they can't be read.
+    /// Reloads the TLS files that have changed and returns their content. If a file is unusable or slow to read, its
+    /// previous content is returned.
     async fn current(self: &Arc<Self>) -> io::Result<Loaded> {
         let refreshed = join_all(self.parts().map(|part| {
             let this = Arc::clone(self);
@@ -214,8 +224,8 @@ impl Tls {
         self.loaded()
     }
 
-    /// For each file of certificates in use, the one that decides when the file stops working, with the file's flag as it is
-    /// for clients, without dashes.
+    /// For each certificate file in use, returns the name of its flag and the certificate whose expiry would make the
+    /// file unusable. The name is that of the client flag without leading dashes, such as `cert-file`.
     #[cfg_attr(fuzzing, allow(dead_code))]
     pub(crate) async fn certificates(self: &Arc<Self>) -> Vec<(&'static str, Certificate)> {
         if self.loaded().is_err() {
@@ -236,7 +246,8 @@ impl Tls {
         found.into_iter().filter_map(|(flag, certificate)| Some((flag, certificate?))).collect()
     }
 
-    /// Does the handshake with a client that has connected. A client that is refused is told why.
+    /// Performs the server side of the TLS handshake on an accepted socket. On failure it closes the socket gracefully,
+    /// so that the client receives the TLS alert.
     pub(super) async fn accept(self: &Arc<Self>, socket: Socket) -> io::Result<TlsStream<Socket>> {
         let config = Arc::new(self.server_config(self.current().await?)?);
         let handshake = tokio_rustls::TlsAcceptor::from(config).accept(socket).into_fallible();
@@ -249,8 +260,8 @@ impl Tls {
         Err(error)
     }
 
-    /// Connects directly to `host:port` or to a unix socket's path, with TLS if the scheme says so. `protocol` is then
-    /// the protocol to ask for (ALPN), if any.
+    /// Connects to `address`, which is `host:port` or the path of a Unix socket, without a proxy. If `scheme` uses TLS,
+    /// also performs the handshake, offering `protocol` through ALPN if one is given.
     pub async fn dial(
         self: &Arc<Self>,
         scheme: Scheme,
@@ -264,7 +275,8 @@ impl Tls {
         }
     }
 
-    /// Does the handshake with the server at `address`, to which `socket` leads.
+    /// Performs the client side of the TLS handshake on `socket`, and verifies the server's certificate for the host in
+    /// `address`. `protocol` is offered through ALPN.
     pub async fn greet(
         self: &Arc<Self>,
         socket: Socket,
@@ -276,8 +288,8 @@ impl Tls {
             "" => server_name(address),
             name => name,
         };
-        // The guard checks the host. This name is only sent (SNI), and rustls refuses some, such as numbers. With an
-        // address it sends none.
+        // `Guard` verifies the host; this name is only for SNI. rustls rejects some names, such as numbers, so those
+        // are replaced by an IP address, for which it sends no SNI.
         let name = ServerName::try_from(host.to_owned()).unwrap_or(Ipv4Addr::UNSPECIFIED.into());
         let config = self.client_config(&loaded, host, protocol).await?;
         let connecting = with_rejection(TlsConnector::from(Arc::new(config)).connect(name, socket));

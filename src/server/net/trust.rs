@@ -1,4 +1,5 @@
-//! Checks the other end of a handshake: its chain (`pki`), the revocation list, and the allowed names and hosts.
+//! The certificate verifier that `tls` installs in rustls, for both clients and servers. It checks the remote end's
+//! chain with `pki`, and then the revocation list and the allowed names and hosts.
 
 use std::{cell::RefCell, collections::BTreeSet, sync::Arc};
 
@@ -14,7 +15,7 @@ use super::{
     pki::{Algorithm, Certificate, Curve, Hash, Pool, PublicKey, Role, VerifyError},
 };
 
-/// The signatures that a handshake may have, in the order of preference.
+/// The signature schemes accepted in a TLS handshake, in order of preference, each with the algorithm that verifies it.
 const SCHEMES: [(SignatureScheme, Algorithm); 10] = [
     (SignatureScheme::ECDSA_NISTP256_SHA256, Algorithm::Ecdsa(Hash::Sha256)),
     (SignatureScheme::ECDSA_NISTP384_SHA384, Algorithm::Ecdsa(Hash::Sha384)),
@@ -28,19 +29,19 @@ const SCHEMES: [(SignatureScheme, Algorithm); 10] = [
     (SignatureScheme::RSA_PKCS1_SHA512, Algorithm::RsaPkcs1(Hash::Sha512)),
 ];
 
-/// rustls sends the alert `bad certificate` for this error, as Go does for most refusals.
+/// The error that makes rustls send the alert `bad certificate`, which Go sends for most rejected certificates.
 const BAD_CERTIFICATE: CertificateError = CertificateError::BadEncoding;
 
-/// The certificates that are trusted without a signature by another one.
+/// A set of trusted root certificates, from a CA file or from the operating system.
 #[derive(Debug)]
 pub(super) struct Roots {
     pool: Pool,
-    /// Clients choose their certificates by these.
+    /// The subjects of the trusted CAs. A server sends them to its clients, which use them to choose a certificate.
     subjects: Vec<DistinguishedName>,
 }
 
 impl Roots {
-    /// Reads them from a file.
+    /// Loads the trusted certificates from the PEM file at `path`, and logs each one.
     pub(super) fn of_file(path: &str) -> Result<Self, FileError> {
         let certificates = certificates::trusted(path)?;
         for certificate in &certificates {
@@ -49,7 +50,7 @@ impl Roots {
         Ok(Self::new(certificates.into_iter().collect()))
     }
 
-    /// Reads those of the system, and leaves out malformed ones.
+    /// Loads the operating system's trusted certificates, skipping malformed ones.
     pub(super) fn of_system() -> Self {
         let found = rustls_native_certs::load_native_certs();
         if found.certs.is_empty() {
@@ -58,7 +59,8 @@ impl Roots {
         Self::new(found.certs.iter().filter_map(|der| Certificate::parse(der).ok()).collect())
     }
 
-    /// The CA that is valid longest among the issuers of `chain`, or else among all. Others may be left from a rotation.
+    /// Returns the CA whose expiry matters for `chain`: the one that expires last among the chain's issuers, or among
+    /// all trusted CAs if none is an issuer. Other CAs may be leftovers from a rotation.
     pub(super) fn deciding(&self, chain: &[Certificate]) -> Option<&Certificate> {
         let is_issuer = |ca: &Certificate| chain.iter().any(|issued| issued.issuer == ca.subject);
         self.pool.iter().max_by_key(|ca| (is_issuer(ca), ca.not_after))
@@ -71,17 +73,19 @@ impl Roots {
 }
 
 tokio::task_local! {
-    /// Why a certificate was rejected in this task's handshake. rustls' error chooses the alert, and can't carry a text.
+    /// The reason why a certificate was rejected in the current task's TLS handshake. It is stored here because the
+    /// error returned to rustls selects the alert and can't carry a message.
     static REJECTION: RefCell<Option<String>>;
 }
 
-/// Runs a handshake. If it fails because a [`Guard`] rejects the other end, also returns the reason.
+/// Awaits a TLS handshake and returns its result, together with the reason if a [`Guard`] rejected the remote end's
+/// certificate.
 pub(super) async fn with_rejection<T>(handshake: impl Future<Output = T>) -> (T, Option<String>) {
     REJECTION.scope(RefCell::default(), async { (handshake.await, REJECTION.with(RefCell::take)) }).await
 }
 
 fn reject(alert: CertificateError, reason: String) -> Error {
-    // Outside `with_rejection` nobody asks for the reason.
+    // This fails outside `with_rejection`, where the reason is not needed.
     let _ = REJECTION.try_with(|rejection| rejection.replace(Some(reason)));
     alert.into()
 }
@@ -91,18 +95,19 @@ fn parse(der: &CertificateDer<'_>) -> Result<Certificate, Error> {
         .map_err(|why| reject(BAD_CERTIFICATE, format!("tls: failed to parse certificate: {why}")))
 }
 
-/// Checks the certificate of the other end.
+/// The rustls verifier for the remote end's certificate. It checks the chain, the revocation list, and the allowed
+/// common names and hosts.
 #[derive(Debug)]
 pub(super) struct Guard {
-    /// The trusted certificates. None accepts any server.
+    /// The trusted CAs. `None` disables the verification of servers.
     pub(super) roots: Option<Arc<Roots>>,
     /// The serial numbers of revoked certificates.
     pub(super) revoked: Arc<BTreeSet<Vec<u8>>>,
-    /// If this is not empty, it must contain the common name.
+    /// The allowed common names of the remote end's certificate. An empty list allows any name.
     pub(super) names: Vec<String>,
-    /// If this is not empty, the certificate must be valid for one of these hosts.
+    /// The allowed hosts: the remote end's certificate must be valid for one of them. An empty list allows any host.
     pub(super) hosts: Vec<String>,
-    /// The host that is dialled. Empty for a listener.
+    /// The host that the server's certificate must be valid for. Empty when a listener verifies clients.
     pub(super) server: String,
 }
 
@@ -143,7 +148,7 @@ impl Guard {
     }
 }
 
-/// Checks that the other end holds the key of its certificate.
+/// Verifies the remote end's handshake signature, which proves that it holds the private key of its certificate `leaf`.
 fn check_signature(
     message: &[u8],
     leaf: &CertificateDer<'_>,

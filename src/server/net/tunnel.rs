@@ -1,4 +1,5 @@
-//! Opens connections through a [`Proxy`]: with HTTP's `CONNECT`, or with SOCKS 5.
+//! Opens outgoing connections through a [`Proxy`], with HTTP `CONNECT` or SOCKS5. It adds the dial methods to `Tls`
+//! that the HTTP and gRPC clients use.
 
 use std::{future::ready, io, sync::Arc};
 
@@ -17,11 +18,12 @@ use super::{
 };
 use crate::membership::urls::Scheme;
 
-/// The longest head of a proxy's response to `CONNECT`.
+/// The maximum size of the status line and headers in a proxy's response to `CONNECT`.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
 impl Tls {
-    /// [`Tls::dial`], through `proxy` if there is one. The proxy looks up the host.
+    /// Connects to `address` like [`Tls::dial`], but through a tunnel if `proxy` is given. The proxy then resolves the
+    /// host name.
     pub(crate) async fn dial_through(
         self: &Arc<Self>,
         proxy: Option<&Proxy>,
@@ -37,7 +39,7 @@ impl Tls {
         }
     }
 
-    /// Connects to the proxy itself.
+    /// Connects to the proxy server itself, without requesting a tunnel.
     pub(super) async fn dial_proxy(self: &Arc<Self>, proxy: &Proxy) -> io::Result<Stream> {
         let scheme = if proxy.protocol == Protocol::Https { Scheme::Https } else { Scheme::Http };
         self.dial(scheme, &proxy.address(), None).await.map_err(|error| failed(proxy, &error))
@@ -61,8 +63,8 @@ fn failed(proxy: &Proxy, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), DialError(format!("proxyconnect tcp {}: {error}", proxy.address())))
 }
 
-/// Asks an HTTP proxy for a tunnel. hyper's `Tunnel` would drop what arrives with the response, and a gRPC server
-/// speaks first.
+/// Requests a tunnel to `target` from an HTTP proxy with `CONNECT`. hyper's `Tunnel` is not used because it drops bytes
+/// that arrive right after the response, and a gRPC server sends data without waiting for the client.
 async fn connect(mut stream: Stream, proxy: &Proxy, target: &Authority) -> io::Result<Stream> {
     let mut request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n").into_bytes();
     if let Some(value) = proxy.authorization() {
@@ -97,7 +99,8 @@ async fn socks(stream: Stream, proxy: &Proxy, target: Authority) -> io::Result<S
     opened.map(TokioIo::into_inner).map_err(|error| io::Error::other(error.to_string()))
 }
 
-/// A socket for a handshake. TLS within the TLS to a proxy goes through a pair of local sockets.
+/// Converts a proxy tunnel into a `Socket` on which a TLS handshake can run. If the connection to the proxy itself uses
+/// TLS, the bytes are relayed through a pair of Unix sockets.
 fn into_socket(mut stream: Stream) -> io::Result<Socket> {
     if let Stream::Plain(socket) = stream {
         return Ok(socket);

@@ -1,7 +1,9 @@
-//! Runs a task in turns of several rounds.
+//! Lets a connection's task poll again at once when it is woken while it runs. The HTTP/2 server and the HTTP/1.1
+//! client use this. One poll by tokio is a *turn*, which consists of up to `ROUNDS_MAX` *rounds* of the connection's
+//! work.
 //!
-//! The streams of a connection wake it whenever they have queued a frame. For tokio, a task that is woken while it runs
-//! goes to the back of the queue, and another thread is woken to take it. Here it gets another round instead.
+//! A connection's streams wake it whenever they have queued a frame. tokio puts a task that is woken while it runs at
+//! the back of the queue, and wakes another thread to take it. Here the task runs another round instead.
 
 use std::{
     future::poll_fn,
@@ -14,14 +16,15 @@ use std::{
 
 use futures_util::task::AtomicWaker;
 
-/// After so many rounds, other tasks have their turn.
+/// The maximum number of times that `Turns::run` polls its work in a row before it yields to other tasks.
 const ROUNDS_MAX: usize = 4;
 
 const IDLE: u8 = 0;
 const RUNNING: u8 = 1;
 const WOKEN: u8 = 2;
 
-/// The waker of the rounds.
+/// A waker that intercepts wake-ups while its task is running, so that the task can poll again at once instead of being
+/// rescheduled by tokio.
 #[derive(Default)]
 pub(crate) struct Turns {
     state: AtomicU8,
@@ -41,7 +44,9 @@ impl Wake for Turns {
 }
 
 impl Turns {
-    /// Polls `round` until it is ready. `finish` is polled after the last round of each turn, and may fail.
+    /// Polls `round` until it is ready. If it is woken while running, it is polled again at once, up to `ROUNDS_MAX`
+    /// times. `finish` is polled each time before the task yields, for example to flush writes, and an error from it
+    /// ends the run.
     pub async fn run<T, E>(
         mut round: impl FnMut(&mut Context<'_>) -> Poll<Result<T, E>>,
         mut finish: impl FnMut(&mut Context<'_>) -> Poll<Result<(), E>>,

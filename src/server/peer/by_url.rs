@@ -1,4 +1,5 @@
-//! The requests to a peer port that a member makes before it has links. They implement the methods of `Runtime` with their names.
+//! Requests to a peer port that a member sends by URL, before it has links to its peers, such as when it joins a
+//! cluster or repairs itself. Each function implements the `Runtime` method of the same name.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,13 +13,15 @@ use crate::{
     types::{ClusterId, NodeId},
 };
 
-/// The cluster's id and members, from the first of `urls` that responds.
+/// Fetches the cluster's id and member list from the first of the peer `urls` that responds. Returns `None` if none
+/// does.
 pub async fn fetch_cluster(dialer: &Arc<Tls>, urls: &[String]) -> Option<(ClusterId, Vec<Member>)> {
     let view = client::cluster_members(dialer, urls, Duration::from_secs(10)).await.ok()?;
     Some((view.cluster, view.members))
 }
 
-/// What the member at `urls` knows of the absence of `member`.
+/// Asks the member at `urls` why `member` is missing from its member list: removed, or never known. Returns `None` if
+/// no response gives either reason.
 pub async fn fetch_absence(
     dialer: &Arc<Tls>,
     urls: &[String],
@@ -28,7 +31,8 @@ pub async fn fetch_absence(
     client::fetch_absence(dialer, urls, cluster, member, COMPAT_VERSION).await
 }
 
-/// Sends a request for a check or a repair to the member at `urls`.
+/// Sends an encoded request for a consistency check or a repair to the member at `urls`, and returns the encoded
+/// response.
 pub async fn call_member(
     dialer: &Arc<Tls>,
     urls: &[String],

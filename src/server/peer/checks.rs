@@ -1,4 +1,5 @@
-//! The requests with which members check each other's data, and repair their own.
+//! The client side of the peer requests for data integrity: etcd's `HashKV` for corruption checks, and Kontiki's own
+//! calls for consistency checks and self-repair. `serve.rs` has the handlers.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -11,14 +12,14 @@ use crate::{
     types::{ClusterId, Revision},
 };
 
-/// The route of Kontiki's own calls.
+/// The path on the peer port for Kontiki's own requests, which serve consistency checks and repairs.
 pub(crate) const CALL_PATH: &str = "/kontiki/call";
 
-/// How long a peer may take to hash its store.
+/// The timeout for a `HashKV` request to a peer, which has to hash its whole store.
 const HASH_MAX: Duration = Duration::from_secs(300);
 
-/// Posts a call to `path` of the member at `urls`. Returns its response, or why there is none: an error of the kind
-/// `Unsupported` if the member does not know the path.
+/// Posts the encoded request `call` to `path` on the member at `urls`, and returns the response body. If the member
+/// does not serve that path, the error has the kind `Unsupported`.
 #[cfg(not(fuzzing))]
 pub(crate) async fn call_member(
     tls: &Arc<Tls>,
@@ -27,7 +28,7 @@ pub(crate) async fn call_member(
     call: bytes::Bytes,
     timeout: Duration,
 ) -> Result<bytes::Bytes, ClientError> {
-    // Rows are sent whole, and a value may be as large as a record of the WAL.
+    // A backend row is never split, and its value may be as large as a WAL record.
     let answer_bytes_max = crate::storage::wal::RECORD_MAX as usize + (64 << 20);
     let request = PeerRequest { answer_bytes_max, ..PeerRequest::post(path, call) };
     ask_any(tls, urls, request, timeout, |answer| {
@@ -42,7 +43,8 @@ pub(crate) async fn call_member(
     .await
 }
 
-/// Asks a member, by its peer URLs, for its `HashKV` and the revision that it has compacted to.
+/// Requests the `HashKV` at revision `at` from the member with the peer `urls`. Returns the hash and that member's
+/// compact revision.
 pub(super) async fn hash_kv(
     tls: &Arc<Tls>,
     cluster: ClusterId,

@@ -1,4 +1,6 @@
-//! Requests to other members besides raft's messages: who is in the cluster, and what only the leader can do.
+//! The client side of the peer requests other than Raft messages. It fetches a peer's member list and versions, and
+//! forwards what only the leader can do: promoting learners, and renewing and reading leases. `serve.rs` has the
+//! handlers.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -28,10 +30,11 @@ use crate::{
     wire::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest},
 };
 
-/// The largest answer that is read, in bytes.
+/// The default limit on the size of a peer's response body, in bytes.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
-/// The messages of `/leases/internal` (etcd's `leasepb`), which wrap those of the API.
+/// The protobuf messages for lease requests between members: etcd's `leasepb` wrappers for `/leases/internal`, and
+/// Kontiki's batched renewals for `/kontiki/leases`.
 pub(super) mod internal {
     use crate::wire::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 
@@ -47,15 +50,15 @@ pub(super) mod internal {
         pub(in super::super) time_to_live: Option<LeaseTimeToLiveResponse>,
     }
 
-    /// Kontiki's own message: the leases to renew.
+    /// The body of a request to `/kontiki/leases`, which etcd does not have: the ids of the leases to renew.
     #[derive(Clone, PartialEq, prost::Message)]
     pub(in super::super) struct RenewRequest {
         #[prost(int64, repeated, tag = "1")]
         pub(in super::super) ids: Vec<i64>,
     }
 
-    /// Kontiki's own message: the TTL of each lease in seconds, 0 if the lease does not exist, and -1 if it is over and not
-    /// revoked yet.
+    /// The response from `/kontiki/leases`. For each requested lease it has the TTL in seconds, 0 if the lease does not
+    /// exist, or -1 if it has expired but is not yet revoked.
     #[derive(Clone, PartialEq, prost::Message)]
     pub(in super::super) struct RenewResponse {
         #[prost(int64, repeated, tag = "1")]
@@ -79,23 +82,24 @@ pub(super) mod internal {
     }
 }
 
-/// Why a request failed.
+/// Why a request to another member's peer port failed.
 #[derive(Debug, Error)]
 pub enum ClientError {
-    /// The member refused it.
+    /// The peer received the request and rejected it with an error response.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// No URL gave an answer that can be read. The fields are about the last one.
+    /// None of the peer's URLs returned a usable response. The fields describe the last attempt.
     #[error("{url}: {error}")]
     Unreachable {
-        /// The last URL tried; empty if there was none.
+        /// The last peer URL that was tried, or empty if there were no URLs.
         url: String,
-        /// What went wrong there.
+        /// The error from the last peer URL that was tried.
         error: io::Error,
     },
 }
 
-/// A peer's answer or refusal; None if neither came.
+/// Converts the result of a request to the peer `id`: `Some` for a response or a `Refusal`, and `None` if the peer was
+/// unreachable, which is logged.
 pub(super) fn answered<T>(id: NodeId, answer: Result<T, ClientError>) -> Option<Result<T, Refusal>> {
     match answer {
         Ok(answer) => Some(Ok(answer)),
@@ -107,16 +111,16 @@ pub(super) fn answered<T>(id: NodeId, answer: Result<T, ClientError>) -> Option<
     }
 }
 
-/// A running cluster, as one of its members describes it.
+/// The id and member list of a running cluster, as reported by one of its members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterView {
-    /// Its id.
+    /// The id of the cluster.
     pub cluster: ClusterId,
-    /// Its members.
+    /// The cluster's members, according to the member that responded.
     pub members: Vec<Member>,
 }
 
-/// A complete answer.
+/// An HTTP response from a peer, with its body fully read.
 pub(super) struct Answer {
     pub status: StatusCode,
     headers: HeaderMap,
@@ -124,13 +128,14 @@ pub(super) struct Answer {
 }
 
 impl Answer {
-    /// Makes an error of an unexpected answer.
+    /// Returns an error that shows this response's status and body, for a response that the caller did not expect.
     pub fn unknown(&self) -> io::Error {
         let text = String::from_utf8_lossy(&self.body);
         io::Error::other(format!("{}: {}", self.status, text.trim_end()))
     }
 
-    /// The refusal whose text the body is. Any other body is unexpected.
+    /// Interprets the response body as an error message. Returns `Err` with the `Refusal` that has this text, or
+    /// `Ok(Err(_))` with an I/O error if there is no such `Refusal`.
     fn refusal<T>(&self) -> Result<io::Result<T>, Refusal> {
         match Refusal::of_text(String::from_utf8_lossy(&self.body).trim_end()) {
             Some(refusal) => Err(refusal),
@@ -139,7 +144,7 @@ impl Answer {
     }
 }
 
-/// A request that can be sent more than once.
+/// An HTTP request to a peer port, held in a form that can be sent repeatedly, such as to each of the peer's URLs.
 pub(super) struct PeerRequest<'a> {
     pub method: Method,
     pub path: &'a str,
@@ -172,7 +177,8 @@ async fn ask(tls: &Arc<Tls>, url: &str, request: &PeerRequest<'_>, timeout: Dura
     tokio::time::timeout(timeout, exchange).await?
 }
 
-/// Asks over an open connection. The connection can be used again after the whole answer has arrived.
+/// Sends `request` on an open connection to a peer and reads the whole response. After a success the connection can be
+/// reused.
 async fn ask_on(
     connection: &mut Connection,
     request: &PeerRequest<'_>,
@@ -186,7 +192,8 @@ async fn ask_on(
     Ok(Answer { status: head.status, headers: head.headers, body })
 }
 
-/// Asks one URL after the other until `read` accepts an answer. A refusal ends the search.
+/// Sends `request` to each of a peer's `urls` in turn, until `read` accepts a response. `read` returns `Ok(Err(_))` to
+/// move on to the next URL, or a `Refusal` to fail at once. `timeout` applies to each URL.
 pub(super) async fn ask_any<T>(
     tls: &Arc<Tls>,
     urls: &[String],
@@ -209,8 +216,8 @@ pub(super) async fn ask_any<T>(
     Err(last)
 }
 
-/// Asks peers, by their URLs, for their cluster's id and members, and returns the first answer. `timeout` applies
-/// to each URL.
+/// Fetches the cluster's id and member list from the first of the peer `urls` that responds. `timeout` applies to each
+/// URL.
 pub async fn cluster_members(
     tls: &Arc<Tls>,
     urls: &[String],
@@ -229,8 +236,10 @@ fn view(answer: &Answer) -> io::Result<ClusterView> {
     Ok(ClusterView { cluster, members: members.into_iter().map(Into::into).collect() })
 }
 
-/// Asks a peer why it lacks `member`. etcd tells that only by how it refuses that member's stream.
-/// The request names no recipient and no URLs, so it opens no stream and adds no link.
+/// Asks a peer why `member` is missing from its member list. Returns `None` if no response gives a reason.
+///
+/// etcd reveals the reason only by how it rejects a Raft stream from that member, so this requests one. The request
+/// names no recipient and no URLs, so it neither opens a stream nor adds a link.
 #[cfg(not(fuzzing))]
 pub(crate) async fn fetch_absence(
     tls: &Arc<Tls>,
@@ -264,7 +273,7 @@ pub(crate) async fn post_to(
     ask(tls, url, &PeerRequest::post(path, body), timeout).await.map(|answer| (answer.status, answer.body))
 }
 
-/// Asks a peer, by its URLs, for its versions.
+/// Fetches a peer's server, cluster and storage versions from `/version`, trying each of its `urls` in turn.
 pub async fn version_of(tls: &Arc<Tls>, urls: &[String], timeout: Duration) -> Result<Versions, ClientError> {
     #[derive(Deserialize)]
     struct Json {
@@ -298,7 +307,8 @@ pub async fn promote_on(
     promote_with_token(tls, urls, id, None, timeout).await
 }
 
-/// Asks the leader to promote a learner, with the client's token, which the leader checks while authorization is on.
+/// Asks the leader at `urls` to promote the learner `id`, and returns the members after the change. `token` is the
+/// client's auth token, which the leader checks if authentication is enabled.
 pub(super) async fn promote_with_token(
     tls: &Arc<Tls>,
     urls: &[String],
@@ -335,7 +345,8 @@ pub(super) async fn promote_with_token(
     .await
 }
 
-/// Asks a leader that runs Kontiki, by its peer URLs, whether a learner is ready to be promoted.
+/// Asks the leader at `urls` whether the learner `id` is ready to be promoted; a `Refusal` says why not. The leader
+/// must run Kontiki.
 pub(super) async fn check_promotion_on(
     tls: &Arc<Tls>,
     urls: &[String],
@@ -350,7 +361,8 @@ pub(super) async fn check_promotion_on(
     .await
 }
 
-/// Asks a leader to renew leases, and keeps the connection for the next request.
+/// A client that forwards lease renewals and lease lookups to the leader, and keeps its connection open for the next
+/// request.
 #[derive(Default)]
 pub struct Renewer {
     tls: Arc<Tls>,
@@ -358,17 +370,19 @@ pub struct Renewer {
 }
 
 impl Renewer {
-    /// Uses `tls` for its connections.
+    /// Creates a lease client that will connect to the leader with `tls` on its first request.
     pub fn new(tls: Arc<Tls>) -> Self {
         Self { tls, kept: None }
     }
 
-    /// Asks the leader at a peer URL to renew leases. Returns the seconds that each has now, None for a lease that does not
-    /// exist, and 0 for one that is over and not revoked yet. Members of Kontiki take all leases in one request
-    /// (`/kontiki/leases`); etcd's take one.
+    /// Asks the leader at the peer `url` to renew the leases `ids`. Returns the TTL of each in seconds: `None` if the
+    /// lease does not exist, and 0 if it has expired but is not yet revoked.
+    ///
+    /// A leader that runs Kontiki accepts many leases in one request (`/kontiki/leases`). For one that runs etcd, `ids`
+    /// must hold a single lease.
     ///
     /// # Errors
-    /// As for the other requests. Even after an error the leases may have been renewed.
+    /// Fails if the leader is unreachable or rejects the request. The leases may have been renewed even then.
     pub async fn renew(
         &mut self,
         url: &str,
@@ -386,14 +400,15 @@ impl Renewer {
         let answer = self.ask(url, path, body.into(), timeout).await.map_err(unreachable)?;
         match lease_status(&answer) {
             Err(Refusal::LeaseNotFound) if ids.len() == 1 => return Ok(vec![None]),
-            // A member of etcd knows no such request. It may have taken the place of one of Kontiki.
+            // etcd returns 404 for this path. An etcd member may have replaced the Kontiki one at this URL.
             Err(Refusal::LeaseNotFound) => return Err(unreachable(answer.unknown())),
             status => status?,
         }
         renewed(&answer, ids).map_err(unreachable)
     }
 
-    /// [`lease_info_on`] over the kept connection.
+    /// Asks the leader at `url` for a lease's time to live, like [`lease_info_on`], but reuses this client's
+    /// connection.
     pub(super) async fn lease_info(
         &mut self,
         url: &str,
@@ -432,7 +447,8 @@ impl Renewer {
     }
 }
 
-/// Reads the seconds of each lease from an answer.
+/// Decodes the leader's response to a renewal of `ids` into the TTL of each lease, in seconds. `None` marks a lease
+/// that does not exist.
 fn renewed(answer: &Answer, ids: &[LeaseId]) -> io::Result<Vec<Option<i64>>> {
     if answer.status != StatusCode::OK {
         return Err(answer.unknown());
@@ -485,7 +501,8 @@ fn lease_info(answer: &Answer, id: LeaseId) -> Result<io::Result<LeaseInfo>, Ref
     }))
 }
 
-/// Returns the refusal that an answer of the lease paths stands for, if any.
+/// Returns the `Refusal` that the HTTP status of a lease response stands for: 404 for a missing lease, and 408 for a
+/// timeout. Any other status gives `Ok`.
 fn lease_status(answer: &Answer) -> Result<(), Refusal> {
     match answer.status {
         StatusCode::NOT_FOUND => Err(Refusal::LeaseNotFound),

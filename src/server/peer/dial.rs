@@ -1,4 +1,5 @@
-//! Connections that this member opens.
+//! Outgoing HTTP/1.1 connections to peer URLs. They implement the transport's `Connection` trait on real sockets, and
+//! also carry the requests of `client.rs`.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -16,18 +17,18 @@ use crate::{
     },
 };
 
-/// A connection for one request at a time. Dropping it closes it.
+/// An HTTP/1.1 connection to a peer, which carries one request at a time. Dropping it closes the connection.
 pub(super) struct Connection(HttpConnection);
 
 impl Connection {
-    /// Opens a connection to a peer URL. After that, a write may wait for `write_timeout`.
+    /// Opens a connection to a peer URL. Later writes on it fail if they block for longer than `write_timeout`.
     pub(super) async fn open(tls: &Arc<Tls>, url: &str, write_timeout: Duration) -> io::Result<Self> {
         let url = Url::parse(url).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let route = Route::new(tls, url.scheme(), url.address())?;
         HttpConnection::open(route, Some(write_timeout)).await.map(Self)
     }
 
-    /// Sends a request and waits for its response's head, `timeout` at most.
+    /// Sends a request to the peer and waits at most `timeout` for the response headers.
     pub(super) async fn send(
         &mut self,
         request: Request<Body>,
@@ -50,7 +51,7 @@ impl transport::Connection for Connection {
     }
 }
 
-/// Converts a body of the transport for hyper.
+/// Converts a `transport::Body` into a body that hyper can send.
 pub(super) fn outgoing(body: transport::Body) -> Body {
     match body {
         transport::Body::Whole(bytes) => bytes.into(),
@@ -58,7 +59,7 @@ pub(super) fn outgoing(body: transport::Body) -> Body {
     }
 }
 
-/// Converts a body that is arriving for the transport.
+/// Wraps a body that hyper is receiving as a streaming `transport::Body`.
 pub(super) fn incoming<B>(body: B) -> transport::Body
 where
     B: hyper::body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static,

@@ -1,7 +1,9 @@
-//! Requests to the leader about leases, for clients of this member. Connections are opened on demand, and used again.
+//! Forwards the lease renewals and lease lookups of this member's clients to the leader, on behalf of `HttpPeers`.
+//! Connections are opened on demand and reused.
 //!
-//! A leader that runs Kontiki renews many leases in one request: renewals that arrive during one request form the
-//! next. A leader that runs etcd takes one lease in each, so many requests run at the same time.
+//! A leader that runs Kontiki renews many leases in one request: the renewals that arrive while one request is in
+//! flight form the next batch. A leader that runs etcd accepts one lease per request, so many requests run
+//! concurrently.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -25,28 +27,29 @@ use crate::{
     types::LeaseId,
 };
 
-/// The most lease renewals that wait for a batch.
+/// The maximum number of lease renewals queued for batching to one peer. Further renewals fail at once.
 const RENEWALS_MAX: usize = 64 * 1024;
-/// The most renewals in one request.
+/// The maximum number of lease renewals sent to the leader in one request.
 const BATCH_MAX: usize = 4096;
-/// A batch waits no longer for the one before it: only a renewal that waits at the leader keeps its lease.
+/// How long a batch of lease renewals waits for the previous batch to finish before it is sent anyway. A renewal keeps
+/// its lease alive only once it has reached the leader.
 const NEXT_BATCH_AFTER: Duration = Duration::from_millis(200);
 
 const RENEWAL_CONNECTIONS_MAX: usize = 256;
 const READ_CONNECTIONS_MAX: usize = 64;
 
-/// The leader's response or refusal; None if neither came.
+/// The outcome of a lease request to the leader: its response or its `Refusal`, or `None` if no response arrived.
 type Response<T> = Option<Result<T, Refusal>>;
 
-/// A lease to renew, and the channel for the seconds that it has after that: None if the lease does not exist. The
-/// channel is dropped if no response came.
+/// A queued lease renewal: the lease's id, and the channel for its TTL in seconds after the renewal, or `None` if the
+/// lease does not exist. The sender is dropped if the leader does not respond.
 type Renewal = (LeaseId, oneshot::Sender<Result<Option<i64>, Refusal>>);
 
-/// The requests to one peer.
+/// The client for lease renewals and lease lookups to one peer, used while that peer is the leader.
 pub(super) struct LeaseClient {
     batched: OnceLock<mpsc::Sender<Renewal>>,
     renewals: Arc<Connections>,
-    /// Separate, so that no renewal waits for a read.
+    /// The connections for time-to-live lookups. They are a separate pool, so that a renewal never waits for a lookup.
     reads: Connections,
 }
 
@@ -61,7 +64,7 @@ impl LeaseClient {
         }
     }
 
-    /// Starts the task that sends batches.
+    /// Starts the background task that sends batches of lease renewals to `peer`, unless it is already running.
     pub fn start<E: Environment>(&self, env: &E, peer: &Arc<Peer<E>>) {
         self.batched.get_or_init(|| {
             let (queue, renewals) = mpsc::channel(RENEWALS_MAX);
@@ -101,7 +104,7 @@ async fn send_batches<E: Environment>(
     mut queue: mpsc::Receiver<Renewal>,
 ) {
     let mut batch = Vec::new();
-    // The requests end with this task, which ends with the peer.
+    // The requests are aborted along with this task, when the peer is removed.
     let mut requests = JoinSet::new();
     while queue.recv_many(&mut batch, BATCH_MAX).await > 0 {
         let (ids, waiters): (Vec<_>, Vec<_>) = batch.drain(..).unzip();
@@ -118,7 +121,8 @@ async fn send_batches<E: Environment>(
     }
 }
 
-/// A pool of connections. A request holds one of the `turns`.
+/// A pool of reusable connections for lease requests to one peer. Each request holds a permit of `turns`, which limits
+/// how many are in flight.
 struct Connections {
     tls: Arc<Tls>,
     turns: Semaphore,
@@ -134,7 +138,8 @@ impl Connections {
         .await
     }
 
-    /// Lends `send` a connection when its turn has come.
+    /// Waits for a free slot, then calls `send` with a pooled lease client and returns the client to the pool. If the
+    /// peer was unreachable, all idle connections are closed instead.
     async fn request<T, F: Future<Output = (Result<T, ClientError>, Renewer)>>(
         &self,
         peer: &Peer<impl Environment>,
@@ -145,7 +150,7 @@ impl Connections {
         let (result, client) = Box::pin(send(client)).await;
         if let Err(ClientError::Unreachable { url, .. }) = &result {
             peer.url_failed(url);
-            // The others may be as dead, and each would cost a timeout.
+            // The idle connections may be dead too, and each would cost a timeout.
             lock(&self.idle).clear();
         } else {
             lock(&self.idle).push(client);

@@ -1,12 +1,13 @@
-//! The peer port and the links to the other members, on real sockets.
+//! The production side of the peer protocol: the handlers of the peer port, and the links to the other members over
+//! real sockets. [`HttpPeers`] implements the `PeerNet` trait that a member uses.
 //!
-//! `server::transport` carries raft's messages and snapshots, and `sockets.rs` gives it its connections, timers and metrics.
-//! The other requests between members are here:
+//! `server::transport` carries Raft messages and snapshots, and `sockets.rs` supplies its connections, timers and
+//! metrics. The other requests between members are in this module:
 //!
 //! ```text
-//!   leases.rs ─── POST /leases ───────────────────────▶ the leader's clock
+//!   leases.rs ─── POST /leases ───────────────────────▶ the leader's lease timers
 //!   client.rs ─── members, versions, promotions ──────▶ serve.rs
-//!   checks.rs ─── hashes, checks and repairs ─────────▶ serve.rs
+//!   checks.rs ─── hashes, consistency checks, repairs ▶ serve.rs
 //! ```
 
 #[cfg(not(fuzzing))]
@@ -60,32 +61,33 @@ use crate::{
     types::{ClusterId, Index, Instant, NodeId, Revision},
 };
 
-/// What the links need to know of this member.
+/// The local member's identity and settings, as needed by its links to the other members.
 #[derive(Clone)]
 pub struct Local {
-    /// Its id.
+    /// The id of the local member.
     pub id: NodeId,
-    /// Its cluster.
+    /// The id of the local member's cluster.
     pub cluster: ClusterId,
-    /// Where its peers reach it (`--initial-advertise-peer-urls`).
+    /// The URLs at which peers reach the local member (`--initial-advertise-peer-urls`).
     pub peer_urls: Vec<String>,
-    /// The version of etcd that it reports, such as `3.5.21`.
+    /// The etcd version that the local member reports to its peers, such as `3.5.21`.
     pub server_version: String,
-    /// How long opening a connection may take: a second and an election timeout, as in etcd.
+    /// The timeout for connecting to a peer. As in etcd, it is one second plus the election timeout.
     pub dial_timeout: Duration,
-    /// How long a link's read or write waits at most: etcd's `--raft-read-timeout`. It is 5 s or more, because the
-    /// other end sends heartbeats only every 5 s / 3.
+    /// The timeout for a read or write on a link to a peer, like etcd's `--raft-read-timeout`. It must be at least 5 s,
+    /// because the other end sends a link heartbeat only every 5/3 s.
     pub link_timeout: Duration,
-    /// The directory for the bodies of received snapshots. It must exist.
+    /// The directory in which snapshots received from peers are stored. It must already exist.
     pub snapshot_dir: PathBuf,
-    /// TLS for the connections to peers.
+    /// The TLS configuration for connections to peers.
     pub tls: Arc<Tls>,
-    /// The node's clock.
+    /// Returns the current time on the clock that the local Raft node uses.
     pub now: Arc<dyn Fn() -> Instant + Send + Sync>,
 }
 
 impl Local {
-    /// The options of a member with this `election` timeout. The timeouts follow etcd's rules.
+    /// Builds the peer link settings for `member`. The dial timeout is derived from the `election` timeout, by etcd's
+    /// rule.
     pub(crate) fn of(member: &runtime::Local, election: Duration, tls: Arc<Tls>, clock: impl Clock) -> Self {
         Self {
             id: member.id,
@@ -103,21 +105,23 @@ impl Local {
 
 type Shared = Transport<Sockets>;
 
-/// The links to the other members. Cheap to clone.
+/// The production `PeerNet`: the links to the other members, over etcd's HTTP peer protocol. Clones share the links.
 #[derive(Clone)]
 pub struct HttpPeers {
     shared: Arc<Shared>,
 }
 
 impl HttpPeers {
-    /// Creates the links, without peers yet. Must be called within a tokio runtime, which runs them. Received
-    /// messages go to `events`. While that queue is full, the links stop reading, and messages collect at the
-    /// senders.
+    /// Creates the peer network, initially without peers. It must be called within a tokio runtime, which runs the
+    /// links.
+    ///
+    /// Received messages are sent to `events`. While that queue is full, the links stop reading, and messages queue up
+    /// at the senders.
     pub fn new(local: Local, events: mpsc::Sender<PeerEvent>, metrics: Arc<Metrics>) -> Self {
         Self::on_disk(local, MachineDisk::default(), events, metrics)
     }
 
-    /// Like [`Self::new`], with the disk that holds the bodies of snapshots.
+    /// Creates the peer network like [`Self::new`], but reads and writes snapshot files on `disk`.
     pub(crate) fn on_disk(
         local: Local,
         disk: MachineDisk,
@@ -151,14 +155,15 @@ impl HttpPeers {
         Self { shared }
     }
 
-    /// Counts and times appends from now on.
+    /// Starts recording the count, size and latency of Raft appends exchanged with peers, and returns the shared
+    /// statistics.
     #[cfg(not(fuzzing))]
     pub(crate) fn measure_traffic(&self) -> Arc<Traffic> {
         Arc::clone(self.shared.env.traffic.get_or_init(Arc::default))
     }
 
-    /// Sends and accepts snapshots as the files of the backend in `home`. `link` makes a hard link, and `check` verifies a
-    /// received directory.
+    /// Enables sending and receiving snapshots as the RocksDB table files of the backend in the directory `home`.
+    /// `link` creates a hard link, and `check` verifies a received directory.
     pub(crate) fn use_table_files(
         &self,
         home: PathBuf,
@@ -168,12 +173,13 @@ impl HttpPeers {
         self.shared.use_table_files(home, link, check);
     }
 
-    /// Looks after the transfers of table files. Call it once a second, on a thread that may block.
+    /// Runs the periodic cleanup of snapshot transfers that use table files, given this member's `applied` index. Call
+    /// it once a second, on a thread that may block.
     pub(crate) fn tend_transfers(&self, applied: Index) {
         self.shared.tend_transfers(applied);
     }
 
-    /// Ends all links. Connections that others opened are served until the listener ends.
+    /// Stops the links to all peers. Connections that peers have opened are served until the listener closes.
     pub fn stop(&self) {
         self.shared.stop();
     }
@@ -290,5 +296,5 @@ impl PeerNet for HttpPeers {
     }
 }
 
-/// How long the leader may take to answer. After that the question is asked again.
+/// The timeout for a request to a peer, such as a forwarded promotion or a version query. The caller may then retry it.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,4 +1,5 @@
-//! Serves the peer port: the streams that the others dial, their POSTs, and requests besides raft's messages.
+//! The HTTP handlers of the peer port, with etcd's routes and Kontiki's own. Raft streams, messages and snapshots go to
+//! the transport. Other requests, such as those about members and leases, go to a [`PeerService`].
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,58 +34,62 @@ use crate::{
     },
 };
 
-/// How long a lease request waits for this member to apply what it has committed. It is nearly as long as a follower waits,
-/// because a repeated request also waits for the entries that were committed meanwhile.
+/// How long the leader lets a forwarded lease request wait for its committed entries to be applied. It is nearly the
+/// follower's own timeout, because a retry would also have to wait for the entries committed in the meantime.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The answer of `/members/hashkv`.
+/// The response to `/members/hashkv`: the hash of a member's key-value store, for etcd's corruption check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct HashKv {
     pub hash: u32,
-    /// The store's newest revision.
+    /// The current revision of the member's store.
     pub revision: Revision,
-    /// As in the API: -1 if nothing was compacted.
+    /// The store's compact revision, or -1 if it was never compacted, as in the gRPC API.
     pub compact_revision: Revision,
 }
 
-/// Answers what other members ask besides raft's messages.
+/// The member's operations that the peer port needs to serve requests other than Raft messages, such as those for the
+/// member list, promotions and leases.
 #[tonic::async_trait]
 pub trait PeerService: Send + Sync + 'static {
-    /// The answer of `/version`.
+    /// Returns the versions that this member reports at `/version`.
     fn versions(&self) -> Versions;
 
-    /// The members.
+    /// Returns the cluster's members, as this member knows them, for `/members`.
     fn members(&self) -> Vec<Member>;
 
-    /// Promotes a learner, on the leader. Returns the members after the change.
+    /// Promotes the learner `id` to a voter; peers send this request to the leader. Returns the members after the
+    /// change.
     async fn promote(&self, id: NodeId) -> Result<Vec<Member>, Refusal>;
 
-    /// Refuses a forwarded request unless its token is that of a user with the role root. All pass while authorization
-    /// is off.
+    /// Checks that the auth token of a forwarded request belongs to a user with the root role. Always succeeds while
+    /// authentication is disabled.
     async fn require_root(&self, _token: Option<&str>) -> Result<(), Refusal> {
         Ok(())
     }
 
-    /// Checks on the leader that a learner is ready to be promoted. Changes nothing.
+    /// Checks that a learner is ready to be promoted, without promoting it. Peers send this request to the leader.
     async fn check_promotion(&self, _id: NodeId) -> Result<(), Refusal> {
         Err(Refusal::UnknownMethod)
     }
 
-    /// Renews leases, on the leader. Returns the seconds that each has, None for a lease that does not exist, and 0 for one
-    /// that is over and not revoked yet.
+    /// Renews the leases `ids`; peers send this request to the leader. Returns the TTL of each in seconds: `None` if
+    /// the lease does not exist, and 0 if it has expired but is not yet revoked.
     async fn renew_leases(&self, ids: Vec<LeaseId>) -> Result<Vec<Option<i64>>, Refusal>;
 
-    /// A lease's time to live, on the leader.
+    /// Returns the time to live of the lease `id`, with its attached keys if `keys` is set. Peers send this request to
+    /// the leader.
     async fn lease_info(&self, id: LeaseId, keys: bool) -> Result<LeaseInfo, Refusal>;
 
-    /// The hash of the store up to a revision; 0 is the newest.
+    /// Returns the hash of the key-value store up to `revision`, or up to the current revision if that is 0.
     async fn hash_kv(&self, revision: Revision) -> Result<HashKv, Refusal>;
 
-    /// Whether a downgrade is under way, after a linearizable read.
+    /// Returns whether a cluster downgrade is in progress, after a linearizable read.
     async fn downgrade_enabled(&self) -> Result<bool, Refusal>;
 
-    /// Answers a call about checks or repairs. None if this service has none.
+    /// Handles an encoded request to `/kontiki/call`, for a consistency check or a repair, and returns the encoded
+    /// response. `None` means that this service does not support such requests.
     async fn answer_call(&self, _request: Bytes) -> Option<Bytes> {
         None
     }
@@ -96,7 +101,7 @@ struct Port {
     service: Arc<dyn PeerService>,
 }
 
-/// The service of the peer port, for [`crate::server::ports::listen::serve`].
+/// Builds the router with all HTTP routes of the peer port, to pass to [`crate::server::ports::listen::serve`].
 pub fn peer_router(peers: &HttpPeers, service: Arc<dyn PeerService>) -> Router {
     let port = Port { shared: Arc::clone(&peers.shared), service };
     Router::new()
@@ -123,13 +128,14 @@ pub fn peer_router(peers: &HttpPeers, service: Arc<dyn PeerService>) -> Router {
 }
 
 impl Port {
-    /// Adds the header that all raft answers have.
+    /// Adds the cluster id header, which all responses of the Raft transport carry.
     fn marked(&self, mut response: Response) -> Response {
         self.shared.mark(response.headers_mut());
         response
     }
 
-    /// The response to a raft request that has nothing to return.
+    /// Builds the response to a posted Raft message or snapshot: 204 if it was accepted, and otherwise the error's
+    /// status and text.
     fn taken(&self, result: Result<(), Refused>) -> Response {
         self.marked(result.map_or_else(|(status, text)| go_error(status, &text), |()| no_content()))
     }
@@ -173,7 +179,7 @@ async fn post_snapshot(State(port): State<Port>, request: Request) -> Response {
     port.taken(port.shared.receive_snapshot(&head.headers, incoming(body)).await)
 }
 
-/// Kontiki's own requests: a snapshot as table files.
+/// Handles `/kontiki/snapshot/…`, the requests with which a Kontiki leader sends a snapshot as RocksDB table files.
 async fn post_table_files(State(port): State<Port>, request: Request) -> Response {
     if request.method() != Method::POST {
         return not_allowed("POST");
@@ -247,7 +253,8 @@ async fn promote(State(port): State<Port>, request: Request) -> Response {
     port.marked(response)
 }
 
-/// Kontiki's own request: whether a learner is ready to be promoted. A refusal is sent as its text.
+/// Handles `/kontiki/promotable/{id}`, which etcd does not have. Responds with 204 if the learner is ready to be
+/// promoted, and otherwise with 412 and the text of the `Refusal`.
 async fn check_promotion(State(port): State<Port>, request: Request) -> Response {
     if request.method() != Method::GET {
         return not_allowed("GET");
@@ -261,7 +268,8 @@ async fn check_promotion(State(port): State<Port>, request: Request) -> Response
     })
 }
 
-/// The texts that etcd's members send each other. etcd's code looks for them.
+/// Returns the HTTP status and text for a failed promotion. The texts must be etcd's, because etcd members match on
+/// them.
 fn promote_refusal(refusal: Refusal) -> (StatusCode, String) {
     if refusal == Refusal::MemberNotFound {
         return (StatusCode::NOT_FOUND, "membership: ID not found".into());
@@ -272,7 +280,7 @@ fn promote_refusal(refusal: Refusal) -> (StatusCode, String) {
     if refusal == Refusal::LearnerNotReady {
         return (StatusCode::PRECONDITION_FAILED, refusal.to_string());
     }
-    // etcd answers 500 here too, and its members treat both alike. Kontiki's pass the reason on to their client.
+    // etcd responds with 500 here, and its members treat 403 alike. Kontiki members pass the reason on to the client.
     if matches!(
         refusal,
         Refusal::UserEmpty
@@ -305,7 +313,7 @@ async fn hash_kv(State(port): State<Port>, request: Request) -> Response {
     }
 }
 
-/// Kontiki's own request: a call about checks or repairs.
+/// Handles `/kontiki/call`, which carries Kontiki's own requests for consistency checks and repairs.
 async fn call(State(port): State<Port>, request: Request) -> Response {
     if request.method() != Method::POST {
         return not_allowed("POST");
@@ -317,7 +325,8 @@ async fn call(State(port): State<Port>, request: Request) -> Response {
     response.map_or_else(not_found, |response| answer(StatusCode::OK, "application/octet-stream", response))
 }
 
-/// Writes the answer as Go's JSON: without fields that are zero. The header has only what the store knows.
+/// Encodes the response to `/members/hashkv` as Go's JSON encoder does, omitting zero fields. Its `header` has only the
+/// revision.
 fn hash_json(found: &HashKv) -> String {
     let field = |name: &str, value: i64| (value != 0).then(|| format!("\"{name}\":{value}"));
     let header = field("revision", found.revision.0).unwrap_or_default();
@@ -340,7 +349,7 @@ async fn downgrade_enabled(State(port): State<Port>, request: Request) -> Respon
     port.marked(response)
 }
 
-/// On the lease paths, 405 does not name the allowed method.
+/// Returns the 405 response of the lease routes, which has no `Allow` header.
 fn post_only() -> Response {
     go_error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed")
 }
@@ -381,7 +390,7 @@ async fn renew_lease(State(port): State<Port>, request: Request) -> Response {
     }
 }
 
-/// Kontiki's own request: renews many leases at once.
+/// Handles `/kontiki/leases`, which etcd does not have: renews many leases in one request.
 async fn renew_leases(State(port): State<Port>, request: Request) -> Response {
     if request.method() != Method::POST {
         return post_only();

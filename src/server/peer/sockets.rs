@@ -1,4 +1,5 @@
-//! The transport's environment in production and on madsim: sockets, tokio, files and Prometheus.
+//! Implements the transport's `Environment` trait for production and for madsim. It gives `server::transport` its
+//! sockets, tokio tasks and timers, disk, and Prometheus metrics.
 
 use std::{
     io,
@@ -22,7 +23,7 @@ use crate::{
     types::{Instant, NodeId},
 };
 
-/// How often a peer is probed, for the round trip's metric.
+/// The interval between the probes that measure the round-trip time to a peer for the metrics.
 const PROBE_PERIOD: Duration = Duration::from_secs(4);
 
 pub(super) struct Sockets {
@@ -34,13 +35,15 @@ pub(super) struct Sockets {
     pub metrics: Arc<Metrics>,
     pub runtime: Handle,
     refusals: Refusals,
-    /// Set only if somebody reads it.
+    /// The statistics on Raft appends for `/v2/stats`. They are only recorded once `HttpPeers::measure_traffic` has set
+    /// this field.
     pub traffic: OnceLock<Arc<Traffic>>,
 }
 
-/// A peer's counters in the metrics, and the requests about leases.
+/// The state that the production environment keeps for each peer: its Prometheus counters, and the client for lease
+/// requests.
 pub(super) struct PeerState {
-    /// This member's id and the peer's.
+    /// The values of the metric labels: this member's id and the peer's id.
     labels: [String; 2],
     pub sent_bytes: IntCounter,
     received_bytes: IntCounter,
@@ -50,7 +53,8 @@ pub(super) struct PeerState {
 }
 
 impl Sockets {
-    /// Must be called within a tokio runtime.
+    /// Creates the transport's environment for the member `me`. It must be called within a tokio runtime, on which the
+    /// transport's tasks will run.
     pub fn new(
         me: NodeId,
         disk: MachineDisk,
@@ -191,7 +195,8 @@ impl Environment for Sockets {
     }
 }
 
-/// Starts what a member of the list has besides its links.
+/// Starts the lease renewal task and the round-trip probe for a peer that was added to the member list, and marks the
+/// peer as known in the metrics.
 pub(super) fn start(transport: &Arc<Transport<Sockets>>, peer: &Arc<Peer<Sockets>>) {
     let env = &transport.env;
     peer.outer.leases.start(env, peer);
@@ -199,7 +204,7 @@ pub(super) fn start(transport: &Arc<Transport<Sockets>>, peer: &Arc<Peer<Sockets
     env.metrics.network.known_peers.with_label_values(&peer.outer.labels).set(1);
 }
 
-/// Measures the round trip to a peer, until it is aborted.
+/// Probes `peer` periodically and records the round-trip time in the metrics. It runs until its task is aborted.
 async fn probe(transport: Arc<Transport<Sockets>>, peer: Arc<Peer<Sockets>>) {
     let mut period = tokio::time::interval(PROBE_PERIOD);
     let seconds = transport.env.metrics.network.peer_round_trip.with_label_values(&[&peer.id.to_string()]);

@@ -1,4 +1,5 @@
-//! Counts and times the appends that a member sends and receives, for `/v2/stats`.
+//! Counts and times the Raft appends that a member sends and receives, for `/v2/stats`. `sockets.rs` feeds it with the
+//! messages that the transport observes.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -15,13 +16,13 @@ use crate::{
     types::{Index, NodeId},
 };
 
-/// A rate is that of this many messages, as in etcd.
+/// The number of recent appends over which a send or receive rate is computed, as in etcd.
 const SAMPLES_MAX: usize = 200;
 
-/// After this long without a message there is no rate.
+/// The time without an append after which no rate is reported and the old samples are discarded.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// The appends of one member.
+/// Statistics on the Raft appends that this member sends and receives, for `/v2/stats`.
 #[derive(Default)]
 pub(crate) struct Traffic(Mutex<State>);
 
@@ -32,18 +33,18 @@ struct State {
     followers: BTreeMap<NodeId, Follower>,
 }
 
-/// Per second.
+/// The rate of Raft appends, in messages per second and bytes per second.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Rate {
     pub messages: f64,
     pub bytes: f64,
 }
 
-/// The appends in one direction.
+/// The total count and recent samples of the Raft appends in one direction, either sent or received.
 #[derive(Default)]
 struct Flow {
     count: u64,
-    /// The times and sizes of the latest.
+    /// The time and the size in bytes of each recent append, oldest first.
     samples: VecDeque<(Instant, usize)>,
 }
 
@@ -70,14 +71,14 @@ impl Flow {
     }
 }
 
-/// What a leader knows of a follower, with etcd's JSON.
+/// A leader's append statistics for one follower, serialized as in etcd's `/v2/stats/leader`.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(crate) struct FollowerStats {
     latency: Latency,
     counts: Counts,
 }
 
-/// The milliseconds from sending an append to its acknowledgement.
+/// Statistics on the time from sending an append to a follower until its acknowledgement, in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Latency {
@@ -88,13 +89,13 @@ struct Latency {
     maximum: f64,
     #[serde(skip)]
     samples: f64,
-    /// The sum of the squared deviations from the average.
+    /// The sum of the squared deviations from the average latency, from which the standard deviation is computed.
     #[serde(skip)]
     squares: f64,
 }
 
 impl Latency {
-    /// Welford's method.
+    /// Adds a latency sample in milliseconds, and updates the average and standard deviation by Welford's method.
     fn add(&mut self, millis: f64) {
         self.minimum = if self.samples == 0.0 { millis } else { self.minimum.min(millis) };
         self.maximum = self.maximum.max(millis);
@@ -109,16 +110,17 @@ impl Latency {
 
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 struct Counts {
-    /// Messages that could not be sent.
+    /// The number of times that a message could not be sent to the follower.
     fail: u64,
-    /// Acknowledgements of appends.
+    /// The number of appends that the follower has acknowledged.
     success: u64,
 }
 
 #[derive(Default)]
 struct Follower {
     stats: FollowerStats,
-    /// The one append that is being timed: its last entry, and when it was sent.
+    /// The one append to this follower whose latency is being measured: the index of its last entry, and when it was
+    /// sent.
     timed: Option<(Index, Instant)>,
 }
 
@@ -163,13 +165,13 @@ impl Traffic {
         self.state().followers.remove(&id);
     }
 
-    /// How many appends were sent, and their current rate.
+    /// Returns the total number of Raft appends sent, and their current rate if there is recent traffic.
     pub fn appends_sent(&self) -> (u64, Option<Rate>) {
         let state = self.state();
         (state.sent.count, state.sent.rate(Instant::now()))
     }
 
-    /// How many appends were received, and their current rate.
+    /// Returns the total number of Raft appends received, and their current rate if there is recent traffic.
     pub fn appends_received(&self) -> (u64, Option<Rate>) {
         let state = self.state();
         (state.received.count, state.received.rate(Instant::now()))

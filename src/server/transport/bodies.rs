@@ -1,4 +1,5 @@
-//! Reads the bodies of POSTs. Anybody who reaches the port can send them, so all that are under way have one limit.
+//! Reads the bodies of requests to the peer port, other than snapshots, into memory. Anyone who can reach the port can
+//! send them, so all bodies in flight share one memory limit.
 
 use std::time::Duration;
 
@@ -9,16 +10,16 @@ use tokio::sync::Semaphore;
 use super::seam::{Body, Environment, within};
 use crate::server::limits::Limit;
 
-/// The largest body, except for snapshots.
+/// The maximum size in bytes of one request body on the peer port. It does not apply to snapshots.
 const BYTES_MAX: usize = 64 << 20;
 
-/// The most bytes of all bodies that are being read.
+/// The maximum total size in bytes of all request bodies that are being read at the same time.
 const TOGETHER_MAX: usize = 2 * BYTES_MAX;
 
-/// How long a body may take to arrive.
+/// The timeout for receiving a whole request body on the peer port.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The room that is left for bodies, in bytes.
+/// The memory budget shared by all peer request bodies that are being read. Each permit of the semaphore is one byte.
 pub(super) struct Bodies(Semaphore);
 
 impl Default for Bodies {
@@ -28,7 +29,8 @@ impl Default for Bodies {
 }
 
 impl Bodies {
-    /// Reads a whole body. None if it breaks off, takes too long, is too large, or if others leave no room for it.
+    /// Reads a whole request body into memory. Returns `None` if the body is cut off, times out, is too large, or does
+    /// not fit into the budget that it shares with other bodies.
     pub async fn read(&self, env: &impl Environment, body: Body) -> Option<Bytes> {
         within(env, TIMEOUT, self.collect(body)).await.ok()?
     }

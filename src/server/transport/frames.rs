@@ -1,8 +1,9 @@
-//! Encodes and decodes the frames of the two streams between peers.
+//! Encodes and decodes the frames on the two Raft streams between peers, in etcd's format. It does no I/O: `link.rs`
+//! writes the frames, and `receive.rs` reads them.
 //!
-//! Pure: no sockets. A frame of the message stream is a length and a message. A frame of the append stream starts
-//! with its kind. Both ends remember the last term and index, so that an append that continues the last one is sent
-//! without its header.
+//! A frame on the message stream is a length and a message. A frame on the append stream starts with a type byte. Both
+//! ends of that stream remember the last term and index, so an append that continues the previous one is sent without
+//! its header.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message as _;
@@ -17,27 +18,28 @@ use crate::{
     },
 };
 
-/// The longest frame: an append may end with an entry of 2 GiB. etcd sets no limit on appends.
+/// The maximum size in bytes of a frame on a peer stream. It is this large because an append may end with an entry of 2
+/// GiB, and etcd sets no limit on appends.
 pub const FRAME_BYTES_MAX: usize = (2 << 30) + (256 << 20);
 
 const LINK_HEARTBEAT: u8 = 0;
 const SHORT_APPEND: u8 = 1;
 const FULL_MESSAGE: u8 = 2;
 
-/// One of the two streams between peers.
+/// Which of the two long-lived HTTP streams between a pair of peers a Raft message travels on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StreamKind {
-    /// All messages except appends. They must never wait behind entries.
+    /// The stream for all Raft messages except appends, so that they never wait behind entries.
     Message,
-    /// Appends (etcd's "msgappv2").
+    /// The stream for Raft appends, which etcd calls "msgappv2".
     Append,
 }
 
 impl StreamKind {
-    /// Both kinds.
+    /// Both kinds of peer stream.
     pub const ALL: [Self; 2] = [Self::Message, Self::Append];
 
-    /// The index of this kind in an array of both.
+    /// Returns this kind's index in arrays that have one element for each kind of stream.
     pub(super) fn slot(self) -> usize {
         match self {
             Self::Message => 0,
@@ -45,7 +47,7 @@ impl StreamKind {
         }
     }
 
-    /// Its name in etcd's log.
+    /// Returns the name that etcd uses for this kind of stream in its log messages.
     pub(super) fn logged_name(self) -> &'static str {
         match self {
             Self::Message => "stream Message",
@@ -53,7 +55,7 @@ impl StreamKind {
         }
     }
 
-    /// Its name in URL paths.
+    /// Returns the name of this kind of stream in the URL path `/raft/stream/NAME/ID`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Message => "message",
@@ -62,36 +64,37 @@ impl StreamKind {
     }
 }
 
-/// Why a stream can't go on.
+/// An error in decoding a peer stream, after which the stream must be closed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum FrameError {
     /// A frame is longer than [`FRAME_BYTES_MAX`].
     #[error("frame too large: {0} bytes")]
     TooLong(u64),
-    /// A frame of the append stream has an unknown kind.
+    /// A frame on the append stream starts with an unknown type byte.
     #[error("unknown frame type {0}")]
     Kind(u8),
-    /// A frame holds no valid message.
+    /// A frame's payload is not a valid Raft message.
     #[error("failed to decode raft message: {0}")]
     Message(#[from] WireError),
 }
 
-/// Encodes the frames of one stream.
+/// Encodes Raft messages and link heartbeats as frames for one stream to a peer.
 #[derive(Debug)]
 pub struct FrameWriter {
     kind: StreamKind,
-    /// The term and the last index that this stream has sent. The other end remembers the same.
+    /// The term of the last append written to this stream; `index` is its last log index. The reader tracks the same
+    /// values, so an append that continues from them can omit its header.
     term: u64,
     index: u64,
 }
 
 impl FrameWriter {
-    /// For a new stream.
+    /// Creates an encoder for a newly opened stream of the given kind.
     pub fn new(kind: StreamKind) -> Self {
         Self { kind, term: 0, index: 0 }
     }
 
-    /// Writes a heartbeat, which only shows that the link is alive.
+    /// Appends a link heartbeat to `out`. It only shows that the stream is alive, and is not a Raft heartbeat.
     pub fn heartbeat(&self, out: &mut BytesMut) {
         match self.kind {
             StreamKind::Append => out.put_u8(LINK_HEARTBEAT),
@@ -103,7 +106,8 @@ impl FrameWriter {
         }
     }
 
-    /// Writes a message.
+    /// Appends the frame for a Raft message to `out`. An append that continues the previous one uses the short form
+    /// without a header.
     pub fn message(&mut self, message: &Message, out: &mut BytesMut) {
         if self.kind == StreamKind::Message {
             return put_framed(&raftpb::Message::from(message), out);
@@ -130,7 +134,7 @@ impl FrameWriter {
     }
 }
 
-/// Writes a length and a message.
+/// Appends a protobuf message to `out`, preceded by its length as a big-endian `u64`.
 pub(crate) fn put_framed(message: &impl prost::Message, out: &mut BytesMut) {
     let len = message.encoded_len();
     out.reserve(8 + len);
@@ -138,18 +142,19 @@ pub(crate) fn put_framed(message: &impl prost::Message, out: &mut BytesMut) {
     message.encode(out).expect("failed to encode into a BytesMut");
 }
 
-/// A decoded frame.
+/// A frame decoded from a Raft stream between peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
-    /// Only shows that the link is alive.
+    /// A link heartbeat, which only shows that the stream is alive. It is not a Raft heartbeat.
     Heartbeat,
-    /// A message.
+    /// A Raft message from the peer.
     Message(Message),
-    /// A message that no member may send, or of a kind that only newer members know. It is dropped.
+    /// A Raft message that is dropped, because its type must not be sent between members or is known only to newer
+    /// versions.
     Ignored,
 }
 
-/// Decodes the frames of one stream.
+/// An incremental decoder for the frames of one Raft stream from a peer.
 #[derive(Debug)]
 pub struct FrameReader {
     kind: StreamKind,
@@ -161,17 +166,18 @@ pub struct FrameReader {
 }
 
 impl FrameReader {
-    /// For a new stream that member `from` sends to member `to`.
+    /// Creates a decoder for a newly opened stream on which the member `from` sends to the member `to`.
     pub fn new(kind: StreamKind, from: NodeId, to: NodeId) -> Self {
         Self { kind, from, to, term: 0, index: 0, buffer: BytesMut::new() }
     }
 
-    /// Adds received bytes.
+    /// Appends bytes received from the stream to the decoder's buffer.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Returns the next frame; None if more bytes are needed. After an error the stream can't be used any more.
+    /// Decodes the next frame, or returns `None` if more bytes are needed. After an error the stream can't be used any
+    /// more.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
         match self.kind {
             StreamKind::Message => {
@@ -200,7 +206,8 @@ impl FrameReader {
         }
     }
 
-    /// Removes a complete frame from the buffer. Returns it without its first `skip` bytes and its length.
+    /// Removes a complete frame from the buffer and returns its `len` bytes of payload, dropping the first `skip` bytes
+    /// and the length prefix.
     fn take(&mut self, skip: usize, len: usize) -> Bytes {
         self.buffer.advance(skip + 8);
         self.buffer.split_to(len).freeze()
@@ -268,7 +275,8 @@ fn number(bytes: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(bytes.get(..8)?.try_into().ok()?))
 }
 
-/// Returns the length at the start of `bytes`; None until as many bytes follow it.
+/// Returns the value of the 8-byte length prefix at the start of `bytes`, or `None` until the prefix and that many
+/// further bytes have arrived.
 fn framed_len(bytes: &[u8]) -> Result<Option<usize>, FrameError> {
     let Some(len) = number(bytes) else { return Ok(None) };
     match usize::try_from(len) {
@@ -290,7 +298,8 @@ mod tests {
     const FROM: NodeId = NodeId(0x3745_45c2_18c3_619f);
     const TO: NodeId = NodeId(0x67e3_df23_a87b_4c18);
 
-    /// The bytes that etcd 3.5.1 sent on its streams, in hex.
+    /// A capture of the bytes that etcd 3.5.1 sent on its message stream, in hex. `ETCD_APPENDS` is a capture of its
+    /// append stream.
     const ETCD_MESSAGES: &str = "000000000000001e08081000180020002800300040004a0a12080a0228001000180050005800000000000000001e0808\
         1000180020002800300040004a0a12080a0228001000180050005800000000000000002f0811109898edc3bae4f7f167\
         189fc38dc6a1b8d1a2372003280230e62b40004a0a12080a0228001000180050005800000000000000002f0805109898\
@@ -338,7 +347,7 @@ mod tests {
         Message { from: FROM, to: TO, term: Term(term), body }
     }
 
-    /// Writes frames as etcd 3.5 would: with the empty snapshot that it puts into each whole message.
+    /// Encodes `frames` as etcd 3.5 would, which includes an empty snapshot field in each full message.
     fn write_as_etcd(kind: StreamKind, frames: &[Frame]) -> BytesMut {
         let mut writer = FrameWriter::new(kind);
         let mut all = BytesMut::new();

@@ -1,4 +1,6 @@
-//! The headers that members send each other.
+//! Builds and parses the HTTP headers of the peer protocol. etcd's headers identify the sender, its cluster and its
+//! version. Kontiki's own headers announce its additional capabilities, its history id, its leader priority and its
+//! relay key.
 
 use bytes::Buf as _;
 use http::{
@@ -19,24 +21,29 @@ pub(crate) const MIN_VERSION: HeaderName = HeaderName::from_static("x-min-cluste
 pub(crate) const CLUSTER: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 pub(crate) const URLS: HeaderName = HeaderName::from_static("x-peerurls");
 pub(crate) const TO: HeaderName = HeaderName::from_static("x-raft-to");
-/// Kontiki's own header: the sender accepts Kontiki's snapshot bodies, or this body is one.
+/// The header that marks the sender as a Kontiki member, which accepts Kontiki's snapshot formats. Its value is the
+/// sender's protocol level.
 pub(crate) const KONTIKI: HeaderName = HeaderName::from_static("x-kontiki-snapshot");
-/// Kontiki's own header: the origin of the sender's history, in hex.
+/// Kontiki's header for the sender's history id, in hex. That id changes when a cluster is bootstrapped again or
+/// restored.
 pub(crate) const ORIGIN: HeaderName = HeaderName::from_static("x-kontiki-origin");
-/// Kontiki's own headers: see [`Greeting`].
+/// Kontiki's headers for the sender's leader priority and relay key, which make up a [`Greeting`].
 const PRIORITY: HeaderName = HeaderName::from_static("x-kontiki-leader-priority");
 pub(crate) const RELAY_KEY: HeaderName = HeaderName::from_static("x-kontiki-relay-key");
-/// The value of [`KONTIKI`]. [`capabilities`] says what each level means.
+/// The peer protocol level of this release, sent as the value of the [`KONTIKI`] header. [`capabilities`] maps each
+/// level to features.
 pub(crate) const KONTIKI_LEVEL: HeaderValue = HeaderValue::from_static("7");
 
-/// The oldest cluster that this version can be part of.
+/// The oldest etcd cluster version that this member can be part of.
 pub(crate) const MIN_CLUSTER_VERSION: &str = "3.0.0";
 
-/// What a member sends only when it dials a stream, and so only to the URLs in its member list.
+/// The leader priority and relay key that a member sends to a peer. They are sent only when it dials a stream, and
+/// therefore only to URLs in its member list.
 #[derive(Clone, Default)]
 pub(crate) struct Greeting {
     pub leader_priority: i64,
-    /// The key with which the sender accepts relayed requests of clients. In its own greeting, the secret that it makes the keys from.
+    /// In a greeting from a peer, the key that authenticates client requests relayed to that peer. In this member's own
+    /// greeting, the secret from which it derives a key for each peer.
     pub relay_key: Option<HeaderValue>,
 }
 
@@ -46,7 +53,8 @@ impl Greeting {
         Self { leader_priority, relay_key: headers.get(RELAY_KEY).cloned() }
     }
 
-    /// The key that only `peer` gets. It tells nothing of the others.
+    /// Derives the relay key for `peer` from this member's secret. The key reveals nothing about the keys of other
+    /// peers.
     pub(crate) fn relay_key_for(&self, peer: NodeId) -> Option<HeaderValue> {
         let digest = Sha256::new()
             .chain_update(self.relay_key.as_ref()?)
@@ -61,7 +69,8 @@ impl Greeting {
     }
 }
 
-/// The headers of each request that never change.
+/// Returns the constant headers of every transport request to a peer: this member's id, versions, cluster id, peer URLs
+/// and protocol level.
 pub(super) fn own_headers(local: &Options) -> HeaderMap {
     let value = |text: &str| HeaderValue::from_str(text).unwrap_or(HeaderValue::from_static(""));
     HeaderMap::from_iter([
@@ -74,7 +83,7 @@ pub(super) fn own_headers(local: &Options) -> HeaderMap {
     ])
 }
 
-/// A header's text.
+/// Returns the value of the header `name`, or `None` if it is missing or not visible ASCII.
 pub(crate) fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     headers.get(name)?.to_str().ok()
 }
@@ -92,7 +101,7 @@ pub(crate) fn check(headers: &HeaderMap, local: &Options) -> Result<(), Mismatch
     Ok(())
 }
 
-/// Why [`check`] refuses a request.
+/// Why [`check`] rejects a peer's request: its version is incompatible, or it belongs to another cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mismatch {
     Version,
@@ -100,7 +109,7 @@ pub(crate) enum Mismatch {
 }
 
 impl Mismatch {
-    /// The body of the response 412, as etcd's protocol has it.
+    /// Returns the error text that etcd's protocol specifies for this mismatch, as the body of a 412 response.
     pub const fn text(self) -> &'static str {
         match self {
             Self::Version => "incompatible version",
@@ -109,36 +118,40 @@ impl Mismatch {
     }
 }
 
-/// The cluster that the sender of these headers belongs to.
+/// Returns the sender's cluster id from the `X-Etcd-Cluster-ID` header, if it is present and valid.
 pub(crate) fn cluster(headers: &HeaderMap) -> Option<ClusterId> {
     text(headers, CLUSTER)?.parse().ok()
 }
 
-/// Names the sender's cluster.
+/// Sets the `X-Etcd-Cluster-ID` header to `cluster`.
 pub(crate) fn set_cluster(headers: &mut HeaderMap, cluster: ClusterId) {
     headers.extend(HeaderValue::from_str(&cluster.to_string()).map(|id| (CLUSTER, id)));
 }
 
-/// The origin of the history that the sender of these headers has, if it knows that.
+/// Returns the sender's history id from `headers`, which identifies the bootstrap or restore that its log descends
+/// from. Returns `None` if the sender did not send one.
 pub(super) fn origin(headers: &HeaderMap) -> Option<u64> {
     u64::from_str_radix(text(headers, ORIGIN)?, 16).ok()
 }
 
-/// Returns the major and minor version. A text that is no version counts as older than all.
+/// Parses a version string into its major and minor numbers. Unparsable parts count as 0, so an invalid string is older
+/// than any version.
 fn version(text: &str) -> (u32, u32) {
     let mut parts = text.split('.').map(|part| part.parse().unwrap_or(0));
     (parts.next().unwrap_or(0), parts.next().unwrap_or(0))
 }
 
-/// The version of etcd that sent these headers. None if Kontiki did.
+/// Returns the sender's etcd version as major, minor and patch. Returns `None` if the sender runs Kontiki, or sent no
+/// valid version.
 fn etcd_version(headers: &HeaderMap) -> Option<[u32; 3]> {
     let text = text(headers, VERSION).filter(|_| !headers.contains_key(KONTIKI))?;
-    // A version may go on, as in 3.6.0-rc.1.
+    // A version may have a suffix, as in 3.6.0-rc.1.
     let mut parts = text.split(['.', '-', '+']).map(|part| part.parse().ok());
     Some([parts.next()??, parts.next()??, parts.next()??])
 }
 
-/// What the sender of these headers can do.
+/// Returns the features that a peer supports, according to the protocol level and version in the `headers` that it
+/// sent.
 pub(crate) fn capabilities(headers: &HeaderMap) -> PeerCapabilities {
     let level: u8 = text(headers, KONTIKI).and_then(|level| level.parse().ok()).unwrap_or(0);
     PeerCapabilities {
@@ -158,7 +171,7 @@ pub(crate) fn capabilities(headers: &HeaderMap) -> PeerCapabilities {
     }
 }
 
-/// Builds a request. `kind` is its content type.
+/// Builds an HTTP request to a peer. `kind` is the content type of the body.
 pub(crate) fn request<B>(
     method: Method,
     path: &str,

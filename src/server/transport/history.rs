@@ -1,8 +1,11 @@
-//! Keeps members of different histories apart. Each request and each stream names the origin of its sender's history, if
-//! the sender knows that. Two members whose origins differ exchange no message and no snapshot.
+//! Keeps the transport from connecting members that share a cluster id but have different histories (sequences of
+//! committed entries), as after one side was restored or bootstrapped again. Each request and stream carries the
+//! sender's history id (`Origin`), if the sender knows it. Members whose history ids differ exchange no messages and no
+//! snapshots.
 //!
-//! As in etcd, a removed member is told so when it dials, whatever its history. If the two origins differ, it does not report
-//! that as its removal, which may make it give up its data: they may be the only copy of its history.
+//! As in etcd, a removed member is told of its removal when it dials, whatever its history. If the history ids differ,
+//! it does not report that as a removal. That could make it discard its data, which may be the only copy of its
+//! history.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,35 +22,39 @@ use crate::{
     types::NodeId,
 };
 
-/// Why a request from another history is refused.
+/// The error text for a request from a peer with this cluster's id but another history, such as one restored from a
+/// backup separately.
 pub(super) const OTHER_HISTORY: &str = "history mismatch";
 
-/// How long a refused peer is remembered. While it runs, it dials again at once.
+/// How long a peer stays listed as having another history after its last rejected request. A running peer redials at
+/// once, which renews the entry.
 const REMEMBERED_FOR: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(super) struct Origins {
     own: AtomicU64,
-    /// The peers of other histories, and when each was last refused.
+    /// The peers whose history id differs from this member's, each with the time at which it was last rejected.
     foreign: Mutex<BTreeMap<NodeId, Duration>>,
-    /// The peers of other histories that have refused this member as removed.
+    /// The peers with another history id that have rejected this member as removed.
     removers: Mutex<BTreeSet<NodeId>>,
 }
 
 impl<E: Environment> Transport<E> {
-    /// Sets the origin of this member's history. Streams that are open with other histories end.
+    /// Sets this member's history id, which identifies the bootstrap or restore that its log descends from. Open
+    /// streams with peers that have a conflicting id are then closed.
     #[doc(hidden)]
     pub fn set_origin(&self, origin: u64) {
         self.origins.own.store(origin, SeqCst);
     }
 
-    /// The peers that have just shown another origin, listed as members or not.
+    /// Returns the peers that were recently rejected because their history id differs from this member's, whether or
+    /// not they are in the member list.
     #[doc(hidden)]
     pub fn foreign_peers(&self) -> Vec<NodeId> {
         self.foreign().keys().copied().collect()
     }
 
-    /// The peers of other histories that have refused this member as removed.
+    /// Returns the peers that have rejected this member as removed, but whose history id differs from this member's.
     #[doc(hidden)]
     pub fn foreign_removers(&self) -> Vec<NodeId> {
         lock(&self.origins.removers).iter().copied().collect()
@@ -63,7 +70,7 @@ impl<E: Environment> Transport<E> {
         foreign
     }
 
-    /// The headers that this member sends with each request.
+    /// Returns the headers that this member sends with each transport request, including its history id if known.
     pub(crate) fn own_headers(&self) -> HeaderMap {
         let mut headers = headers::own_headers(&self.local);
         self.add_origin(&mut headers);
@@ -76,12 +83,13 @@ impl<E: Environment> Transport<E> {
         headers.extend(origin.map(|origin| (headers::ORIGIN, origin)));
     }
 
-    /// Whether a peer's origin contradicts this member's.
+    /// Returns whether a peer's history id, `origin`, conflicts with this member's. An unknown id conflicts with none.
     pub(super) fn is_foreign(&self, origin: Option<u64>) -> bool {
         origin.is_some_and(|its| Origin(its).contradicts(Origin(self.origins.own.load(SeqCst))))
     }
 
-    /// Fails if `peer` has sent headers of another history, and records that.
+    /// Checks the history id in the `headers` from `peer`. If it conflicts with this member's, records the peer as
+    /// having another history and returns the error text.
     pub(super) fn check_origin(&self, peer: NodeId, headers: &HeaderMap) -> Result<(), &'static str> {
         let mut foreign = self.foreign();
         let was_foreign = foreign.remove(&peer).is_some();

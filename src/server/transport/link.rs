@@ -1,4 +1,5 @@
-//! One peer: its URLs, the queues towards it, and which of its streams are up.
+//! The transport's state for one peer: its URLs, its capabilities, the queues of messages to it, and which of its
+//! streams are up. It also has the response body that writes queued messages to a stream.
 
 use std::{
     collections::BTreeSet,
@@ -32,10 +33,10 @@ use crate::{
     types::{Instant, NodeId},
 };
 
-/// How often a silent stream sends a heartbeat: a third of the other end's timeout.
+/// The interval between link heartbeats on an idle stream to a peer. It is a third of the reader's timeout of 5 s.
 const HEARTBEAT_PERIOD: Duration = Duration::from_nanos(5_000_000_000 / 3);
 
-/// A queued message, and its size for the limit on queued bytes.
+/// A Raft message in a peer's send queue. Its size counts against the peer's limit on queued bytes until it is dropped.
 pub(super) struct Parcel {
     message: Message,
     size: usize,
@@ -54,7 +55,7 @@ impl Drop for Parcel {
     }
 }
 
-/// Estimates how many bytes a message takes.
+/// Estimates the size of a Raft message in bytes, for queue limits and statistics.
 pub(crate) fn weight(message: &Message) -> usize {
     let payload = |payload: &Payload| match payload {
         Payload::Command(data) => data.len() + 32,
@@ -78,52 +79,57 @@ pub(crate) fn weight(message: &Message) -> usize {
     }
 }
 
-/// The peer's URLs, and the one in use.
+/// A peer's URLs, and the index of the one that is currently dialled.
 struct Urls {
     list: Vec<String>,
     picked: usize,
 }
 
-/// Whether a peer's process runs.
+/// What this member can tell, from its connection attempts, about whether a peer's process is still running.
 #[derive(PartialEq, Eq)]
 enum Presence {
-    /// A refused connection says nothing: the URL may be wrong.
+    /// No stream from the peer has been up, or the peer has returned after being gone. A refused connection proves
+    /// nothing in this state, because the URL may be wrong.
     Unknown,
-    /// A stream that this member dialled has been up. These URLs have refused since.
+    /// A stream that this member dialled to the peer has been up. The set holds the peer's URLs that have refused a
+    /// connection since then.
     Reached(BTreeSet<String>),
     Gone,
 }
 
-/// The state of a peer's links.
+/// The mutable state of the links to one peer, guarded by the peer's mutex.
 struct State {
     urls: Urls,
-    /// What the peer's newest headers say.
+    /// The features that the peer supports, according to the HTTP headers that it sent most recently.
     capabilities: PeerCapabilities,
     greeting: headers::Greeting,
     presence: Presence,
-    /// The queues of the streams that the peer dialled, each with the number of its stream.
+    /// For each kind of stream, the send queue of the stream that the peer has dialled, with that stream's sequence
+    /// number. `None` while no such stream is open.
     lanes: [Option<(u64, mpsc::Sender<Parcel>)>; 2],
     streams: u64,
-    /// Which of the streams that this member dialled are up. `since` says since when both are.
+    /// For each kind of stream, whether the stream that this member dialled to receive from the peer is up. `since`
+    /// holds the time since which both have been up.
     incoming: [bool; 2],
     since: Option<Instant>,
-    /// While they are not: since when, and the reasons that were logged.
+    /// While the peer can't be reached: when the failures began, and the error messages that have already been logged.
     failing: Option<(Duration, BTreeSet<String>)>,
     tasks: Vec<AbortHandle>,
 }
 
-/// Another member, and the links to it.
+/// Another member as the transport sees it: its URLs, its send queues and the state of its streams.
 pub(crate) struct Peer<E: Environment> {
     pub(crate) id: NodeId,
     state: Mutex<State>,
     post: mpsc::Sender<Parcel>,
     queued: Arc<AtomicUsize>,
-    /// What the environment keeps for it.
+    /// The state that the `Environment` keeps for this peer, such as its metrics.
     pub(crate) outer: E::PeerState,
 }
 
 impl<E: Environment> Peer<E> {
-    /// Creates a peer without links, and returns the queue for its POSTs.
+    /// Creates a peer with no streams or tasks. Also returns the receiving end of the queue of messages to send to it
+    /// by POST.
     pub(super) fn new(
         transport: &Transport<E>,
         id: NodeId,
@@ -152,14 +158,14 @@ impl<E: Environment> Peer<E> {
         (Arc::new(peer), parcels)
     }
 
-    /// Starts a task that serves this peer. [`Peer::stop`] ends it.
+    /// Spawns a task that belongs to this peer. [`Peer::stop`] aborts it.
     pub(crate) fn spawn(&self, env: &E, task: impl Future<Output = ()> + Send + 'static) {
         let (task, abort) = future::abortable(task);
         self.lock().tasks.push(abort);
         env.spawn(task.map(drop));
     }
 
-    /// Ends all links to this peer.
+    /// Aborts this peer's tasks and closes its streams.
     pub(super) fn stop(&self, env: &E) {
         let mut state = self.lock();
         for task in state.tasks.drain(..) {
@@ -177,13 +183,13 @@ impl<E: Environment> Peer<E> {
         lock(&self.state)
     }
 
-    /// The URL in use.
+    /// Returns the peer's URL that is currently used for dialling.
     pub(crate) fn url(&self) -> String {
         let state = self.lock();
         state.urls.list.get(state.urls.picked).cloned().unwrap_or_default()
     }
 
-    /// Moves on to the next URL because `url` failed, unless another task has done so already.
+    /// Switches to the peer's next URL after a failure on `url`, unless another task has already switched.
     pub(crate) fn url_failed(&self, url: &str) {
         let urls = &mut self.lock().urls;
         if urls.list.get(urls.picked).is_some_and(|picked| picked == url) {
@@ -191,7 +197,7 @@ impl<E: Environment> Peer<E> {
         }
     }
 
-    /// All its URLs. The one in use comes first.
+    /// Returns all of the peer's URLs, starting with the one currently in use.
     pub(crate) fn urls(&self) -> Vec<String> {
         let urls = &self.lock().urls;
         let mut list = urls.list.clone();
@@ -206,7 +212,8 @@ impl<E: Environment> Peer<E> {
         }
     }
 
-    /// Records what the peer's newest headers say.
+    /// Updates the peer's capabilities from the HTTP headers that it has just sent. This also shows that the peer is no
+    /// longer gone.
     pub(super) fn note_headers(&self, headers: &http::HeaderMap) {
         let mut state = self.lock();
         if state.presence == Presence::Gone {
@@ -227,12 +234,13 @@ impl<E: Environment> Peer<E> {
         self.lock().greeting = headers::Greeting::read(headers);
     }
 
-    /// The key with which the peer accepts relayed requests.
+    /// Returns the key that the peer issued to this member for relaying client requests to it, if any.
     pub(crate) fn relay_key(&self) -> Option<http::HeaderValue> {
         self.lock().greeting.relay_key.clone()
     }
 
-    /// Records that `url` has refused a connection. Returns whether the peer counts as gone from now on.
+    /// Records that the peer's `url` has refused a TCP connection. Returns `true` if the peer now counts as gone: it
+    /// was reached before, both streams are down, and all its URLs have refused.
     pub(super) fn note_refusal(&self, url: &str) -> bool {
         let state = &mut *self.lock();
         let (Presence::Reached(refused), [false, false]) = (&mut state.presence, state.incoming) else {
@@ -250,8 +258,8 @@ impl<E: Environment> Peer<E> {
         self.lock().presence == Presence::Gone
     }
 
-    /// Queues a message for the stream of its kind, or for a POST if there is no stream. Returns false if the
-    /// message was dropped.
+    /// Queues a Raft message for the peer's stream of the matching kind, or for a POST if that stream is not open.
+    /// Returns `false` if the message was dropped.
     pub(super) fn offer(&self, message: Message, limits: &Limits) -> bool {
         let kind = match &message.body {
             Body::Append { .. } => StreamKind::Append,
@@ -272,8 +280,8 @@ impl<E: Environment> Peer<E> {
         let size = weight(&message);
         let queued = self.queued.fetch_add(size, Ordering::Relaxed);
         let parcel = Parcel { message, size, queued: Arc::clone(&self.queued) };
-        // The limit on bytes holds only for appends. Heartbeats, votes and the like must always pass. So must an entry
-        // that is larger than the limit, or the peer would never get past it.
+        // The byte limit applies only to appends, because heartbeats, votes and the like must always pass. It ignores
+        // this message's own size, or an entry larger than the limit could never be sent.
         if kind == StreamKind::Append && queued >= limits.queue_bytes_max {
             return false;
         }
@@ -284,7 +292,8 @@ impl<E: Environment> Peer<E> {
         }
     }
 
-    /// Attaches a stream that the peer dialled. An older stream of the same kind ends.
+    /// Attaches a stream that the peer has dialled, and returns the response body that carries messages to the peer.
+    /// Any older stream of the same kind is closed.
     pub(super) fn attach(self: &Arc<Self>, transport: &Arc<Transport<E>>, kind: StreamKind) -> StreamBody<E> {
         let (lane, parcels) = mpsc::channel(transport.local.limits.stream_queue_max);
         let mut state = self.lock();
@@ -304,17 +313,19 @@ impl<E: Environment> Peer<E> {
         }
     }
 
-    /// Whether to log why the peer can't be reached: each reason once, and only if it lasts for `grace`.
+    /// Returns whether to log `why` as the reason that the peer is unreachable. Each reason is logged once per outage,
+    /// and only after the outage has lasted for `grace`.
     pub(super) fn is_news(&self, env: &E, why: &str, grace: Duration) -> bool {
         let mut state = self.lock();
         let now = env.elapsed();
         let (since, logged) = state.failing.get_or_insert_with(|| (now, BTreeSet::new()));
-        // For a certificate that has run out, the text goes on with the time.
+        // The error for an expired certificate includes the current time, which would make it new each time.
         let reason = why.split(": current time").next().unwrap_or(why);
         now >= *since + grace && logged.insert(reason.to_owned())
     }
 
-    /// Records that a stream that this member dialled came up or went down.
+    /// Records that the stream of `kind` that this member dialled to the peer is now up or down. Logs and counts the
+    /// change if the peer becomes active or inactive.
     pub(super) fn set_incoming(&self, env: &E, kind: StreamKind, up: bool) {
         let mut state = self.lock();
         state.incoming[kind.slot()] = up;
@@ -342,8 +353,8 @@ impl<E: Environment> Peer<E> {
     }
 }
 
-/// The body of a response that is a stream: it sends queued messages in batches, and heartbeats while there are
-/// none.
+/// The response body of a stream that a peer has dialled. It yields the messages queued for that peer in batches, and
+/// link heartbeats while there are none.
 pub(super) struct StreamBody<E: Environment> {
     transport: Arc<Transport<E>>,
     peer: Arc<Peer<E>>,
@@ -351,9 +362,10 @@ pub(super) struct StreamBody<E: Environment> {
     number: u64,
     parcels: mpsc::Receiver<Parcel>,
     writer: FrameWriter,
-    /// When a heartbeat is due, unless a message was written. The first is due at once.
+    /// The timer for the next link heartbeat, which is skipped if a message was written in the meantime. The first
+    /// heartbeat is due immediately.
     tick: BoxFuture<'static, ()>,
-    /// Whether a message was written since the last tick.
+    /// Whether a Raft message was written since the heartbeat timer last fired.
     wrote: bool,
 }
 
@@ -401,12 +413,12 @@ impl<E: Environment> Drop for StreamBody<E> {
             *lane = None;
         }
         drop(state);
-        // Nobody sends what still waits here.
+        // Messages still in the queue will never be sent.
         while self.parcels.try_recv().is_ok() {
             self.transport.env.count(&self.peer.outer, Count::SendFailed);
         }
         if detached {
-            // Messages on their way may be lost, too. This report makes raft ask where the peer's log stands.
+            // Messages in flight may be lost too. This report makes Raft probe the peer's log again.
             self.transport.report(PeerEvent::Unreachable(self.peer.id));
         }
     }

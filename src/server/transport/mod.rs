@@ -1,26 +1,26 @@
-//! Carries raft's messages and snapshots between members, in etcd's peer protocol. Sockets, timers and tasks are behind
-//! an [`Environment`], so the simulator runs this code, too.
+//! Carries Raft messages and snapshots between members, using etcd's peer protocol. Sockets, timers and tasks come from
+//! an [`Environment`], so the simulator runs this code too. `server::peer` supplies the production environment.
 //!
-//! Each member dials two long GETs to every other member, and receives that member's messages in the response
-//! bodies. One response carries appends, the other all other messages, so that a heartbeat never waits behind
-//! entries. To send, a member writes into the responses to the GETs that the others dialled. While a peer has no
-//! GET open, messages go out by POST. A snapshot has a connection of its own.
+//! Each member dials two long-lived GETs to every other member, and receives that member's messages in the response
+//! bodies. One response carries appends and the other carries all remaining messages, so that a heartbeat never waits
+//! behind entries. To send, a member writes into the responses to the GETs that its peers dialled. While a peer has no
+//! GET open, messages to it are sent by POST. A snapshot uses a connection of its own.
 //!
 //! ```text
 //!              GET /raft/stream/message/A  ◀──────── dialled by A (receive.rs)
 //!   member B   GET /raft/stream/msgapp/A   ◀────────                           member A
 //!   serve.rs ──┐
-//!   link.rs    └─ lane ▷▷▷ frames ▷▷▷ response body ─────────────────────────▶ frames ▷ PeerEvent
+//!   link.rs    └─ queue ▷▷▷ frames ▷▷▷ response body ────────────────────────▶ frames ▷ PeerEvent
 //!   post.rs    ── POST /raft (no stream up) ──────────────────────────────────▶
 //!   snapshot/  ── POST /raft/snapshot ────────────────────────────────────────▶ file ▷ PeerEvent
 //! ```
 //!
-//! Invariants: Sending never blocks. A queue is bounded by messages and by bytes; a message that does not fit is
-//! dropped and reported as [`PeerEvent::Unreachable`]. Each peer has at most one stream of a kind, the newest.
-//! Messages from another cluster or history, or from a removed member are refused. A received snapshot is durable under its
-//! final name before it is reported.
+//! Invariants: sending never blocks. Queues are bounded by message count and by bytes; a message that does not fit is
+//! dropped and reported as [`PeerEvent::Unreachable`]. Each peer has at most one stream of each kind, the newest.
+//! Messages from another cluster, from another history of this cluster or from a removed member are rejected. A
+//! received snapshot is durable under its final name before it is reported.
 //!
-//! Left out: etcd's snapshots without a body (v2 store).
+//! Not supported: etcd's snapshots without a body (v2 store).
 
 mod bodies;
 pub(super) mod frames;
@@ -60,51 +60,54 @@ use crate::{
     types::{ClusterId, Instant, NodeId},
 };
 
-/// The most unknown senders that are answered while this member catches up with the member list.
+/// The maximum number of senders outside the member list that the transport keeps track of. They are sent responses so
+/// that this member can catch up with a member list that includes them.
 const REMOTES_MAX: usize = 16;
 
-/// The most snapshots received at once.
+/// The maximum number of snapshots that a member receives concurrently.
 pub(super) const SNAPSHOT_RECEIVES_MAX: usize = 2;
 
-/// Why a request was refused: the status and the text of the answer.
+/// The HTTP status and body text with which the transport rejects a peer's request.
 pub type Refused = (StatusCode, String);
 
-/// The text with which etcd refuses the stream of a member that it has neither added nor removed.
+/// The error text with which etcd rejects a stream request from a member that it has neither added nor removed.
 pub(crate) const UNKNOWN_SENDER: &str = "error sender not found";
 
-/// What the transport needs to know of this member.
+/// The local member's identity and the settings of its Raft transport.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Its id.
+    /// The id of the local member.
     pub id: NodeId,
-    /// Its cluster.
+    /// The id of the local member's cluster.
     pub cluster: ClusterId,
-    /// Where its peers reach it.
+    /// The local member's advertised peer URLs.
     pub peer_urls: Vec<String>,
-    /// The version of etcd that it reports.
+    /// The etcd version that the local member reports to its peers.
     pub server_version: String,
-    /// How long opening a connection may take.
+    /// The timeout for connecting to a peer.
     pub dial_timeout: Duration,
-    /// How long a link's read or write waits at most.
+    /// The timeout for a read or write on a connection to a peer.
     pub link_timeout: Duration,
-    /// The directory for the bodies of received snapshots.
+    /// The directory in which snapshots received from peers are stored.
     pub snapshot_dir: PathBuf,
-    /// The sizes of its queues and writes.
+    /// The limits on the transport's send queues and write sizes.
     pub limits: Limits,
 }
 
-/// Production has the defaults. The simulator makes them small, so that its runs reach them.
+/// The size limits of the Raft transport's queues and writes. Production uses the defaults; the simulator sets small
+/// values so that its runs reach the limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The most messages that wait for one stream.
+    /// The maximum number of Raft messages queued for one stream to a peer.
     pub stream_queue_max: usize,
-    /// The most messages that wait for POSTs to one peer.
+    /// The maximum number of Raft messages queued to be sent by POST to one peer.
     pub post_queue_max: usize,
-    /// While this many bytes wait for one peer, over all its queues, appends to it are dropped.
+    /// The limit on the bytes queued for one peer, summed over all its queues. At or above it, new appends to that peer
+    /// are dropped.
     pub queue_bytes_max: usize,
-    /// One write collects queued messages until it has this many bytes.
+    /// The size in bytes at which a stream stops batching queued messages into one write.
     pub write_bytes_max: usize,
-    /// A snapshot's body is read in pieces of this size.
+    /// The size in bytes of the chunks in which a snapshot file is read for sending.
     pub chunk_bytes: usize,
 }
 
@@ -120,26 +123,30 @@ impl Default for Limits {
     }
 }
 
-/// The other members that this member knows.
+/// The transport's view of the other members: current peers, senders that are not in the member list, and removed
+/// members.
 struct Table<E: Environment> {
     peers: BTreeMap<NodeId, Arc<Peer<E>>>,
-    /// Senders that are not in the member list, or not yet. They are answered by POST.
+    /// Senders that are not in this member's member list, or not yet, like etcd's "remotes". Messages to them are sent
+    /// by POST.
     remotes: BTreeMap<NodeId, Arc<Peer<E>>>,
     removed: BTreeSet<NodeId>,
 }
 
-/// One member's links to the others.
+/// A member's Raft transport: sends messages and snapshots to its peers, and receives theirs, over etcd's HTTP peer
+/// protocol.
 pub struct Transport<E: Environment> {
-    /// What it runs on.
+    /// The environment that provides the transport's time, tasks, connections and disk.
     pub env: E,
-    /// This member.
+    /// The local member's identity and transport settings.
     pub local: Options,
     events: mpsc::Sender<PeerEvent>,
     table: RwLock<Table<E>>,
     receives: Semaphore,
-    /// How many files were begun for snapshots.
+    /// The number of temporary files created for incoming snapshots so far. It makes their names unique.
     staged: AtomicU64,
-    /// Set if the backend has files that can be sent.
+    /// The state for transferring snapshots as table files. It is set only if the backend has such files, as RocksDB
+    /// does.
     table_files: OnceLock<Arc<TableFiles<E::Disk>>>,
     bodies: Bodies,
     origins: history::Origins,
@@ -147,8 +154,8 @@ pub struct Transport<E: Environment> {
 }
 
 impl<E: Environment> Transport<E> {
-    /// Creates the links, without peers yet. What arrives goes to `events`. While that queue is full, the links stop
-    /// reading, and messages collect at the senders.
+    /// Creates a transport without peers. Received messages and other peer events are sent to `events`. While that
+    /// queue is full, the transport stops reading, and messages queue up at the senders.
     pub fn new(env: E, local: Options, events: mpsc::Sender<PeerEvent>) -> Arc<Self> {
         let table =
             RwLock::new(Table { peers: BTreeMap::new(), remotes: BTreeMap::new(), removed: BTreeSet::new() });
@@ -167,7 +174,8 @@ impl<E: Environment> Transport<E> {
         })
     }
 
-    /// Queues messages. Those for unknown members are dropped.
+    /// Queues Raft messages for their recipients, without blocking. Messages to unknown members are dropped silently;
+    /// if a peer's queue is full, the message is dropped and the peer is reported as unreachable.
     pub fn send(&self, messages: Vec<Message>) {
         self.table_files.get().inspect(|files| files.note_batch());
         let mut failed = BTreeSet::new();
@@ -189,12 +197,14 @@ impl<E: Environment> Transport<E> {
         }
     }
 
-    /// Starts links to a member. If there are links already, they go to its new URLs.
+    /// Adds the member `id` as a peer and starts dialling its streams. If it is already a peer, only its URLs are
+    /// updated.
     pub fn add_peer(self: &Arc<Self>, id: NodeId, urls: Vec<String>) {
         self.add_peer_and(id, urls, |_| {});
     }
 
-    /// The same. `started` gets a new peer before anybody can stop it.
+    /// Adds a peer like [`Self::add_peer`]. If the peer is new, `started` is called with it before any other thread can
+    /// remove it, so that the caller can attach its own tasks.
     pub(crate) fn add_peer_and(
         self: &Arc<Self>,
         id: NodeId,
@@ -210,7 +220,7 @@ impl<E: Environment> Transport<E> {
             return;
         }
         table.removed.remove(&id);
-        // It takes its metrics with it, which have the same labels as the new ones.
+        // Stop the remote first: that removes its metrics, which have the same labels as the new peer's.
         if let Some(remote) = table.remotes.remove(&id) {
             remote.stop(&self.env);
         }
@@ -222,7 +232,7 @@ impl<E: Environment> Transport<E> {
         table.peers.insert(id, peer);
     }
 
-    /// Ends the links to a member, and refuses it from now on.
+    /// Stops the links to the member `id`, and rejects its future requests as those of a removed member.
     pub fn remove_peer(&self, id: NodeId) {
         let mut table = self.write();
         table.removed.insert(id);
@@ -233,7 +243,7 @@ impl<E: Environment> Transport<E> {
         }
     }
 
-    /// Ends all links. Connections that others opened are served until the listener ends.
+    /// Stops the links to all peers. Connections that peers have opened are served until the listener closes.
     pub fn stop(&self) {
         let mut table = self.write();
         let peers = std::mem::take(&mut table.peers);
@@ -244,27 +254,29 @@ impl<E: Environment> Transport<E> {
         }
     }
 
-    /// Since when both streams from a peer are up; None if they are not.
+    /// Returns the time since which both streams from the peer `id` have been up, or `None` if either is down.
     pub fn active_since(&self, id: NodeId) -> Option<Instant> {
         self.peer(id)?.active_since()
     }
 
-    /// Whether a peer's streams have closed, and its port has refused since.
+    /// Returns whether the peer's process appears to have exited: its streams have closed, and all its URLs have
+    /// refused connections since.
     pub fn is_gone(&self, id: NodeId) -> bool {
         self.peer(id).is_some_and(|peer| peer.is_gone())
     }
 
-    /// Sets the leader priority that is sent with each request for a stream.
+    /// Sets this member's leader priority, which it sends to a peer whenever it dials a stream.
     pub fn set_leader_priority(&self, priority: i64) {
         self.greeting.write().leader_priority = priority;
     }
 
-    /// What a peer's newest headers say that it can do.
+    /// Returns the features that the peer `id` supports, according to the HTTP headers that it sent most recently.
     pub fn capabilities(&self, id: NodeId) -> PeerCapabilities {
         self.target(id).map(|peer| peer.capabilities()).unwrap_or_default()
     }
 
-    /// Whether some peer forwards promotions without a token.
+    /// Returns whether any peer runs a Kontiki release that forwards learner promotions without the client's auth
+    /// token.
     pub fn has_tokenless_peer(&self) -> bool {
         self.read().peers.values().any(|peer| peer.capabilities().forwards_no_token)
     }
@@ -277,12 +289,13 @@ impl<E: Environment> Transport<E> {
         self.table.write()
     }
 
-    /// Whether a member was removed, and is refused.
+    /// Returns whether the member `id` was removed from the cluster, so that its requests are rejected.
     pub fn is_removed(&self, id: NodeId) -> bool {
         self.read().removed.contains(&id)
     }
 
-    /// The keys that this member has given to its current peers.
+    /// Returns the keys that this member has issued to its current peers, with which they authenticate relayed client
+    /// requests.
     pub(crate) fn relay_keys(&self) -> Vec<http::HeaderValue> {
         let (peers, greeting) =
             (self.read().peers.keys().copied().collect::<Vec<_>>(), self.greeting.read().clone());
@@ -293,13 +306,14 @@ impl<E: Environment> Transport<E> {
         self.read().peers.get(&id).cloned()
     }
 
-    /// Returns a peer, or a sender that is not in the member list yet.
+    /// Returns the link state for `id`, whether it is a peer or a known sender that is not in the member list yet.
     pub(crate) fn target(&self, id: NodeId) -> Option<Arc<Peer<E>>> {
         let table = self.read();
         table.peers.get(&id).or_else(|| table.remotes.get(&id)).cloned()
     }
 
-    /// Remembers an unknown sender by the URLs that it shows, so that it can be answered.
+    /// Registers a sender that is not in the member list, so that responses can be posted to it. `urls` is the
+    /// comma-separated list from its request headers.
     fn add_remote(self: &Arc<Self>, id: NodeId, urls: &str) {
         let urls: Vec<String> = urls.split(',').filter(|url| !url.is_empty()).map(Into::into).collect();
         let mut table = self.write();
@@ -318,26 +332,29 @@ impl<E: Environment> Transport<E> {
         table.remotes.insert(id, self.start(id, urls));
     }
 
-    /// Creates a peer that gets messages by POST.
+    /// Creates the link state for a peer and starts the workers that send to it by POST. No streams are dialled.
     fn start(self: &Arc<Self>, id: NodeId, urls: Vec<String>) -> Arc<Peer<E>> {
         let (peer, parcels) = Peer::new(self, id, urls);
         post::start(self, &peer, parcels);
         peer
     }
 
-    /// Reports an event that may be lost. If the queue is full, the event is dropped: more of its kind will follow.
+    /// Reports an event to the member without waiting. If the event queue is full, the event is dropped, so use this
+    /// only for kinds of events that recur.
     fn report(&self, event: PeerEvent) {
         self.env.observe(Observation::Reported(&event));
         drop(self.events.try_send(event));
     }
 
-    /// Reports an event that must not be lost. Waits while the queue is full. Returns false if the member has stopped.
+    /// Delivers an event that must not be lost to the member, waiting while the event queue is full. Returns `false` if
+    /// the member has stopped.
     pub(crate) async fn deliver(&self, event: PeerEvent) -> bool {
         self.env.observe(Observation::Reported(&event));
         self.events.send(event).await.is_ok()
     }
 
-    /// The same for a message that came on a stream, or else by POST.
+    /// Delivers a received Raft message to the member, waiting while the event queue is full. `stream` is the kind of
+    /// stream that it arrived on, or `None` for a POST.
     async fn deliver_message(&self, message: Message, stream: Option<StreamKind>) {
         self.env.observe(Observation::Received(&message, stream));
         drop(self.events.send(PeerEvent::Message(message)).await);
@@ -347,12 +364,13 @@ impl<E: Environment> Transport<E> {
         StreamLog { me: self.local.id, cluster: self.local.cluster, env: &self.env }
     }
 
-    /// Opens a connection to a peer URL, with a link's timeouts.
+    /// Opens a connection to a peer URL within the dial timeout. Writes on the connection are subject to the link
+    /// timeout.
     pub(crate) async fn connect(&self, url: &str) -> io::Result<E::Connection> {
         within(&self.env, self.local.dial_timeout, self.env.connect(url, self.local.link_timeout)).await?
     }
 
-    /// Sends a request, and waits for the head of its response for the link's timeout.
+    /// Sends a request to a peer, and waits at most the link timeout for the response headers.
     pub(crate) async fn request(
         &self,
         connection: &mut E::Connection,
@@ -361,7 +379,7 @@ impl<E: Environment> Transport<E> {
         within(&self.env, self.local.link_timeout, connection.send(request)).await?
     }
 
-    /// Reads the text of an answer, for a log line. Stops after about 4 KiB.
+    /// Reads a response body as text, for a log or error message. Stops after about 4 KiB, or on an error or timeout.
     pub(crate) async fn body_text(&self, mut body: Body) -> String {
         let mut text = Vec::new();
         while let Ok(Some(Ok(data))) = within(&self.env, self.local.link_timeout, body.next()).await {
@@ -374,8 +392,8 @@ impl<E: Environment> Transport<E> {
     }
 }
 
-/// Keeps only the newest acknowledgement to each peer in each term. It says up to where the log matches, so the
-/// older ones add nothing.
+/// Removes redundant `AppendAccepted` messages from a batch, keeping only the one with the highest index for each peer
+/// and term. It says how far the log matches, so the others add nothing.
 fn newest_acknowledgements(mut messages: Vec<Message>) -> Vec<Message> {
     let accepted = |message: &Message| matches!(message.body, RaftBody::AppendAccepted { .. });
     if messages.iter().filter(|message| accepted(message)).count() < 2 {

@@ -1,5 +1,5 @@
-//! Sends messages by POST while the peer has no stream open to this member: its first votes, and answers to an
-//! unknown sender.
+//! Sends Raft messages by `POST /raft`, like etcd's pipeline, while the peer has no stream open to this member. That
+//! covers a member's first vote messages, and responses to senders that are not in the member list.
 
 use std::{io, sync::Arc};
 
@@ -14,10 +14,10 @@ use super::{
 };
 use crate::{runtime::PeerEvent, wire::raftpb};
 
-/// How many POSTs to one peer run at the same time.
+/// The number of workers, and so of concurrent POSTs, that send Raft messages to one peer.
 const WORKERS: usize = 4;
 
-/// Starts the workers.
+/// Starts the workers that take messages from the queue `parcels` and send them to `peer` by POST.
 pub(super) fn start<E: Environment>(
     transport: &Arc<Transport<E>>,
     peer: &Arc<Peer<E>>,

@@ -1,4 +1,5 @@
-//! The streams that this member dials. The peers send their messages down these streams.
+//! The receiving side of the Raft streams. For each peer and kind of stream, a task dials the peer, decodes the
+//! messages in the response body, and redials when the stream breaks.
 
 use std::{io, pin::pin, sync::Arc, time::Duration};
 
@@ -15,26 +16,29 @@ use super::{
 };
 use crate::{runtime::PeerEvent, types::ClusterId};
 
-/// The first pause after a stream that had lasted. It doubles: the port of a process that is ending may accept for a moment.
+/// The initial delay between attempts to redial a stream that broke after it had been up for a while. The delay then
+/// doubles. Quick retries are needed because the port of an exiting process may still accept connections for a moment.
 const FIRST_PAUSE: Duration = Duration::from_millis(4);
 
-/// The usual time between two attempts to dial a stream.
+/// The usual, and maximum, interval between attempts to dial a stream to a peer.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long a peer can't be reached before the log tells why. It is normal while members start and stop.
+/// How long a peer must be unreachable before the reason is logged. Short outages are normal while members start and
+/// stop.
 const LOG_AFTER: Duration = Duration::from_secs(1);
 
-/// Why a stream ended.
+/// Why a stream that this member dialled to a peer has ended, or could not be opened.
 enum End {
-    /// The link broke, or the peer is not there yet.
+    /// The connection failed or broke, or the peer is not serving yet.
     Broken(io::Error),
-    /// The peer is there, and does not know this member yet. A newcomer may need a snapshot for that.
+    /// The peer responded, but does not have this member in its member list yet. A newly added peer may need a snapshot
+    /// to learn it.
     Unknown(io::Error),
-    /// The peer is of another cluster.
+    /// The peer belongs to another cluster, whose id is given if the peer sent it.
     OtherCluster(Option<ClusterId>),
-    /// The peer refuses this member's version.
+    /// The peer rejects this member's version as incompatible.
     Incompatible,
-    /// The peer says that this member was removed.
+    /// The peer reports that this member was removed from the cluster.
     Removed,
 }
 
@@ -44,7 +48,8 @@ impl From<io::Error> for End {
     }
 }
 
-/// Dials one kind of stream to a peer, again and again, until it is aborted.
+/// Dials the stream of `kind` to `peer`, delivers its messages, and redials whenever it breaks. Runs until it is
+/// aborted or the peer reports that this member was removed.
 pub(super) async fn run<E: Environment>(transport: Arc<Transport<E>>, peer: Arc<Peer<E>>, kind: StreamKind) {
     let env = &transport.env;
     let mut pause = RECONNECT_PAUSE;
@@ -65,7 +70,7 @@ pub(super) async fn run<E: Environment>(transport: Arc<Transport<E>>, peer: Arc<
         {
             transport.report(PeerEvent::Unreachable(peer.id));
         }
-        // Snapshots and single messages take the same URL, so one that leads to the peer stays in use.
+        // Snapshots and POSTs use the same URL, so keep one that is known to reach the peer.
         if !matches!(end, End::Unknown(_)) {
             peer.url_failed(&url);
         }
@@ -95,7 +100,7 @@ pub(super) async fn run<E: Environment>(transport: Arc<Transport<E>>, peer: Arc<
     }
 }
 
-/// Has no value: a stream never ends without an error.
+/// An uninhabited type, used as the `Ok` value of functions that read a peer stream and can only return with an error.
 enum Never {}
 
 async fn stream<E: Environment>(
@@ -142,23 +147,25 @@ async fn stream<E: Environment>(
     Err(End::Broken(error))
 }
 
-/// etcd's text, and what to do.
+/// The log message for a peer that rejects this member's version: etcd's text, followed by advice.
 const INCOMPATIBLE: &str = "request sent was ignored by remote peer due to server version incompatibility: run \
     compatible versions on all members";
 
-/// Says why a peer of `cluster` did not open the stream for a member of `own`.
+/// Classifies a peer's error response to a stream request. `cluster` is the cluster id in the response, and `own` is
+/// this member's cluster id.
 fn refusal(status: StatusCode, body: &str, cluster: Option<ClusterId>, own: ClusterId) -> End {
     let error = || io::Error::other(format!("{status}: {body}"));
     match status {
         StatusCode::PRECONDITION_FAILED if body == Mismatch::Cluster.text() => End::OtherCluster(cluster),
         StatusCode::PRECONDITION_FAILED if body == Mismatch::Version.text() => End::Incompatible,
         StatusCode::NOT_FOUND if cluster == Some(own) => End::Unknown(error()),
-        // The peer is starting or stopping, or something else answers there.
+        // The peer is starting or stopping, or another program serves that URL.
         _ => End::Broken(error()),
     }
 }
 
-/// Reads frames until the stream breaks. A stream counts as broken when it is silent for too long.
+/// Reads frames from a peer's stream and delivers the Raft messages, until the stream breaks. A stream that stays
+/// silent for 1.4 times the link timeout counts as broken.
 async fn read<E: Environment>(
     transport: &Transport<E>,
     peer: &Peer<E>,
@@ -168,7 +175,8 @@ async fn read<E: Environment>(
     let (origin, mut body) = (headers::origin(response.headers()), response.into_body());
     let Transport { env, local, .. } = transport;
     let mut reader = FrameReader::new(kind, peer.id, local.id);
-    // After a cut of 3 to 6 s, TCP sends again at 6.2 s. The forwarded proposals that it then delivers have not timed out yet.
+    // Wait 7 s by default: after an outage of 3 to 6 s, TCP retransmits at 6.2 s, and the forwarded proposals that it
+    // then delivers have not timed out yet.
     let silence_max = local.link_timeout * 7 / 5;
     // One timer serves many chunks: it is set again only when it has gone off.
     let mut timer = pin!(env.sleep(silence_max));

@@ -1,4 +1,5 @@
-//! What the transport needs of its surroundings: time, tasks, connections and a disk.
+//! The traits through which the transport gets time, tasks, connections and a disk, and reports what it does.
+//! `server::peer` implements them on sockets, and the simulator's event-loop driver on a simulated network.
 
 use std::{
     io,
@@ -19,59 +20,64 @@ use crate::{
     types::{Instant, NodeId},
 };
 
-/// Sockets and tokio in production; a simulated network and event loop in the simulator.
+/// The I/O that the Raft transport depends on: time, tasks, connections, a disk and metrics. Production implements it
+/// with sockets and tokio, and the simulator with a simulated network and event loop.
 pub trait Environment: Send + Sync + 'static {
-    /// A connection that this member has opened.
+    /// The type of an HTTP connection that this member opens to a peer.
     type Connection: Connection;
-    /// The file system, for the bodies of snapshots.
+    /// The file system from which snapshots are sent and in which received ones are stored.
     type Disk: Disk;
-    /// What it keeps for each peer, such as its metrics.
+    /// The state that the environment keeps for each peer, such as its metrics.
     type PeerState: Send + Sync + 'static;
 
-    /// The node's clock.
+    /// Returns the current time on the clock that the local Raft node uses.
     fn now(&self) -> Instant;
 
-    /// The time since some start, on the clock that [`Environment::sleep`] follows.
+    /// Returns the time since an arbitrary fixed start, on the clock that [`Environment::sleep`] uses.
     fn elapsed(&self) -> Duration;
 
-    /// Waits for `duration`.
+    /// Returns a future that completes after `duration`.
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send + 'static;
 
-    /// Starts a task.
+    /// Spawns `task` to run in the background.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static);
 
-    /// Starts a task that may block its thread.
+    /// Spawns a background task that may block its thread, for example on disk I/O.
     fn spawn_blocking(&self, task: impl Future<Output = ()> + Send + 'static);
 
-    /// Opens a connection to a peer URL. A write on it fails if it waits for longer than `write_timeout`.
+    /// Opens a connection to a peer URL. A write on the connection fails if it blocks for longer than `write_timeout`.
     fn connect(
         &self,
         url: &str,
         write_timeout: Duration,
     ) -> impl Future<Output = io::Result<Self::Connection>> + Send;
 
-    /// The disk.
+    /// Returns a handle to the file system that holds snapshot files.
     fn disk(&self) -> Self::Disk;
 
-    /// Creates its state for a new peer.
+    /// Creates the environment's state, such as metrics, for the newly added peer `id`.
     fn peer_state(&self, id: NodeId) -> Self::PeerState;
 
-    /// Counts an event of the links to one peer.
+    /// Records an event on the links to a peer, such as bytes sent or a failure, in that peer's metrics.
     fn count(&self, peer: &Self::PeerState, count: Count);
 
-    /// Sees what the transport does, at the moment when it does it.
+    /// Notifies the environment of a step in handling a message or snapshot, at the moment when it happens. It serves
+    /// statistics and the simulator's checks.
     fn observe(&self, observation: Observation<'_>);
 
-    /// Whether to log a refused request. Its sender dials again at once.
+    /// Returns whether to log a rejected peer request, described by `refusal`. The environment can rate-limit these
+    /// lines, since a rejected sender redials at once.
     fn should_log(&self, refusal: &str) -> bool;
 }
 
-/// A connection for one request at a time. Dropping it closes it, so it must outlive the response's body.
+/// An HTTP connection to a peer, which carries one request at a time. Dropping it closes the connection, so it must
+/// outlive the response body.
 pub trait Connection: Send + 'static {
-    /// Sends a request, and waits for the head of its response.
+    /// Sends a request to the peer and waits for the response headers.
     fn send(&mut self, request: Request<Body>) -> impl Future<Output = io::Result<Response<Body>>> + Send;
 
-    /// Like [`Self::send`], for the connection's only request, whose response is a stream of many small chunks.
+    /// Sends a request like [`Self::send`], but as the connection's only request, whose response is a long stream of
+    /// small chunks. Implementations may optimize for that.
     fn open_stream(
         &mut self,
         request: Request<Body>,
@@ -80,11 +86,11 @@ pub trait Connection: Send + 'static {
     }
 }
 
-/// The body of a request or a response. As a stream, it gives an error if it breaks off.
+/// The body of an HTTP request or response between peers. As a `Stream`, it yields an error if the body is cut off.
 pub enum Body {
-    /// Its length is known in advance.
+    /// A body that is entirely in memory, so that its length is known in advance.
     Whole(Bytes),
-    /// It comes in chunks.
+    /// A body that is streamed in chunks.
     Chunks(BoxStream<'static, io::Result<Bytes>>),
 }
 
@@ -105,58 +111,61 @@ impl Stream for Body {
     }
 }
 
-/// An event of the links to one peer, for its metrics.
+/// An event on the links to one peer, which the environment records in that peer's metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Count {
-    /// So many bytes were sent.
+    /// The given number of bytes was sent to the peer.
     Sent(u64),
-    /// So many bytes were received.
+    /// The given number of bytes was received from the peer.
     Received(u64),
-    /// A message was not sent.
+    /// A Raft message to the peer was dropped or could not be sent.
     SendFailed,
-    /// A stream that this member dialled has ended, or could not be opened.
+    /// A stream that this member dialled to the peer has broken, or could not be opened.
     ReceiveFailed,
-    /// Both streams that this member dialled are up now, or no longer.
+    /// The peer became active (`true`) because both streams from it are up, or inactive (`false`) because one went
+    /// down.
     Active(bool),
-    /// The links have ended for good.
+    /// The links to the peer were stopped permanently, because it was removed or the transport is stopping.
     Stopped,
 }
 
-/// A step of a message or a snapshot. A stream's kind is None for a POST.
+/// A step in the transport's handling of a Raft message or snapshot, as reported to [`Environment::observe`].
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Observation<'a> {
-    /// A message is about to be queued.
+    /// A Raft message is about to be queued for its recipient.
     Offered(&'a Message),
-    /// The message that was offered last is dropped.
+    /// The Raft message from the preceding `Offered` observation was dropped instead of queued.
     Dropped,
-    /// A message leaves its queue for a connection.
+    /// A Raft message was taken from its send queue, to be written to a stream of the given kind, or sent by POST if
+    /// that is `None`.
     Dequeued(&'a Message, Option<StreamKind>),
-    /// A message has arrived, and is about to be delivered.
+    /// A Raft message has arrived on a stream of the given kind, or by POST if that is `None`, and is about to be
+    /// delivered to the member.
     Received(&'a Message, Option<StreamKind>),
-    /// Any other event is about to be reported.
+    /// A peer event other than a received Raft message is about to be reported to the member.
     Reported(&'a PeerEvent),
-    /// A snapshot for a peer.
+    /// Sending a snapshot to the given peer has begun, completed or failed.
     Sending(NodeId, Progress),
-    /// A snapshot from a peer; None if its sender is unknown.
+    /// Receiving a snapshot has begun, completed or failed. The sender is `None` if it is not a known peer.
     Receiving(Option<NodeId>, Progress),
-    /// The fsync of a received body took so long.
+    /// A received snapshot was synced to disk, which took the given time.
     Synced(Duration),
 }
 
-/// How far the transfer of a snapshot is.
+/// The stage that a snapshot transfer between two members has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// It begins.
+    /// The snapshot transfer has started.
     Began,
-    /// It is complete, and took so long.
+    /// The snapshot transfer has completed, and took the given time.
     Done(Duration),
-    /// It has failed.
+    /// The snapshot transfer has failed.
     Failed,
 }
 
-/// Waits for `work`, `timeout` at most.
+/// Awaits `work`, or fails with `TimedOut` once `timeout` has passed on the environment's clock.
 pub(super) async fn within<T>(
     env: &impl Environment,
     timeout: Duration,

@@ -1,4 +1,6 @@
-//! Serves the streams that the others dial, and their POSTs. The caller has routed the request by its method and path.
+//! The server side of the Raft transport: accepts the streams that peers dial and the messages that they POST, after
+//! checking the sender's cluster, version and history. The caller, such as `peer/serve.rs`, has already routed each
+//! request by method and path.
 
 use std::sync::Arc;
 
@@ -21,12 +23,13 @@ use crate::{
 };
 
 impl<E: Environment> Transport<E> {
-    /// Adds the header that all raft answers have.
+    /// Adds the cluster id header, which all responses of the Raft transport carry.
     pub fn mark(&self, headers: &mut HeaderMap) {
         headers::set_cluster(headers, self.local.cluster);
     }
 
-    /// Adds the headers that each answer to a request for a stream has besides.
+    /// Adds the headers that a response to a stream request carries in addition to the cluster id: this member's
+    /// version, protocol level and history id.
     pub fn mark_stream(&self, headers: &mut HeaderMap) {
         headers
             .extend(HeaderValue::from_str(&self.local.server_version).map(|text| (headers::VERSION, text)));
@@ -34,12 +37,14 @@ impl<E: Environment> Transport<E> {
         self.add_origin(headers);
     }
 
-    /// Reads the whole body of a request. None if it breaks off, takes too long or is too large.
+    /// Reads the whole body of a peer's request. Returns `None` if it is cut off, times out or exceeds the memory
+    /// limits.
     pub(crate) async fn read_body(&self, body: Body) -> Option<Bytes> {
         self.bodies.read(&self.env, body).await
     }
 
-    /// Checks a raft request: its sender must be of this cluster and history.
+    /// Checks the headers of a Raft request: the sender must have a compatible version, and the same cluster id and
+    /// history as this member.
     pub(crate) fn admit(self: &Arc<Self>, headers: &HeaderMap) -> Result<(), Refused> {
         self.check_cluster(headers)?;
         self.admit_sender(headers)
@@ -54,7 +59,8 @@ impl<E: Environment> Transport<E> {
         })
     }
 
-    /// Checks the sender's history. Remembers an unknown sender, so that it can be answered.
+    /// Checks that the sender's history id does not conflict with this member's, and records the sender's capabilities.
+    /// A sender that is not in the member list is registered, so that responses can be sent to it.
     fn admit_sender(self: &Arc<Self>, headers: &HeaderMap) -> Result<(), Refused> {
         let Some(from) = headers::text(headers, headers::FROM).and_then(|id| id.parse().ok()) else {
             return Ok(());
@@ -69,7 +75,8 @@ impl<E: Environment> Transport<E> {
         Ok(())
     }
 
-    /// Serves `GET /raft/stream/…`. Returns the body of the response.
+    /// Handles `GET /raft/stream/…`, with which a peer dials a stream. Returns the response body that carries Raft
+    /// messages to that peer.
     pub fn open_stream(self: &Arc<Self>, path: &str, headers: &HeaderMap) -> Result<Body, Refused> {
         self.check_cluster(headers)?;
         let not_found = |text: &str| (StatusCode::NOT_FOUND, text.to_owned());
@@ -94,13 +101,13 @@ impl<E: Environment> Transport<E> {
         }
         self.log().writing(from, kind);
         peer.note_greeting(headers);
-        // This member may learn its own origin while the stream is open.
+        // This member may learn its own history id while the stream is open, so check each chunk.
         let (transport, origin) = (Arc::clone(self), headers::origin(headers));
         let is_welcome = move |_: &_| std::future::ready(!transport.is_foreign(origin));
         Ok(Body::Chunks(peer.attach(self, kind).take_while(is_welcome).boxed()))
     }
 
-    /// Serves `POST /raft`.
+    /// Handles `POST /raft`: decodes the Raft message in the body and delivers it to the member.
     pub async fn receive_message(self: &Arc<Self>, headers: &HeaderMap, body: Body) -> Result<(), Refused> {
         self.admit(headers)?;
         let bad = |text: &str| (StatusCode::BAD_REQUEST, text.to_owned());

@@ -1,5 +1,5 @@
-//! etcd's log lines about streams and refused peers. Start scripts wait for them to learn whether a member still belongs
-//! to its cluster, so their messages, levels and fields are interface.
+//! Writes etcd's log lines about Raft streams and rejected peers, for the transport. Start scripts wait for these lines
+//! to learn whether a member still belongs to its cluster, so their messages, levels and fields must not change.
 
 use std::io;
 
@@ -8,7 +8,7 @@ use crate::types::{ClusterId, NodeId};
 
 const ESTABLISHED: &str = "established TCP streaming connection with remote peer";
 
-/// Logs for one member.
+/// Writes etcd-compatible log lines about peer streams, with the local member's id and cluster id.
 pub(super) struct StreamLog<'e, E> {
     pub(super) me: NodeId,
     pub(super) cluster: ClusterId,
@@ -16,19 +16,19 @@ pub(super) struct StreamLog<'e, E> {
 }
 
 impl<E: Environment> StreamLog<'_, E> {
-    /// A stream that this member dialled is up.
+    /// Logs that a stream that this member dialled, to receive messages from `peer`, is established.
     pub(super) fn reading(&self, peer: NodeId, kind: StreamKind) {
         let stream_reader_type = kind.logged_name();
         tracing::info!(stream_reader_type, local_member_id = %self.me, remote_peer_id = %peer, "{ESTABLISHED}");
     }
 
-    /// A stream that the peer dialled is up.
+    /// Logs that a stream that `peer` dialled, to receive messages from this member, is established.
     pub(super) fn writing(&self, peer: NodeId, kind: StreamKind) {
         let stream_writer_type = kind.logged_name();
         tracing::info!(stream_writer_type, local_member_id = %self.me, remote_peer_id = %peer, "{ESTABLISHED}");
     }
 
-    /// A stream that this member dialled has broken.
+    /// Logs that a stream that this member dialled to `peer` has broken with `error`.
     pub(super) fn lost(&self, peer: NodeId, kind: StreamKind, error: &io::Error) {
         tracing::warn!(
             stream_reader_type = kind.logged_name(), local_member_id = %self.me, remote_peer_id = %peer, %error,
@@ -36,7 +36,7 @@ impl<E: Environment> StreamLog<'_, E> {
         );
     }
 
-    /// The member at a peer's URL is of the cluster `theirs`.
+    /// Logs that the member at the `url` of `peer` belongs to another cluster, whose id is `theirs`.
     pub(super) fn dialled_other_cluster(&self, peer: NodeId, url: &str, theirs: Option<ClusterId>) {
         tracing::warn!(
             remote_peer_id = %peer,
@@ -50,7 +50,8 @@ impl<E: Environment> StreamLog<'_, E> {
         );
     }
 
-    /// A request came from the cluster `theirs`.
+    /// Logs, subject to rate limiting, that a request was rejected because it came from another cluster, whose id is
+    /// `theirs`.
     pub(super) fn refused_other_cluster(&self, theirs: Option<ClusterId>) {
         if self.env.should_log(&format!("cluster {theirs:?}")) {
             tracing::warn!(
@@ -62,7 +63,8 @@ impl<E: Environment> StreamLog<'_, E> {
         }
     }
 
-    /// A member that was removed has dialled.
+    /// Logs, subject to rate limiting, that a stream request was rejected because its sender `from` was removed from
+    /// the cluster.
     pub(super) fn refused_removed(&self, from: NodeId) {
         if self.env.should_log(&format!("removed {from}")) {
             tracing::warn!(
@@ -72,7 +74,8 @@ impl<E: Environment> StreamLog<'_, E> {
         }
     }
 
-    /// A peer has dialled this member's URL, and expects the member `to` there.
+    /// Logs, subject to rate limiting, that a stream request from `from` was rejected because it was addressed to
+    /// another member, `to`.
     pub(super) fn refused_other_member(&self, from: NodeId, to: Option<NodeId>) {
         if self.env.should_log(&format!("misdirected {from}")) {
             tracing::warn!(

@@ -1,6 +1,8 @@
-//! An HTTP/2 connection that passes requests and responses on as they are, at the pace of their receivers.
+//! An HTTP/2 client connection on which a member forwards calls to a peer. It passes requests and responses through
+//! unchanged, with backpressure from their receivers.
 //!
-//! hyper's client has no setting for h2's budget of small frames, so one reader that pauses would end all streams.
+//! It uses h2 directly, because hyper's client can't configure h2's budget for small frames: one reader that pauses
+//! would exhaust that budget and fail all streams.
 
 use std::{
     future::poll_fn,
@@ -28,23 +30,25 @@ use crate::{
     server::net::{Proxy, Tls, tasks::JoinSet},
 };
 
-/// So many streams whose readers pause fill the connection's window.
+/// The ratio of the connection's receive window to each stream's window. It takes this many streams with paused readers
+/// to block the connection.
 const STREAM_WINDOWS: u32 = 8;
 
-/// How much of a request waits here for the server.
+/// The maximum number of bytes of one request body that h2 buffers until they can be sent to the server.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 
-/// Clones share the connection, which closes when they and their streams are gone.
+/// An HTTP/2 client connection. Clones share the connection, which closes once all clones and their streams are
+/// dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     sender: SendRequest<Bytes>,
-    /// Set whenever a response advances.
+    /// Set whenever response data arrives. The keepalive task treats that as a sign of life when a pong is late.
     has_advanced: Arc<AtomicBool>,
 }
 
 impl Client {
-    /// Connects. Up to `window_bytes` of responses wait for their readers. The connection ends if neither a ping nor a
-    /// response gets through for `ping_timeout`.
+    /// Opens an HTTP/2 connection to `url`, which buffers up to `window_bytes` of unread responses. The connection
+    /// closes if neither a pong nor response data arrives for `ping_timeout`.
     pub async fn open(
         tls: &Arc<Tls>,
         url: &Url,
@@ -53,7 +57,7 @@ impl Client {
     ) -> io::Result<Self> {
         let proxy = Proxy::for_http(url.scheme(), url.address())?;
         let stream = tls.dial_through(proxy.as_ref(), url.scheme(), url.address(), Some("h2")).await?;
-        // A request whose caller was told of its failure must not arrive later.
+        // A request that was reported to its caller as failed must not reach the server later.
         stream.discard_unsent_on_close()?;
         let handshake = h2::client::Builder::new()
             .initial_window_size(window_bytes / STREAM_WINDOWS)
@@ -66,19 +70,20 @@ impl Client {
         let pings = connection.ping_pong().expect("a new connection has its pings");
         let has_advanced = Arc::new(AtomicBool::new(false));
         let silent = silence(pings, ping_timeout, has_advanced.clone());
-        // The streams report how the connection has ended.
+        // The result is dropped, because each stream reports the connection's error.
         tokio::spawn(async move {
             tokio::select! { biased; _ = connection => {}, () = silent => {} }
         });
         Ok(Self { sender, has_advanced })
     }
 
-    /// Whether the connection still takes requests.
+    /// Returns whether the connection still accepts requests.
     pub async fn is_open(&self) -> bool {
         self.sender.clone().ready().await.is_ok()
     }
 
-    /// Sends a request. The response has None for a body if its head has ended the stream. Dropping either resets the stream.
+    /// Sends a request and returns the response. Its body is `None` if the response headers ended the stream. Dropping
+    /// the future or the response body resets the stream.
     pub async fn send<B: Body<Data = Bytes> + Send + Unpin + 'static>(
         self,
         request: Request<B>,

@@ -1,12 +1,13 @@
 //! Serves a client's HTTP/2 connection with `h2`, in one task.
 //!
 //! ```text
-//!   a turn:  read frames ─▶ start new streams ─▶ poll the streams that can go on ─▶ again? ─▶ one write
+//!   a turn:  read frames ─▶ start new streams ─▶ poll the streams that were woken ─▶ again? ─▶ one write
 //! ```
 //!
-//! hyper would give each stream a task of its own. These compete for the connection's lock, wake each other across
-//! threads, and have their responses written one by one. Here the quick streams run in the connection's task, and all
-//! responses that are ready leave in one system call. Only streams that may compute for long get a task.
+//! hyper would give each stream a task of its own. Those tasks compete for the connection's lock, wake each other
+//! across threads, and have their responses written one by one. Here short requests run in the connection's task, and
+//! all responses that are ready leave in one system call. Only streams that may compute for a long time get their own
+//! task.
 
 #[cfg(not(fuzzing))]
 pub(crate) mod client;
@@ -46,51 +47,57 @@ use crate::{
     wire::grpc::{COMPRESSION, CONNECTION_WINDOW_BYTES, HEADERS_BYTES_MAX},
 };
 
-/// Requests that clients may give up before they were looked at. A busy client that gives up all it has under
-/// way is not an attack; h2's own limit, 20, would end its connection with all its watches.
+/// The maximum number of streams on a connection that the client has reset before the server accepted them. A busy
+/// client that cancels all its requests in flight is not an attacker, yet h2's default of 20 would close its connection
+/// along with all its watches.
 pub(crate) const GIVEN_UP_MAX: usize = 4096;
 
-/// How much of a response waits in h2 for the socket.
+/// The maximum number of bytes of one response that h2 buffers until the socket accepts them.
 const SEND_BUFFER_BYTES: usize = 128 << 10;
 
-/// What h2 may spend on small DATA frames, at 256 bytes each. It holds those of one round only, so no client gets there.
+/// h2's budget in bytes for buffered small DATA frames, each of which counts as 256 bytes. h2 only buffers the frames
+/// read in one round of the connection's task, so no client can reach this limit.
 const SMALL_FRAMES_BYTES_MAX: usize = 64 * socket::ROUND_BYTES_MAX;
 
-/// The body of a request, from hyper or from here.
+/// A request body, either from hyper (left) or from this module's HTTP/2 server (right).
 pub(crate) type Received = Either<Incoming, axum::body::Body>;
 
-/// A service that takes requests from here, too.
+/// A request handler that this module's HTTP/2 server can call.
 pub(crate) trait Respond: Send + 'static {
     type Body: Body<Data = Bytes, Error: Send> + Send + Unpin + 'static;
 
     fn respond(&mut self, request: Request<Received>) -> BoxFuture<'static, Response<Self::Body>>;
 }
 
-/// How a connection is served.
+/// The settings for serving one client's HTTP/2 connection.
 #[derive(Debug)]
 pub(crate) struct Options {
     pub streams_max: u32,
-    /// Whether a request with this path runs in the connection's task. A compressed one never does: its response may take long.
+    /// Returns whether a request with the given path runs in the connection's task instead of being spawned. Compressed
+    /// requests are always spawned, because compressing their responses may take long.
     pub is_inline: fn(&str) -> bool,
-    /// How long the client may be silent before it is pinged, and how long it may then take to answer.
+    /// The keepalive interval and timeout: how long the client may be silent before it is pinged, and how long it then
+    /// has to respond. `None` disables the server's pings.
     pub keepalive: Option<(Duration, Duration)>,
-    /// The receive window of a stream.
+    /// The HTTP/2 receive window of each stream, in bytes.
     pub stream_bytes: u32,
-    /// The bytes that streams leave unread while they wait for memory. The connection's window grows by as much, or else
-    /// they would block the streams that they wait for.
+    /// The number of received bytes that streams leave unread while they wait for the memory budget. The connection's
+    /// receive window grows by this amount; otherwise the waiting streams would block the streams that hold the memory.
     pub parked: Option<watch::Receiver<usize>>,
-    /// Counts the bytes that are read and written.
+    /// A counter of the bytes read from and written to the connection.
     pub transferred: Arc<AtomicU64>,
 }
 
-/// What comes to a connection from outside.
+/// An event other than a frame that a connection's task reacts to: a shutdown, a keepalive timeout, or a change in the
+/// number of unread bytes that wait for memory.
 enum Signal {
     Stopped,
     Silent,
     Parked(watch::Receiver<usize>),
 }
 
-/// Serves a connection until the client closes it. After `stop` it takes no new requests, and delivers the responses under way.
+/// Serves an HTTP/2 connection until the client closes it. Once `stop` completes, it accepts no new requests and
+/// finishes the responses in flight.
 pub(crate) async fn serve(
     io: TimedIo,
     options: Options,
@@ -114,7 +121,7 @@ pub(crate) async fn serve(
                     is_stopped = true;
                     connection.graceful_shutdown();
                 }
-                // No GOAWAY: it would wait for ever behind what a frozen client does not read.
+                // Send no GOAWAY: it would be queued forever behind data that a frozen client does not read.
                 Signal::Silent => {
                     is_stopped = false;
                     return Poll::Ready(Ok(()));
@@ -160,7 +167,8 @@ pub(crate) async fn serve(
     Ok(())
 }
 
-/// h2 closes a connection with this reason at each of its own limits.
+/// Counts `error` as a reached limit if h2 closed the connection with `ENHANCE_YOUR_CALM`, which it does at each of its
+/// own limits.
 fn count_excess(error: &h2::Error) {
     if error.is_library() && error.reason() == Some(Reason::ENHANCE_YOUR_CALM) {
         Limit::Frames.reached();
@@ -172,7 +180,7 @@ fn builder(options: &Options) -> h2::server::Builder {
     builder
         .max_concurrent_streams(options.streams_max)
         .max_pending_accept_reset_streams(GIVEN_UP_MAX)
-        // Each frame that still arrives for a refused request counts, for the whole life of the connection.
+        // No limit: h2 would count every late frame of a rejected request, over the connection's lifetime.
         .max_local_error_reset_streams(None)
         .initial_window_size(options.stream_bytes)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -188,8 +196,8 @@ fn changed(mut parked: watch::Receiver<usize>) -> BoxFuture<'static, Signal> {
     )
 }
 
-/// Polls each future that was woken. Under tokio's budget, all after the first hundred would be polled in vain. The
-/// windows bound their work.
+/// Polls every woken future in `futures`, outside tokio's cooperative budget, under which all but the first hundred or
+/// so would make no progress. HTTP/2's flow-control windows bound the work.
 fn poll_all<F: Future<Output = ()>>(futures: &mut FuturesUnordered<F>, context: &mut Context<'_>) {
     let all = poll_fn(|context| {
         while let Poll::Ready(Some(())) = Pin::new(&mut *futures).poll_next(context) {}
@@ -198,8 +206,9 @@ fn poll_all<F: Future<Output = ()>>(futures: &mut FuturesUnordered<F>, context: 
     let _ = pin!(unconstrained(all)).poll(context);
 }
 
-/// Completes when the client has sent nothing for `interval`, and nothing within `timeout` of a ping. As in grpc-go, any bytes count:
-/// the ping may be queued behind a large response.
+/// Runs the server's keepalive: pings the client after `interval` of silence, and completes if nothing arrives within
+/// `timeout` of the ping. As in grpc-go, any bytes count as a reply, because the ping may be queued behind a large
+/// response.
 async fn silence(socket: Socket, mut pings: PingPong, (interval, timeout): (Duration, Duration)) {
     loop {
         if let left = interval.saturating_sub(socket.silent_for())
@@ -208,7 +217,7 @@ async fn silence(socket: Socket, mut pings: PingPong, (interval, timeout): (Dura
             tokio::time::sleep(left).await;
             continue;
         }
-        // This fails while the last ping is unanswered, which then serves again.
+        // This fails while the previous ping is unanswered; then keep waiting for that ping's pong.
         let _ = pings.send_ping(Ping::opaque());
         match tokio::time::timeout(timeout, poll_fn(|context| pings.poll_pong(context))).await {
             Ok(Ok(_)) => {}

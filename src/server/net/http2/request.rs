@@ -1,8 +1,9 @@
-//! The body of a request.
+//! Turns an h2 stream into the request body that a handler reads, for the HTTP/2 server of this module.
 //!
-//! Most have come whole with their headers. The others are taken from h2 as they come, whether or not their handler reads:
-//! h2 keeps each frame apart, at some 256 bytes a frame, and renewals of leases do pile up while there is no leader. The
-//! window opens again only for what the handler has read, so flow control bounds what waits here.
+//! Most bodies arrive complete with their headers. The others are drained from h2 as they arrive, even while the
+//! handler is not reading: h2 buffers each frame separately, at about 256 bytes a frame, and lease renewals pile up
+//! while there is no leader. The receive window reopens only for bytes that the handler has read, so flow control
+//! bounds the buffer here.
 
 use std::{
     collections::VecDeque,
@@ -20,7 +21,8 @@ use hyper::body::Frame;
 use super::filter::frames::PAYLOAD_BYTES_MAX;
 use crate::sync::{Mutex, MutexGuard, lock};
 
-/// Returns the body for the handler, and the future that fills it if more is to come.
+/// Returns the request body for the handler. If the body has not fully arrived, also returns a future that the caller
+/// must poll to feed it.
 pub(super) fn receive(mut stream: RecvStream, context: &mut Context<'_>) -> (Body, Option<Filling>) {
     let mut inbox = Inbox::default();
     if let Poll::Ready(Some(Ok(first))) = stream.poll_data(context) {
@@ -39,17 +41,18 @@ pub(super) fn receive(mut stream: RecvStream, context: &mut Context<'_>) -> (Bod
     (Body::new(reading), Some(Filling { inbox, stream }))
 }
 
-/// Lets the client send `bytes` more. That fails only for a stream that is over.
+/// Reopens the stream's receive window by `bytes`. Errors are ignored, because they only occur for a closed stream.
 fn release(window: &mut FlowControl, bytes: usize) {
     let _ = window.release_capacity(bytes);
 }
 
-/// What has come and is not read yet.
+/// A buffer for the bytes of a request body that have arrived but that the handler has not read yet.
 #[derive(Default)]
 struct Inbox {
-    /// None is longer than a frame can be.
+    /// The unread bytes, with small frames merged into chunks of at most the maximum frame size.
     chunks: VecDeque<Vec<u8>>,
-    /// Set when no more is to come, or to be read.
+    /// Set once the stream has ended or the handler has dropped the body. An error holds the reason why the stream was
+    /// reset.
     end: Option<Result<(), Reason>>,
     reader: Option<Waker>,
     filler: Option<Waker>,
@@ -78,7 +81,7 @@ fn wake(waker: &mut Option<Waker>) {
     waker.take().into_iter().for_each(Waker::wake);
 }
 
-/// Moves a stream's data into its inbox, until it ends or the handler drops the body.
+/// A future that moves a request's data from h2 into its `Inbox`, until the stream ends or the handler drops the body.
 pub(super) struct Filling {
     inbox: Shared,
     stream: RecvStream,
@@ -116,7 +119,7 @@ impl Drop for Filling {
     }
 }
 
-/// The handler's end of an inbox.
+/// The request body given to a handler. It reads from the `Inbox` and reopens the receive window for each chunk read.
 struct Reading {
     inbox: Shared,
     window: FlowControl,

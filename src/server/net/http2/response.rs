@@ -1,4 +1,5 @@
-//! Sends a response on its stream, as fast as the client takes it.
+//! Sends a handler's response on its h2 stream, for the HTTP/2 server of this module. It follows the client's flow
+//! control, and cancels the handler if the stream is reset or its gRPC deadline passes.
 
 use std::{
     future::{Future, poll_fn},
@@ -19,20 +20,23 @@ use tokio::time::Instant;
 
 use super::timeout;
 
-/// After frames of so many bytes, a stream waits until h2 has room. Most responses end before that.
+/// The number of bytes that a stream may queue in h2 before it waits for send capacity. Most responses are smaller and
+/// never wait.
 const UNCHECKED_BYTES_MAX: usize = 16 << 10;
 
-/// About what h2 needs to queue a frame.
+/// The approximate memory overhead, in bytes, of queueing one frame in h2.
 const FRAME_BYTES: usize = 256;
 
-/// What the response depends on of its request.
+/// The properties of a request that affect how its response is sent.
 pub(super) struct Call {
     pub deadline: Option<Instant>,
-    /// Whether the request's body is still arriving. A reset must then be seen before the handler takes it for a failure.
+    /// Whether the request body is still arriving. If so, a stream reset must be detected before the handler is polled,
+    /// which would mistake it for a failure.
     pub is_sending: bool,
 }
 
-/// When a gRPC call ends by its `grpc-timeout`. The JSON gateway has its own response to that.
+/// Returns the deadline from a gRPC request's `grpc-timeout` header. Returns `None` for other content types, because
+/// the JSON gateway handles that header itself.
 pub(super) fn deadline(headers: &HeaderMap) -> Option<Instant> {
     static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
     let timeout = timeout::parse(headers.get(&TIMEOUT)?.to_str().ok()?)?;
@@ -40,7 +44,8 @@ pub(super) fn deadline(headers: &HeaderMap) -> Option<Instant> {
     Instant::now().checked_add(timeout).filter(|_| is_grpc)
 }
 
-/// Waits for the response and sends it. If the client resets the stream, or its deadline passes, the work on it is dropped.
+/// Awaits the response from `answer` and sends it. If the client resets the stream or the deadline passes, the handler
+/// is cancelled by dropping it.
 pub(super) async fn send<B: Body<Data = Bytes> + Unpin>(
     answer: impl Future<Output = Response<B>> + Unpin,
     mut reply: SendResponse<Bytes>,
@@ -53,7 +58,7 @@ pub(super) async fn send<B: Body<Data = Bytes> + Unpin>(
         () = respond(answer, &mut reply, is_sending), if is_in_time => return,
         Some(()) = OptionFuture::from(deadline.map(tokio::time::sleep_until)) => {}
     }
-    // Once the response has begun, a status could follow half a message.
+    // If the response has already begun, reset the stream: a status could follow half a message.
     let status = tonic::Status::deadline_exceeded("context deadline exceeded");
     if reply.send_response(status.into_http(), true).is_err() {
         reply.send_reset(Reason::CANCEL);
@@ -80,11 +85,12 @@ async fn respond<B: Body<Data = Bytes> + Unpin>(
         }
     };
     drop(answer);
-    // It fails if the client has gone.
+    // Sending fails if the client has gone or the body has failed. The stream is over either way.
     let _ = send_body(body, stream, is_sending).await;
 }
 
-/// The result of `work`, or None after a `reset`. Without `reset_first`, work that is ready spares the look at that.
+/// Polls `work` to completion, or returns `None` if `reset` becomes ready first. With `reset_first`, `reset` is checked
+/// before each poll of `work`; otherwise only when `work` is pending, which is cheaper.
 fn unless_reset<R, T>(
     reset_first: bool,
     mut reset: impl FnMut(&mut Context<'_>) -> Poll<R>,
@@ -101,7 +107,8 @@ fn unless_reset<R, T>(
     })
 }
 
-/// Adds the headers that HTTP wants, and removes those of HTTP/1.1. gRPC's responses have neither, as in etcd.
+/// Adds `Date` and `Content-Length` to a response, and removes the connection headers of HTTP/1.1, which HTTP/2
+/// forbids. gRPC responses are left unchanged: as in etcd, they carry none of these.
 fn complete_headers(headers: &mut HeaderMap, length: Option<u64>) {
     if headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/grpc") {
         return;
@@ -122,7 +129,8 @@ fn complete_headers(headers: &mut HeaderMap, length: Option<u64>) {
     }
 }
 
-/// None if the stream was reset. With `reset_first`, the body is not polled after that.
+/// Sends `body` and its trailers on `stream`, following flow control. Returns `None` if the stream was reset or the
+/// body failed. With `reset_first`, the body is never polled after a reset.
 pub(super) async fn send_body<B: Body<Data = Bytes> + Unpin>(
     mut body: B,
     mut stream: SendStream<Bytes>,
@@ -157,13 +165,14 @@ pub(super) async fn send_body<B: Body<Data = Bytes> + Unpin>(
     }
 }
 
-/// Waits until the client's window takes all that was sent, and more. None if the stream was reset.
+/// Waits until the receiver's flow-control window covers all data queued on `stream` and at least one more byte.
+/// Returns `None` if the stream was reset.
 async fn room(stream: &mut SendStream<Bytes>) -> Option<()> {
     stream.reserve_capacity(1);
     while stream.capacity() == 0 {
         poll_fn(|context| stream.poll_capacity(context)).await?.ok()?;
     }
-    // The next frame may be long in coming, and other streams need the connection's window.
+    // Release the reservation: the next frame may take long, and other streams need the connection's window.
     stream.reserve_capacity(0);
     Some(())
 }

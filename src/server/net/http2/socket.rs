@@ -1,4 +1,5 @@
-//! The connection's bytes as h2 gets them: it reads a limited amount in a round, and its flushes wait for the turn's end.
+//! The socket wrapper that the HTTP/2 server gives to h2. It limits how much h2 reads in one round of the connection's
+//! task, and holds h2's writes back until the task flushes, so that many responses share a system call.
 
 use std::{
     io,
@@ -22,21 +23,24 @@ use crate::{
     sync::{Mutex, MutexGuard, lock},
 };
 
-/// After so many bytes the streams take their frames, before h2 reads more.
+/// The number of bytes after which h2 stops reading in one round of the connection's task, so that the streams can
+/// consume the buffered frames.
 pub(super) const ROUND_BYTES_MAX: usize = 64 << 10;
 
-/// grpc-go measures the bandwidth: it replies to most responses with a WINDOW_UPDATE and a PING, of so many bytes together.
+/// The size in bytes of grpc-go's bandwidth probe: a WINDOW_UPDATE and a PING, which it sends after most responses.
 const PROBE_BYTES: usize = 30;
 
-/// The header of a PING's acknowledgement. Eight bytes follow.
+/// The HTTP/2 frame header of a PING acknowledgement. Eight bytes of payload follow it.
 const PING_ACK: [u8; 9] = [0, 0, 8, 6, 1, 0, 0, 0, 0];
 
-/// If a request has come with a PING, the acknowledgement waits up to this long, to share a write with the response.
+/// The longest time that a PING acknowledgement is delayed when the PING arrived together with a request, so that it
+/// can share a write with the response.
 const PING_ACK_DELAY_MAX: Duration = Duration::from_millis(50);
 
 const LINGER_MAX: Duration = Duration::from_secs(5);
 
-/// Clones are the same one: h2 owns one, and the task another.
+/// A client's socket with buffered writes and a read limit for each round. Clones share the socket: h2 owns one clone,
+/// and the connection's task another.
 #[derive(Clone)]
 pub(super) struct Socket(Arc<Mutex<State>>);
 
@@ -44,7 +48,8 @@ struct State {
     io: TokioIo<TimedIo>,
     read_in_round: usize,
     read_since_flush: usize,
-    /// Ends the wait of an acknowledgement. It is not reset by a flush, so one timer serves many of them.
+    /// The timer that bounds the delay of a PING acknowledgement. A flush does not reset it, so one timer serves many
+    /// acknowledgements.
     ack_timer: Option<Pin<Box<Sleep>>>,
     last_read: Instant,
     transferred: Arc<AtomicU64>,
@@ -71,7 +76,8 @@ impl Socket {
         self.state().read_in_round = 0;
     }
 
-    /// Sends what h2 has written.
+    /// Writes the bytes that h2 has buffered to the socket. A lone PING acknowledgement may be delayed, to go out with
+    /// the next response.
     pub fn flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let state = &mut *self.state();
         let is_lone_ack = state.io.inner().held().strip_prefix(&PING_ACK).is_some_and(|rest| rest.len() == 8);
@@ -85,8 +91,9 @@ impl Socket {
         Pin::new(&mut state.io).poll_flush(context)
     }
 
-    /// Reads until the client closes, too. The system may still hold the end of a response. It would drop that and reset the connection
-    /// if anything arrived for a closed socket, such as a window update.
+    /// Reads and discards input until the client closes its end, or `LINGER_MAX` passes. The kernel may still hold the
+    /// end of a response. It would drop that and reset the connection if anything, such as a window update, arrived for
+    /// a closed socket.
     pub async fn linger(mut self) {
         self.begin_round();
         let drained = async {
@@ -97,7 +104,7 @@ impl Socket {
         let _ = tokio::time::timeout(LINGER_MAX, Box::pin(drained)).await;
     }
 
-    /// How long the client has sent nothing.
+    /// Returns the time since the last read from the client.
     pub fn silent_for(&self) -> Duration {
         self.state().last_read.elapsed()
     }
@@ -132,7 +139,8 @@ impl AsyncWrite for Socket {
         Poll::Ready(Ok(written))
     }
 
-    /// h2 flushes after each large frame.
+    /// Does nothing, because h2 flushes after each large frame. The connection's task calls `Socket::flush` to really
+    /// send the data.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

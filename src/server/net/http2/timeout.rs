@@ -1,8 +1,8 @@
-//! The header `grpc-timeout`.
+//! Parses gRPC's `grpc-timeout` header, from which the server derives the deadline of a request.
 
 use std::time::Duration;
 
-/// Reads a number of at most eight digits and a unit, as in `500m`.
+/// Parses a `grpc-timeout` value: at most eight digits and a unit letter, such as `500m` for 500 milliseconds.
 pub(crate) fn parse(text: &str) -> Option<Duration> {
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let number: u32 = number.parse().ok().filter(|_| number.len() <= 8)?;

@@ -1,4 +1,5 @@
-//! One certificate: what it says, and the checks that need no chain.
+//! Parses one X.509 certificate as Go's `crypto/x509` does, and checks its signature and host names. `chain` builds on
+//! this to verify whole chains.
 
 use std::net::IpAddr;
 
@@ -13,38 +14,39 @@ use super::{
 
 const COMMON_NAME: &[u8] = b"\x55\x04\x03";
 
-/// How many names of a certificate an error lists.
+/// A host name mismatch error lists the certificate's names only if there are fewer than this many. Otherwise it gives
+/// their count.
 const NAMES_LISTED_MAX: usize = 100;
 
 #[derive(Clone, Debug)]
 pub struct Certificate {
     pub(super) der: Vec<u8>,
-    /// The part that the issuer has signed.
+    /// The DER of the `tbsCertificate`, which the issuer's signature covers.
     signed: Vec<u8>,
     signature: Vec<u8>,
     algorithm: Result<Algorithm, &'static str>,
     is_version_3: bool,
-    /// Big-endian, without leading zeros.
+    /// The certificate's serial number, big-endian and without leading zeros.
     pub(crate) serial: Vec<u8>,
-    /// Issuer and subject are compared as they are encoded.
+    /// The DER of the issuer's name. Issuer and subject names are compared byte for byte in this encoding.
     pub(crate) issuer: Vec<u8>,
     pub(crate) subject: Vec<u8>,
-    /// The subject, for messages.
+    /// The certificate's subject in readable form, for logs and error messages.
     pub(crate) subject_text: String,
-    /// The last one, if the subject has several.
+    /// The common name of the certificate's subject, or the last one if there are several.
     pub(crate) common_name: Option<String>,
-    /// In seconds since 1970. Both ends belong to the period of validity.
+    /// The start of the certificate's validity, in Unix seconds. Both `not_before` and `not_after` are inclusive.
     pub(crate) not_before: i64,
     pub(crate) not_after: i64,
     pub(crate) key: PublicKey,
     pub(super) extensions: Extensions,
 }
 
-/// The encoded fields of a certificate (RFC 5280, 4.1). x509-parser's reader accepts and refuses other times and extensions
-/// than Go's.
+/// The still encoded fields of a certificate (RFC 5280, section 4.1). They are split up here because x509-parser
+/// differs from Go in which times and extensions it accepts.
 struct Fields<'a> {
     signed: &'a [u8],
-    /// One less than the version's name.
+    /// The X.509 version as encoded, which counts from 0: the value 2 means version 3.
     version: i64,
     serial: &'a [u8],
     algorithm: (&'a [u8], &'a [u8]),
@@ -53,7 +55,7 @@ struct Fields<'a> {
     subject: &'a [u8],
     key: &'a [u8],
     extensions: Option<&'a [u8]>,
-    /// Behind the signed part the algorithm is named again.
+    /// The OID and parameters of the signature algorithm, as repeated after the signed part of the certificate.
     outer_algorithm: (&'a [u8], &'a [u8]),
     signature: &'a [u8],
 }
@@ -131,12 +133,12 @@ impl Certificate {
         &self.extensions.names.dns
     }
 
-    /// IPv4 addresses are returned as such, even if they are stored as IPv6.
+    /// Returns the IP addresses among the subject alternative names. IPv4-mapped IPv6 addresses are converted to IPv4.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.extensions.names.addresses.iter().map(IpAddr::to_canonical)
     }
 
-    /// Checks that `issuer` may sign certificates, and has signed this one.
+    /// Checks that `issuer` is allowed to sign certificates, and that its key verifies this certificate's signature.
     pub(super) fn check_signed_by(&self, issuer: &Self) -> Result<(), String> {
         let refused = |why| {
             Err(format!(
@@ -154,7 +156,8 @@ impl Certificate {
         issuer.key.verify(self.algorithm?, &self.signed, &self.signature)
     }
 
-    /// Checks that the certificate is for a host name or an IP address. The common name does not count.
+    /// Checks that the certificate is valid for `host`, a DNS name or an IP address. Only subject alternative names
+    /// count, not the common name.
     pub fn check_host(&self, host: &str) -> Result<(), String> {
         let unbracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         let address = unbracketed.unwrap_or(host).parse::<IpAddr>().ok();
@@ -184,7 +187,8 @@ impl Certificate {
     }
 }
 
-/// Returns the last common name of an encoded name, if it has one. None if any of its attributes is malformed.
+/// Extracts the last common name from a DER-encoded distinguished name. Returns `Some(None)` if it has no common name,
+/// and `None` if an attribute is malformed.
 fn common_name(name: &[u8]) -> Option<Option<String>> {
     let attribute = |set: &mut Reader<'_>| {
         let mut fields = set.sequence()?;
@@ -195,7 +199,8 @@ fn common_name(name: &[u8]) -> Option<Option<String>> {
     Some(sets.into_iter().flatten().flatten().next_back())
 }
 
-/// Decodes the string types that names may have.
+/// Decodes an ASN.1 string with the given `tag` from a distinguished name. Returns `None` for an unsupported type or
+/// invalid characters.
 fn text(tag: u8, bytes: &[u8]) -> Option<String> {
     let latin_1 = || bytes.iter().copied().map(char::from).collect();
     let printable = |byte: &u8| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte);

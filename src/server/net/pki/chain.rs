@@ -1,7 +1,8 @@
-//! Builds the chains from a certificate to the trusted ones, and accepts the certificate if one of them is valid.
+//! Verifies a certificate by searching for a valid chain to a trusted certificate, as Go's `crypto/x509` does. TLS
+//! handshakes use it for both server and client certificates.
 //!
 //! A trusted certificate is checked like any other: its dates, whether it may sign, its path length, its extended key
-//! usages and its name constraints all count. A certificate that is trusted itself needs no issuer.
+//! usages and its name constraints all count. A leaf that is itself trusted needs no issuer.
 
 use std::collections::BTreeMap;
 
@@ -13,25 +14,28 @@ use super::{
     public_key::{PublicKey, RSA_BITS_MAX},
 };
 
-/// How many possible issuers are tried for one certificate, over all its chains. This also limits their length.
+/// The maximum number of candidate issuers tried while verifying one certificate, over all its chains. This also bounds
+/// the length of a chain.
 const SIGNATURE_CHECKS_MAX: usize = 100;
 
 const ANY_USAGE: &[u8] = b"\x55\x1d\x25\x00";
 const SERVER_AUTH: &[u8] = b"\x2b\x06\x01\x05\x05\x07\x03\x01";
 const CLIENT_AUTH: &[u8] = b"\x2b\x06\x01\x05\x05\x07\x03\x02";
 
-/// What the holder of a certificate claims to be.
+/// Whether a certificate is verified as that of a TLS server or of a TLS client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role<'a> {
-    /// The server at this host name or IP address.
+    /// A server, whose certificate must be valid for the given host name or IP address.
     Server(&'a str),
     Client,
 }
 
-/// The variants are the cases that TLS has alerts for. The texts begin as Go's do.
+/// Why a certificate failed verification. The variants correspond to different TLS alerts, and their messages begin
+/// like Go's.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum VerifyError {
-    /// With the reason why a certificate that has the issuer's name was not used.
+    /// No chain leads to a trusted certificate. The string, if any, explains why a candidate with the issuer's name was
+    /// rejected.
     #[error("x509: certificate signed by unknown authority{}", .0.as_deref().unwrap_or(""))]
     UnknownAuthority(Option<String>),
     #[error("x509: certificate has expired or is not yet valid: {0}")]
@@ -40,7 +44,7 @@ pub enum VerifyError {
     Invalid(String),
 }
 
-/// A set of certificates, by subject.
+/// A set of trusted or intermediate certificates, indexed by their DER-encoded subject.
 #[derive(Clone, Debug, Default)]
 pub struct Pool(BTreeMap<Vec<u8>, Vec<Certificate>>);
 
@@ -61,7 +65,7 @@ impl Pool {
         self.0.values().flatten()
     }
 
-    /// The encoded subjects.
+    /// Returns the distinct DER-encoded subjects of the certificates in the pool.
     pub(crate) fn subjects(&self) -> impl Iterator<Item = &Vec<u8>> {
         self.0.keys()
     }
@@ -70,7 +74,8 @@ impl Pool {
         self.0.get(&certificate.subject).into_iter().flatten().any(|found| found.der == certificate.der)
     }
 
-    /// The certificates that have the name of `child`'s issuer. Those whose key identifier fits come first.
+    /// Returns the certificates whose subject is `child`'s issuer. Those whose key identifier matches `child`'s
+    /// authority key identifier come first.
     fn issuers_of(&self, child: &Certificate) -> Vec<&Certificate> {
         let wanted = &child.extensions.authority_key_id;
         let mut issuers: Vec<_> = self.0.get(&child.issuer).into_iter().flatten().collect();
@@ -81,8 +86,8 @@ impl Pool {
         issuers
     }
 
-    /// Verifies `leaf` with this pool as the trusted certificates. `intermediates` came with it, in any order. `now` is
-    /// in seconds since 1970.
+    /// Verifies `leaf` against the trusted certificates in this pool. `intermediates` are the other certificates that
+    /// the remote end sent, in any order. `now` is in Unix seconds.
     pub fn verify(
         &self,
         leaf: &Certificate,
@@ -109,18 +114,19 @@ impl Pool {
     }
 }
 
-/// A depth-first search for a valid chain.
+/// The state of a depth-first search for a valid chain from a leaf to a trusted certificate.
 struct Search<'a> {
     roots: &'a Pool,
     intermediates: &'a Pool,
     role: Role<'a>,
     now: i64,
-    /// How many possible issuers have been tried.
+    /// The number of candidate issuers tried so far, which `SIGNATURE_CHECKS_MAX` limits.
     checks: usize,
 }
 
 impl<'a> Search<'a> {
-    /// Looks for a valid chain that begins with `chain`, whose first certificate is the leaf.
+    /// Tries to extend the partial `chain`, which starts at the leaf, into a valid chain that ends at a trusted
+    /// certificate.
     fn extend(&mut self, chain: &mut Vec<&'a Certificate>) -> Result<(), VerifyError> {
         let child = chain[chain.len() - 1];
         let roots = self.roots.issuers_of(child).into_iter().map(|issuer| (issuer, true));
@@ -181,12 +187,14 @@ impl<'a> Search<'a> {
     }
 }
 
-/// CAs that have signed each other would otherwise lead in a circle.
+/// Returns whether two certificates have the same subject, key and alternative names. The chain search uses this to
+/// avoid cycles among cross-signed CAs.
 fn is_same_entity(a: &Certificate, b: &Certificate) -> bool {
     a.subject == b.subject && a.key == b.key && a.extensions.raw_names == b.extensions.raw_names
 }
 
-/// The checks of a certificate that do not depend on its place in a chain.
+/// Runs the checks that don't depend on a certificate's position in a chain: it must be valid at `now`, and have no
+/// unhandled critical extension.
 fn check_alone(certificate: &Certificate, now: i64) -> Result<(), VerifyError> {
     let subject = &certificate.subject_text;
     if let Some(oid) = &certificate.extensions.unhandled {
@@ -201,7 +209,8 @@ fn check_alone(certificate: &Certificate, now: i64) -> Result<(), VerifyError> {
     Err(VerifyError::Expired(format!("current time {now} is {relation} {limit} ({subject:?})")))
 }
 
-/// The checks of a whole chain, from the leaf to a trusted certificate.
+/// Checks the policies, extended key usages and name constraints of a complete chain, ordered from the leaf to the
+/// trusted certificate.
 fn check_chain(chain: &[&Certificate], role: Role<'_>) -> Result<(), VerifyError> {
     if !policies::are_valid(chain) {
         let why = "x509: no valid chains built: a CA requires a certificate policy that the chain lacks";

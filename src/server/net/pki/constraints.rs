@@ -1,5 +1,5 @@
-//! Name constraints (RFC 5280, 4.2.1.10). They limit the alternative names of all certificates below a CA, but not
-//! their subjects.
+//! Enforces X.509 name constraints (RFC 5280, section 4.2.1.10) when `chain` verifies a certificate. A CA's constraints
+//! restrict the alternative names of all certificates below it, but not their subjects.
 
 use std::net::IpAddr;
 
@@ -9,10 +9,12 @@ use super::{
     names::{is_domain, mailbox, uri_host},
 };
 
-/// The most pairs of a name and a constraint in one chain.
+/// The maximum number of comparisons between a name and a name constraint in one certificate chain. A chain that needs
+/// more is rejected.
 const COMPARISONS_MAX: usize = 250_000;
 
-/// `chain` begins with the leaf.
+/// Checks the alternative names of each certificate in `chain` against the name constraints of all CAs above it.
+/// `chain` starts with the leaf.
 pub(super) fn check(chain: &[&Certificate]) -> Result<(), String> {
     let mut comparisons = 0_usize;
     for (at, ca) in chain.iter().enumerate() {
@@ -66,7 +68,8 @@ fn check_names(names: &Names<IpAddr>, ca: &Extensions) -> Result<(), String> {
     Ok(())
 }
 
-/// `covers` gets a constraint, and whether that is an excluding one.
+/// Checks one name against a CA's permitted and excluded subtrees. `covers` reports whether a constraint matches the
+/// name; its second argument is `true` for an excluded subtree.
 fn check_name<C>(
     kind: &str,
     name: &str,
@@ -83,8 +86,8 @@ fn check_name<C>(
     Ok(())
 }
 
-/// `a.b` covers itself and the names below it, `.a.b` only those below. A wildcard is excluded if any name that it stands
-/// for is.
+/// Returns whether the DNS name constraint `subtree` matches `name`. `a.b` matches itself and its subdomains, and
+/// `.a.b` only its subdomains. If `excludes` is set, a wildcard name matches if any name that it stands for does.
 fn covers_domain(subtree: &str, name: &str, excludes: bool) -> bool {
     let is_below =
         name.len().checked_sub(subtree.len()).and_then(|at| name.split_at_checked(at)).is_some_and(
@@ -98,7 +101,8 @@ fn covers_domain(subtree: &str, name: &str, excludes: bool) -> bool {
     subtree.is_empty() || is_below || excludes && name.starts_with('*') && is_sibling
 }
 
-/// IPv4 addresses, IPv6 addresses, and IPv4 addresses that are stored as IPv6 are three separate families.
+/// Returns whether `address` lies in `network`. IPv4, IPv6 and IPv4-mapped IPv6 addresses are three separate families
+/// that never match each other.
 fn contains(network: &Network, address: IpAddr) -> bool {
     let family = |address: IpAddr| (address.is_ipv4(), address.to_canonical().is_ipv4());
     let common_prefix = (left_aligned(network.address) ^ left_aligned(address)).leading_zeros();

@@ -1,4 +1,5 @@
-//! A cursor over DER elements. Each method returns None if the next element is malformed or has another tag.
+//! A small DER reader on which the certificate and key parsers build. Each method that reads returns `None` if the next
+//! element is malformed or has an unexpected tag.
 
 use time::{Date, Month, UtcOffset};
 use x509_parser::asn1_rs::{FromDer, Header};
@@ -12,14 +13,14 @@ const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
 pub(super) const SEQUENCE: u8 = 0x30;
 pub(super) const SET: u8 = 0x31;
-/// Plus a number: the tag of a context-specific primitive element.
+/// The base of the DER tags for context-specific primitive elements. Add `n` to get the tag `[n]`.
 pub(super) const PRIMITIVE: u8 = 0x80;
-/// Plus a number: the tag of a context-specific constructed element.
+/// The base of the DER tags for context-specific constructed elements. Add `n` to get the tag `[n]`.
 pub(super) const CONSTRUCTED: u8 = 0xa0;
-/// The whole encoding of NULL.
+/// The complete DER encoding of an ASN.1 NULL: its tag and a length of zero.
 pub(super) const NULL: &[u8] = &[0x05, 0x00];
 
-/// Holds the bytes that have not been read.
+/// A cursor over DER elements. The slice holds the bytes that have not been read yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
@@ -28,7 +29,7 @@ impl<'a> Reader<'a> {
     pub(super) fn any(&mut self) -> Option<(u8, &'a [u8])> {
         let (rest, header) = Header::from_der(self.0).ok()?;
         let length = header.length().definite().ok()?;
-        // The library also takes lengths that are not in their shortest form.
+        // Reject lengths that are not in their shortest form, which the library accepts.
         let shortest = if length < 0x80 { 2 } else { 3 + length.ilog2() as usize / 8 };
         if self.0.len() - rest.len() != shortest {
             return None;
@@ -46,13 +47,13 @@ impl<'a> Reader<'a> {
         self.read(SEQUENCE).map(Self)
     }
 
-    /// Reads a sequence, and returns its whole encoding.
+    /// Reads a SEQUENCE and returns its complete encoding, including the tag and length.
     pub(super) fn raw_sequence(&mut self) -> Option<&'a [u8]> {
         let before = self.0;
         self.read(SEQUENCE).map(|_| &before[..before.len() - self.0.len()])
     }
 
-    /// Reads a boolean that is false if it is absent.
+    /// Reads an optional BOOLEAN that defaults to `false`. Returns `None` if it is malformed.
     pub(super) fn flag(&mut self) -> Option<bool> {
         match self.optional(BOOLEAN)? {
             None | Some([0]) => Some(false),
@@ -65,12 +66,13 @@ impl<'a> Reader<'a> {
         self.0.first() == Some(&tag)
     }
 
-    /// Reads an element that may be absent. The inner None says that it is.
+    /// Reads the content of the next element if it has the given `tag`. Returns `Some(None)` if the element is absent,
+    /// and `None` if it is malformed.
     pub(super) fn optional(&mut self, tag: u8) -> Option<Option<&'a [u8]>> {
         if self.next_is(tag) { self.read(tag).map(Some) } else { Some(None) }
     }
 
-    /// Reads a positive integer of any size, big-endian.
+    /// Reads a positive INTEGER of any size, and returns its big-endian bytes without a leading zero.
     pub(super) fn positive(&mut self) -> Option<&'a [u8]> {
         match self.read(INTEGER)? {
             [0, rest @ ..] if rest.first().is_some_and(|first| *first >= 0x80) => Some(rest),
@@ -90,27 +92,29 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads an object identifier, and returns its content. Its numbers have at most 31 bits, as in Go. That also keeps it
-    /// cheap to print.
+    /// Reads an object identifier and returns its content bytes. As in Go, each arc may have at most 31 bits, which
+    /// also keeps the identifier cheap to print.
     pub(super) fn oid(&mut self) -> Option<&'a [u8]> {
         let is_small = |arc: &[u8]| arc.len() < 5 || arc.len() == 5 && arc[0] < 0x88;
         self.policy_oid().filter(|oid| oid.split_inclusive(|byte| *byte < 0x80).all(is_small))
     }
 
-    /// The same with numbers of any size, which policies may have.
+    /// Reads an object identifier whose arcs may have any size, as those of certificate policies may. Returns its
+    /// content bytes.
     pub(super) fn policy_oid(&mut self) -> Option<&'a [u8]> {
         let oid = self.read(OID)?;
         let padded = oid.split_inclusive(|byte| *byte < 0x80).any(|arc| arc[0] == 0x80);
         (*oid.last()? < 0x80 && !padded).then_some(oid)
     }
 
-    /// Reads an `AlgorithmIdentifier`: the identifier, and the encoding of the parameters, which may be empty.
+    /// Reads an `AlgorithmIdentifier`. Returns the algorithm's OID and the DER of its parameters, which may be empty.
     pub(super) fn algorithm(&mut self) -> Option<(&'a [u8], &'a [u8])> {
         let mut fields = self.sequence()?;
         Some((fields.oid()?, fields.0))
     }
 
-    /// Reads a time, as seconds since 1970. Go allows more than DER: a time zone, and a `UTCTime` without seconds.
+    /// Reads a `UTCTime` or `GeneralizedTime` as Unix seconds. Like Go and unlike strict DER, it accepts a time zone
+    /// offset, and a `UTCTime` without seconds.
     pub(super) fn time(&mut self) -> Option<i64> {
         let pairs = |digits: &[u8]| -> Option<Vec<u8>> {
             let (pairs, []) = digits.as_chunks::<2>() else { return None };
@@ -138,7 +142,8 @@ impl<'a> Reader<'a> {
         Some(time.assume_offset(UtcOffset::from_whole_seconds(offset).ok()?).unix_timestamp())
     }
 
-    /// Calls `item` until all is read. It must read something each time.
+    /// Parses the remaining bytes as a list, by calling `item` until none are left. `item` must consume input on every
+    /// call.
     pub(super) fn list<T>(mut self, mut item: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
         let mut items = Vec::new();
         while !self.0.is_empty() {

@@ -1,4 +1,5 @@
-//! Reads the extensions of a certificate.
+//! Parses the X.509 v3 extensions of a certificate by the rules of Go's `crypto/x509`. `certificate` stores the result,
+//! which the checks of chains, name constraints and policies use.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -9,7 +10,7 @@ use super::{
     names::{is_domain, mailbox, uri_host},
 };
 
-/// The tags of a `GeneralName`.
+/// The DER tags of the four kinds of `GeneralName` that are understood: email address, DNS name, URI and IP address.
 const EMAIL: u8 = PRIMITIVE + 1;
 const DNS: u8 = PRIMITIVE + 2;
 const URI: u8 = PRIMITIVE + 6;
@@ -17,10 +18,11 @@ const IP: u8 = PRIMITIVE + 7;
 
 const AUTHORITY_INFO_ACCESS: &[u8] = b"\x2b\x06\x01\x05\x05\x07\x01\x01";
 
-/// The content of an object identifier.
+/// The content bytes of a DER object identifier, without the tag and length.
 pub(super) type Oid = Vec<u8>;
 
-/// Names of the four kinds that count. `A` is an address, or in a constraint a network.
+/// A certificate's subject alternative names or name constraints, grouped by kind. `A` is an IP address for alternative
+/// names, and a network for constraints.
 #[derive(Clone, Debug)]
 pub(super) struct Names<A> {
     pub(super) dns: Vec<String>,
@@ -56,28 +58,30 @@ pub(super) struct BasicConstraints {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Extensions {
     pub(super) basic_constraints: Option<BasicConstraints>,
-    /// Whether key usages are listed, and `keyCertSign` is not among them.
+    /// Whether the certificate has a key usage extension that omits `keyCertSign`, so that it may not sign
+    /// certificates.
     pub(super) lacks_cert_sign: bool,
     pub(super) extended_key_usages: Vec<Oid>,
     pub(super) names: Names<IpAddr>,
-    /// The encoding of the alternative names.
+    /// The DER of the subject alternative name extension, or `None` if the certificate has none.
     pub(super) raw_names: Option<Vec<u8>>,
     pub(super) permitted: Names<Network>,
     pub(super) excluded: Names<Network>,
     pub(super) subject_key_id: Vec<u8>,
     pub(super) authority_key_id: Vec<u8>,
     pub(super) policies: BTreeSet<Oid>,
-    /// From the issuer's policy to the subject's.
+    /// The certificate's policy mappings, as pairs of the issuer's policy and the subject's equivalent policy.
     pub(super) policy_mappings: Vec<(Oid, Oid)>,
     pub(super) require_explicit_policy: Option<usize>,
     pub(super) inhibit_policy_mapping: Option<usize>,
     pub(super) inhibit_any_policy: Option<usize>,
-    /// A critical extension that is not understood. The certificate can be read, but is not valid.
+    /// The OID of a critical extension that is not understood, if there is one. Such a certificate can be parsed, but
+    /// fails verification.
     pub(super) unhandled: Option<String>,
 }
 
 impl Extensions {
-    /// Reads the sequence of all extensions.
+    /// Parses the DER sequence of a certificate's extensions.
     pub(super) fn parse(der: &[u8]) -> Result<Self, String> {
         let extensions = Reader(der).sequence().and_then(|extensions| {
             extensions.list(|extensions| {
@@ -103,7 +107,8 @@ impl Extensions {
         Ok(all)
     }
 
-    /// Returns whether the extension is understood, or None if it is malformed.
+    /// Parses the value of the extension `oid` into `self`. Returns whether the extension is understood, or `None` if
+    /// it is malformed.
     fn read(&mut self, oid: &[u8], mut value: Reader<'_>) -> Option<bool> {
         match oid {
             [0x55, 0x1d, 14] => self.subject_key_id = value.read(OCTET_STRING)?.into(),
@@ -207,7 +212,7 @@ fn alternative_names(mut value: Reader<'_>) -> Option<Names<IpAddr>> {
     Some(names)
 }
 
-/// Only checks the form: revocation lists are never fetched.
+/// Reads one CRL distribution point, only to check that it is well formed. Revocation lists are never fetched from it.
 fn distribution_point(points: &mut Reader<'_>) -> Option<()> {
     match points.sequence()?.optional(CONSTRUCTED)? {
         Some(name) => Reader(name).read(CONSTRUCTED).map(drop),
@@ -224,7 +229,8 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
-/// Reads an address that is followed by its mask.
+/// Parses an IP name constraint: an address followed by a netmask of equal length. Returns `None` if the mask is not
+/// contiguous.
 fn network(bytes: &[u8]) -> Option<Network> {
     let (base, mask) = bytes.split_at(bytes.len() / 2);
     let (address, mask) = (address(base)?, left_aligned(address(mask)?));
@@ -232,7 +238,8 @@ fn network(bytes: &[u8]) -> Option<Network> {
     (prefix == mask.count_ones()).then_some(Network { address, prefix })
 }
 
-/// The bits of an address, with its first bit as the highest.
+/// Returns an IP address as a `u128` whose highest bit is the address's first bit, so that IPv4 and IPv6 prefixes can
+/// be compared alike.
 pub(super) fn left_aligned(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => u128::from(address.to_bits()) << 96,

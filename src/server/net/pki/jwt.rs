@@ -1,4 +1,5 @@
-//! Signs and verifies JSON Web Tokens (RFC 7519) with all of etcd's sign methods.
+//! Signs and verifies the JSON Web Tokens (RFC 7519) of `--auth-token jwt`, with all the signing methods that etcd
+//! supports.
 //!
 //! A token is accepted if both golang-jwt and the RFCs accept it. Nothing in it is parsed before its signature is
 //! verified, and its header never chooses the key or the method.
@@ -28,10 +29,11 @@ use super::{
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&alphabet::URL_SAFE, NO_PAD.with_decode_allow_trailing_bits(true));
 
-/// Dates are numbers of seconds up to this. Larger ones overflow in etcd.
+/// The largest magnitude of a date claim in a JWT, in Unix seconds. Larger values overflow in etcd.
 const DATE_MAX: f64 = 9e18;
 
-/// Older Go libraries sign with the longest salt that fits, and etcd still accepts that.
+/// RSA-PSS verification with the longest salt that fits the key. Older Go libraries sign JWTs this way, and etcd still
+/// accepts them.
 static PS256_LONG_SALT: RsaParameters =
     aws::RSA_PSS_2048_8192_SHA256.with_pss_salt_length(RsaPssSaltLength::Max);
 static PS384_LONG_SALT: RsaParameters =
@@ -39,7 +41,7 @@ static PS384_LONG_SALT: RsaParameters =
 static PS512_LONG_SALT: RsaParameters =
     aws::RSA_PSS_2048_8192_SHA512.with_pss_salt_length(RsaPssSaltLength::Max);
 
-/// Why a token is refused.
+/// Why a JWT failed verification.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum TokenError {
     #[error("token is malformed")]
@@ -60,7 +62,7 @@ pub enum TokenError {
 
 enum Method {
     Hmac(hmac::Algorithm),
-    /// How it signs, and all the ways in which it verifies.
+    /// An RSA signing method: the encoding used to sign, and all the algorithms accepted when verifying.
     Rsa(&'static RsaSignatureEncoding, Vec<&'static dyn VerificationAlgorithm>),
     Ecdsa(Curve, &'static dyn VerificationAlgorithm),
     Ed25519,
@@ -92,7 +94,8 @@ impl Method {
         })
     }
 
-    /// None if the key is not of this method's kind.
+    /// Returns `key` prepared for each verification algorithm of this signing method, or `None` if the key's type does
+    /// not fit the method.
     fn verifiers(&self, key: &PublicKey) -> Option<Vec<ParsedPublicKey>> {
         let parse = |algorithm, key: &[u8]| ParsedPublicKey::new(algorithm, key).ok();
         match (self, key) {
@@ -110,14 +113,14 @@ impl Method {
 
 enum Material {
     Secret(Box<hmac::Key>),
-    /// Without a private key, tokens can only be verified.
+    /// An asymmetric key pair. Without the private key, tokens can be verified but not signed.
     Pair {
         private: Option<PrivateKey>,
         verifiers: Vec<ParsedPublicKey>,
     },
 }
 
-/// A sign method with its keys.
+/// A JWT signing method together with the keys that sign and verify auth tokens.
 pub struct Keys {
     name: String,
     method: Method,
@@ -125,7 +128,8 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Takes the content of the files `priv-key` and `pub-key`. An empty one counts as not given.
+    /// Creates the keys for the signing method `name`, from the contents of the `priv-key` and `pub-key` files of
+    /// `--auth-token`. An empty slice means that the file was not given.
     pub fn new(name: &str, private: &[u8], public: &[u8]) -> Result<Self, String> {
         let method = Method::named(name).ok_or_else(|| {
             format!("unknown sign-method {name:?}: use HS, RS, PS or ES with 256, 384 or 512, or EdDSA")
@@ -156,7 +160,7 @@ impl Keys {
         Ok(Self { name: name.into(), method, material: Material::Pair { private, verifiers } })
     }
 
-    /// Makes a token of a JSON object. None if there is no private key.
+    /// Returns a signed JWT whose payload is the JSON object `claims`, or `None` if there is no private key.
     pub fn sign(&self, claims: &[u8]) -> Option<String> {
         let header = json!({"alg": self.name, "typ": "JWT"}).to_string();
         let signed = format!("{}.{}", BASE64.encode(header), BASE64.encode(claims));
@@ -177,8 +181,8 @@ impl Keys {
         Some(format!("{signed}.{signature}"))
     }
 
-    /// Returns the user and the auth revision of a token. If it names audiences, `audience` must be one of them. `now` is
-    /// in seconds since 1970.
+    /// Verifies a JWT and returns its user name and auth revision. If the token names audiences, `audience` must be
+    /// among them. `now` is in Unix seconds.
     pub fn verify(&self, token: &str, audience: &str, now: u64) -> Result<(String, u64), TokenError> {
         let (signed, signature) = token.rsplit_once('.').ok_or(TokenError::Malformed)?;
         let (header, claims) = signed.split_once('.').ok_or(TokenError::Malformed)?;
@@ -209,7 +213,7 @@ impl Keys {
     }
 }
 
-/// Reads the first public key of a PEM file: a key alone, or a certificate.
+/// Returns the first public key in a PEM file, which may hold a bare key or a certificate.
 fn public_key(file: &[u8]) -> Result<PublicKey, String> {
     let key = pem::blocks(file).iter().find_map(|block| {
         let key = PublicKey::from_spki(&block.der).ok().or_else(|| PublicKey::from_pkcs1(&block.der));
@@ -225,7 +229,8 @@ fn object(segment: &str) -> Result<Map<String, Value>, TokenError> {
     serde_json::from_slice(&bytes).map_err(|_| TokenError::Malformed)
 }
 
-/// The claims of RFC 7519, 4.1. All are optional.
+/// Validates the registered claims of a JWT (RFC 7519, section 4.1), such as its expiry and audience. Each claim is
+/// optional.
 fn check_registered_claims(claims: &Map<String, Value>, audience: &str, now: u64) -> Result<(), TokenError> {
     let date = |name: &'static str| {
         let seconds = |value: &Value| value.as_f64().filter(|seconds| seconds.abs() <= DATE_MAX);

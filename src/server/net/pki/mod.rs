@@ -1,8 +1,9 @@
-//! Certificates, keys and signed tokens, by the rules of Go's `crypto/x509` and of golang-jwt, which etcd uses.
+//! Parses and verifies certificates, keys and JSON web tokens, for TLS and for `--auth-token jwt`. It follows the rules
+//! of Go's `crypto/x509` and of golang-jwt, which etcd uses.
 //!
-//! Those rules differ from the Web PKI's in both directions, so paths are built and checked here. The cryptography is
-//! AWS-LC's. Nothing here reads a file or a clock. `tests/server/tls/go_verdicts.rs` compares the results with Go's; the
-//! public items are for the fuzz targets.
+//! Those rules are stricter than the Web PKI's in some places and laxer in others, so certificate chains are built and
+//! checked here. The cryptography is AWS-LC's. Nothing here reads a file or a clock. `tests/server/tls/go_verdicts.rs`
+//! compares the results with Go's. Items are public only for the fuzz targets.
 
 mod certificate;
 mod chain;

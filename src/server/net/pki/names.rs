@@ -1,9 +1,10 @@
-//! The syntax of the names in certificates, and how a host matches one.
+//! Parses the DNS names, email addresses and URIs in certificates, and matches hosts against DNS names. Host name
+//! verification and name constraints build on it.
 
 use crate::go::{net::split_host_port, url};
 
-/// Whether a DNS name of a certificate covers a host. `*` stands for one whole label at the beginning. Names that are
-/// not well-formed only match themselves.
+/// Returns whether `pattern`, a DNS name from a certificate, matches `host`. A leading `*` stands for exactly one
+/// label. Malformed names match only literally, ignoring case.
 pub(super) fn matches_host(pattern: &str, host: &str) -> bool {
     let relative = host.strip_suffix('.').unwrap_or(host);
     let below = pattern.strip_prefix("*.");
@@ -21,13 +22,15 @@ fn is_host_name(name: &str) -> bool {
     name.split('.').all(|label| !label.is_empty() && !label.starts_with('-') && label.bytes().all(allowed))
 }
 
-/// Whether a name can be compared with constraints: it is empty, or has labels of visible ASCII characters.
+/// Returns whether `name` is a domain that name constraints can be applied to: either empty, or made of non-empty
+/// labels of visible ASCII characters.
 pub(super) fn is_domain(name: &str) -> bool {
     let is_label = |label: &str| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_graphic());
     name.is_empty() || name.split('.').all(is_label)
 }
 
-/// Splits an address of RFC 2821 into its local part, without quotes and escapes, and its domain.
+/// Splits an RFC 2821 email address into its unquoted, unescaped local part and its domain. Returns `None` if it is
+/// malformed.
 pub(super) fn mailbox(address: &str) -> Option<(String, &str)> {
     let (quoted, mut rest) = match address.strip_prefix('"') {
         Some(rest) => (true, rest.chars()),
@@ -49,7 +52,8 @@ pub(super) fn mailbox(address: &str) -> Option<(String, &str)> {
     (!has_empty_atom && is_domain(domain)).then_some((local, domain))
 }
 
-/// The host of a URI, without the port; empty if it has none. None if the URI is malformed.
+/// Returns the host of `uri` without the port, or an empty string if it has no host. Returns `None` if the URI is
+/// malformed.
 pub(super) fn uri_host(uri: &str) -> Option<String> {
     let address = url::parse(uri).ok()?.host;
     let host = split_host_port(&address).map_or(address.as_str(), |(host, _)| host);

@@ -1,4 +1,5 @@
-//! Finds the blocks of a PEM file as Go does: text around them, headers and malformed blocks are skipped.
+//! Splits a PEM file into its blocks, for the code that loads certificates and keys. As in Go, surrounding text,
+//! headers and malformed blocks are skipped.
 
 use base64::{
     Engine, alphabet,
@@ -9,10 +10,10 @@ const BASE64: GeneralPurpose =
     GeneralPurpose::new(&alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
 
 pub(crate) struct Block {
-    /// What follows `BEGIN`.
+    /// The PEM block's label, which follows `BEGIN`, such as `CERTIFICATE`.
     pub(crate) label: String,
     pub(crate) der: Vec<u8>,
-    /// Whether the label or a header says that a password protects it.
+    /// Whether the PEM block is encrypted with a password, according to its label or one of its headers.
     pub(crate) encrypted: bool,
 }
 

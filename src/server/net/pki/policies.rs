@@ -1,7 +1,8 @@
-//! Certificate policies (RFC 5280, 6.1).
+//! Validates the certificate policies of a chain (RFC 5280, section 6.1), as one of the checks in `chain`.
 //!
-//! etcd asks for no particular policy. So a chain fails only if one of its certificates requires an explicit policy, and
-//! none is valid from the top to the leaf. That needs only the lowest level of the RFC's policy tree.
+//! etcd requires no particular policy. So a chain fails only if one of its certificates requires an explicit policy,
+//! and no policy is valid all the way from the root to the leaf. Deciding that needs only the lowest level of the RFC's
+//! policy tree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +12,14 @@ const ANY_POLICY: &[u8] = b"\x55\x1d\x20\x00";
 
 type Policies<'a> = BTreeSet<&'a [u8]>;
 
-/// `chain` begins with the leaf. The policies of its last, trusted certificate do not count.
+/// Returns whether `chain` satisfies the policy constraints of its certificates. `chain` starts with the leaf; the
+/// policies of its last, trusted certificate are ignored.
 pub(super) fn are_valid(chain: &[&Certificate]) -> bool {
     let [leaf, intermediates @ .., _] = chain else { return true };
     // How many more certificates may follow until each of these rules applies.
     let (mut until_explicit, mut until_no_mapping, mut until_no_any) =
         (chain.len(), chain.len(), chain.len());
-    // The policies that the next certificate may continue. None after a certificate without any.
+    // The policies that the next certificate may assert. `None` after a certificate that has no policies.
     let mut expected = Some(Policies::from([ANY_POLICY]));
     for certificate in intermediates.iter().rev() {
         let extensions = &certificate.extensions;
@@ -48,7 +50,9 @@ pub(super) fn are_valid(chain: &[&Certificate]) -> bool {
         || continued(expected, &leaf.extensions, until_no_any > 0).is_some_and(|valid| !valid.is_empty())
 }
 
-/// The policies that are still valid with this certificate.
+/// Returns the policies that remain valid after a certificate with these `extensions`, given the set `expected` from
+/// the certificates above it. `any_counts` says whether the certificate's `anyPolicy` is honoured. `None` means that
+/// this or an earlier certificate has no policies.
 fn continued<'a>(
     expected: Option<Policies<'a>>,
     extensions: &'a Extensions,
@@ -64,8 +68,9 @@ fn continued<'a>(
     Some(valid)
 }
 
-/// What the valid policies are called below this certificate. A mapping of a policy that only `anyPolicy` covers adds
-/// nothing, because `anyPolicy` stays valid.
+/// Applies a certificate's policy mappings to the `valid` policies, and returns the policies expected of the next
+/// certificate down the chain. Mapping a policy that only `anyPolicy` covers adds nothing, because `anyPolicy` stays
+/// valid.
 fn mapped<'a>(valid: &Policies<'a>, extensions: &'a Extensions) -> Policies<'a> {
     let mut targets = BTreeMap::<&[u8], Vec<&[u8]>>::new();
     for (from, to) in &extensions.policy_mappings {

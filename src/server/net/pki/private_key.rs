@@ -1,6 +1,8 @@
-//! Reads private keys, for TLS and for tokens: PKCS #1, PKCS #8 or SEC 1, whichever of them the PEM label names.
+//! Parses the private keys for TLS and for signing JWTs. A key may be in PKCS #1, PKCS #8 or SEC 1 format, regardless
+//! of its PEM label.
 //!
-//! Like Go, this takes only the secret numbers from the file. Tools differ in the optional parts around them.
+//! Like Go, the parser takes only the secret numbers from the file, because tools differ in the optional fields around
+//! them.
 
 use aws_lc_rs::{
     encoding::AsDer,
@@ -20,7 +22,7 @@ const MALFORMED: &str = "tls: failed to parse private key";
 #[derive(Debug)]
 pub enum PrivateKey {
     Rsa(RsaKeyPair),
-    /// Signs as tokens need it: two numbers of fixed length.
+    /// An ECDSA key pair and its curve. It produces signatures in the fixed-length format that JWTs require.
     Ecdsa(Curve, EcdsaKeyPair),
     Ed25519(Ed25519KeyPair),
 }
@@ -96,7 +98,8 @@ impl PrivateKey {
         RsaKeyPair::from_components(&components).map(Self::Rsa).map_err(|why| format!("{MALFORMED}: {why}"))
     }
 
-    /// `curve` is the identifier from PKCS #8, if the key is wrapped in that.
+    /// Parses an elliptic-curve private key in SEC 1 format. `curve` is the curve's OID from the enclosing PKCS #8
+    /// structure, if there is one.
     fn from_sec1<'a>(der: &'a [u8], curve: Option<&'a [u8]>) -> Result<Self, String> {
         let mut fields = Reader(der).sequence().ok_or(MALFORMED)?;
         fields.integer(INTEGER).filter(|version| *version == 1).ok_or(MALFORMED)?;
@@ -130,7 +133,7 @@ impl PrivateKey {
         }
     }
 
-    /// The key in the form that rustls loads.
+    /// Encodes the private key as PKCS #8 DER, which rustls can load.
     pub(crate) fn to_pkcs8(&self) -> Result<Vec<u8>, String> {
         let der = match self {
             Self::Rsa(pair) => pair.as_der().map(|der| der.as_ref().to_vec()),
@@ -141,7 +144,7 @@ impl PrivateKey {
     }
 }
 
-/// Computes the three numbers that PKCS #1 has behind the primes, for a key that lacks them.
+/// Computes the CRT values `dP`, `dQ` and `qInv` for an RSA private key whose PKCS #1 encoding omits them.
 fn crt_values(d: &[u8], p: &[u8], q: &[u8]) -> Option<[Vec<u8>; 3]> {
     let [d, p, q] = [d, p, q].map(BigUint::from_bytes_be);
     if p.bits() < 2 || q.bits() < 2 {

@@ -1,4 +1,5 @@
-//! Public keys, and the signatures that they verify.
+//! Parses public keys and signature algorithm identifiers, and verifies signatures with AWS-LC. Certificate chains, TLS
+//! handshakes and JWT keys build on it.
 
 use aws_lc_rs::signature::{self as aws, UnparsedPublicKey, VerificationAlgorithm};
 
@@ -7,7 +8,7 @@ use super::der::{BIT_STRING, CONSTRUCTED, INTEGER, NULL, Reader};
 pub(super) const RSA: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01";
 pub(super) const ECDSA: &[u8] = b"\x2a\x86\x48\xce\x3d\x02\x01";
 pub(super) const ED25519: &[u8] = b"\x2b\x65\x70";
-/// The identifiers of signature algorithms are these and one more byte.
+/// The OID prefixes of the RSA and ECDSA signature algorithms. One more byte selects the specific algorithm.
 const RSA_SIGNATURES: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x01";
 const ECDSA_SIGNATURES: &[u8] = b"\x2a\x86\x48\xce\x3d\x04\x03";
 const ECDSA_WITH_SHA1: &[u8] = b"\x2a\x86\x48\xce\x3d\x04\x01";
@@ -15,11 +16,11 @@ const MGF1: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x01\x08";
 const SHA2: &[u8] = b"\x60\x86\x48\x01\x65\x03\x04\x02";
 const P224: &[u8] = b"\x2b\x81\x04\x00\x21";
 
-/// The sizes of RSA keys that AWS-LC can use for everything. Go has the same maximum.
+/// The smallest and largest RSA key sizes, in bits, that AWS-LC supports for all operations. Go has the same maximum.
 pub(super) const RSA_BITS_MIN: usize = 2_048;
 pub(super) const RSA_BITS_MAX: usize = 8_192;
 
-/// Why a key can't be used, with the remedy.
+/// Returns the error message for an unsupported kind of key, described by `key`. It lists the supported kinds.
 pub(super) fn unsupported(key: &str) -> String {
     format!(
         "{key} is not supported; use RSA with {RSA_BITS_MIN} to {RSA_BITS_MAX} bits, ECDSA on P-256, P-384 or \
@@ -44,7 +45,7 @@ impl Curve {
         }
     }
 
-    /// The length of a coordinate, and of a private key, in bytes.
+    /// Returns the length in bytes of a point coordinate on this curve, which is also the length of a private key.
     pub(super) fn size(self) -> usize {
         match self {
             Self::P256 => 32,
@@ -61,7 +62,7 @@ pub(crate) enum Hash {
     Sha512,
 }
 
-/// A signature algorithm.
+/// The algorithm of a signature on a certificate or in a TLS handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Algorithm {
     RsaPkcs1(Hash),
@@ -71,7 +72,8 @@ pub(crate) enum Algorithm {
 }
 
 impl Algorithm {
-    /// The algorithm of a certificate's signature, or why such a signature does not count.
+    /// Returns the signature algorithm for an `AlgorithmIdentifier` in a certificate, or an error message if the
+    /// algorithm is insecure or unsupported.
     pub(super) fn of_identifier(oid: &[u8], parameters: &[u8]) -> Result<Self, &'static str> {
         const INSECURE: &str =
             "x509: cannot verify signature: insecure algorithm (MD5 or SHA-1); sign with SHA-256 or stronger";
@@ -93,7 +95,8 @@ impl Algorithm {
     }
 }
 
-/// Reads `RSASSA-PSS-params`. The mask must use the same hash as the message, and the salt be as long as the hash.
+/// Parses `RSASSA-PSS-params` and returns its hash. Returns `None` unless the mask function uses the same hash as the
+/// message, and the salt is as long as the hash.
 fn pss_hash(parameters: &[u8]) -> Option<Hash> {
     let hash_of = |identifier| {
         let (oid, parameters) = Reader(identifier).algorithm()?;
@@ -113,18 +116,20 @@ fn pss_hash(parameters: &[u8]) -> Option<Hash> {
     (mask == MGF1 && hash_of(mask_hash)?.0 == hash && salt == length && trailer == 1).then_some(hash)
 }
 
-/// Equal keys have equal values, whatever they were read from.
+/// A public key in canonical form: equal keys compare equal, whether they came from a certificate, a key file or a
+/// private key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PublicKey {
     Rsa {
-        /// In the form of PKCS #1.
+        /// The RSA public key as PKCS #1 DER.
         der: Vec<u8>,
         bits: usize,
     },
-    /// With its point, not compressed.
+    /// An ECDSA public key: its curve and its uncompressed point.
     Ecdsa(Curve, Vec<u8>),
     Ed25519(Vec<u8>),
-    /// A certificate may have such a key, but it verifies nothing.
+    /// A key of an unsupported type, which the string describes. A certificate with such a key can be parsed, but the
+    /// key verifies no signature.
     Unsupported(&'static str),
 }
 
@@ -162,7 +167,8 @@ impl PublicKey {
         Some(Self::Rsa { der: der.into(), bits: bits_of(modulus) })
     }
 
-    /// Checks that the key can be used in handshakes and for tokens. A CA may also have a shorter RSA key.
+    /// Checks that the key's type and size are supported for TLS handshakes and JWTs. CA keys are not subject to this
+    /// check, and may be shorter RSA keys.
     pub(crate) fn check_supported(&self) -> Result<(), String> {
         match self {
             Self::Rsa { bits, .. } => check_rsa_size(*bits),
@@ -171,7 +177,7 @@ impl PublicKey {
         }
     }
 
-    /// Verifies a signature of a certificate or of a handshake.
+    /// Verifies with this key that `signature` signs `message`, which is part of a certificate or of a TLS handshake.
     pub(crate) fn verify(
         &self,
         algorithm: Algorithm,
@@ -210,7 +216,7 @@ impl PublicKey {
     }
 }
 
-/// The size of a big-endian number that does not begin with a zero byte.
+/// Returns the length in bits of a big-endian number, which must have no leading zero byte.
 pub(super) fn bits_of(number: &[u8]) -> usize {
     number.len() * 8 - number.first().map_or(0, |first| first.leading_zeros() as usize)
 }

@@ -1,7 +1,8 @@
-//! The sockets of a build for madsim. The simulator supplies the connections, through [`SimulatedSocket`] and [`Dial`].
+//! Replaces the sockets, TLS and proxies of `net` in a build for madsim. The simulator supplies the connections,
+//! through [`SimulatedSocket`] and [`Dial`].
 //!
-//! Each type has the name and the methods of the one that it replaces. There is no TLS: a connection only carries the common name
-//! that its client's certificate would prove.
+//! Each type has the name and the methods of the production type that it replaces. There is no TLS: a connection only
+//! carries the common name that its client's certificate would prove.
 
 use std::{fmt::Debug, io, net::SocketAddr, sync::Arc};
 
@@ -16,13 +17,13 @@ use crate::membership::urls::Scheme;
 
 /// One end of a simulated TCP connection.
 pub trait SimulatedSocket: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {
-    /// The address of the other end.
+    /// Returns the address of the remote end of the connection.
     fn remote(&self) -> Option<SocketAddr>;
 
-    /// The common name in the certificate of the other end, if that has one.
+    /// Returns the common name in the remote end's simulated certificate, if any.
     fn common_name(&self) -> Option<String>;
 
-    /// Whether the connection stands for one with TLS.
+    /// Returns whether the server should treat this simulated connection as a TLS connection.
     fn has_tls(&self) -> bool {
         self.common_name().is_some()
     }
@@ -31,21 +32,22 @@ pub trait SimulatedSocket: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin 
     fn discard_unsent_on_close(&self) -> io::Result<()>;
 }
 
-/// A socket that is accepted or connected.
+/// An accepted or dialled connection in a madsim build.
 pub type Socket = Box<dyn SimulatedSocket>;
 
-/// A connection. Without TLS, it is the socket itself.
+/// The madsim version of a connection that may use TLS. TLS is not simulated, so it is just the socket.
 pub type Stream = Socket;
 
-/// Opens a connection to `host:port`.
+/// A function from the simulator that opens a simulated connection to `host:port`.
 pub type Dial = Box<dyn Fn(&str) -> BoxFuture<'static, io::Result<Socket>> + Send + Sync>;
 
-/// Opens the connections of one simulated machine. The default one has no network.
+/// The madsim replacement for the TLS dialer: opens the outgoing connections of one simulated machine. The default
+/// value has no network, so every dial fails.
 #[derive(Default)]
 pub struct Tls(Option<Dial>);
 
 impl Tls {
-    /// Opens each connection with `dial`.
+    /// Creates a dialer that opens each connection by calling `dial`.
     pub fn dialling_with(dial: Dial) -> Self {
         Self(Some(dial))
     }
@@ -65,12 +67,12 @@ impl Tls {
     }
 }
 
-/// Accepts the sockets that the simulator puts into its queue.
+/// The madsim replacement for a listening socket. It accepts the connections that the simulator puts into its queue.
 #[derive(Debug)]
 pub struct Listener(tokio::sync::Mutex<mpsc::UnboundedReceiver<Socket>>);
 
 impl Listener {
-    /// Dropping the listener closes `queue`.
+    /// Creates a listener that accepts the sockets from `queue`. Dropping the listener closes the queue.
     pub fn new(queue: mpsc::UnboundedReceiver<Socket>) -> Self {
         Self(queue.into())
     }
@@ -80,7 +82,8 @@ impl Listener {
     }
 }
 
-/// A TLS handshake that trusts every certificate.
+/// The madsim replacement for the TLS acceptor. It performs no handshake, and trusts the common name that each
+/// simulated socket carries.
 #[derive(Debug)]
 pub struct Secure;
 
@@ -91,7 +94,8 @@ impl Secure {
     }
 }
 
-/// A simulated network has no proxies, whatever the environment names.
+/// The madsim replacement for a proxy server. It has no values, because a simulated network ignores the proxy
+/// environment variables.
 #[derive(Clone)]
 pub(crate) enum Proxy {}
 

@@ -1,4 +1,5 @@
-//! The items of `net/tasks.rs`, on madsim.
+//! The madsim versions of the task and timer helpers in `net/tasks.rs`. They let the same network code run on madsim,
+//! which lacks those parts of tokio.
 
 use std::{
     pin::Pin,
@@ -12,12 +13,13 @@ use tokio::{
     time::Instant,
 };
 
-/// madsim has no cooperative budget from which a future could be exempt.
+/// Returns `future` unchanged. It replaces tokio's `unconstrained`, because madsim has no cooperative budget to opt out
+/// of.
 pub(crate) fn unconstrained<F>(future: F) -> F {
     future
 }
 
-/// Starts an ordinary task, because the simulated disk blocks no thread.
+/// Spawns `task` as an ordinary task. In production it gets a blocking thread, but the simulated disk never blocks.
 pub(crate) fn spawn_blocking(
     runtime: &tokio::runtime::Handle,
     task: impl Future<Output = ()> + Send + 'static,
@@ -25,7 +27,7 @@ pub(crate) fn spawn_blocking(
     runtime.spawn(task);
 }
 
-/// Tasks that are aborted when the set is dropped. The methods are those of tokio's `JoinSet`.
+/// The madsim replacement for tokio's `JoinSet`: a set of tasks that are aborted when the set is dropped.
 pub(crate) struct JoinSet<T>(FuturesUnordered<JoinHandle<T>>);
 
 impl<T: Send + 'static> JoinSet<T> {

@@ -1,14 +1,14 @@
-//! Sends and receives a snapshot whose body is one file. It goes from a file to a file, by one POST on a connection of
-//! its own.
+//! Sends and receives a snapshot whose body is a single file, with etcd's `POST /raft/snapshot`. The file is streamed
+//! from disk to disk on a connection of its own.
 //!
-//! The POST's body is a length, the message, then the whole file. The receiver writes the bytes to a `tmp` file as
-//! they arrive, syncs it, renames it, and syncs the directory. Only then does it report the snapshot and answer
-//! 204. If the body ends early, no file is left behind.
+//! The POST's body is a length, the Raft message, and then the whole file. The receiver writes the bytes to a `tmp`
+//! file as they arrive, syncs it, renames it, and syncs the directory. Only then does it report the snapshot and
+//! respond with 204. If the body ends early, no file is left behind.
 //!
-//! Members of Kontiki that can't use `table_files` send each other rows (`state::Rows`). A member of etcd sends
-//! and takes a copy of its database. A body's first bytes identify its format. etcd would stop for good on a body of
-//! Kontiki, and the program at a URL can change between two connections. So the sender asks first, on the
-//! connection that it then uses.
+//! Kontiki members that can't use `table_files` send each other backend rows (`state::Rows`). An etcd member sends and
+//! accepts a copy of its database. The first bytes of a body identify its format. A body in Kontiki's format would stop
+//! etcd permanently, and the program behind a URL can change between two connections. So the sender first checks which
+//! program the peer runs, on the connection that it then uses for the snapshot.
 
 use std::{
     io,
@@ -39,15 +39,18 @@ use crate::{
     wire::raftpb,
 };
 
-/// The largest message in front of a body. It lists the members; one of etcd also has what the v2 API stored.
+/// The maximum size in bytes of the Raft message that precedes a snapshot's body. The message lists the members, and
+/// one from etcd also contains the v2 store.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// How many pieces may wait for the disk.
+/// The maximum number of snapshot chunks buffered between the disk and the network, when sending or receiving.
 const CHUNKS_MAX: Knob<usize> = Knob::new("file.chunks_max", 8, 1..=2);
-/// How long the receiver may take to answer after the body's end. It syncs the whole file before it answers.
+/// The base timeout for the receiver's response to a snapshot, which it sends after syncing the whole file. The sender
+/// adds one second for each MiB of the snapshot.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl<E: Environment> Transport<E> {
-    /// Sends a snapshot whose body is a file, and waits until the receiver has confirmed it.
+    /// Sends the snapshot `message` and the file `body` to the peer `to`, and waits until the peer has confirmed that
+    /// it stored them.
     pub(super) async fn send_file(&self, to: NodeId, message: Message, body: PathBuf) -> io::Result<()> {
         let peer = self.target(to).ok_or_else(|| io::Error::other("unknown peer"))?;
         let mut head = BytesMut::new();
@@ -94,18 +97,19 @@ impl<E: Environment> Transport<E> {
         result
     }
 
-    /// Asks the other end whether it takes Kontiki's bodies. Both programs answer 404 to a stream without a name, and
-    /// Kontiki's answer has its header.
+    /// Fetches the peer's response headers on `connection`, to learn whether it runs Kontiki or etcd. Both respond with
+    /// 404 to a stream request without a name, but only Kontiki adds its own header.
     async fn ask_headers(&self, connection: &mut E::Connection) -> io::Result<HeaderMap> {
         let headers = self.own_headers();
         let request = headers::request(Method::GET, "/raft/stream/", headers, None, Body::default());
         let (head, body) = self.request(connection, request).await?.into_parts();
-        // The next request can be sent when this answer has been read.
+        // The connection can carry the next request only after this body has been read.
         self.body_text(body).await;
         Ok(head.headers)
     }
 
-    /// Serves `POST /raft/snapshot`.
+    /// Handles `POST /raft/snapshot`: stores the snapshot's body durably in the snapshot directory, and then reports it
+    /// to the member.
     pub async fn receive_snapshot(
         self: &Arc<Self>,
         headers: &HeaderMap,
@@ -140,7 +144,7 @@ impl<E: Environment> Transport<E> {
             buffer.extend_from_slice(&more);
         }
         let name = Paths::arriving_name(snapshot.meta.last.index, &buffer);
-        // Anybody can invent senders, and each label of a metric stays for ever.
+        // Label the metrics only with known senders: anyone can invent ids, and labels are kept forever.
         let known = self.target(from).map(|_| from);
         self.env.observe(Observation::Receiving(known, Progress::Began));
         let started = self.env.elapsed();
@@ -156,15 +160,16 @@ impl<E: Environment> Transport<E> {
         }
     }
 
-    /// Returns the next bytes; None at the regular end. It is an error if the body breaks off, or if nothing arrives
-    /// for the link's timeout.
+    /// Returns the next chunk of an HTTP body, or `None` at its regular end. Fails if the body is cut off, or if
+    /// nothing arrives within the link timeout.
     pub(super) async fn next_piece(&self, body: &mut Body) -> Result<Option<Bytes>, String> {
         let piece = within(&self.env, self.local.link_timeout, body.next()).await;
         let piece = piece.map_err(|_| "timed out reading from the sender".to_owned())?;
         piece.transpose().map_err(|error| error.to_string())
     }
 
-    /// Writes the body to a file of the snapshot directory, durably.
+    /// Durably writes a received snapshot, `first` followed by the rest of `body`, to the file `name` in the snapshot
+    /// directory. Returns the file's path.
     async fn keep(self: &Arc<Self>, name: String, first: Bytes, mut body: Body) -> Result<PathBuf, String> {
         let (pieces, queue) = mpsc::channel::<Bytes>(CHUNKS_MAX.get());
         let (whole, is_whole) = oneshot::channel::<()>();
@@ -188,7 +193,8 @@ impl<E: Environment> Transport<E> {
         written.map_err(|error| error.to_string())
     }
 
-    /// Writes the pieces to a file. Blocks.
+    /// Writes the chunks from `queue` to a temporary file. Once `whole` signals that the snapshot is complete, syncs
+    /// the file and renames it to `name`. It blocks on disk I/O.
     async fn write_file(
         self: Arc<Self>,
         name: String,
@@ -210,7 +216,8 @@ impl<E: Environment> Transport<E> {
     }
 }
 
-/// Opens a body. Returns also its size, and whether only members of Kontiki take it. Blocks.
+/// Opens a snapshot file for sending. Returns the file, its size, and whether it is in Kontiki's format, which etcd
+/// can't read. It blocks on disk I/O.
 fn open_body<D: Disk>(disk: &D, path: &Path) -> io::Result<(D::File, u64, bool)> {
     let file = disk.open(path, OpenMode::Read)?;
     let mut start = [0; SNAPSHOT_MAGIC.len()];
@@ -219,7 +226,8 @@ fn open_body<D: Disk>(disk: &D, path: &Path) -> io::Result<(D::File, u64, bool)>
     Ok((file, size, start[..read] == SNAPSHOT_MAGIC[..]))
 }
 
-/// Reads a file in pieces, until one fails or nobody takes them. Blocks.
+/// Reads `size` bytes of `file` in chunks and sends them to the channel, stopping early if a read fails or the receiver
+/// is dropped. It blocks on disk I/O.
 async fn read_file(
     file: impl DiskFile,
     size: u64,
@@ -243,7 +251,8 @@ fn decode_text(error: &str) -> String {
     format!("failed to decode raft message ({error})")
 }
 
-/// Takes the message at the start of the buffer; None until it is complete. The bytes after it stay.
+/// Removes the length-prefixed Raft message from the start of `buffer` and decodes it, leaving the bytes after it.
+/// Returns `None` until the message has fully arrived.
 pub(super) fn take_message(buffer: &mut BytesMut) -> Result<Option<Message>, String> {
     let Some(len) = buffer.get(..8).and_then(|len| len.try_into().ok()).map(u64::from_be_bytes) else {
         return Ok(None);

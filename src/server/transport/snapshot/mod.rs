@@ -1,9 +1,10 @@
-//! Sends and receives snapshots with their bodies.
+//! The part of the transport that sends and receives snapshots. A snapshot consists of a Raft message and a body with
+//! the backend's contents, which travels in one of two forms:
 //!
-//! | part | the body | between |
+//! | module | form of the body | used between |
 //! |---|---|---|
-//! | `file` | one file, with rows or a database of etcd | any two members |
-//! | `table_files` | the backend's own files | members of Kontiki that have RocksDB |
+//! | `file` | one file, with backend rows or an etcd database | any two members |
+//! | `table_files` | the backend's own files | Kontiki members that use RocksDB |
 
 mod file;
 pub(super) mod table_files;
@@ -16,8 +17,8 @@ use super::{Environment, Observation, Progress, Transport};
 use crate::{raft::Message, runtime::PeerEvent, types::NodeId};
 
 impl<E: Environment> Transport<E> {
-    /// Sends a snapshot in the form in which its body was made: as table files, or else as the file `body`. The result is reported
-    /// as [`PeerEvent::SnapshotSent`].
+    /// Starts sending a snapshot to the peer `to` in the background: as table files if those were prepared for it, and
+    /// otherwise as the file `body`. The outcome is reported as [`PeerEvent::SnapshotSent`].
     pub fn send_snapshot(self: &Arc<Self>, to: NodeId, message: Message, body: PathBuf) {
         self.env.spawn(Arc::clone(self).transfer(to, message, body));
     }
@@ -39,7 +40,8 @@ impl<E: Environment> Transport<E> {
         self.deliver(PeerEvent::SnapshotSent { to, ok }).await;
     }
 
-    /// Starts `work` at once, on a thread that may block. It goes on if the result is dropped.
+    /// Starts `work` immediately on a thread that may block, and returns a future for its result. The work continues
+    /// even if that future is dropped.
     fn blocking<T: Send + 'static>(
         &self,
         work: impl Future<Output = io::Result<T>> + Send + 'static,

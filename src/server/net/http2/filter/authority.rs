@@ -1,17 +1,17 @@
-//! Removes each `:authority` that h2 would refuse. grpc-go serves any, and etcd's clients send all sorts: an endpoint
-//! with its scheme, the path of a socket, a list such as `#initially=[http://a:2379;http://b:2379]`. h2 serves a
-//! request that has none.
+//! Removes from a client's header blocks each `:authority` that h2 would reject. grpc-go accepts any value, and etcd's
+//! clients send all sorts: an endpoint with its scheme, the path of a socket, or a list such as
+//! `#initially=[http://a:2379;http://b:2379]`. h2 does serve a request without the field.
 //!
-//! A removed field does not get into h2's dynamic table either, so the indexes of the entries before it are one less
-//! there than for the client:
+//! A removed field does not enter h2's HPACK dynamic table either, so each older entry has an index there that is one
+//! less than in the client's table:
 //!
 //! ```text
 //!   client's table   62 te   63 :authority   64 content-type        fields   63  64  62
 //!   h2's table       62 te                   63 content-type                     63  62
 //! ```
 //!
-//! Both tables have the same size limit and evict the oldest entry first. So h2's has every other entry that the
-//! client's has, and no sizes need to be counted here.
+//! Both tables have the same size limit and evict the oldest entry first. So h2's table holds every entry of the
+//! client's that was not removed, and this module need not track sizes.
 
 use std::{collections::VecDeque, sync::LazyLock};
 
@@ -19,13 +19,14 @@ use hyper::http::uri::Authority;
 
 use super::hpack::{FIRST_DYNAMIC, Field, Form, Known, Text};
 
-/// The most entries that a dynamic table can have: 4,096 bytes, and at least 32 for each.
+/// The maximum number of entries in an HPACK dynamic table, which holds 4,096 bytes at 32 or more for each entry.
 const ENTRIES_MAX: usize = 128;
 
-/// A longer field names no host, and is removed without being kept in memory.
+/// The maximum encoded size of an `:authority` field. A longer one can't name a host, and is removed without being
+/// buffered.
 const AUTHORITY_BYTES_MAX: usize = 512;
 
-/// What a field is, as far as that matters here.
+/// Classifies a header field as an `:authority` that is kept, an `:authority` that is removed, or any other field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Authority,
@@ -35,19 +36,23 @@ enum Kind {
 
 static AUTHORITY: LazyLock<Known> = LazyLock::new(|| Known::new(":authority"));
 
-/// The client's dynamic table.
+/// Tracks which entries of the client's HPACK dynamic table are `:authority` fields, in order to translate the client's
+/// indexes into h2's.
 #[derive(Debug, Default)]
 pub(super) struct Table {
-    /// The newest first. The last ones may be evicted, but then the client does not refer to them.
+    /// The kind of each entry in the client's dynamic table, newest first. The client may already have evicted the last
+    /// ones, but then it does not refer to them.
     entries: VecDeque<Kind>,
-    /// Whether h2's table has ever lacked an entry.
+    /// Whether an entry has ever been withheld from h2's dynamic table. Until then, indexes need no translation.
     differs: bool,
-    /// The last authority that was kept, as it was sent. Some clients send it with each request.
+    /// The last `:authority` value that passed validation: a Huffman flag byte, then the bytes as sent. It saves
+    /// validating the value again for clients that send it with each request.
     accepted: Vec<u8>,
 }
 
 impl Table {
-    /// Writes a field as h2 is to get it, if at all. Returns false if more of it has to arrive first.
+    /// Appends `field` to `out` with its index translated for h2, or drops it if it is an invalid `:authority`. Returns
+    /// `false` if more of the field's bytes must arrive first.
     pub fn repair(&mut self, field: &Field<'_>, out: &mut Vec<u8>) -> bool {
         if field.form == Form::Resize {
             field.write(field.index, out);
@@ -65,7 +70,7 @@ impl Table {
         };
         match (kind, named) {
             (Kind::RemovedAuthority, _) => {}
-            // The static table has the name, too.
+            // The name refers to a removed entry, so use `:authority` from the static table, at index 1.
             (_, Kind::RemovedAuthority) => field.write(1, out),
             _ => field.write(self.index_for_h2(field.index), out),
         }
@@ -137,7 +142,7 @@ mod tests {
         let mut table = Table::default();
         assert_eq!(repaired(&mut table, b"\x44\x02/p\x41\x00\x40\x01x\x01y"), b"\x44\x02/p\x40\x01x\x01y");
         assert_eq!(repaired(&mut table, b"\xbf\xc0\xbe"), b"\xbf\xbe");
-        // Literals with the names of the removed entry, and of the one before it.
+        // Literals whose names refer to the removed entry and to the next older entry.
         assert_eq!(repaired(&mut table, b"\x0f\x30\x01h\x0f\x31\x02/q"), b"\x01\x01h\x0f\x30\x02/q");
     }
 }

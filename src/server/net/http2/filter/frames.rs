@@ -1,11 +1,12 @@
-//! HTTP/2's frames (RFC 9113, section 4).
+//! Parses and writes HTTP/2 frame headers (RFC 9113, section 4), so that the filter can find frames in the raw bytes of
+//! a connection.
 
-/// How a client begins every HTTP/2 connection. Its frames follow.
+/// The connection preface, which an HTTP/2 client sends before its first frame.
 pub(in crate::server::net) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 pub(in crate::server::net) const HEADER_BYTES: usize = 9;
 
-/// The longest payload that a server accepts unless it announces another limit, which ours does not.
+/// The maximum size of a frame's payload. It is HTTP/2's default, which this server never raises.
 pub(in crate::server::net) const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 
 pub(in crate::server::net) const DATA: u8 = 0;
@@ -20,23 +21,23 @@ pub(in crate::server::net) const END_HEADERS: u8 = 0x4;
 pub(in crate::server::net) const PADDED: u8 = 0x8;
 pub(in crate::server::net) const PRIORITY: u8 = 0x20;
 
-/// The client has broken HTTP/2's rules, or one of our limits.
+/// The client has violated the HTTP/2 protocol or exceeded a limit of the frame filter.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::server::net) struct ProtocolError;
 
-/// The header of a frame.
+/// The parsed header of an HTTP/2 frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server::net) struct Frame {
     pub kind: u8,
     pub flags: u8,
     pub stream: u32,
-    /// Of the payload.
+    /// The length of the frame's payload, in bytes.
     pub length: usize,
 }
 
 impl Frame {
     pub fn parse([a, b, c, kind, flags, stream @ ..]: [u8; HEADER_BYTES]) -> Self {
-        // The stream's first bit has no meaning.
+        // The top bit of the stream id is reserved.
         let stream = u32::from_be_bytes(stream) & (u32::MAX >> 1);
         Self { kind, flags, stream, length: u32::from_be_bytes([0, a, b, c]) as usize }
     }
@@ -51,7 +52,7 @@ impl Frame {
         self.flags & flag != 0
     }
 
-    /// The payload of a DATA, HEADERS or CONTINUATION frame without padding and priority.
+    /// Returns the payload of a DATA, HEADERS or CONTINUATION frame without its padding and priority fields.
     pub fn content(self, mut payload: &[u8]) -> Result<&[u8], ProtocolError> {
         if self.kind != CONTINUATION && self.has(PADDED) {
             let (padding, rest) = payload.split_first().ok_or(ProtocolError)?;
@@ -63,24 +64,26 @@ impl Frame {
         Ok(payload)
     }
 
-    /// Whether a stream is over when the server has sent this frame.
+    /// Returns whether the server ends a stream by sending this frame.
     pub fn ends_response(self) -> bool {
         self.kind == RST_STREAM || matches!(self.kind, DATA | HEADERS) && self.has(END_STREAM)
     }
 }
 
-/// Finds the frames in bytes that come in pieces. These may end anywhere, also within a frame's header.
+/// An incremental scanner for HTTP/2 frame headers in a byte stream. The bytes may be split anywhere, even within a
+/// header.
 #[derive(Debug, Default)]
 pub(in crate::server::net) struct Frames {
-    /// The next frame's header, of which `seen` bytes have arrived.
+    /// A buffer for the next frame's header, of which the first `seen` bytes have arrived.
     header: [u8; HEADER_BYTES],
     seen: usize,
-    /// How many bytes come before that header.
+    /// The number of payload bytes of the current frame that remain to be skipped before the next header.
     left: usize,
 }
 
 impl Frames {
-    /// Returns the next frame whose header ends in `piece`, and moves `piece` behind that header.
+    /// Returns the next frame header that is completed within `piece`, and advances `piece` past it. Returns `None`
+    /// once `piece` is used up.
     pub fn next(&mut self, piece: &mut &[u8]) -> Option<Frame> {
         let skipped = self.left.min(piece.len());
         self.left -= skipped;
@@ -102,12 +105,12 @@ impl Frames {
 pub(in crate::server::net) mod tests {
     use super::*;
 
-    /// The bytes of a frame.
+    /// Encodes an HTTP/2 frame, with its header and payload.
     pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
         [&Frame { kind, flags, stream, length: payload.len() }.header()[..], payload].concat()
     }
 
-    /// The bytes of a client that sends these frames.
+    /// Returns the bytes that a client sends: the connection preface, then `frames`.
     pub fn client(frames: &[Vec<u8>]) -> Vec<u8> {
         [PREFACE, &frames.concat()].concat()
     }

@@ -1,4 +1,5 @@
-//! Collects a client's header block from its frames, and repairs its fields as they arrive.
+//! Reassembles a client's header block from HEADERS and CONTINUATION frames for the inbound filter. Each field passes
+//! through `authority` as it arrives, which removes invalid `:authority` values.
 
 use super::{
     authority::Table,
@@ -8,36 +9,37 @@ use super::{
 };
 use crate::{server::limits::Limit, wire::grpc::HEADERS_BYTES_MAX};
 
-/// The most bytes that are kept of a block. h2 refuses headers long before that.
+/// The maximum number of bytes buffered for one header block. h2 rejects headers at a much smaller size.
 const BLOCK_BYTES_MAX: usize = 128 * 1024;
 
-/// What HTTP/2 adds for each field to the size of a header list.
+/// The overhead that HTTP/2 counts for each field when it computes the size of a header list.
 const FIELD_OVERHEAD_BYTES: usize = 32;
 
-/// How much memory is kept for the next block.
+/// The maximum buffer capacity that is retained from one header block to the next.
 const SPARE_BYTES_MAX: usize = 1024;
 
-/// The header blocks of a connection, one after the other.
+/// Reassembles and repairs the header blocks of one connection, one block at a time.
 #[derive(Debug, Default)]
 pub(super) struct HeaderBlock {
     table: Table,
-    /// The HEADERS frame, until the block's last frame has arrived.
+    /// The HEADERS frame that began the current header block. `None` once the block's last frame has arrived.
     open: Option<Frame>,
-    /// The complete fields, repaired.
+    /// The HPACK encoding of the block's complete fields so far, with invalid `:authority` fields removed.
     fields: Vec<u8>,
-    /// The beginning of a field that goes on in the next frame.
+    /// The first bytes of a header field that continues in the next frame.
     partial: Vec<u8>,
-    /// How many bytes of a removed field have yet to arrive.
+    /// The number of bytes of a removed field that have yet to arrive and will be skipped.
     removed: usize,
 }
 
 impl HeaderBlock {
-    /// Whether the next frame has to be a CONTINUATION.
+    /// Returns whether a header block is incomplete, so that the next frame must be a CONTINUATION.
     pub fn is_open(&self) -> bool {
         self.open.is_some()
     }
 
-    /// Takes a HEADERS or CONTINUATION frame. Returns the HEADERS frame if the block is complete.
+    /// Adds a HEADERS or CONTINUATION frame to the header block. Returns the block's HEADERS frame once the block is
+    /// complete, and `None` before that.
     pub fn add(&mut self, frame: Frame, payload: &[u8]) -> Result<Option<Frame>, ProtocolError> {
         let first = match (frame.kind, self.open.take()) {
             (HEADERS, None) => {
@@ -69,8 +71,8 @@ impl HeaderBlock {
         Ok(last.then_some(first))
     }
 
-    /// Whether h2 will refuse the complete block for its size, which it reports to the client alone. Names and values from HPACK's
-    /// tables are not counted.
+    /// Returns whether h2 will reject the completed header block as too large, which h2 reports only to the client.
+    /// Names and values taken from HPACK's tables are not counted.
     fn is_too_large(&self) -> bool {
         let (mut rest, mut bytes) = (&self.fields[..], 0);
         // Usual blocks are far smaller, and are not parsed again.
@@ -87,7 +89,8 @@ impl HeaderBlock {
         bytes > HEADERS_BYTES_MAX
     }
 
-    /// Returns how many of the bytes are done with.
+    /// Repairs the header fields at the start of `bytes` and appends them to `fields`. Returns the number of bytes
+    /// consumed; the rest begin an incomplete field.
     fn take_fields(&mut self, bytes: &[u8]) -> usize {
         let mut at = self.removed;
         while let Some(field) = bytes.get(at..).and_then(Field::parse)
@@ -99,12 +102,13 @@ impl HeaderBlock {
         at.min(bytes.len())
     }
 
-    /// The complete block.
+    /// Returns the HPACK encoding of the repaired header block, once the block is complete.
     pub fn fields(&self) -> &[u8] {
         &self.fields
     }
 
-    /// Writes the complete block in as few frames as possible, in place of those that began with `first`.
+    /// Writes the repaired header block to `out` in as few frames as possible. They replace the client's frames, of
+    /// which `first` was the HEADERS frame.
     pub fn write(&self, first: Frame, out: &mut Output<'_>) {
         let (mut kind, mut flags, mut rest) = (HEADERS, first.flags & END_STREAM, &self.fields[..]);
         while rest.len() > PAYLOAD_BYTES_MAX {

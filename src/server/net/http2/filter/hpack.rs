@@ -1,10 +1,11 @@
-//! The syntax of HPACK's header fields (RFC 7541). Nothing here decodes a whole block: h2 does that.
+//! Parses just enough of HPACK (RFC 7541) for the filter to find, check and re-index single header fields. Decoding
+//! whole header blocks is left to h2.
 
-/// The index of the dynamic table's newest entry.
+/// The HPACK index of the newest entry in the dynamic table. Lower indexes refer to the static table.
 pub(super) const FIRST_DYNAMIC: usize = 62;
 
-/// The Huffman codes of the characters that host names, addresses and our paths have (appendix B): a length in bits,
-/// the first code of that length, and the characters whose codes follow each other from there.
+/// The HPACK Huffman codes (RFC 7541, appendix B) of the characters that occur in host names, addresses and gRPC paths.
+/// Each row has a code length in bits, a first code, and the characters that have consecutive codes from there.
 const CODES: [(u32, u32, &[u8]); 5] = [
     (5, 0, b"012aceiost"),
     (6, 20, b" %-./3456789=A_bdfghlmnpru"),
@@ -13,16 +14,16 @@ const CODES: [(u32, u32, &[u8]); 5] = [
     (13, 0x1ffb, b"[]"),
 ];
 
-/// The representations of section 6.
+/// The representation of an HPACK header field (RFC 7541, section 6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
-    /// An entry of the tables.
+    /// A reference to an entry in HPACK's static or dynamic table.
     Indexed,
-    /// A literal that becomes an entry of the dynamic table.
+    /// A literal field that is added to the dynamic table.
     Indexing,
-    /// A literal that does not.
+    /// A literal field that is not added to the dynamic table.
     Literal,
-    /// A new size for the dynamic table.
+    /// An update of the dynamic table's maximum size.
     Resize,
 }
 
@@ -36,7 +37,7 @@ impl Form {
         }
     }
 
-    /// The bits of the first byte that belong to the index.
+    /// Returns the mask of the bits in a field's first byte that hold the start of its index.
     fn mask(self) -> u8 {
         match self {
             Self::Indexed => 0x7f,
@@ -47,16 +48,16 @@ impl Form {
     }
 }
 
-/// A name or a value.
+/// An HPACK string literal: the name or value of a header field, possibly Huffman-coded.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Text<'a> {
     coded: bool,
-    /// As many of its bytes as have arrived.
+    /// The encoded bytes of the string, as far as they have arrived.
     bytes: &'a [u8],
 }
 
 impl<'a> Text<'a> {
-    /// Reads the text at `at`, and moves `at` to its end, which may be beyond `block`.
+    /// Parses the string literal at offset `at`, and advances `at` to its end, which may lie beyond `block`.
     fn parse(block: &'a [u8], at: &mut usize) -> Option<Self> {
         let coded = block.get(*at)? & 0x80 != 0;
         let length = integer(block, at, 0x7f)?;
@@ -65,12 +66,13 @@ impl<'a> Text<'a> {
         Some(Self { coded, bytes: &rest[..length.min(rest.len())] })
     }
 
-    /// Whether it is Huffman-coded, and its bytes.
+    /// Returns whether the string is Huffman-coded, and its bytes as the client sent them.
     pub fn as_sent(self) -> (bool, &'a [u8]) {
         (self.coded, self.bytes)
     }
 
-    /// None if it is Huffman-coded and has other characters than those in [`CODES`].
+    /// Returns the decoded string, or `None` if it is Huffman-coded and has bad padding or a character that is not in
+    /// [`CODES`].
     pub fn decoded(self) -> Option<Vec<u8>> {
         if !self.coded {
             return Some(self.bytes.to_vec());
@@ -84,12 +86,13 @@ impl<'a> Text<'a> {
                 (code, length) = (0, 0);
             }
         }
-        // Less than a byte of ones fills the last one.
+        // The last byte must be padded with fewer than 8 bits, all ones.
         (length < 8 && code == (1 << length) - 1).then_some(text)
     }
 }
 
-/// A text in both of its spellings, so that it is recognized without decoding.
+/// A fixed string in both its plain and its Huffman-coded form, so that it can be recognized in a header block without
+/// decoding.
 #[derive(Debug)]
 pub(super) struct Known {
     plain: &'static str,
@@ -117,22 +120,24 @@ impl Known {
     }
 }
 
-/// A field, of which the end of the value may be missing.
+/// One HPACK header field, parsed from a header block. The end of its value may not have arrived yet.
 #[derive(Debug)]
 pub(super) struct Field<'a> {
     pub form: Form,
-    /// Of the entry, or of a literal's name; 0 if it has `name`.
+    /// The HPACK table index of the field, or of its name if the field is a literal. It is 0 if the name is spelled out
+    /// in `name`.
     pub index: usize,
     pub name: Option<Text<'a>>,
     pub value: Option<Text<'a>>,
-    /// How many bytes it has in all.
+    /// The total encoded length of the field in bytes, including any that have not arrived yet.
     pub length: usize,
     block: &'a [u8],
     index_end: usize,
 }
 
 impl<'a> Field<'a> {
-    /// Reads the field with which `block` begins. None if the length of its value has not arrived, or is invalid.
+    /// Parses the header field at the start of `block`. Returns `None` if the bytes up to the length of its value have
+    /// not all arrived, or are invalid.
     pub fn parse(block: &'a [u8]) -> Option<Self> {
         let (form, mut at) = (Form::of(*block.first()?), 0);
         let index = integer(block, &mut at, form.mask())?;
@@ -146,7 +151,7 @@ impl<'a> Field<'a> {
         self.length <= self.block.len()
     }
 
-    /// Writes a complete field with `index` in place of its own.
+    /// Appends the encoded field to `out`, with its table index replaced by `index`. The field must be complete.
     pub fn write(&self, index: usize, out: &mut Vec<u8>) {
         if index == self.index {
             return out.extend_from_slice(&self.block[..self.length]);
@@ -157,7 +162,8 @@ impl<'a> Field<'a> {
     }
 }
 
-/// Reads an integer that begins in the bits of `mask` (section 5.1). Like h2, it reads at most five bytes.
+/// Reads an HPACK integer (RFC 7541, section 5.1) at offset `at`, and advances `at`. `mask` selects the prefix bits of
+/// the first byte. Like h2, it reads at most five bytes.
 fn integer(block: &[u8], at: &mut usize, mask: u8) -> Option<usize> {
     let mut next = || block.get(*at).copied().inspect(|_| *at += 1);
     let mut value = usize::from(next()? & mask);
@@ -174,7 +180,8 @@ fn integer(block: &[u8], at: &mut usize, mask: u8) -> Option<usize> {
     None
 }
 
-/// Writes an integer into the bits of `mask`, after the bits of `first`.
+/// Appends `value` as an HPACK integer. `mask` selects the prefix bits of the first byte, and `first` supplies that
+/// byte's other bits.
 pub(super) fn put_integer(first: u8, mask: u8, value: usize, out: &mut Vec<u8>) {
     let Some(mut rest) = value.checked_sub(usize::from(mask)) else { return out.push(first | value as u8) };
     out.push(first | mask);
@@ -195,7 +202,7 @@ mod tests {
 
     #[test]
     fn codes_are_those_of_hpack() {
-        // From appendix C.4.1, and what Go sends for an endpoint.
+        // The first example is from RFC 7541, appendix C.4.1; the second is what Go sends for an endpoint.
         let examples: [(&str, &[u8]); 2] = [
             ("www.example.com", b"\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff"),
             ("http://127.0.0.1:31630", b"\x9d\x29\xae\xe3\x0c\x04\x4e\xae\x05\xc0\xb8\x6e\x32\x17\x19\x07"),

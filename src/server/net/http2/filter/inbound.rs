@@ -1,4 +1,5 @@
-//! Changes the frames of a client where h2 could not take them as they are.
+//! Rewrites the frames from a client that h2 would reject, and passes all others through. It works on plain byte
+//! slices; `repaired` feeds it from the socket.
 //!
 //! ```text
 //!   HEADERS, CONTINUATION   ──▶  header_block, authority  ──▶  output  ──▶  h2
@@ -15,30 +16,31 @@ use super::{
     pings::Pings,
 };
 
-/// h2 answers this frame with a GOAWAY for a `PROTOCOL_ERROR`, since it continues nothing.
+/// The frame that the filter injects to make h2 close the connection. It is a CONTINUATION without a header block,
+/// which h2 answers with a GOAWAY for `PROTOCOL_ERROR`.
 const INVALID: Frame = Frame { kind: CONTINUATION, flags: 0, stream: 0, length: 0 };
 
-/// A position in the bytes that a client sends.
+/// The state of the filter for the bytes that one client sends.
 #[derive(Default)]
 pub(super) struct Inbound {
-    /// None if nobody limits the client's pings.
+    /// The tracker that enforces the minimum interval between the client's pings. `None` if pings are not limited.
     pub pings: Option<Pings>,
     mode: Mode,
-    /// The beginning of a frame that can't be passed on yet.
+    /// The first bytes of an incomplete frame, buffered until enough has arrived to filter it.
     held: Vec<u8>,
-    /// How many more bytes belong to a frame that is being passed on.
+    /// The number of bytes still to come of a frame that is being passed through unchanged.
     passing: usize,
     block: HeaderBlock,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
-    /// This is the rest of the preface.
+    /// The connection preface is still arriving. The slice holds the bytes that are expected next.
     Preface(&'static [u8]),
     Frames,
-    /// It is not HTTP/2, so all bytes pass.
+    /// The client does not speak HTTP/2, so all bytes pass through unchanged.
     Other,
-    /// h2 was given [`INVALID`], and gets nothing more.
+    /// The filter found a protocol error and sent [`INVALID`] to h2. All further input is discarded.
     Failed,
 }
 
@@ -53,12 +55,13 @@ impl Inbound {
         matches!(self.mode, Mode::Frames | Mode::Failed)
     }
 
-    /// Whether too few bytes have come to tell.
+    /// Returns whether too few bytes have arrived to tell if the client speaks HTTP/2.
     pub fn may_be_http2(&self) -> bool {
         matches!(self.mode, Mode::Preface(_))
     }
 
-    /// Takes the next bytes. h2 gets as many of them as this returns, and then `rest`, which has to be empty.
+    /// Filters the next bytes from the client. The output for h2 is the first `n` bytes of `piece`, where `n` is the
+    /// return value, followed by the bytes written to `rest`. `rest` must be empty on entry.
     pub fn pass(&mut self, piece: &[u8], rest: &mut Vec<u8>) -> usize {
         if self.held.is_empty() {
             let mut out = Output::new(piece, rest);
@@ -76,7 +79,7 @@ impl Inbound {
         0
     }
 
-    /// Returns how many bytes of the input are done with.
+    /// Filters `input` into `out`. Returns the number of bytes consumed; the rest begin an incomplete frame.
     fn take(&mut self, input: &[u8], out: &mut Output<'_>) -> usize {
         if let Mode::Preface(preface) = self.mode {
             let (arrived, rest) = preface.split_at(preface.len().min(input.len()));
@@ -118,7 +121,7 @@ impl Inbound {
                     Some(payload) => self.take_headers(frame, payload, place.clone(), out)?,
                 }
             } else if matches!(frame, Frame { kind: DATA, flags: 0, length: 0, stream: 1.. }) {
-                // It means nothing, and h2 closes a connection at the 101st in its life.
+                // Drop an empty DATA frame: it has no effect, and h2 closes a connection on the 101st.
             } else if place.end > input.len() {
                 self.passing = place.end - input.len();
                 out.keep(at..input.len());
@@ -150,7 +153,8 @@ impl Inbound {
     }
 }
 
-/// Repairs a connection's bytes, as they come in pieces of `piece` bytes: for `fuzz/`. Returns how many are left.
+/// Runs the frame filter over `bytes` in place, in chunks of `piece` bytes, and returns the length of the output. It is
+/// the entry point for the fuzz target in `fuzz/`.
 #[doc(hidden)]
 pub fn repair_authority(bytes: &mut [u8], piece: usize) -> usize {
     let (mut inbound, mut repaired) = (Inbound::default(), Vec::<u8>::new());
@@ -180,7 +184,8 @@ mod tests {
         bytes
     }
 
-    /// Checks what h2 gets of a client's frames, wherever they are cut.
+    /// Asserts that the filter turns the frames `sent` into `expected`, for every size of the chunks in which they
+    /// arrive.
     fn check(sent: &[Vec<u8>], expected: &[Vec<u8>]) {
         let sent = client(sent);
         for piece in 1..=sent.len() {

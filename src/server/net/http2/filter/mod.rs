@@ -1,6 +1,8 @@
-//! The filter between a client and h2: it changes the frames that h2 would refuse and grpc-go serves, and counts pings.
+//! The filter between a client's socket and h2. It rewrites frames that h2 would reject but grpc-go serves, and counts
+//! pings.
 //!
-//! `repaired` is the connection, and `inbound` has the rules. The other files parse frames and header blocks.
+//! `repaired` wraps the connection, and `inbound` has the rewriting rules. The other files parse frames and header
+//! blocks.
 
 mod authority;
 pub(in crate::server::net) mod frames;

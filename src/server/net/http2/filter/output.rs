@@ -1,11 +1,11 @@
-//! What h2 gets of the bytes of one read. They stay where they are up to the first change, so most reads are not
-//! copied.
+//! Collects the frame filter's output for one read from a client. Bytes stay in the read buffer up to the first change,
+//! so most reads are not copied.
 
 use std::ops::Range;
 
 use super::frames::Frame;
 
-/// The output is the first `in_place` bytes of the input, and then `rest`.
+/// The filtered bytes of one read, to be passed to h2: the first `in_place` bytes of `input`, followed by `rest`.
 pub(super) struct Output<'a> {
     input: &'a [u8],
     in_place: usize,
@@ -13,17 +13,17 @@ pub(super) struct Output<'a> {
 }
 
 impl<'a> Output<'a> {
-    /// `rest` is empty.
+    /// Creates an empty output for `input`. `rest` must be empty; it receives all output from the first change on.
     pub fn new(input: &'a [u8], rest: &'a mut Vec<u8>) -> Self {
         Self { input, in_place: 0, rest }
     }
 
-    /// How many bytes of the input come before `rest`.
+    /// Returns the length of the prefix of the input that goes to h2 unchanged, ahead of the bytes in `rest`.
     pub fn in_place(&self) -> usize {
         self.in_place
     }
 
-    /// Passes on a part of the input.
+    /// Appends the range `part` of the input to the output, without copying it if nothing has changed so far.
     pub fn keep(&mut self, part: Range<usize>) {
         if self.rest.is_empty() && part.start == self.in_place {
             self.in_place = part.end;
@@ -32,7 +32,7 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// Adds a frame that is not in the input.
+    /// Appends a frame that the filter has generated or rewritten to the output.
     pub fn add(&mut self, frame: Frame, payload: &[u8]) {
         self.rest.extend_from_slice(&frame.header());
         self.rest.extend_from_slice(payload);

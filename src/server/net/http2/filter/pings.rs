@@ -1,9 +1,10 @@
-//! Closes the connection of a client that pings too often (`--grpc-keepalive-min-time`), by the rules of grpc-go's
-//! server. h2 answers pings but does not count them, so this counts them in the bytes that pass.
+//! Detects a client that pings too often (`--grpc-keepalive-min-time`), by the rules of grpc-go's server, so that its
+//! connection can be closed. h2 answers pings but does not count them, so the filter counts them in the frames that
+//! pass through.
 //!
 //! ```text
-//!   in:   HEADERS opens a stream          PING counts, if it comes too soon
-//!   out:  END_STREAM, RST_STREAM end it   HEADERS, DATA forgive what was counted
+//!   in:   HEADERS opens a stream          PING is a strike, if it comes too soon
+//!   out:  END_STREAM, RST_STREAM end it   HEADERS, DATA reset the strikes
 //! ```
 
 use std::{collections::BTreeSet, time::Duration};
@@ -12,20 +13,21 @@ use tokio::time::Instant;
 
 use super::frames::{ACK, DATA, Frame, HEADERS, PING, RST_STREAM};
 
-/// How many pings may come too soon.
+/// The number of too-early pings that are tolerated before the client's connection is closed.
 const STRIKES_MAX: u32 = 2;
 
-/// The shortest time between two pings while no request is open.
+/// The minimum interval between a client's pings while it has no open stream.
 const IDLE_TIME_MIN: Duration = Duration::from_secs(2 * 3600);
 
-/// A GOAWAY frame with ENHANCE_YOUR_CALM and Go's text. It names no stream as the last one.
+/// The encoded GOAWAY frame for a client that pings too often: `ENHANCE_YOUR_CALM` with grpc-go's text
+/// `too_many_pings`. Its last stream id is the maximum, so it names no particular stream.
 pub(in crate::server::net) const CALM_DOWN: &[u8] =
     b"\0\0\x16\x07\0\0\0\0\0\x7f\xff\xff\xff\0\0\0\x0btoo_many_pings";
 
-/// Counts a client's pings.
+/// Counts the HTTP/2 pings that a client sends sooner than the keepalive policy allows.
 pub(in crate::server::net) struct Pings {
     time_min: Duration,
-    /// The streams that are open.
+    /// The ids of the client's open HTTP/2 streams.
     open: BTreeSet<u32>,
     last: Option<Instant>,
     /// Whether the client was sent headers or data since its last ping.
@@ -34,7 +36,7 @@ pub(in crate::server::net) struct Pings {
 }
 
 impl Pings {
-    /// Pings must be at least `time_min` apart while a request is open.
+    /// Creates a counter that requires pings to be at least `time_min` apart while a stream is open.
     pub fn new(time_min: Duration) -> Self {
         Self { time_min, open: BTreeSet::new(), last: None, data_sent: false, strikes: 0 }
     }
@@ -44,7 +46,7 @@ impl Pings {
         self.strikes > STRIKES_MAX
     }
 
-    /// Looks at a frame that came from the client.
+    /// Records a frame received from the client: tracks the open streams, and counts a ping that comes too soon.
     pub fn read(&mut self, frame: Frame) {
         match frame.kind {
             HEADERS => _ = self.open.insert(frame.stream),
@@ -61,7 +63,8 @@ impl Pings {
         }
     }
 
-    /// Looks at a frame that goes to the client.
+    /// Records a frame sent to the client: tracks the end of streams, and notes headers and data, which reset the count
+    /// of early pings.
     pub fn written(&mut self, frame: Frame) {
         self.data_sent |= matches!(frame.kind, DATA | HEADERS);
         if frame.ends_response() {

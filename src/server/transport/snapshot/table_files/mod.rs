@@ -1,14 +1,15 @@
-//! Sends and receives a snapshot as the backend's own files, between members whose header says that they can.
+//! Sends and receives a snapshot as the backend's own RocksDB files, between Kontiki members that announce support for
+//! it in their headers.
 //!
 //! ```text
-//!   POST /kontiki/snapshot/offer               names and sizes, as JSON  ──►  checksums of the files that it has
-//!   POST /kontiki/snapshot/piece/NAME/OFFSET   bytes of a file           ──►  204 when they are written
-//!   POST /kontiki/snapshot/finish              the message, all checksums ─►  204 when the body is durable
+//!   POST /kontiki/snapshot/offer               names and sizes, as JSON  ──►  checksums of files that the receiver has
+//!   POST /kontiki/snapshot/piece/NAME/OFFSET   a chunk of a file         ──►  204 when it is written
+//!   POST /kontiki/snapshot/finish              the message, all checksums ─►  204 when the snapshot is durable
 //! ```
 //!
-//! One piece is under way at a time. So little queues up on a slow link, and the sender learns how long the link and
-//! both disks take (`pace`). `storage::snapshot_inbox` stores the files. If the receiver answers 404 or 422, it can't use
-//! them, and the next snapshot goes to it as rows.
+//! Only one chunk is in flight at a time. So little data queues up on a slow link, and the sender learns how fast the
+//! link and both disks are (`pace`). `storage::snapshot_inbox` stores the files. If the receiver responds with 404 or
+//! 422, it can't use them, and the next snapshot is sent to it as backend rows.
 
 mod pace;
 mod receive;
@@ -39,29 +40,31 @@ use crate::{
     types::{Index, NodeId},
 };
 
-/// How the paths of these requests begin.
+/// The common prefix of the URL paths for transferring a snapshot as table files.
 const PATH: &str = "/kontiki/snapshot/";
 
-/// The largest body of a request or a response.
+/// The maximum size in bytes of a request or response body in a transfer of table files.
 const BODY_BYTES_MAX: usize = 8 << 20;
 
-/// Checks that a directory holds a database that has applied an entry. The error says what is wrong.
+/// A function that verifies received table files: the directory must hold a readable database that has applied the
+/// given log entry. The error describes what is wrong.
 type Check<D> = fn(&D, &Path, LogId) -> Result<(), String>;
 
-/// What a member keeps for these transfers.
+/// A member's state for sending and receiving snapshots as RocksDB table files.
 pub(crate) struct TableFiles<D: Disk> {
-    /// The backend's directory.
+    /// The directory of this member's backend.
     home: PathBuf,
     check: Check<D>,
     receiver: Mutex<receive::Receiver<D>>,
     requests: Arc<Semaphore>,
-    /// The peers that could not use the last files.
+    /// The peers that rejected the last snapshot sent as table files. Their next snapshot is sent as backend rows.
     refusing: Mutex<BTreeSet<NodeId>>,
-    /// How many batches of messages were sent.
+    /// The number of batches of Raft messages that this member has sent, as an input to the load estimate.
     batches: AtomicU64,
-    /// That and the applied index, as a sum, a second ago.
+    /// The sum of `batches` and the applied index when the load was last measured, about a second ago.
     progress: AtomicU64,
-    /// By how much the sum grew in the last second: a measure of how busy clients keep this member.
+    /// An estimate of how busy clients keep this member: the number of entries applied plus message batches sent in the
+    /// last second. Snapshot transfers pause more as it rises.
     load: AtomicU64,
 }
 
@@ -73,7 +76,8 @@ impl<D: Disk> TableFiles<D> {
 
 #[doc(hidden)]
 impl<E: Environment> Transport<E> {
-    /// Sends and accepts snapshots as the files of the backend in `home`.
+    /// Enables sending and receiving snapshots as the table files of the backend in the directory `home`. `link`
+    /// creates a hard link, and `check` verifies a received directory.
     pub fn use_table_files(&self, home: PathBuf, link: Link<E::Disk>, check: Check<E::Disk>) {
         let files = TableFiles {
             receiver: Mutex::new(receive::Receiver::new(
@@ -91,7 +95,8 @@ impl<E: Environment> Transport<E> {
         self.table_files.get_or_init(|| Arc::new(files));
     }
 
-    /// The form of the next snapshot for a peer.
+    /// Returns the format in which to prepare the next snapshot for `peer`. It falls back from table files to backend
+    /// rows if this member has none, or if the peer rejected the last ones.
     pub fn snapshot_form(&self, peer: NodeId) -> SnapshotForm {
         let takes_files =
             || self.table_files.get().is_some_and(|files| !lock(&files.refusing).contains(&peer));
@@ -99,8 +104,8 @@ impl<E: Environment> Transport<E> {
         if form == SnapshotForm::TableFiles && !takes_files() { SnapshotForm::Rows } else { form }
     }
 
-    /// Measures the load, and removes the files of a transfer that nobody has resumed. Call it once a second, on a thread
-    /// that may block.
+    /// Updates the load estimate that paces snapshot transfers, given this member's `applied` index, and removes the
+    /// files of an abandoned incoming transfer. Call it once a second, on a thread that may block.
     pub fn tend_transfers(&self, applied: Index) {
         let Some(files) = self.table_files.get() else { return };
         let progress = files.batches.load(Relaxed).wrapping_add(applied.0);
@@ -112,7 +117,8 @@ impl<E: Environment> Transport<E> {
         }
     }
 
-    /// None if the body of this snapshot message is no directory of table files.
+    /// Sends the snapshot of `message` as table files, and returns the outcome. Returns `None` if no table files were
+    /// prepared for it, so that the caller must send it as a single file.
     pub(super) async fn send_table_files(&self, message: &Message) -> Option<io::Result<()>> {
         let (files, Body::Snapshot(snapshot)) = (self.table_files.get()?, &message.body) else { return None };
         let (disk, dir) =
@@ -120,12 +126,12 @@ impl<E: Environment> Transport<E> {
         if let Ok(Some(dir)) = self.blocking(async move { Ok(disk.exists(&dir)?.then_some(dir)) }).await {
             return Some(send::send(self, files, message, dir).await);
         }
-        // The next snapshot for this peer may be files again.
+        // This snapshot is a single file, so the next one for this peer may try table files again.
         lock(&files.refusing).remove(&message.to);
         None
     }
 
-    /// Reads the body of a request or a response, in parts.
+    /// Reads a request or response body of at most `BODY_BYTES_MAX` bytes, and returns it as a list of buffers.
     async fn read_parts(&self, mut body: transport::Body) -> Result<Vec<Bytes>, String> {
         // Small parts are joined, so that a body of many takes no more memory than one of few.
         const SMALL: usize = 16 << 10;

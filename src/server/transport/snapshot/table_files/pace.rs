@@ -1,4 +1,5 @@
-//! How large the pieces of a transfer are, and how long the sender pauses between them.
+//! Paces the sender of a snapshot's table files, so that the transfer does not delay Raft messages or clients for long.
+//! It adapts the chunk size to the measured transfer times, and the pause between chunks to the member's load.
 
 use std::time::Duration;
 
@@ -7,27 +8,33 @@ use crate::knob::Knob;
 const PIECE_BYTES_MIN: Knob<usize> = Knob::new("pace.piece_bytes_min", 64 << 10, 256..=8_192);
 const PIECE_BYTES_MAX: usize = 4 << 20;
 
-/// About how long a piece may occupy the link and the disks. A heartbeat or an append may have to wait that long.
+/// The target for how long one snapshot chunk may occupy the link and the disks. A heartbeat or an append may be
+/// delayed by that long.
 const PIECE_TIME_MAX: Duration = Duration::from_millis(50);
 
-/// How much more is put down to jitter. A bandwidth that varies looks like jitter that grows with the pieces.
+/// The most extra time per chunk that is attributed to network jitter rather than to the chunk's size. It is capped
+/// because a varying bandwidth looks like jitter that grows with the chunks.
 const JITTER_MAX: Duration = Duration::from_millis(250);
 
-/// Up to this load, in entries and batches of messages a second, a member counts as idle. Heartbeats alone stay below.
+/// The load, in applied entries plus message batches per second, up to which a snapshot transfer does not pause.
+/// Heartbeats alone stay below it.
 const IDLE: u64 = 50;
-/// From this load on, a transfer pauses half of the time.
+/// The load, in applied entries plus message batches per second, from which a snapshot transfer pauses half of the
+/// time.
 const BUSY: u64 = 250;
 
-/// One stalled piece must not stall the transfer for as long again.
+/// The longest pause between two snapshot chunks, so that one stalled chunk does not cause an equally long pause.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct Pace {
     piece_bytes: usize,
-    /// The shortest time that a piece took. It stands for the round trip, during which the link is free.
+    /// The shortest time that a chunk has taken. It estimates the round-trip time, during which the link is free for
+    /// other traffic.
     fastest: Duration,
-    /// The mean difference in time between consecutive pieces of equal size. Smaller pieces would not avoid that delay.
+    /// The moving average of the difference in transfer time between consecutive chunks of equal size. Smaller chunks
+    /// would not avoid that delay.
     jitter: Duration,
-    /// The size and the time of the last piece.
+    /// The size in bytes and the transfer time of the previous chunk.
     last: (usize, Duration),
 }
 
@@ -45,7 +52,8 @@ impl Pace {
         self.piece_bytes
     }
 
-    /// Notes how long it took until a piece of `bytes` was confirmed.
+    /// Records that a chunk of `bytes` bytes was confirmed after the time `took`, and adjusts the size of the next
+    /// chunks.
     pub fn sent(&mut self, bytes: usize, took: Duration) {
         // Four deviations, as in TCP's retransmission timeout.
         let allowed = PIECE_TIME_MAX + (4 * self.jitter).min(JITTER_MAX);
@@ -57,7 +65,7 @@ impl Pace {
         self.fastest = self.fastest.min(took);
         let occupied = took - self.fastest;
         if occupied >= allowed / 2 && bytes <= PIECE_BYTES_MIN.get() {
-            // Its size is not the cause, so the round trip has become longer.
+            // The chunk already has the minimum size, so the round-trip time must have grown.
             self.fastest = took;
         } else if occupied > allowed {
             self.piece_bytes = (self.piece_bytes / 2).max(PIECE_BYTES_MIN.get());
@@ -67,7 +75,8 @@ impl Pace {
     }
 }
 
-/// How long to pause after work that `took` so long, under a `load`.
+/// Returns how long a snapshot transfer pauses after a step that lasted `took`. The pause grows with the member's
+/// `load`, from zero when idle to the step's own duration when busy, and is capped at `PAUSE_MAX`.
 pub(super) fn pause(took: Duration, load: u64) -> Duration {
     let share = (load.clamp(IDLE, BUSY) - IDLE) as u32;
     took.min(PAUSE_MAX) * share / (BUSY - IDLE) as u32
@@ -77,7 +86,9 @@ pub(super) fn pause(took: Duration, load: u64) -> Duration {
 mod tests {
     use super::*;
 
-    /// The sizes of the first 100 pieces. As in the sender, each is read before the one before it is confirmed.
+    /// Simulates a transfer and returns the sizes of its first 100 chunks. The closures give the bandwidth and
+    /// round-trip time for each chunk number. As in the real sender, each chunk is read before the previous one is
+    /// confirmed.
     fn sizes(bytes_per_second: impl Fn(u64) -> f64, round_trip_ms: impl Fn(u64) -> u64) -> Vec<usize> {
         let mut pace = Pace::new();
         let mut next = pace.piece_bytes();

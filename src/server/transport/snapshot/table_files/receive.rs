@@ -1,4 +1,6 @@
-//! The receiver's side of a transfer of table files. The newest offer counts, and ends the transfer before it.
+//! The receiving side of a snapshot transfer as table files. It handles the `offer`, `piece` and `finish` requests, and
+//! stores the files with `storage::snapshot_inbox`. Only one transfer runs at a time: a new offer aborts the previous
+//! one.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -17,32 +19,35 @@ use crate::{
     types::{Instant, NodeId},
 };
 
-/// After so long without a request, a transfer counts as failed.
+/// The time in milliseconds without a request after which an incoming snapshot transfer fails and its files are
+/// removed.
 const SILENCE_MAX_MS: Knob<u64> = Knob::new("receive.silence_max_ms", 10 * 60 * 1000, 3_000..=20_000);
 
-/// The arrived files, and the transfer that is under way.
+/// The receiving state for snapshots sent as table files: the files that have arrived, and the transfer in progress.
 pub(super) struct Receiver<D: Disk> {
     inbox: Inbox<D>,
     transfer: Option<Transfer>,
-    /// When the arrived files are removed; None if there are none.
+    /// When the received files will be removed unless another request arrives. `None` if there are no files to remove.
     expires: Option<Instant>,
 }
 
 struct Transfer {
     from: NodeId,
-    /// The sender, if it is known. Anybody can invent senders, and each label of a metric stays for ever.
+    /// The sender's id for the metrics, or `None` if it is not a known peer. Anyone can invent ids, and metric labels
+    /// are kept forever.
     known: Option<NodeId>,
     started: Duration,
 }
 
 enum Served {
-    /// With the body of the response.
+    /// An `offer` or `piece` request has succeeded. The value is the body of the response.
     Step(Vec<u8>),
     Finished(PeerEvent),
 }
 
 impl<E: Environment> Transport<E> {
-    /// Serves `POST /kontiki/snapshot/…`, and returns the body of the response.
+    /// Handles `POST /kontiki/snapshot/…`, one step of receiving a snapshot as table files, and returns the response
+    /// body.
     #[doc(hidden)]
     pub async fn receive_table_files(self: &Arc<Self>, head: &Parts, body: Body) -> Result<Vec<u8>, Refused> {
         self.admit(&head.headers)?;
@@ -61,7 +66,7 @@ impl<E: Environment> Transport<E> {
         let body = self.read_parts(body).await.map_err(bad)?;
         let (transport, step) =
             (Arc::clone(self), head.uri.path().strip_prefix(PATH).unwrap_or_default().to_owned());
-        // This runs to its end even if the sender hangs up, so a body that is complete is also reported.
+        // This runs to completion even if the sender disconnects, so a complete snapshot is always reported.
         let serve = async move {
             let _permit = permit;
             let served = lock(&files.receiver).serve(&transport, &files, from, &step, &body)?;
@@ -94,7 +99,8 @@ fn not_saved(error: io::Error) -> Refused {
 }
 
 impl<D: Disk> Receiver<D> {
-    /// An earlier process may have left files.
+    /// Creates a receiver with no transfer in progress. It schedules a cleanup of `inbox`, because an earlier process
+    /// may have left files there.
     pub fn new(inbox: Inbox<D>, now: Instant) -> Self {
         Self { inbox, transfer: None, expires: Some(now.after(SILENCE_MAX_MS.get())) }
     }
@@ -174,14 +180,16 @@ impl<D: Disk> Receiver<D> {
         Ok(PeerEvent::SnapshotReceived { from, term, snapshot, body })
     }
 
-    /// Ends the transfer that is under way, if any. Its files stay.
+    /// Marks the incoming transfer in progress, if any, as failed and logs `error`. Its files are kept, so that a later
+    /// transfer can reuse them.
     pub fn fail(&mut self, env: &impl Environment, error: &str) {
         let Some(Transfer { from, known, .. }) = self.transfer.take() else { return };
         env.observe(Observation::Receiving(known, Progress::Failed));
         tracing::warn!(%from, error, "failed to receive database snapshot");
     }
 
-    /// Removes the files of a transfer that nobody has resumed. Returns whether that was due.
+    /// Removes the files of an abandoned transfer once their expiry time has passed. Returns whether that time had
+    /// passed.
     pub fn expire(&mut self, now: Instant) -> bool {
         let is_due = self.expires.take_if(|expires| *expires <= now).is_some();
         if is_due && let Err(error) = self.inbox.clear() {

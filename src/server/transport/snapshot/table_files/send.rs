@@ -1,4 +1,6 @@
-//! The sender's side of a transfer of table files. It holds two pieces in memory: one is sent while the next is read.
+//! The sending side of a snapshot transfer as table files. It offers the files, skips those that the receiver already
+//! has, and sends the rest in chunks at the rate that `pace` sets. Two chunks are in memory at a time: one is sent
+//! while the next is read.
 
 use std::{
     io,
@@ -29,13 +31,15 @@ use crate::{
     wire::raftpb,
 };
 
-/// How long a request may take. The offer and the finish get a second more for each MiB: the receiver reads the files.
+/// The timeout for one request of a table file transfer. The `offer` and `finish` requests get one more second for each
+/// MiB of the snapshot, because the receiver reads the files to checksum them.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A file that is only compared is read in pieces of this size.
+/// The read size in bytes for checksumming a table file that the receiver may already have.
 const COMPARE_BYTES: usize = 1 << 20;
 
-/// Sends a snapshot whose body is the directory `dir`.
+/// Sends the snapshot of `message` to its recipient as the table files in the directory `dir`, and waits until the
+/// recipient has stored them.
 pub(super) async fn send<E: Environment>(
     transport: &Transport<E>,
     files: &TableFiles<E::Disk>,
@@ -60,7 +64,7 @@ struct Sender<'s, E: Environment> {
     url: String,
     connection: Option<E::Connection>,
     pace: Pace,
-    /// The piece that was sent last. Its memory is used again.
+    /// The buffer of the previous chunk, which is reused for the next read.
     spare: Bytes,
 }
 
@@ -74,7 +78,7 @@ impl<E: Environment> Sender<'_, E> {
         let there: Checksums = serde_json::from_slice(&there)?;
         let (mut checksums, mut reused) = (Checksums::new(), 0);
         for (name, size) in sizes.iter().filter(|(name, _)| there.contains_key(*name)) {
-            // This may take longer than an idle connection lives.
+            // Drop the connection: checksumming may take longer than an idle connection stays open.
             self.connection = None;
             let checksum = self.checksum(Reader::open(self.transport, dir.join(name), *size).await?).await?;
             if there.get(name) == Some(&checksum) {
@@ -106,7 +110,7 @@ impl<E: Environment> Sender<'_, E> {
         Ok(reader.hasher.digest128())
     }
 
-    /// Returns the file's checksum.
+    /// Sends the table file `name` to the peer in paced chunks, and returns the file's checksum.
     async fn send_file(&mut self, name: &str, reader: Reader<E>) -> io::Result<u128> {
         let (mut reader, mut piece) =
             reader.next(self.transport, self.pace.piece_bytes(), Bytes::new()).await?;
@@ -134,7 +138,8 @@ impl<E: Environment> Sender<'_, E> {
         }
     }
 
-    /// Returns the body of a successful response.
+    /// Posts `body` to `path` under `/kontiki/snapshot/` on the peer, and returns the body of a successful response.
+    /// After a 404 or 422, the peer's next snapshot is sent as backend rows.
     async fn post(&mut self, path: &str, body: Bytes, timeout: Duration) -> io::Result<Bytes> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
@@ -160,7 +165,7 @@ impl<E: Environment> Sender<'_, E> {
     }
 }
 
-/// Reads a file from its start, on threads that may block.
+/// Reads a table file sequentially and computes its checksum. The reads run on threads that may block.
 struct Reader<E: Environment> {
     file: <E::Disk as Disk>::File,
     size: u64,
@@ -175,7 +180,8 @@ impl<E: Environment> Reader<E> {
         Ok(Self { file, size, offset: 0, hasher: Box::new(Xxh3::new()) })
     }
 
-    /// Reads up to `bytes_max` bytes, into the memory of `spare` if nobody else has that. The piece is empty at the end.
+    /// Reads the file's next chunk, of at most `bytes_max` bytes, reusing the buffer `spare` if it is not shared.
+    /// Returns the reader and the chunk, which is empty at the end of the file.
     async fn next(
         mut self,
         transport: &Transport<E>,

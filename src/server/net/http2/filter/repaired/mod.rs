@@ -1,5 +1,5 @@
-//! The connection of a client, with its frames changed where h2 could not take them as they are (`inbound`).
-//! Connections that are not HTTP/2 pass as they are.
+//! Wraps a client's connection so that its reads pass through the frame filter (`inbound`), which rewrites the frames
+//! that h2 would reject. Connections that are not HTTP/2 pass through unchanged.
 
 use std::{
     io,
@@ -17,11 +17,12 @@ use super::{
     pings::Pings,
 };
 
-/// A connection whose frames are looked at as they pass.
+/// A client's connection whose incoming HTTP/2 frames are rewritten where h2 would reject them. It can also count the
+/// client's pings.
 pub(in crate::server::net) struct Repaired<T> {
     io: T,
     inbound: Inbound,
-    /// What h2 gets before the next read.
+    /// Filtered bytes that are returned to the reader before anything more is read from the socket.
     ready: Bytes,
     written: Frames,
 }
@@ -31,7 +32,7 @@ impl<T> Repaired<T> {
         Self { io, inbound: Inbound::default(), ready: Bytes::new(), written: Frames::default() }
     }
 
-    /// Counts the client's pings that are less than `time_min` apart.
+    /// Starts counting the client's pings that are less than `time_min` apart.
     pub fn count_pings(&mut self, time_min: Duration) {
         self.inbound.pings = Some(Pings::new(time_min));
     }
@@ -41,7 +42,7 @@ impl<T> Repaired<T> {
         self.inbound.pings.as_ref().is_some_and(Pings::too_many)
     }
 
-    /// Looks at bytes that have gone to the client.
+    /// Passes the frames in `bytes`, which were just sent to the client, to the ping counter.
     fn wrote(&mut self, mut bytes: &[u8]) {
         let Some(pings) = &mut self.inbound.pings else { return };
         while let Some(frame) = self.written.next(&mut bytes) {
@@ -51,7 +52,8 @@ impl<T> Repaired<T> {
 }
 
 impl<T: AsyncRead + Unpin> Repaired<T> {
-    /// Waits until the first bytes show whether the client speaks HTTP/2. The next read returns them again.
+    /// Reads until the first bytes show whether the client speaks HTTP/2. The bytes are not consumed: the next read
+    /// returns them.
     pub async fn is_http2(&mut self) -> io::Result<bool> {
         let (mut seen, mut piece) = (Vec::new(), [0; PREFACE.len()]);
         while self.inbound.may_be_http2()
@@ -63,7 +65,8 @@ impl<T: AsyncRead + Unpin> Repaired<T> {
         Ok(self.inbound.is_http2())
     }
 
-    /// After [`Self::is_http2`], waits until the client begins a request. No bytes are lost, also if this is cancelled.
+    /// Waits until the client starts its first HTTP/2 request. Call it after [`Self::is_http2`]. It is cancel safe, and
+    /// later reads return all bytes that it has read.
     pub async fn first_request(&mut self) -> io::Result<()> {
         let mut piece = vec![0; 1024];
         loop {
@@ -91,7 +94,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Repaired<T> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        // To return no bytes would mean the end of the connection.
+        // Loop until there is output, because returning no bytes would signal EOF.
         while self.ready.is_empty() && buffer.filled().len() == before {
             ready!(Pin::new(&mut self.io).poll_read(context, buffer))?;
             if buffer.filled().len() == before {

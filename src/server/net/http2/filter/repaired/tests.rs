@@ -1,4 +1,5 @@
-//! Generated clients, whose requests hyper has to understand.
+//! Tests the frame filter on whole connections. A property test generates clients with arbitrary `:authority` values
+//! and HPACK encodings, and checks that hyper serves all their requests. Another test checks the counting of pings.
 
 use std::{collections::VecDeque, convert::Infallible};
 
@@ -19,7 +20,7 @@ use crate::server::net::http2::filter::{
     hpack::{FIRST_DYNAMIC, Known, put_integer},
 };
 
-/// A text, and its Huffman code if it is sent so.
+/// A header name or value: its plain bytes, and its Huffman encoding if the test sends it encoded.
 type Text = (Vec<u8>, Option<Vec<u8>>);
 
 fn plain(text: impl Into<Vec<u8>>) -> Text {
@@ -36,7 +37,7 @@ fn authority() -> impl Strategy<Value = Text> {
     prop_oneof![
         known.clone().prop_map(plain),
         known.prop_map(coded),
-        // `a#`, whose code is long.
+        // `a#`: the Huffman code of `#` is too long to be in the filter's table.
         Just((b"a#".to_vec(), Some(b"\x1f\xfd\x7f".to_vec()))),
         vec(any::<u8>(), 0..40).prop_map(plain),
         (0..40_000_usize).prop_map(|length| plain(vec![b'x'; length])),
@@ -80,12 +81,12 @@ impl Encoder {
     }
 }
 
-/// How a request is sent.
+/// The generated choices for one test request: its header values, HPACK encoding and framing.
 #[derive(Clone, Debug)]
 struct Plan {
-    /// Which of the connection's authorities it has; none if there are fewer.
+    /// The index of the request's `:authority` in the connection's list. An index past the end means no `:authority`.
     authority: usize,
-    /// Which of a few paths and tokens it has.
+    /// Selects the request's path and token from a few alternatives.
     variant: usize,
     indexing: bool,
     table_size: Option<usize>,
@@ -144,7 +145,8 @@ impl Plan {
     }
 }
 
-/// The paths and tokens of the first `count` requests that hyper serves, if it reads at most `piece` bytes at once.
+/// Feeds `sent` through the filter to a hyper server, at most `piece` bytes per read. Returns the path and token of
+/// each of the first `count` requests that hyper serves.
 async fn served(sent: Vec<u8>, count: usize, piece: usize) -> Vec<(String, String)> {
     let (ours, theirs) = tokio::io::duplex(piece);
     let (seen, mut requests) = mpsc::unbounded_channel();
