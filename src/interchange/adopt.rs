@@ -1,4 +1,6 @@
-//! Converts a snapshot that a leader of etcd has sent. Its body is a copy of the leader's database.
+//! Converts a Raft snapshot sent by an etcd leader, whose body is a copy of that leader's bbolt database, into
+//! Kontiki's snapshot format. The maintenance worker uses it so that a Kontiki follower can catch up in a mixed
+//! cluster.
 
 use std::{iter, path::Path};
 
@@ -17,11 +19,11 @@ use crate::{
     v2,
 };
 
-/// Makes `body`, the body of a snapshot as Kontiki's members send it, from the database that came with `snapshot`. Each
-/// row is checked. If one is broken, no `body` is made.
+/// Converts the etcd `database` file that arrived with `snapshot` into a snapshot body in Kontiki's row format, written
+/// to `body`. Validates the revisions, leases, users and alarms, and creates no `body` if any is corrupt.
 ///
-/// The members come from `snapshot`, because etcd 3.5.1 does not keep its own table of them up to date. So does the v2
-/// store.
+/// The member list is read from `snapshot`, because etcd 3.5.1 does not keep its `members` bucket up to date. The v2
+/// store is also read from `snapshot`.
 pub fn adopt<D: Disk>(disk: &D, database: &Path, snapshot: &Snapshot, body: &Path) -> Result<(), Fault> {
     let name = database.display().to_string();
     let file = disk.open(database, OpenMode::Read).map_err(|e| Fault::io(format!("open {name}"), e))?;
@@ -37,7 +39,7 @@ pub fn adopt<D: Disk>(disk: &D, database: &Path, snapshot: &Snapshot, body: &Pat
     })?;
     let v2 = v2::Store::from_snapshot(&snapshot.data)
         .map_err(|why| Fault::corrupt(format!("failed to read the snapshot at index {of}: {why}")))?;
-    // The server reads these when it starts on the new tables.
+    // Validate the leases, users and alarms here, because the server loads them when it installs the snapshot.
     Book::load(&database)?;
     AuthStore::load(&database)?;
     Alarms::load(&database)?;
@@ -46,7 +48,8 @@ pub fn adopt<D: Disk>(disk: &D, database: &Path, snapshot: &Snapshot, body: &Pat
     snapshot_body::keep_body(disk, body, rows.map(|batch| checked(batch?, raised, &name)))
 }
 
-/// Returns the batch if all its revisions can be read.
+/// Returns `batch` unchanged if all its revision rows are valid, and a corruption error naming the file `name`
+/// otherwise. `raised` is the database's scheduled compaction revision.
 fn checked(batch: Batch, raised: Revision, name: &str) -> Result<Batch, Fault> {
     for write in &batch.writes {
         if let Write::Put(Table::Rev, row, value) = write {

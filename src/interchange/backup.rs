@@ -1,4 +1,5 @@
-//! A backup file: the database, followed by the SHA-256 of its bytes. A copy of `db` from a data directory has no hash.
+//! Checks and summarizes backup files, for `snapshot status` and `snapshot restore`. A backup is an etcd database
+//! followed by the SHA-256 of its bytes; a copy of `db` from a data directory has no such hash.
 
 use super::bbolt::Database;
 use crate::{
@@ -9,36 +10,36 @@ use crate::{
 };
 
 const HASH_BYTES: u64 = 32;
-/// A database consists of whole pages, and a page is a multiple of this size. The bytes after the last multiple are the
-/// hash.
+/// The unit, in bytes, of which the size of every bbolt page and thus of every database is a multiple. Any bytes of a
+/// backup after the last multiple are its SHA-256.
 const SECTOR_BYTES: u64 = 512;
 const READ_BYTES: usize = 1 << 20;
 
-/// The newest version of etcd whose databases are known here.
+/// The newest etcd version, as (major, minor), whose databases Kontiki can read.
 const NEWEST: (u64, u64) = (3, 7);
 
-/// The result of comparing a file with its hash.
+/// The result of verifying a backup file against the SHA-256 appended to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Checksum {
-    /// The file has no hash.
+    /// The file does not end in a SHA-256, as is the case for a `db` file copied from a data directory.
     Missing,
-    /// The hash is that of the file's bytes.
+    /// The appended SHA-256 matches the database's bytes.
     Right,
-    /// The file's bytes have another hash.
+    /// The appended SHA-256 does not match the database's bytes.
     Wrong {
-        /// The hash in the file.
+        /// The SHA-256 stored at the end of the backup file.
         expected: Vec<u8>,
-        /// The hash of its bytes.
+        /// The SHA-256 computed from the database's bytes.
         found: Vec<u8>,
     },
 }
 
-/// Whether a file of `length` bytes ends in a hash.
+/// Returns whether a backup file of `length` bytes ends in a SHA-256, judging by its length alone.
 pub fn has_checksum(length: u64) -> bool {
     length % SECTOR_BYTES == HASH_BYTES
 }
 
-/// Compares a file's bytes with the hash that follows them.
+/// Verifies a backup file against the SHA-256 at its end. `name` identifies the file in error messages.
 pub fn checksum<F: DiskFile>(file: &F, name: &str) -> Result<Checksum, Fault> {
     let cannot_read = |error| Fault::io(format!("read {name}"), error);
     let length = file.len().map_err(cannot_read)?;
@@ -53,7 +54,7 @@ pub fn checksum<F: DiskFile>(file: &F, name: &str) -> Result<Checksum, Fault> {
     Ok(if found == expected { Checksum::Right } else { Checksum::Wrong { expected, found } })
 }
 
-/// Makes a backup of a database file. Durable on return.
+/// Turns a database file into a backup by appending the SHA-256 of its contents, and syncs the file.
 pub(crate) fn append_checksum<F: DiskFile>(mut file: F, name: &str) -> Result<(), Fault> {
     let cannot_write = |error| Fault::io(format!("write {name}"), error);
     let length = file.len().map_err(cannot_write)?;
@@ -61,7 +62,7 @@ pub(crate) fn append_checksum<F: DiskFile>(mut file: F, name: &str) -> Result<()
     file.write_at(length, &hash).and_then(|()| file.sync()).map_err(cannot_write)
 }
 
-/// The SHA-256 of the first `body` bytes.
+/// Returns the SHA-256 of the first `body` bytes of `file`.
 fn digest<F: DiskFile>(file: &F, body: u64, name: &str) -> Result<Vec<u8>, Fault> {
     let cannot_read = |error| Fault::io(format!("read {name}"), error);
     let mut hash = Sha256::new();
@@ -79,20 +80,20 @@ fn digest<F: DiskFile>(file: &F, body: u64, name: &str) -> Result<Vec<u8>, Fault
     Ok(hash.finalize())
 }
 
-/// What `snapshot status` says about a database.
+/// The statistics that `snapshot status` prints for an etcd database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// CRC-32C of all buckets' names, keys and values.
+    /// The CRC-32C over the names, keys and values of all buckets.
     pub hash: u32,
-    /// The newest revision.
+    /// The highest revision stored in the database.
     pub revision: Revision,
-    /// The rows of all buckets.
+    /// The total number of key-value records in all buckets.
     pub rows: u64,
-    /// Bytes of the database.
+    /// The size of the database in bytes.
     pub size: u64,
 }
 
-/// Reads the whole database.
+/// Reads the whole database and returns the hash, revision, record count and size that `snapshot status` prints.
 pub fn summarize<F: DiskFile>(database: &Database<F>) -> Result<Summary, Fault> {
     let mut summary = Summary { size: database.size(), ..Summary::default() };
     for bucket in database.buckets() {
@@ -110,7 +111,8 @@ pub fn summarize<F: DiskFile>(database: &Database<F>) -> Result<Summary, Fault> 
     Ok(summary)
 }
 
-/// Refuses a database of a newer etcd, because data that are not known here would be lost.
+/// Rejects a database that has an unknown bucket or the storage version of a newer etcd, because Kontiki would lose the
+/// data that it does not understand.
 pub fn check_version<F: DiskFile>(database: &Database<F>, name: &str) -> Result<(), Fault> {
     let (major, minor) = NEWEST;
     if let Some(version) = database.get(Table::Meta, b"storageVersion")? {

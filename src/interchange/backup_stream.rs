@@ -1,8 +1,9 @@
-//! etcd's database at one moment, made piece by piece as it is asked for. It takes no space on the disk, and little
-//! memory.
+//! Streams a consistent view of the backend as an etcd (bbolt) database, one chunk at a time on demand. The server's
+//! backups use it, because it needs no disk space and little memory.
 //!
-//! A bbolt file begins with facts that are known only at its end: its length, and where its root is. So its pages
-//! are counted first, with the lengths of the rows: from the key index if that has them, or else by reading all rows.
+//! A bbolt file begins with values that are known only once it is complete: its length and its root page. So a first
+//! pass counts the pages from the lengths of the rows. The lengths come from the key index if it has them, and
+//! otherwise from reading all rows.
 
 use std::{io, sync::Arc};
 
@@ -17,13 +18,16 @@ use crate::{
     table::{OneMoment, Scan, Table, Tables},
 };
 
-/// The first pages of the file, which a [`Writer`] writes last: two metas and the free list.
+/// The size in bytes of the first three pages of a bbolt file (two meta pages and the free list), which a [`Writer`]
+/// writes last.
 const OPENING_BYTES: u64 = 3 * 4096;
 
-/// A larger piece grows as it is filled.
+/// The largest chunk size, in bytes, for which a backup stream preallocates its buffer. The buffer of a larger chunk
+/// grows as it is filled.
 const RESERVED_BYTES_MAX: usize = 4 << 20;
 
-/// The first pages and the length of a database file. Any number of [`Sweep`]s can use it.
+/// A view of the backend, with the precomputed first pages and length of the etcd database file made from it. Any
+/// number of backup streams ([`Sweep`]) can share one `Plan`.
 pub struct Plan<V> {
     view: V,
     opening: Bytes,
@@ -31,13 +35,14 @@ pub struct Plan<V> {
 }
 
 impl<V: OneMoment> Plan<V> {
-    /// Reads all tables once.
+    /// Computes the first pages and the length of the database file by reading every row of `view` once.
     pub fn new(view: V) -> Result<Self, Fault> {
         let (opening, bytes) = measure(&view)?;
         Ok(Self { view, opening, bytes })
     }
 
-    /// Like [`Plan::new`], for a `view` of the tables of `store`. Outside compactions it reads only the largest revisions.
+    /// Like [`Plan::new`], but faster for a `view` of the backend of `store`: it takes the row lengths from the key
+    /// index, and reads only the largest revisions. During a compaction it reads all rows.
     pub(crate) fn of_store(view: V, store: &Store<impl Tables>) -> Result<Self, Fault> {
         let (opening, bytes) = match store.blank(&view)? {
             Some(blank) => measure(&blank)?,
@@ -46,13 +51,14 @@ impl<V: OneMoment> Plan<V> {
         Ok(Self { view, opening, bytes })
     }
 
-    /// The length of the file.
+    /// Returns the length in bytes of the database file that will be streamed.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 }
 
-/// The first pages and the length of the file that has the rows of `tables`.
+/// Returns the first three pages and the length in bytes of the bbolt file that would hold the rows of `tables`,
+/// without writing the file.
 fn measure(tables: &impl Tables) -> Result<(Bytes, u64), Fault> {
     let (out, fault) = (Out::default(), |error| Fault::io("create a backup", error));
     let mut writer = Writer::new(out.clone()).map_err(fault)?.dry();
@@ -61,7 +67,7 @@ fn measure(tables: &impl Tables) -> Result<(Bytes, u64), Fault> {
     Ok((std::mem::take(&mut out.lock().opening).into(), bytes))
 }
 
-/// Makes the database file once, piece by piece.
+/// A stream that produces an etcd database file from a view of the backend, chunk by chunk from start to end.
 pub struct Sweep<V> {
     plan: Arc<Plan<V>>,
     pages: Box<Reader>,
@@ -69,17 +75,17 @@ pub struct Sweep<V> {
 }
 
 impl<V: OneMoment> Sweep<V> {
-    /// Begins at the start of the file.
+    /// Creates a stream positioned at the start of the database file that `plan` describes.
     pub fn new(plan: Arc<Plan<V>>) -> Self {
         Self { plan, pages: Box::new(Reader::new()), begun: false }
     }
 
-    /// The length of the file.
+    /// Returns the total length in bytes of the database file being streamed.
     pub fn bytes(&self) -> u64 {
         self.plan.bytes()
     }
 
-    /// The next piece of about `bytes_max` bytes; None at the end.
+    /// Returns the next chunk of the database file, of roughly `bytes_max` bytes, or `None` at the end of the file.
     pub fn next_piece(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Fault> {
         if !std::mem::replace(&mut self.begun, true) {
             return Ok(Some(self.plan.opening.clone()));
@@ -88,7 +94,8 @@ impl<V: OneMoment> Sweep<V> {
             return Ok(None);
         }
         let piece = self.pages.read(&self.plan.view, bytes_max)?;
-        // A client takes the planned length for the end, so that must not be reached early.
+        // A client treats the file as complete once it has the announced length, so check before sending the last
+        // chunk.
         let is_last = self.pages.ended() || self.pages.sum().1 >= self.plan.bytes;
         if is_last && self.pages.sum() != (self.plan.opening.clone(), self.plan.bytes) {
             return Err(Fault::corrupt(
@@ -100,10 +107,10 @@ impl<V: OneMoment> Sweep<V> {
     }
 }
 
-/// Makes pages from tables, in pieces of the size that is asked for.
+/// Encodes backend rows as bbolt pages, and returns them in chunks of a requested size.
 struct Reader {
     out: Out,
-    /// None at the end.
+    /// The bbolt writer that encodes the rows, or `None` once the whole file has been produced.
     writer: Option<Writer<Out>>,
     rows: Rows,
 }
@@ -122,7 +129,7 @@ impl Reader {
     fn read(&mut self, view: &impl Tables, bytes_max: usize) -> Result<Bytes, Fault> {
         if let Some(mut writer) = self.writer.take() {
             let out = &self.out;
-            // With room for the page that crosses the limit.
+            // Reserve an eighth more, for the page that crosses the limit.
             out.lock().pages.reserve(bytes_max.min(RESERVED_BYTES_MAX) / 8 * 9);
             let more = self.rows.put(view, &mut writer, &mut || out.lock().pages.len() >= bytes_max)?;
             if more {
@@ -140,16 +147,17 @@ impl Reader {
     }
 }
 
-/// The file that a [`Writer`] writes to. It collects the pages in order, except the first ones, which are written last.
+/// An in-memory `DiskFile` that collects the output of a bbolt [`Writer`] for streaming. Pages must arrive in order,
+/// except the first three, which are written last.
 #[derive(Clone, Default)]
 struct Out(Arc<Mutex<Written>>);
 
 #[derive(Default)]
 struct Written {
     opening: Vec<u8>,
-    /// Pages that have not been returned yet.
+    /// The bbolt pages that have been written but not yet returned in a chunk.
     pages: Vec<u8>,
-    /// Bytes of all pages after the opening.
+    /// The total bytes written after the first three pages of the file, including those already returned.
     taken: u64,
 }
 
@@ -199,19 +207,19 @@ impl DiskFile for Out {
     }
 }
 
-/// How far the tables have been written to a database.
+/// A cursor over all backend tables, which lets the copy of their rows into a bbolt file pause and resume.
 #[derive(Default)]
 pub(super) struct Rows {
-    /// A place in [`Table::ALL`], and whether its bucket has been begun.
+    /// The position in [`Table::ALL`] of the table being copied. `begun` says whether its bucket has been started.
     table: usize,
     begun: bool,
-    /// The key to go on with.
+    /// The key in the current table at which the copy resumes.
     next: Vec<u8>,
 }
 
 impl Rows {
-    /// Writes rows until `enough` returns true. Returns whether there are more. Any database may end up at
-    /// etcd, so none has lease checkpoints.
+    /// Copies rows from `view` to `writer` until `enough` returns true, and returns whether rows remain. Omits
+    /// Kontiki's own `meta` rows and lease checkpoints, because any database file may end up being used by etcd.
     pub(super) fn put<F: DiskFile>(
         &mut self,
         view: &impl Tables,

@@ -1,4 +1,5 @@
-//! Checks tables: it reads each row as the server would read it, and compares it with the others.
+//! Validates the contents of a backend or an etcd database, for `utl verify`. It decodes each row as the server would,
+//! and cross-checks related rows, such as keys and their leases.
 
 use std::sync::Arc;
 
@@ -14,17 +15,17 @@ use crate::{
     v2,
 };
 
-/// What was checked, and the result.
+/// The result of validating one part of a backend or an etcd database, such as its keys or leases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// The part of the tables.
+    /// The name of the part of the database that was validated, such as `keys` or `leases`.
     pub part: &'static str,
-    /// What was found, or else what is wrong.
+    /// A summary of the contents (such as a count) if they are valid, or else a description of the problem.
     pub result: Result<String, String>,
 }
 
 impl Finding {
-    /// The finding for a part that was read, or could not be read.
+    /// Creates the finding for the database part named `part` from the result of reading it: a summary, or the error.
     pub fn of(part: &'static str, result: Result<String, Fault>) -> Self {
         Self { part, result: result.map_err(|fault| fault.to_string()) }
     }
@@ -34,10 +35,12 @@ impl Finding {
     }
 }
 
-/// How many broken rows are named. The others are only counted.
+/// The maximum number of invalid rows that one validation reports individually. Further invalid revisions are only
+/// counted.
 const NAMED_MAX: usize = 10;
 
-/// Checks all parts of the tables.
+/// Validates the keys, leases, users and roles, members, alarms, v2 store and applied index in `tables`. Returns the
+/// findings for each of these parts.
 pub fn examine<T: Tables>(tables: &Arc<T>) -> Vec<Finding> {
     let mut findings = revisions(tables);
     let sound = findings.iter().all(|finding| finding.result.is_ok());
@@ -67,7 +70,7 @@ pub fn examine<T: Tables>(tables: &Arc<T>) -> Vec<Finding> {
     findings
 }
 
-/// Checks the revisions.
+/// Validates every revision row in `tables`. Returns findings for the invalid rows, followed by a summary.
 fn revisions(tables: &impl Tables) -> Vec<Finding> {
     const PART: &str = "keys";
     let (mut count, mut newest, mut broken) = (0_u64, Revision(0), 0_usize);
@@ -96,7 +99,9 @@ fn revisions(tables: &impl Tables) -> Vec<Finding> {
     findings
 }
 
-/// Checks a row. The error names the key if there is one.
+/// Validates one revision row with the key `row` and the value `bytes`, and returns its main revision. `raised` is the
+/// scheduled compaction revision, up to which empty rows are allowed. The error names the client's key if the row can
+/// be decoded.
 pub(super) fn check(row: &[u8], bytes: &[u8], raised: Revision) -> Result<Revision, String> {
     let (at, tombstone) =
         SubRevision::from_key(row).ok_or_else(|| format!("{row:02x?} is not a valid revision"))?;

@@ -1,5 +1,5 @@
-//! The database and the log as a member of etcd is to have them: without lease checkpoints, and with the v2 store in the
-//! snapshot.
+//! Adapts Kontiki's backend and WAL so that etcd can safely use them: it clears lease checkpoints, and puts the v2
+//! store into the Raft snapshot. Backups, exports and snapshots for etcd followers use it.
 
 use bytes::Bytes;
 
@@ -19,8 +19,9 @@ use crate::{
     wire::command,
 };
 
-/// Tables whose leases have their whole time left. A leader of etcd would renew a lease only to what a checkpoint has left
-/// it, and so end it early: etcd undoes no checkpoints, unless a flag has it write some.
+/// A view of the backend with lease checkpoints cleared, so that every lease has its full TTL. Unless a flag enables
+/// lease checkpoints, etcd never resets one: an etcd leader would renew the lease only to the checkpointed remainder,
+/// and expire it early.
 pub(crate) struct ForEtcd<'t, T>(pub &'t T);
 
 fn row(table: Table, value: &[u8]) -> Option<Vec<u8>> {
@@ -52,18 +53,21 @@ impl<T: Tables> Tables for ForEtcd<'_, T> {
 }
 
 impl<T: Tables> ForEtcd<'_, T> {
-    /// The snapshot that goes with the database. It has the whole v2 store, which etcd keeps nowhere else.
+    /// Returns the Raft snapshot to give to etcd along with the database. Its data include the whole v2 store, which
+    /// etcd keeps nowhere else.
     pub fn snapshot(&self) -> Result<Snapshot, Fault> {
         let data = v2::Store::load(self.0, false)?.to_snapshot(&Roster::load(self.0)?);
         Ok(Snapshot { meta: state::position(self.0)?, data: data.into() })
     }
 
-    /// Replaces the copy of `log` in `to` if etcd must not replay it, or send it to other members: if it has lease
-    /// checkpoints, or a downgrade. An older etcd panics at the cluster version that was set before the downgrade. Also
-    /// if the v2 store was written: Kontiki's `.snap` files lack its keys, and etcd 3.6 panics at its entries.
+    /// Rewrites the WAL in `to`, which is a copy of `log`, if it is unsafe for etcd to replay or to send to other
+    /// members. That is the case if:
+    /// - it has lease checkpoints;
+    /// - it has a downgrade, because an older etcd panics at the cluster version that was set before the downgrade;
+    /// - the v2 store was written, because Kontiki's `.snap` files lack the v2 keys, and etcd 3.6 panics at v2 entries.
     ///
-    /// The new log begins with a snapshot of the tables. The checkpoints in the entries after it become 0, which stands for
-    /// the whole TTL. There are such entries only if the member was killed.
+    /// The rewritten WAL begins with a snapshot at the backend's applied index. Lease checkpoints in later entries are
+    /// set to 0, which means the full TTL. Such entries exist only if the member was killed.
     pub fn rewrite_log<D: Disk>(&self, disk: &D, to: &Paths, log: &Recovered) -> Result<(), Fault> {
         const BATCH_ENTRIES: usize = 1_000;
         let must_go = |entry: &Entry| match request(entry).map(|request| request.command) {
@@ -92,7 +96,8 @@ impl<T: Tables> ForEtcd<'_, T> {
     }
 }
 
-/// The request of an entry. One that can't be decoded here is left for etcd to judge.
+/// Decodes the request in a log entry. Returns `None` if the entry has none, or if it can't be decoded; such an entry
+/// is passed to etcd unchanged.
 fn request(entry: &Entry) -> Option<state::Request> {
     match &entry.payload {
         Payload::Command(bytes) => command::decode(bytes).ok(),

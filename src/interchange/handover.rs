@@ -1,7 +1,8 @@
-//! Converts a stopped member's data directory, from etcd's to Kontiki's or from Kontiki's to etcd's.
+//! Converts a stopped member's data directory from etcd's format to Kontiki's (for a takeover), or from Kontiki's to
+//! etcd's (for `utl export`).
 //!
-//! The log and the `.snap` files have the same format, so they are copied. Only the tables differ. The source directory
-//! is never changed, so the operator can go back to it.
+//! The WAL and the `.snap` files have the same format in both, so they are copied; only the backend is converted. The
+//! source directory is never modified, so the operator can go back to it.
 
 use std::{fmt, path::Path};
 
@@ -25,16 +26,17 @@ use crate::{
 
 const COPY_BYTES: usize = 1 << 20;
 
-/// The member whose directory was converted.
+/// The identity and log position of a member whose data directory was converted between etcd's and Kontiki's formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Handed {
-    /// The member.
+    /// The id of the member that owns the data directory.
     pub node: NodeId,
-    /// Its cluster.
+    /// The id of the member's cluster.
     pub cluster: ClusterId,
-    /// The last entry that its tables have applied.
+    /// The index of the last entry applied to the member's backend.
     pub applied: Index,
-    /// The last entry in its log. The member applies the entries in between when it starts.
+    /// The index of the last entry in the member's WAL. Entries up to it that the backend lacks are applied when the
+    /// member starts.
     pub last: Index,
 }
 
@@ -49,19 +51,20 @@ impl fmt::Display for Handed {
     }
 }
 
-/// What the data directory of an etcd holds.
+/// The contents of an etcd member's data directory: its database, its WAL, and the state reconstructed from them.
 pub(super) struct EtcdMember<F> {
     pub database: Database<F>,
     pub log: StoredLog,
-    /// The members as of `at`, the last entry that the database has applied.
+    /// The cluster's members as of the last entry applied to etcd's database.
     pub roster: Roster,
-    /// The v2 store as of `at`.
+    /// The v2 store as of the last entry applied to etcd's database.
     pub v2: v2::Store,
     pub at: SnapshotMeta,
     pub handed: Handed,
 }
 
-/// Opens etcd's database and reads its log. Checks that they belong together.
+/// Opens the database and reads the WAL in etcd's data directory `from`. Fails if the two do not belong to the same
+/// member state, for example if the WAL ends before the applied index.
 pub(super) fn read_etcd_member<D: Disk>(disk: &D, from: &Paths) -> Result<EtcdMember<D::File>, Fault> {
     let snapshot_records = wal::survey(disk, &from.wal)?.snapshot_records;
     let database = newest_database(disk, from, &snapshot_records)?;
@@ -82,7 +85,8 @@ pub(super) fn read_etcd_member<D: Disk>(disk: &D, from: &Paths) -> Result<EtcdMe
     Ok(EtcdMember { database, log, roster, v2, at, handed })
 }
 
-/// Makes Kontiki's directory `to` from etcd's directory `from`. etcd must be stopped. `open` opens the new tables.
+/// Creates the Kontiki data directory `to` from the etcd data directory `from`. etcd must be stopped. `open` opens the
+/// new backend at the given path.
 pub fn take_over<D: Disk, B: Backend>(
     disk: &D,
     from: &Paths,
@@ -104,7 +108,7 @@ pub fn take_over<D: Disk, B: Backend>(
     Ok(handed)
 }
 
-/// Makes etcd's directory `to` from Kontiki's directory `from`, whose tables are `tables`.
+/// Creates the etcd data directory `to` from the Kontiki data directory `from`. `tables` is the backend of `from`.
 pub fn hand_over<D: Disk>(disk: &D, from: &Paths, to: &Paths, tables: &impl Tables) -> Result<Handed, Fault> {
     let applied = state::position(tables)?.last.index;
     let survey = wal::survey(disk, &from.wal)?;
@@ -123,9 +127,9 @@ pub fn hand_over<D: Disk>(disk: &D, from: &Paths, to: &Paths, tables: &impl Tabl
     Ok(Handed { node: log.identity.node, cluster: log.identity.cluster, applied, last })
 }
 
-/// Copies a stopped member's tables into `copy`, which is empty, and applies the entries that only its log has. Entries
-/// that are not known to be committed are applied, too, up to the first change of the members. Clients may have been
-/// told that they succeeded.
+/// Copies a stopped member's backend `tables` into the empty backend `copy`, applies the WAL entries that the backend
+/// lacks, and returns `copy`. Entries that are not known to be committed are applied too, up to the first membership
+/// change, because they may have been acknowledged to clients.
 #[deprecated = "no command uses it; start the member, or use `kontiki utl`, which reads its log without a copy"]
 pub fn caught_up<D: Disk, B: Backend>(
     disk: &D,
@@ -152,7 +156,8 @@ fn older_tables(paths: &Paths) -> Fault {
     ))
 }
 
-/// Opens etcd's database. If the leader sent it just before the member stopped, it still has another name.
+/// Opens the current database in etcd's data directory. That is `db`, unless the member stopped just after receiving a
+/// snapshot from the leader, whose database is then still named `INDEX.snap.db`.
 fn newest_database<D: Disk>(
     disk: &D,
     paths: &Paths,
@@ -177,7 +182,8 @@ fn newest_database<D: Disk>(
     }
 }
 
-/// The newest snapshot that is not beyond the database. None if there is none; the log then has all entries.
+/// Returns the newest readable `.snap` file that has a snapshot record in the WAL and is not past the index `applied`.
+/// Returns `None` if there is none, in which case the WAL is read from its first entry.
 fn newest_snapshot<D: Disk>(
     disk: &D,
     paths: &Paths,
@@ -189,7 +195,7 @@ fn newest_snapshot<D: Disk>(
             let read = snapshot_file::read_snapshot(disk, &paths.snap.join(snapshot_file::snapshot_name(id)));
             match read {
                 Ok(snapshot) => return Ok(Some(snapshot)),
-                // Try an older one.
+                // This file is corrupt, so try an older snapshot.
                 Err(Fault::Corrupt(_)) => {}
                 Err(fault @ (Fault::Io { .. } | Fault::Refused(_))) => return Err(fault),
             }
@@ -198,8 +204,8 @@ fn newest_snapshot<D: Disk>(
     Ok(None)
 }
 
-/// What etcd keeps in its snapshots and its log, and not in its database. etcd 3.5.1 has a table of members there, but does
-/// not keep it up to date.
+/// The state that is rebuilt from etcd's `.snap` file and WAL instead of its database: the members, the Raft
+/// configuration and the v2 store. etcd 3.5.1 has a `members` bucket, but does not keep it up to date.
 #[derive(Clone, Default)]
 struct Replayed {
     roster: Roster,
@@ -207,7 +213,8 @@ struct Replayed {
     v2: v2::Store,
 }
 
-/// The members and the v2 store when the database was written, and the entry at which that was.
+/// Replays the WAL from `snapshot` up to the applied index of etcd's database. Returns the members and v2 store at that
+/// index, and the entry id and Raft configuration there.
 fn replay_until(
     disk: &impl Disk,
     log: &StoredLog,
@@ -234,8 +241,9 @@ fn replay_until(
         let at = SnapshotMeta { last: LogId { term, index: applied }, config: state.config.clone() };
         Ok::<_, Fault>((state, at))
     };
-    // A flag of etcd limits the number of learners, and its value is not stored. If the limit matters, the database tells
-    // which was right. Otherwise its members don't count: after a restore they are those of the old cluster.
+    // An etcd flag limits the number of learners, and its value is not stored. If the limit changes the result, the
+    // database's configuration shows which result is right. Otherwise ignore that configuration: after a restore it is
+    // the old cluster's.
     let (usual, unlimited) = (with(MachineOptions::default().learners_max)?, with(usize::MAX)?);
     let known = !database.config.incoming().is_empty();
     if usual.1 == unlimited.1 || !known || usual.1.config == database.config {
@@ -273,7 +281,7 @@ impl Replayed {
                     v2.count_change(&change, unused);
                 }
             }
-            // A request that only etcd can decode is no obstacle here: its effect is in the database already.
+            // A request that only etcd can decode is safe to skip: its effect is already in the database.
             Payload::Command(bytes) => {
                 match command::decode(bytes).map_or(Command::Nothing, |request| request.command) {
                     Command::SetMemberAttributes { id, name, client_urls } => {
@@ -298,7 +306,7 @@ impl Replayed {
     }
 }
 
-/// Copies the log's segments and the snapshots' files; durable on return.
+/// Copies the WAL segments and `.snap` files from the data directory `from` to `to`, and syncs the copies.
 fn copy_log<D: Disk>(disk: &D, from: &Paths, to: &Paths) -> Result<(), Fault> {
     for (source, target, suffix) in [(&from.wal, &to.wal, ".wal"), (&from.snap, &to.snap, ".snap")] {
         let copy = || {

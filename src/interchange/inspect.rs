@@ -1,8 +1,8 @@
-//! Reads etcd's data directory as a takeover and the start after it would, and finds what would stop them.
+//! Reads etcd's data directory as a takeover and the following startup would, and reports what would make them fail.
+//! The takeover's preflight checks use it.
 //!
-//! It writes nothing and takes no lock, so etcd may run meanwhile. A running etcd reuses pages of its database and
-//! removes old files. So the database is read in short pieces, each within one transaction of etcd, and a read that
-//! fails is tried again.
+//! It writes nothing and takes no lock, so etcd may keep running. A running etcd reuses database pages and removes old
+//! files. So the database is read in small chunks, each within one etcd transaction, and a failed read is retried.
 
 use std::collections::BTreeSet;
 
@@ -26,32 +26,35 @@ use crate::{
     wire::command,
 };
 
-/// How many bytes of the database are read at a time. A busy etcd commits every few milliseconds.
+/// The number of bytes of etcd's database to read within one transaction. It is small because a busy etcd commits every
+/// few milliseconds.
 const PIECE_BYTES: u64 = 256 << 10;
 const PIECE_TRIES: usize = 1_000;
 const DIRECTORY_TRIES: usize = 4;
 
-/// What [`inspect`] has found.
+/// The state of an etcd data directory and the obstacles to taking it over, as reported by [`inspect`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Inspection {
-    /// The member, and how far its database and its log go.
+    /// The etcd member's id and cluster id, its applied index, and the last index in its WAL.
     pub handed: Handed,
-    /// The members that its database knows.
+    /// The cluster's members as of the applied index of etcd's database.
     pub roster: Roster,
-    /// The size of its data, as the quota counts it.
+    /// The size in bytes of the etcd member's data, as Kontiki's backend quota counts it.
     pub data_bytes: u64,
-    /// The alarms that are raised.
+    /// The alarms that are active in etcd's database.
     pub alarms: Vec<Alarm>,
-    /// The keys of the v2 API.
+    /// The keys in the etcd member's v2 store.
     pub v2_keys: BTreeSet<String>,
-    /// Whether the v2 store has anything of clients: keys, directories, users or roles.
+    /// Whether the v2 store holds any client data: keys, directories, users or roles.
     pub has_v2_content: bool,
-    /// What the server could not start on or could not apply. If there is any, the fields above may be incomplete.
+    /// Descriptions of the problems that would keep Kontiki from starting on this directory or applying its WAL. If
+    /// there are any, the other fields of the inspection may be incomplete.
     pub problems: Vec<String>,
 }
 
-/// Reads all of etcd's directory. Fails if its database and its log can't be opened, or don't belong together.
+/// Reads an etcd data directory in full, without modifying it, and reports its state and any obstacles to a takeover.
+/// Fails if its database and WAL can't be opened, or don't belong together.
 pub fn inspect<D: Disk>(disk: &D, paths: &Paths) -> Result<Inspection, Fault> {
     let mut read = read_etcd_member(disk, paths);
     for _ in 1..DIRECTORY_TRIES {
@@ -102,7 +105,7 @@ pub fn inspect<D: Disk>(disk: &D, paths: &Paths) -> Result<Inspection, Fault> {
     Ok(Inspection { handed, roster, data_bytes, alarms, v2_keys, has_v2_content, problems })
 }
 
-/// Says why the server would stop at this entry.
+/// Returns a message for the operator if Kontiki can't decode `entry`, and would therefore stop when applying it.
 fn undecodable(entry: &Entry) -> Option<String> {
     let Payload::Command(bytes) = &entry.payload else { return None };
     let fault = command::decode(bytes).err()?;
@@ -113,7 +116,8 @@ fn undecodable(entry: &Entry) -> Option<String> {
     ))
 }
 
-/// Repeats `read` until etcd has committed nothing meanwhile.
+/// Runs `read` on the database of a possibly running etcd, retrying until etcd commits no transaction during the read.
+/// Fails after `PIECE_TRIES` attempts.
 fn in_one_transaction<F: DiskFile, T>(
     database: &mut Database<F>,
     read: impl Fn(&Database<F>) -> Result<T, Fault>,
@@ -129,7 +133,8 @@ fn in_one_transaction<F: DiskFile, T>(
     ))
 }
 
-/// Checks each row of a table. Returns the table's size as the quota counts it.
+/// Reads each row of `table` in etcd's database, and checks that revisions and leases decode. Returns the table's size
+/// in bytes, as the backend quota counts it.
 fn check_rows<F: DiskFile>(database: &mut Database<F>, table: Table) -> Result<u64, Fault> {
     let (mut next, mut total) = (Some(Vec::new()), 0);
     while let Some(start) = next {
@@ -140,7 +145,8 @@ fn check_rows<F: DiskFile>(database: &mut Database<F>, table: Table) -> Result<u
     Ok(total)
 }
 
-/// Checks some rows from `start` on. Returns their size, and the key after them.
+/// Validates about `PIECE_BYTES` of the rows in `table`, from the key `start`. Returns their size in bytes, and the key
+/// to resume at (`None` at the end of the table).
 fn check_piece(tables: &impl Tables, table: Table, start: &[u8]) -> Result<(u64, Option<Vec<u8>>), Fault> {
     let compacted = mvcc::compaction_revision(tables, SCHEDULED)?;
     let (mut bytes, mut rest) = (0, None);

@@ -1,4 +1,5 @@
-//! Makes a member of a new cluster from a backup: its tables, its log and its snapshot's file.
+//! Creates the data directory (backend, WAL and `.snap` file) for a member of a new cluster from a backup.
+//! `snapshot restore` and the other commands that restore a member use it.
 
 use std::path::{Path, PathBuf};
 
@@ -18,24 +19,24 @@ use crate::{
     v2,
 };
 
-/// The member to make a directory for.
+/// Describes the member of a new cluster whose data directory a restore is to create.
 #[derive(Clone, Debug)]
 pub struct NewMember {
-    /// The data directory. If it exists, it must be empty but for `lost+found`, the member's directories, and what
-    /// Kontiki has kept of earlier members, such as `etcd.old`.
+    /// The data directory to create. If it exists, it must be empty except for `lost+found`, the member's own
+    /// subdirectories, and data that Kontiki kept from earlier members, such as `etcd.old`.
     pub data: PathBuf,
-    /// The directory for the log, if it is not to be in the data directory.
+    /// A separate directory for the WAL (`--wal-dir`), or `None` to keep the WAL in the data directory.
     pub wal: Option<PathBuf>,
     /// All members of the new cluster.
     pub founders: Roster,
-    /// The id of this member.
+    /// The id of the member being restored.
     pub me: NodeId,
-    /// How much to add to the newest revision; see [`Reborn::new`].
+    /// The amount to add to the latest revision (`--bump-revision`); see [`Reborn::new`].
     pub bump: u64,
 }
 
 impl NewMember {
-    /// Refuses a data directory or a WAL directory that is not empty.
+    /// Returns an error if the data directory or the WAL directory to restore into is not empty.
     pub fn check_target(&self, disk: &impl Disk) -> Result<(), Fault> {
         let target = Target::new(disk, &self.data, self.wal.as_deref())?;
         if !target.is_data_dir_vacant() {
@@ -51,7 +52,8 @@ impl NewMember {
         }
     }
 
-    /// The last of the entries that add the initial members, and the configuration there.
+    /// Returns the point at which the new cluster's log starts: the id of the last entry that adds an initial member,
+    /// and the Raft configuration there.
     fn start(&self) -> SnapshotMeta {
         let voters = self.founders.members().map(|member| member.id);
         let config = Configuration::of_voters(voters);
@@ -60,8 +62,8 @@ impl NewMember {
     }
 }
 
-/// Makes the data directory of `member` from the tables in `source`. `open` opens the new tables. If this fails, it
-/// removes what it made. After a crash, the next call does that.
+/// Creates the data directory of `member` from the backup in `source`. `open` opens the new backend at the given path.
+/// On failure, removes what it created; after a crash, the next call does so.
 pub fn make_member<D: Disk, B: Backend>(
     disk: &D,
     member: &NewMember,
@@ -71,7 +73,8 @@ pub fn make_member<D: Disk, B: Backend>(
     make_member_with(disk, member, source, open, |_| Ok(()))
 }
 
-/// As [`make_member`]. `add` writes more files into the directory, before that is put in place.
+/// Creates a member's data directory like [`make_member`], and calls `add` to write extra files into the staged
+/// directory before it is moved into place.
 pub(crate) fn make_member_with<D: Disk, B: Backend>(
     disk: &D,
     member: &NewMember,
@@ -86,7 +89,7 @@ pub(crate) fn make_member_with<D: Disk, B: Backend>(
     Target::new(disk, &member.data, member.wal.as_deref())?.fill(|| member.check_target(disk), write)
 }
 
-/// Writes the member's backend, WAL and snapshot file; durable on return.
+/// Writes the restored member's backend, WAL and `.snap` file to `paths`, and syncs them.
 fn build<D: Disk, B: Backend>(
     disk: &D,
     member: &NewMember,
@@ -122,7 +125,8 @@ fn build<D: Disk, B: Backend>(
     log.save_snapshot_record(&snapshot.meta, None)?;
     SnapDb::write_placeholder(disk, paths).map_err(io)?;
     if entries.len() > 1 {
-        // One that is restored a second time may have voted since the first: it asks the others before it takes part.
+        // A member that is restored a second time may have voted since the first restore. This marker makes it check
+        // with its peers before it participates.
         disk.open(&paths.founding, OpenMode::Truncate).and_then(|mut marker| marker.sync()).map_err(io)?;
     }
     disk.sync_dir(&paths.member).map_err(io)

@@ -1,23 +1,23 @@
-//! Writes and reads etcd's database files. `snapshot save` writes one for etcd's own tools; `snapshot restore` reads
-//! one.
+//! Converts between Kontiki's backend and etcd's database files. `snapshot save` writes such a file, which etcd's own
+//! tools can read, and `snapshot restore` reads one.
 //!
-//! A backup is a bbolt file with etcd's buckets. Each bucket has the rows of one of Kontiki's tables:
+//! A backup is a bbolt file with etcd's buckets. Each bucket holds the rows (key-value records) of one backend table:
 //!
 //! ```text
-//!   tables of one moment ── write_database ──▶ file (+ SHA-256) ── bbolt::Database ──▶ tables again
+//!   view of the backend  ── write_database ──▶ file (+ SHA-256) ── bbolt::Database ──▶ backend rows
 //!                                                                       │
 //!                          a new cluster's member ◀── make_member ◀── Reborn: without the old cluster
 //! ```
 //!
-//! [`take_over`] and [`hand_over`] convert whole data directories of stopped members, which keep their identity.
-//! [`inspect`] finds out beforehand what a takeover would meet.
-//! [`adopt`] converts the snapshot that a leader of etcd sends to a member that is far behind.
+//! [`take_over`] (etcd to Kontiki) and [`hand_over`] (Kontiki to etcd) convert the whole data directory of a stopped
+//! member, which keeps its identity. [`inspect`] reports in advance what problems a takeover would run into. [`adopt`]
+//! converts the snapshot that an etcd leader sends to a member that is far behind.
 //!
-//! [`bbolt`] knows the file format. [`write_database`] and [`Reborn`] know which rows to keep. [`make_member`] adds
-//! what else a data directory needs: a log and a snapshot's file, as etcd's `snapshot restore` makes them.
+//! [`bbolt`] implements the file format. [`write_database`] and [`Reborn`] decide which rows to keep. [`make_member`]
+//! adds the rest of a data directory, a WAL and a `.snap` file, as etcd's `snapshot restore` does.
 //!
-//! Invariants: the keys of a bucket are ascending and unique; a file to read may hold any bytes; a data directory is
-//! complete or does not exist; equal backups and arguments make equal members.
+//! Invariants: the keys of a bucket are ascending and unique; an input file may hold arbitrary bytes; a data directory
+//! is complete or does not exist; the same backup and arguments always produce the same member.
 
 mod adopt;
 mod backup;
@@ -54,12 +54,13 @@ use crate::{error::Fault, storage::DiskFile, table::Tables};
 
 pub use crate::state::meta::OWN_META_PREFIX;
 
-/// Writes `view` into `file` as etcd's database; returns its length in bytes.
+/// Writes the backend rows in `view` to `file` as an etcd (bbolt) database, and returns the file's length in bytes.
 pub fn write_database<F: DiskFile>(file: F, view: &impl Tables) -> Result<u64, Fault> {
     write_database_within(file, view, &mut || Ok(()))
 }
 
-/// The same. Before each row, it asks `room` whether the disk may take more.
+/// Writes `view` to `file` as an etcd database, like [`write_database`]. Calls `room` before each row to check for free
+/// disk space, and aborts with its error if it fails.
 pub(crate) fn write_database_within<F: DiskFile>(
     file: F,
     view: &impl Tables,

@@ -1,4 +1,5 @@
-//! Applies entries to tables without a running member.
+//! Applies WAL entries to a backend without a running member, for the offline commands that read or salvage a stopped
+//! member's data.
 
 use crate::{
     error::Fault,
@@ -11,14 +12,15 @@ use crate::{
 
 const RUN_ENTRIES: usize = 1_000;
 
-/// The entries that a copy of the member gets. Those after `commit` count, too, up to the first change of the members:
-/// clients may have been told that they succeeded.
+/// Returns the prefix of `entries` to apply to an offline copy of a member. It includes entries after `commit`, up to
+/// the first membership change, because they may have been acknowledged to clients.
 pub(crate) fn acknowledged(entries: &[Entry], commit: Index) -> &[Entry] {
     let undecided = |entry: &Entry| entry.index > commit && matches!(entry.payload, Payload::Change(_));
     &entries[..entries.iter().position(undecided).unwrap_or(entries.len())]
 }
 
-/// Applies those of `entries` that `tables` lack. They must follow without a gap. `write` writes to `tables`.
+/// Applies the `entries` after the applied index of `tables`, which they must follow without a gap. Calls `write` to
+/// store each resulting batch in `tables`.
 pub(crate) fn replay<T: Tables>(
     tables: T,
     entries: &[Entry],

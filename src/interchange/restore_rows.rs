@@ -1,5 +1,6 @@
-//! The rows of a backup, for a new cluster. Keys, leases, users, roles, alarms and compactions stay. The old cluster's
-//! members, its version and the place in its log are removed.
+//! Selects the rows of an etcd database that go into a new backend, for a restore, a takeover or a snapshot from etcd.
+//! Keys, leases, users, roles, alarms and compaction revisions are kept. A restore drops the old cluster's members,
+//! version and log position.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
@@ -14,8 +15,8 @@ use crate::{
     types::{Revision, SubRevision},
 };
 
-/// The rows, in batches. Write them in order into empty tables. Only the last batch says which entry the tables have
-/// applied.
+/// An iterator over the write batches that restore a backup or an etcd database into an empty backend. Write them in
+/// order; only the last batch sets the applied index.
 pub struct Reborn<'t, T: Tables> {
     rows: Rows<'t, T>,
     initial_members: &'t Roster,
@@ -23,16 +24,17 @@ pub struct Reborn<'t, T: Tables> {
     bump: u64,
     compacted: Revision,
     newest: SubRevision,
-    /// The hash of the rows that equal histories have in common. Members that were made from different histories find
-    /// out by it. None if the rows are for the same cluster.
+    /// The initial state hash of the restored cluster, over the rows that all members with the same history share. It
+    /// lets members detect that they were restored from different histories. `None` if the rows stay in the same
+    /// cluster.
     hash: Option<Xxh3>,
     ended: bool,
 }
 
 impl<'t, T: Tables> Reborn<'t, T> {
-    /// The rows of the backup `source`, for a cluster of `initial_members` whose log begins after `at`. `bump` is added to the
-    /// newest revision, and all revisions before are then compacted. So clients notice that what they have seen may be
-    /// gone.
+    /// Returns the batches that restore the backup `source` for a new cluster of `initial_members`, whose log begins
+    /// after `at`. A nonzero `bump` is added to the latest revision, and all earlier revisions are marked compacted, so
+    /// that clients notice that data they have seen may be gone.
     pub fn new(
         source: &'t T,
         initial_members: &'t Roster,
@@ -47,20 +49,21 @@ impl<'t, T: Tables> Reborn<'t, T> {
         Ok(Self { rows, initial_members, at, bump, compacted, newest, hash: Some(Xxh3::new()), ended: false })
     }
 
-    /// The rows of one member's own database, for the same cluster with these `members`. `at` is the same place in its
-    /// log.
+    /// Returns the batches that convert a member's database `source` for continued use in the same cluster. `members`
+    /// is the membership at `at`, the log position that the database has applied.
     ///
-    /// The state has no hash, because the other members' databases are from other moments.
+    /// No state hash is stored, because the other members convert their databases at different indices.
     pub fn continued(source: &'t T, members: &'t Roster, at: &'t SnapshotMeta) -> Result<Self, Fault> {
         Ok(Self { hash: None, ..Self::new(source, members, at, 0)? })
     }
 
-    /// Records a row. Returns false if the row belongs to the old cluster alone.
+    /// Returns whether the row in `write` belongs in the new backend; rows that describe the old cluster do not. Also
+    /// updates the latest revision and the state hash.
     fn keep(&mut self, write: &Write) -> bool {
         let Write::Put(table, key, value) = write else { return false };
         match table {
             Table::Members | Table::MembersRemoved => return false,
-            // The version, which `initial_members` has, too, and whether a downgrade is under way.
+            // The cluster version, which `initial_members` also has, and whether a downgrade is in progress.
             Table::Cluster => return self.hash.is_none(),
             Table::Meta => return key == SCHEDULED || key == FINISHED || key.starts_with(state::QUOTA_ROWS),
             Table::Rev => {
@@ -83,7 +86,8 @@ impl<'t, T: Tables> Reborn<'t, T> {
         true
     }
 
-    /// The new rows: the members, the position of the tables, and the higher revision that was asked for.
+    /// Builds the final batch of a restore: the members, the applied index, and the bumped revision if one was
+    /// requested.
     fn last(&mut self) -> Result<Batch, Fault> {
         let mut batch = Batch::default();
         if self.bump > 0 {
@@ -91,7 +95,7 @@ impl<'t, T: Tables> Reborn<'t, T> {
             let main = main.ok_or_else(|| {
                 Fault::Refused(format!("revision {} cannot be bumped by {}", self.newest.main, self.bump))
             })?;
-            // As in etcd, the key has no name, so no request can ask for it.
+            // As in etcd, the row has an empty key, so no request can read it.
             let at = SubRevision { main: Revision(main), ..self.newest };
             batch.put(Table::Rev, at.to_key(false), Bytes::new());
             batch.put(Table::Meta, SCHEDULED, SubRevision { main: at.main, sub: 0 }.to_key(false));

@@ -1,7 +1,9 @@
-//! Joins what can be read of damaged tables with what can be read of the log, and says what is missing.
+//! Recovers what it can from a damaged member, for `utl salvage`: it combines the readable rows of the backend with the
+//! readable entries of the WAL, and reports what is missing.
 //!
-//! Entries are applied only as far as they follow without a gap. So from sound tables comes a state that the store once
-//! had. From tables with unreadable rows it does not: a key may be missing, be older, or be back after its deletion.
+//! Entries are applied only as far as they follow without a gap, so an intact backend yields a state that the store
+//! once had. A backend with unreadable rows does not: a key may be missing, have an older value, or reappear after its
+//! deletion.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,18 +21,20 @@ use crate::{
     types::{Index, Revision, SubRevision},
 };
 
-/// The state that can be saved from one set of tables.
+/// The state recovered from one possibly damaged backend and the WAL entries that follow it.
 pub(crate) struct Salvaged {
     pub tables: Arc<Overlay>,
-    /// The last entry that is in it.
+    /// The index of the last log entry whose effects are in the salvaged state.
     pub applied: Index,
     pub revision: Revision,
-    /// The rows that are missing. Empty if the tables are sound.
+    /// Descriptions, for the operator, of the rows that could not be recovered. Empty if the backend is intact.
     pub lost: Vec<String>,
 }
 
 impl Salvaged {
-    /// Reads all of `tables`, and applies the entries of `log` that follow. `lost` is what is known to be missing of them.
+    /// Salvages the readable rows of the backend `tables`, and applies the entries of `log` that follow its applied
+    /// index. `lost` describes rows that are already known to be missing. No entries are applied if `lost` is not
+    /// empty, or if rows other than revisions are unreadable.
     pub fn of(tables: impl Tables + 'static, mut lost: Vec<String>, log: &Remains) -> Result<Self, Fault> {
         let readable = Arc::new(Readable { tables, holes: Mutex::default() });
         for table in Table::ALL {
@@ -38,7 +42,7 @@ impl Salvaged {
         }
         let holes = readable.holes().clone();
         let tables = Overlay::new(readable);
-        // Without leases, users or the applied index, an entry could do anything.
+        // If leases, users or the applied index are missing, applying an entry could have the wrong effect.
         if lost.is_empty() && holes.keys().all(|(table, _)| *table == Table::Rev) {
             let applied = state::position(&tables)?.last.index;
             let following = log.entries.range(applied.next()..).zip(applied.0 + 1..);
@@ -78,10 +82,11 @@ fn describe(table: Table, after: &[u8], next: Option<Revision>) -> String {
     format!("rows of bucket {} ({what})", table.name())
 }
 
-/// Each stretch that can't be read: its table, the last key before it, and the revision at which reading goes on.
+/// The unreadable ranges of a backend. Maps (table, last key read before the range) to the revision at which reading
+/// resumes, or to `None` if the rest of the table is lost.
 type Holes = BTreeMap<(Table, Vec<u8>), Option<Revision>>;
 
-/// Tables without their unreadable rows.
+/// A view of a damaged backend that skips unreadable rows instead of failing, and records the ranges that it skipped.
 struct Readable<T> {
     tables: T,
     holes: Mutex<Holes>,
@@ -92,7 +97,8 @@ impl<T: Tables> Readable<T> {
         lock(&self.holes)
     }
 
-    /// A revision after `damaged` at which a scan can begin: the first one, if there is only one damaged stretch.
+    /// Searches for a revision after `damaged` at which a scan succeeds, and returns `None` if there is none. If only
+    /// one range is damaged, the result is the first such revision.
     fn next_readable(&self, damaged: Revision) -> Option<Revision> {
         let reads =
             |main| self.tables.scan(Table::Rev, &key_of(main), None, &mut |_, _| Ok(Scan::Stop)).is_ok();
@@ -117,7 +123,7 @@ fn key_of(main: i64) -> Vec<u8> {
 
 impl<T: Tables> Tables for Readable<T> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
-        // A scan has noted the hole.
+        // Errors are ignored here, because the initial scan has already recorded the unreadable range.
         Ok(self.tables.get(table, key).unwrap_or(None))
     }
 
@@ -135,7 +141,7 @@ impl<T: Tables> Tables for Readable<T> {
             if read.is_ok() {
                 return taken;
             }
-            // Only revisions have keys that can be guessed.
+            // Only revision keys are predictable, so only a scan of revisions can resume after the damage.
             let next = if table == Table::Rev { self.next_readable(main_of(&last).next()) } else { None };
             self.holes().insert((table, last), next);
             let Some(next) = next else { return Ok(()) };

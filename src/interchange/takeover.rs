@@ -1,18 +1,21 @@
-//! The steps by which the data directory of a stopped etcd becomes Kontiki's, in place.
+//! The file operations that convert the data directory of a stopped etcd to Kontiki's in place. `server::takeover` runs
+//! them after its checks. They stage two directories, and then rename each:
 //!
 //! ```text
 //!   DATA/takeover.part          a copy of etcd's files, then named DATA/etcd.old, or etcd.old-N if that exists
 //!   DATA/member/takeover.part   Kontiki's backend, then named DATA/member/kontiki
 //! ```
 //!
-//! The second rename makes the member Kontiki's. Until then, nothing of etcd's is changed. After it, `DATA/etcd.old` is a
-//! data directory as etcd left it. It is only a backup: a member that started on it would have forgotten votes and entries.
+//! The second rename commits the takeover. Until then, none of etcd's files is changed. After it, `DATA/etcd.old` is
+//! the data directory as etcd left it. That is only a backup: a member started on it would have forgotten votes and
+//! entries.
 //!
-//! The WAL and the snapshot files stay where they are, because both programs write the same formats. So do the
-//! directories, which may be mount points or links. The copy of a WAL in a directory of its own is `etcd.old/wal`.
+//! The WAL and the `.snap` files stay where they are, because both programs write the same formats. The directories
+//! stay too, because they may be mount points or links. If the WAL has a directory of its own, its copy is
+//! `etcd.old/wal`.
 //!
-//! A rollback that copies etcd's files back makes the directory etcd's again. The next takeover then moves Kontiki's outdated
-//! backend to `DATA/kontiki.old`.
+//! A rollback that copies etcd's files back makes the directory etcd's again. The next takeover then moves Kontiki's
+//! outdated backend to `DATA/kontiki.old`.
 
 use std::{
     io,
@@ -29,13 +32,15 @@ use crate::{
     },
 };
 
-/// Where etcd's files are kept after a takeover, in the data directory.
+/// The subdirectory of the data directory that holds a copy of etcd's files after a takeover.
 const OLD: &str = "etcd.old";
 
-/// Where a backend is kept that etcd has left behind, in the data directory.
+/// The subdirectory of the data directory to which a takeover moves a Kontiki backend that is outdated because etcd has
+/// run since.
 const OUTDATED: &str = "kontiki.old";
 
-/// The backend in `member`, and the files that describe it. The WAL's end mark comes last: it shows that the others are outdated.
+/// The names, in the `member` directory, of Kontiki's backend and the files that describe it. The WAL end mark is moved
+/// last, because its presence shows that the others are outdated and still have to be moved.
 const BACKEND_FILES: [&str; 8] = [
     "kontiki-backlog",
     "kontiki-clock-steps",
@@ -47,34 +52,38 @@ const BACKEND_FILES: [&str; 8] = [
     END_MARK,
 ];
 
-/// The name of the staging directories.
+/// The name of the directories in which a takeover stages its files before renaming them into place.
 const PART: &str = "takeover.part";
 
-/// etcd's database, and those that it has received from a leader. Other checks report a directory that can't be read.
+/// Returns the paths of etcd's database files: any `*.snap.db` received from a leader, and `db`. Ignores a failure to
+/// list the directory, which other checks report.
 pub(crate) fn databases(disk: &impl Disk, paths: &Paths) -> Vec<PathBuf> {
     let mut names = disk.list(&paths.snap).unwrap_or_default();
     names.retain(|name| name.ends_with(".snap.db"));
     names.iter().map(String::as_str).chain([SnapDb::NAME]).map(|name| paths.snap.join(name)).collect()
 }
 
-/// A takeover. The caller keeps etcd from running on the directory meanwhile.
+/// An in-place conversion of etcd's data directory to Kontiki's, run by calling `begin`, `stage` and `finish`. The
+/// caller must keep etcd from running on the directory meanwhile.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Takeover<D> {
     disk: D,
     pub(crate) from: Paths,
-    /// The staged copy of etcd's files, and the staged backend.
+    /// The paths of the staged copy of etcd's files and of the staged Kontiki backend.
     pub(crate) staged: Paths,
 }
 
 impl<D: Disk> Takeover<D> {
-    /// Whether the directory is known to be etcd's, still or again. No member may run on it in this process.
+    /// Returns whether the data directory needs a takeover, because it is known to be etcd's: it was never converted,
+    /// or etcd has run on it since. No member in this process may be running on the directory.
     pub fn is_due(disk: &D, paths: &Paths) -> bool {
         SnapDb::is_etcds(disk, paths)
             && BackendState::of(disk, paths).is_ok_and(|state| state != BackendState::Current)
     }
 
-    /// Removes what a takeover of `from` has left that was killed.
+    /// Starts a takeover of the data directory `from`, and removes any staging directories left by an interrupted
+    /// takeover.
     pub fn begin(disk: D, from: Paths) -> Result<Self, Fault> {
         let part = from.data.join(PART);
         let is_separate =
@@ -86,8 +95,8 @@ impl<D: Disk> Takeover<D> {
         Ok(takeover)
     }
 
-    /// Stages the backend, which `open` opens, and the copy of etcd's files; durable on return. A database is copied only
-    /// if `link` fails to give it a second name.
+    /// Writes the new backend and a copy of etcd's files into the staging directories, and syncs them. `open` opens the
+    /// new backend. etcd's database files are hard-linked with `link`, and copied only if that fails.
     pub fn stage<B: Backend>(
         &self,
         open: impl FnOnce(&Path) -> Result<B, Fault>,
@@ -108,7 +117,8 @@ impl<D: Disk> Takeover<D> {
         Ok(handed)
     }
 
-    /// Puts what was `staged` into place, or removes it after a failure. Returns what the operator should know.
+    /// Completes the takeover, given `staged`, the result of `stage`: moves the staged files into place, or removes
+    /// them after a failure. Returns a message for the operator.
     pub fn finish(self, staged: Result<Handed, Fault>) -> Result<String, Fault> {
         let data = self.from.data.display();
         match staged.and_then(|handed| Ok((handed, self.switch()?))) {
@@ -133,7 +143,8 @@ impl<D: Disk> Takeover<D> {
         }
     }
 
-    /// A new name in the data directory: `stem`, or that with a number after those of all earlier takeovers.
+    /// Returns an unused path in the data directory: `stem` the first time, and then `stem-N` with a higher `N` than
+    /// any existing one.
     fn next_name(&self, stem: &str) -> Result<PathBuf, Fault> {
         let data = &self.from.data;
         let names = self.disk.list(data).map_err(|e| Fault::io(format!("list {}", data.display()), e))?;
@@ -147,7 +158,8 @@ impl<D: Disk> Takeover<D> {
         })
     }
 
-    /// Moves what an earlier takeover has left out of the member.
+    /// Moves a Kontiki backend left from an earlier takeover, if there is one, from the `member` directory to
+    /// `kontiki.old`.
     fn move_outdated_backend(&self) -> Result<(), Fault> {
         let (disk, member) = (&self.disk, &self.from.member);
         if !disk.exists(&member.join(END_MARK)).unwrap_or(false) {
@@ -161,8 +173,9 @@ impl<D: Disk> Takeover<D> {
         move_entries(disk, member, &to, &names).map_err(fault)
     }
 
-    /// Gives the copy its name, which it returns, and the backend its place. If this fails, it undoes the first step. If
-    /// the process is killed in between, the copy stays, and the next takeover makes another.
+    /// Renames the staged copy of etcd's files to `etcd.old` (or `etcd.old-N`), then renames the staged backend into
+    /// place, and returns the copy's path. If the second rename fails, undoes the first. If the process is killed
+    /// between them, the copy stays, and the next takeover makes another.
     fn switch(&self) -> Result<PathBuf, Fault> {
         self.move_outdated_backend()?;
         let (Self { disk, from, staged }, old) = (self, self.next_name(OLD)?);
@@ -176,8 +189,8 @@ impl<D: Disk> Takeover<D> {
         Ok(old)
     }
 
-    /// Removes etcd's databases from the member, once the backend that replaces them is durable. The placeholder is
-    /// renamed over `db`, so that this file exists at all times.
+    /// Removes etcd's database files from `member/snap`, after making the backend that replaces them durable. Kontiki's
+    /// placeholder file is renamed over `db`, so that `db` exists at all times.
     fn remove_databases(&self) -> Result<(), Fault> {
         let (disk, Paths { member, snap, .. }) = (&self.disk, &self.from);
         let remove = || {

@@ -1,4 +1,5 @@
-//! Where the state machine stores its tables: in RocksDB, or in memory.
+//! Defines `Backend`, the trait for the key-value database in which the state machine stores its data, and how the
+//! storage quota counts that data. Production implements it with RocksDB, and the simulator in memory.
 
 use std::path::{Path, PathBuf};
 
@@ -7,58 +8,61 @@ use crate::{
     table::{Batch, Lengths, OneMoment, Tables},
 };
 
-/// What the quota counts for an empty store: a new member of etcd has a file of five or six pages. This stands for the
-/// meta table, too, whose rows are not counted.
+/// The bytes that the backend quota counts for an empty store, chosen to match the five or six pages of a new etcd
+/// member's database. It also covers the `meta` table, whose rows are not counted.
 pub(crate) const EMPTY_BYTES: u64 = 22 << 10;
 
-/// What the quota counts for a row: its size in a page of bbolt.
+/// Returns the bytes that the backend quota counts for one key-value record: the size that it would have in a bbolt
+/// page.
 pub(crate) fn row_bytes(key: &[u8], value: &[u8]) -> u64 {
     const HEADER_BYTES: u64 = 16;
     HEADER_BYTES + (key.len() + value.len()) as u64
 }
 
-/// What is called when something has ended.
+/// A callback that the backend calls when a background operation, such as a defragmentation, has finished.
 pub type Done = Box<dyn FnOnce() + Send>;
 
-/// Ordered tables with atomic batches.
+/// A member's key-value database: a set of ordered tables that are written in atomic batches.
 ///
-/// The prefix contract: batches are atomic; after a crash some prefix of the batches written survives, at
-/// least up to the last finished [`Backend::flush`]. The backend has no log of its own: raft's log replays
-/// what was lost.
+/// The prefix contract: after a crash, some prefix of the written batches survives, which includes at least all batches
+/// up to the last completed [`Backend::flush`]. The backend has no write-ahead log of its own; lost batches are
+/// replayed from the Raft log.
 pub trait Backend: Tables + Clone + 'static {
-    /// A consistent view of all tables at one moment.
+    /// A consistent, read-only view of all backend tables at one point in time.
     type View: OneMoment + 'static;
 
-    /// Applies a batch; reads see it when this returns. It is durable only after a flush.
+    /// Applies `batch` atomically. Its writes are visible to reads on return, but are durable only after a flush.
     fn write(&self, batch: Batch) -> Result<(), Fault>;
 
-    /// Like [`Backend::write`], with the exact lengths of some revisions that the batch deletes. A backend that counts its
-    /// bytes need not read those.
+    /// Applies `batch` like [`Backend::write`]. `_deleted` has the exact lengths of some revisions that the batch
+    /// deletes, so that a backend that tracks its size need not read them first.
     fn write_with_lengths(&self, batch: Batch, _deleted: &Lengths) -> Result<(), Fault> {
         self.write(batch)
     }
 
-    /// Makes all batches written before the call durable. Writes may go on meanwhile.
+    /// Makes all batches written before the call durable. Other writes may run concurrently.
     fn flush(&self) -> Result<(), Fault>;
 
-    /// Takes a view of the tables as they are now, for long reads such as snapshots. While the view lives, its rows
-    /// take space.
+    /// Returns a consistent view of the backend's current contents, for long reads such as Raft snapshots. The rows in
+    /// the view keep using space until it is dropped.
     fn snapshot(&self) -> Result<Self::View, Fault>;
 
-    /// Fills new tables beside these with `batches`, then replaces these by them. Whenever a crash comes, the next
-    /// start finds either the old tables or the new ones, complete. Durable on return. If `batches` yields a fault,
-    /// this returns the fault, and the old tables stay in place.
+    /// Builds a new backend from `batches` beside this one, durably switches to it, and returns it. After a crash at
+    /// any point, the next startup finds either the old or the new backend, complete. If `batches` yields an error,
+    /// returns that error and leaves the old backend in place.
     ///
-    /// Readers that hold the old tables go on reading them. The old tables take space until the last reader drops them.
+    /// Readers that hold the old backend can keep reading it. Its space is freed when the last of them drops it.
     fn replace(&self, batches: &mut dyn Iterator<Item = Result<Batch, Fault>>) -> Result<Self, Fault>;
 
-    /// Makes the directory `dir` with hard links to files that hold all batches written before the call, and returns a
-    /// view of what they hold. None, as by default, if the backend can't do that: a snapshot is then sent as rows.
+    /// Creates the directory `dir` with hard links to backend files that hold all batches written so far, and returns a
+    /// view of their contents. Returns `None` (the default) if the backend can't do that, in which case a snapshot is
+    /// sent as key-value records instead of files.
     fn link_files(&self, _dir: &Path) -> Result<Option<Self::View>, Fault> {
         Ok(None)
     }
 
-    /// Like [`Backend::replace`], with a durable copy of what [`Backend::link_files`] has made. It takes over `dir`.
+    /// Replaces the backend like [`Backend::replace`], but with the files in `dir`, which must be a durable copy of a
+    /// directory made by [`Backend::link_files`]. The new backend takes ownership of `dir`.
     fn replace_with_files(&self, dir: &Path) -> Result<Self, Fault> {
         Err(Fault::Refused(format!(
             "{} holds files of RocksDB, but this member has another backend",
@@ -66,33 +70,36 @@ pub trait Backend: Tables + Clone + 'static {
         )))
     }
 
-    /// Empties all tables durably and frees their space. A start calls this before it replaces the tables, so that the
-    /// disk does not need room for both.
+    /// Durably empties all tables and frees their space. Startup calls this before it replaces the backend with a
+    /// snapshot, so that the disk does not need space for both.
     fn clear(&self) -> Result<(), Fault>;
 
-    /// etcd's `dbSize`: the bytes on disk and in memory, and at least [`Backend::size_in_use`].
+    /// Returns the backend's size in bytes on disk and in memory, which is reported as etcd's `dbSize`. It is at least
+    /// [`Backend::size_in_use`].
     fn size(&self) -> Result<u64, Fault>;
 
-    /// The uncompressed bytes of all rows. The quota is checked against this number before each write.
+    /// Returns the uncompressed size in bytes of all rows in the backend. The storage quota is checked against it
+    /// before each write.
     fn size_in_use(&self) -> Result<u64, Fault>;
 
-    /// Gives unused space back in the background, and then calls `done`; [`Backend::check`] says whether it failed.
-    /// Returns [`Fault::Refused`] if the disk has no room for that.
+    /// Starts reclaiming unused disk space in the background, and calls `done` when that has finished;
+    /// [`Backend::check`] then reports whether it failed. Returns [`Fault::Refused`] if the disk has too little free
+    /// space to defragment.
     fn defragment(&self, done: Done) -> Result<(), Fault>;
 
-    /// Checks the files as the next start would find them, without its own caches. It need not read the revisions: the
-    /// caller reads those through a view.
+    /// Checks the backend's files for corruption as the next startup would find them, bypassing the backend's caches.
+    /// It need not read the table of revisions, which the caller reads through a view.
     fn verify(&self) -> Result<(), Fault> {
         Ok(())
     }
 
-    /// The files that the next start would read, to be compared with the device. They may grow or be removed, but their
-    /// bytes never change.
+    /// Returns the backend files that the next startup would read, so that the scrubber can compare their cached
+    /// contents with the storage device. The files may grow or be removed, but bytes already written never change.
     fn live_files(&self) -> Result<Vec<PathBuf>, Fault> {
         Ok(Vec::new())
     }
 
-    /// Returns the fault of work in the background, if any has failed.
+    /// Returns an error if any of the backend's background work, such as a defragmentation, has failed.
     fn check(&self) -> Result<(), Fault> {
         Ok(())
     }

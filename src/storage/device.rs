@@ -1,15 +1,17 @@
-//! Finds damage on the device that the page cache hides.
+//! Detects corruption on the storage device that the page cache hides. The scrubber runs it over the backend's files.
 //!
-//! RocksDB verifies its checksums on what the system gives it, which may be a cached page. The device is sound, too, if it
-//! has the same bytes. This needs no knowledge of the files' formats, and no second open database.
+//! RocksDB verifies its checksums on the bytes that the operating system returns, which may come from the page cache.
+//! If the device has the same bytes, it is intact too. Comparing the two needs no knowledge of the file formats, and no
+//! second open database.
 
 use std::{io, path::Path};
 
 use super::{Disk, DiskFile as _, OpenMode};
 use crate::error::Fault;
 
-/// Compares up to `bytes_max` bytes of an append-only file with the device. Returns how many: 0 at the end of the file, or
-/// if it has been removed.
+/// Compares the page cache with the storage device for up to `bytes_max` bytes at `offset` of an append-only file, and
+/// returns a corruption error if they differ. Returns the number of bytes compared, which is 0 at the end of the file
+/// or if the file was removed.
 pub(crate) fn compare(disk: &impl Disk, path: &Path, offset: u64, bytes_max: usize) -> Result<usize, Fault> {
     let fault = |error| Fault::reading(format!("read {}", path.display()), error);
     let file = match disk.open(path, OpenMode::Read) {

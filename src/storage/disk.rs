@@ -1,43 +1,45 @@
-//! The files that the log and the snapshots use: real ones, or those of a simulated disk that loses bytes.
+//! Defines `Disk` and `DiskFile`, the file system traits that the WAL and the snapshot code use. Production implements
+//! them with real files, and the simulator with an in-memory disk that loses data in crashes.
 //!
-//! All calls block. In production the log's thread makes them. In the simulator a call returns at once, and the driver
-//! delays its completion. A crash may lose any sectors that were not synced. A name (create, rename, remove) is durable
-//! only after its directory was synced.
+//! All calls block. In production, the log worker's thread makes the WAL's calls. In the simulator a call returns at
+//! once, and the driver delays its completion. A crash may lose any sectors that were not synced. A create, rename or
+//! removal is durable only after its directory is synced.
 
 use std::{
     io,
     path::{Path, PathBuf},
 };
 
-/// How a file is opened.
+/// The access mode for opening a file, which also says whether the file is created or truncated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
-    /// To read; it must exist.
+    /// Opens an existing file for reading only.
     Read,
-    /// To read and write; it must exist.
+    /// Opens an existing file for reading and writing.
     Write,
-    /// To read and write. A missing file is created; an existing one keeps its bytes.
+    /// Opens a file for reading and writing, and creates it if it is missing. An existing file keeps its contents.
     Create,
-    /// To read and write, empty. A missing file is created; an existing one is cut to length 0.
+    /// Opens a file for reading and writing, and creates it if it is missing. An existing file is truncated to length
+    /// 0.
     Truncate,
 }
 
-/// A directory tree of files.
+/// A file system with blocking operations: the real one in production, or an in-memory one in the simulator.
 pub trait Disk: Clone + Send + Sync + 'static {
-    /// An open file.
+    /// The type of handle for a file that is open on this file system.
     type File: DiskFile;
 
-    /// Makes a directory with mode 0700, and its missing parents. Does nothing if the directory exists. Fails at a
-    /// dangling link. The names that it makes are durable on return.
+    /// Creates a directory and any missing parents with mode 0700, and makes their directory entries durable. Does
+    /// nothing if the directory exists. Fails if the path has a dangling symbolic link.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
-    /// The names in a directory, sorted. A missing directory is `NotFound`.
+    /// Returns the sorted names of the entries in a directory. Fails with `NotFound` if the directory does not exist.
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
 
-    /// Opens a file; a new one has mode 0600.
+    /// Opens the file at `path`. A newly created file gets the permissions 0600.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Self::File>;
 
-    /// Whether a file or directory exists.
+    /// Returns whether a file or directory exists at `path`.
     fn exists(&self, path: &Path) -> io::Result<bool>;
 
     /// Renames a file or directory, replacing a file that has the new name.
@@ -46,17 +48,18 @@ pub trait Disk: Clone + Send + Sync + 'static {
     /// Removes a file.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
 
-    /// Removes a directory and all in it.
+    /// Removes a directory and all its contents.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes the names in a directory durable.
+    /// Syncs a directory, which makes the creations, renames and removals of its entries durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
 
-    /// How many more bytes the disk with this directory can take.
+    /// Returns the free space in bytes on the file system that contains the directory `path`.
     fn room(&self, path: &Path) -> io::Result<u64>;
 
-    /// The place that `path` names, without links and `..`, so that two names of one place are equal. It need not
-    /// exist. The default is for a disk that has neither.
+    /// Returns the canonical form of `path`, with symbolic links and `..` resolved, so that two paths to the same
+    /// location compare equal. The path need not exist. The default returns `path` unchanged, for file systems that
+    /// have neither links nor `..`.
     fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
         Ok(path.to_owned())
     }
@@ -64,7 +67,7 @@ pub trait Disk: Clone + Send + Sync + 'static {
 
 /// An open file. Dropping it closes it and releases its lock.
 pub trait DiskFile: Send + Sync + 'static {
-    /// Its length in bytes.
+    /// Returns the file's length in bytes.
     fn len(&self) -> io::Result<u64>;
 
     /// Whether the file is empty.
@@ -72,13 +75,15 @@ pub trait DiskFile: Send + Sync + 'static {
         Ok(self.len()? == 0)
     }
 
-    /// A number that a copy of the file does not share. None if there is none, or if `sync` promises nothing.
+    /// Returns a number that identifies this file and differs for any copy of it, so that a copied data directory can
+    /// be detected. Returns `None` if there is no such number, or if `sync` does not guarantee durability.
     #[doc(hidden)]
     fn identity(&self) -> Option<u64> {
         None
     }
 
-    /// Its length without the zeros at its end. The default reads them, backwards, into a small buffer.
+    /// Returns the file's length in bytes without its trailing zeros. The default implementation reads backwards from
+    /// the end through a small buffer.
     fn used_len(&self) -> io::Result<u64> {
         const CHUNK: u64 = 256 << 10;
         let mut end = self.len()?;
@@ -94,11 +99,12 @@ pub trait DiskFile: Send + Sync + 'static {
         Ok(0)
     }
 
-    /// Reads up to `buf.len()` bytes at `offset`; fewer only at the end of the file.
+    /// Reads up to `buf.len()` bytes at `offset`, and returns the number read, which is smaller only at the end of the
+    /// file.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize>;
 
-    /// Like [`DiskFile::read_at`], but from the device, whatever the system has cached. No other read of this handle may
-    /// run meanwhile. The default is for a disk without a cache.
+    /// Reads like [`DiskFile::read_at`], but from the storage device, bypassing the page cache. No other read may use
+    /// this handle concurrently. The default calls `read_at`, for disks without a cache.
     fn read_device_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         self.read_at(offset, buf)
     }
@@ -106,21 +112,22 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Writes all of `bytes` at `offset`; the file grows as needed.
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Cuts or extends (with zeros) to `len` bytes.
+    /// Truncates the file to `len` bytes, or extends it with zeros.
     fn set_len(&mut self, len: u64) -> io::Result<()>;
 
-    /// Reserves space up to `len` bytes and extends the file to it with zeros.
+    /// Preallocates disk space for the first `len` bytes of the file, extending it with zeros if it is shorter.
     fn allocate(&mut self, len: u64) -> io::Result<()>;
 
-    /// Makes its bytes and length durable (fdatasync). Do not try again after a failure: nobody knows then what is
-    /// durable.
+    /// Makes the file's contents and length durable (`fdatasync`). Do not retry after a failure, because it is then
+    /// unknown which bytes are durable.
     fn sync(&mut self) -> io::Result<()>;
 
-    /// A hint to begin writing a range to the disk, so that the next sync is short. It does not wait.
+    /// Hints that the system should start writing a byte range to the disk, so that the next sync is short. Does not
+    /// wait for the write.
     fn start_writeback(&mut self, _offset: u64, _len: u64) {}
 
-    /// Takes the file's exclusive lock. Returns false if another process has it. This process may lose the lock when it
-    /// closes another handle of the same file; it can then take the lock again.
+    /// Tries to lock the file exclusively, and returns `false` if another process holds the lock. This process may lose
+    /// the lock by closing another handle of the same file, and can then acquire it again.
     fn try_lock(&mut self) -> io::Result<bool>;
 }
 
@@ -134,7 +141,7 @@ pub(super) fn sync_parent(disk: &impl Disk, entry: &Path) -> io::Result<()> {
     entry.parent().map_or(Ok(()), |dir| disk.sync_dir(dir))
 }
 
-/// A file's bytes from its start to its end.
+/// Reads the entire contents of `file` into memory.
 pub fn read_all<F: DiskFile>(file: &F) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
     let n = file.read_at(0, &mut bytes)?;
@@ -142,7 +149,7 @@ pub fn read_all<F: DiskFile>(file: &F) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The length of `bytes` without the zeros at the end.
+/// Returns the length of `bytes` without trailing zeros.
 pub(super) fn used(bytes: &[u8]) -> usize {
     // A WAL segment is mostly reserved zeros, so whole blocks of them are skipped at once.
     const BLOCK: usize = 1024;

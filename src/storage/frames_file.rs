@@ -1,4 +1,5 @@
-//! A stream of frames (`framed`) as a file. Snapshot bodies and saved indexes are stored this way.
+//! Writes and reads files that hold a stream of checksummed frames, in the format of the `framed` module. Snapshot
+//! bodies and the saved key index are stored this way.
 
 use std::{
     io,
@@ -13,10 +14,10 @@ use crate::{
     framed::{self, Broken, Frames, MAGIC_BYTES},
 };
 
-/// How much of a file is read at once.
+/// The number of bytes that a `FramesReader` reads from its file at a time.
 const READ_BYTES: usize = 256 << 10;
 
-/// Writes a file frame by frame.
+/// Writes a stream of checksummed frames to a file, one frame at a time.
 pub(crate) struct FramesWriter<F> {
     file: F,
     path: PathBuf,
@@ -25,7 +26,7 @@ pub(crate) struct FramesWriter<F> {
 }
 
 impl<F: DiskFile> FramesWriter<F> {
-    /// Makes an empty file at `path`, replacing the one that is there.
+    /// Creates the file at `path`, replacing any existing one, and starts its stream of frames with `magic`.
     pub fn create(
         disk: &impl Disk<File = F>,
         path: &Path,
@@ -38,13 +39,13 @@ impl<F: DiskFile> FramesWriter<F> {
         Ok(writer)
     }
 
-    /// Writes the next frame. `fill` writes its payload.
+    /// Appends one frame to the file. `fill` writes the frame's payload into the buffer that it is given.
     pub fn frame(&mut self, fill: impl FnOnce(&mut BytesMut)) -> Result<(), Fault> {
         let frame = framed::frame(&mut self.checksum, fill);
         self.put(&frame)
     }
 
-    /// Ends the stream. Returns the file, which is not synced yet, and the stream's checksum.
+    /// Writes the stream's end marker. Returns the file, which is not synced yet, and the checksum of the whole stream.
     pub fn end(mut self) -> Result<(F, u32), Fault> {
         self.put(&framed::end(self.checksum))?;
         Ok((self.file, self.checksum))
@@ -61,12 +62,12 @@ fn cannot_write(path: &Path, error: io::Error) -> Fault {
     Fault::io(format!("write {}", path.display()), error)
 }
 
-/// Reads a file's frames and yields their payloads. At the end it checks that the stream is complete and, if a checksum
-/// is expected, that it matches. An error is the last item.
+/// An iterator over the payloads of the checksummed frames in a file. At the end of the file it checks that the stream
+/// is complete, and that it has the expected checksum if one was given. Iteration stops after an error.
 pub(crate) struct FramesReader<F> {
     file: F,
     path: PathBuf,
-    /// The checksum that the stream must have; None if nobody recorded it.
+    /// The checksum that the whole stream of frames must have, or `None` if none was recorded.
     expected: Option<u32>,
     offset: u64,
     frames: Frames,
@@ -74,7 +75,8 @@ pub(crate) struct FramesReader<F> {
 }
 
 impl<F: DiskFile> FramesReader<F> {
-    /// Reads `file` from its start. Errors name `path`.
+    /// Creates a reader of the frames in `file`, which must begin with `magic` and, if `expected` is given, have that
+    /// checksum. `path` is used only in error messages.
     pub fn new(file: F, path: PathBuf, magic: &'static [u8; MAGIC_BYTES], expected: Option<u32>) -> Self {
         Self { file, path, expected, offset: 0, frames: Frames::new(magic), done: false }
     }

@@ -1,8 +1,8 @@
-//! The saved key index as a file: `member/kontiki-index/REVISION`, in hex.
+//! Stores a copy of the in-memory key index in the file `member/kontiki-index/REVISION` (in hex), so that startup need
+//! not scan all revisions.
 //!
-//! The tables say which file is valid, and its checksum. Any other file is a leftover. A start can do without: if the
-//! file can't be written, the member tries again later; if it can't be read, the member reads the index from the
-//! tables.
+//! The backend records which file is valid, and its checksum; any other file is a leftover. The file is optional: if it
+//! can't be written, the member retries later, and if it can't be read, the member rebuilds the index from the backend.
 
 use std::{
     io,
@@ -23,11 +23,12 @@ use crate::{
 
 const MAGIC: &[u8; MAGIC_BYTES] = b"kontikii";
 
-/// Why the index was not saved.
+/// The reason why saving the key index to a file failed.
 pub(crate) enum NotWritten {
-    /// A compaction or a snapshot came in between, so the saved index can't be used.
+    /// A compaction or a snapshot install happened while the key index was being saved, so the saved copy would be
+    /// unusable.
     Overtaken,
-    /// The disk failed.
+    /// An I/O error occurred while the key index file was being written.
     Failed(Fault),
 }
 
@@ -37,7 +38,7 @@ impl From<Fault> for NotWritten {
     }
 }
 
-/// The name of the file that was saved at a revision.
+/// Returns the file name for the key index that was saved at revision `at`.
 pub(super) fn name_of(at: Revision) -> String {
     format!("{:016x}", at.0)
 }
@@ -46,8 +47,8 @@ fn path_of(dir: &Path, at: Revision) -> PathBuf {
     dir.join(name_of(at))
 }
 
-/// Saves the index, durable on return. It is used once the tables name it. A file that can't be finished is
-/// removed, so that it takes no space.
+/// Writes the key index of `store`, as of the revision of `cut`, to a file and syncs it. Startup uses the file only
+/// after the returned name has been recorded in the backend. On failure, removes the partial file to free its space.
 pub(crate) fn write<T: Tables>(
     disk: &impl Disk,
     paths: &Paths,
@@ -71,7 +72,7 @@ fn write_to<T: Tables>(
     cut: &mut Cut,
 ) -> Result<SavedIndexName, NotWritten> {
     let synced = |path: &Path, e| Fault::io(format!("sync {}", path.display()), e);
-    // A data directory that was deleted must not come back.
+    // Don't recreate a data directory that has been deleted.
     if dir.parent().is_some_and(|member| disk.exists(member).is_ok_and(|exists| !exists)) {
         return Err(Fault::io(format!("create {}", dir.display()), io::ErrorKind::NotFound.into()).into());
     }
@@ -86,7 +87,8 @@ fn write_to<T: Tables>(
     Ok(SavedIndexName { at: cut.at(), checksum })
 }
 
-/// Opens the saved index that the tables name. None if they name none, or if its file can't be opened.
+/// Opens the saved key index file that is recorded in the backend `tables`. Returns `None` if none is recorded, or if
+/// the file can't be opened.
 pub(crate) fn open<D: Disk>(
     disk: &D,
     paths: &Paths,
@@ -98,7 +100,7 @@ pub(crate) fn open<D: Disk>(
     Ok(file.map(|file| FramesReader::new(file, path, MAGIC, Some(checksum))))
 }
 
-/// Removes all saved indexes except the one of revision `kept`.
+/// Removes all saved key index files except the one for revision `kept`.
 pub(crate) fn purge(disk: &impl Disk, paths: &Paths, kept: Revision) -> Result<(), Fault> {
     let fault = |e| Fault::io(format!("clean up {}", paths.index.display()), e);
     let names = match disk.list(&paths.index) {
@@ -155,7 +157,8 @@ mod tests {
         store.publish();
     }
 
-    /// Opens the store as a start does. Returns whether there was a saved index, and why it could not be used.
+    /// Opens the store as startup does. Returns whether a saved key index was found, and the reason if it could not be
+    /// used.
     fn start(disk: &MemDisk, paths: &Paths, backend: &MemBackend) -> (bool, Option<String>) {
         let mut found = open(disk, paths, backend).expect("memory has no faults");
         let there = found.is_some();

@@ -1,4 +1,5 @@
-//! A lock that keeps two commands from working on the same temporary files.
+//! Provides an inter-process lock file, which keeps two commands (such as two restores into one directory) from working
+//! on the same temporary files.
 
 use std::{
     io,
@@ -9,21 +10,23 @@ use rustix::io::Errno;
 
 use super::{Disk, DiskFile as _, OpenMode, remove_durably};
 
-/// Whether a lock call has failed because the file system does not support locks.
+/// Returns whether `errno` from a lock call means that the file system does not support locks.
 pub(super) fn means_no_locks(errno: Errno) -> bool {
     matches!(errno, Errno::NOLCK | Errno::NOSYS | Errno::OPNOTSUPP)
 }
 
-/// An exclusive lock among processes. Dropping it removes its file; one that a crash has left is simply locked again.
+/// An exclusive lock between processes, held on a file. Dropping the lock removes the file; a file left by a crash is
+/// simply locked again.
 pub(crate) struct LockFile<D: Disk> {
     disk: D,
     path: PathBuf,
-    /// Closing either handle would release the lock.
+    /// The two open handles of the lock file. Both are kept, because closing either would release the `fcntl` lock.
     _handles: [D::File; 2],
 }
 
 impl<D: Disk> LockFile<D> {
-    /// Creates and locks the file `path`. None if another process has the lock. On a file system without locks it always succeeds.
+    /// Creates and locks the file `path`, or returns `None` if another process holds the lock. Always succeeds on a
+    /// file system that does not support locks.
     pub fn try_acquire(disk: &D, path: &Path) -> io::Result<Option<Self>> {
         let mut locked = disk.open(path, OpenMode::Create)?;
         let is_locked = locked.try_lock().or_else(|error| match Errno::from_io_error(&error) {
@@ -45,7 +48,7 @@ impl<D: Disk> LockFile<D> {
 
 impl<D: Disk> Drop for LockFile<D> {
     fn drop(&mut self) {
-        // The handles are closed after this, so the file is never removed under another holder.
+        // The handles are closed after this, so the file is never removed while another process holds the lock.
         let _ = remove_durably(&self.disk, &self.path);
     }
 }

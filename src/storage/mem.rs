@@ -1,7 +1,9 @@
-//! Tables in memory: the simulator's backend, and the model that RocksDB is compared with.
+//! An in-memory `Backend`. The simulator uses it in place of RocksDB, and tests use it as the model that RocksDB is
+//! compared with.
 //!
-//! It keeps two states: what reads see, and what was flushed last. It also keeps the batches written between the two. A
-//! crash picks how many of those batches survive; the prefix contract leaves nothing else open.
+//! It keeps two states, the one that reads see and the one that was last flushed, and the batches written between the
+//! two. A simulated crash chooses how many of those batches survive, which covers every outcome that the `Backend`
+//! contract allows.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -21,11 +23,12 @@ use crate::{
 type Rows = BTreeMap<Bytes, Bytes>;
 type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
-/// Ordered tables in memory. Clones share them.
+/// A `Backend` that keeps its tables in memory and can simulate crashes. Clones share the same data.
 #[derive(Clone, Debug)]
 pub struct MemBackend {
     state: Arc<Mutex<State>>,
-    /// The tables that a start finds: these, or the ones that replaced them.
+    /// The backend state that a restart would find: this handle's own state, or the newest one that has replaced it
+    /// through `Backend::replace`.
     found: Arc<Mutex<Arc<Mutex<State>>>>,
 }
 
@@ -40,7 +43,7 @@ impl Default for MemBackend {
 struct State {
     visible: Contents,
     durable: Contents,
-    /// What was written since the last flush, in order.
+    /// The writes since the last flush, oldest first. A crash may lose any suffix of them.
     pending: VecDeque<Pending>,
 }
 
@@ -50,28 +53,29 @@ enum Pending {
     Clear,
 }
 
-/// All tables at one moment. A copy shares their rows until one of the two is written to.
+/// The contents of all tables of a `MemBackend` at one point in time. Clones share their rows until one of them is
+/// modified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Contents {
     tables: BTreeMap<Table, Arc<Rows>>,
-    /// Bytes of all keys and values.
+    /// The total size in bytes of the keys and values in all tables.
     size: u64,
 }
 
 impl MemBackend {
-    /// Empty tables.
+    /// Creates an empty in-memory backend.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How many batches a crash could lose now.
+    /// Returns the number of batches written since the last flush, which a crash could lose.
     pub fn unflushed(&self) -> usize {
         lock(&self.found()).pending.len()
     }
 
-    /// The tables that a process finds when it starts after a crash: all that was flushed, and the first `keep` batches
-    /// written since (all, if there are fewer). If tables were replaced, these are the newest ones. They share nothing
-    /// with this backend, so tasks of the crashed process that still write can't change them.
+    /// Simulates a crash, and returns the backend that the restarted process finds: everything flushed, plus at most
+    /// the first `keep` batches written since. If the backend was replaced, starts from the newest replacement. The
+    /// result shares no state with `self`, so tasks of the crashed process that still write can't change it.
     pub fn crash(&self, keep: usize) -> Self {
         let found = self.found();
         let state = lock(&found);
@@ -160,7 +164,8 @@ fn row_size(key: &Bytes, value: &Bytes) -> u64 {
     (key.len() + value.len()) as u64
 }
 
-/// `[start, end)` as bounds of a map. None if the range is empty, because a map's `range` may panic on it.
+/// Converts `[start, end)` to bounds for `BTreeMap::range`. Returns `None` if the range is empty, because `range` may
+/// panic on it.
 fn bounds<'a>(start: &'a [u8], end: Option<&'a [u8]>) -> Option<Bounds<'a>> {
     match end {
         Some(end) if start >= end => None,

@@ -1,5 +1,5 @@
-//! What is stored on disk: the log, snapshot files and the backend's tables. The simulator replaces what is below the
-//! traits [`Disk`] and [`Backend`].
+//! A member's persistent state: the WAL, the snapshot files, and the backend (the key-value database). All access goes
+//! through the traits [`Disk`] and [`Backend`], which the simulator implements in memory.
 
 mod backend;
 pub(crate) mod device;
@@ -48,7 +48,8 @@ pub(crate) use snap_db::{BackendState, SnapDb};
 pub use staged_file::StagedFile;
 pub use sync_option::{SyncOption, SyncOptionFile};
 
-/// The disk of code that is not generic over a runtime.
+/// The `Disk` implementation for code that is not generic over a `Runtime`: the real file system, except in madsim
+/// builds.
 #[cfg(not(madsim))]
 pub(crate) type MachineDisk = OsDisk;
 #[cfg(madsim)]

@@ -1,4 +1,5 @@
-//! [`Disk`] over real files: positioned reads and writes, fallocate, locks, fdatasync, synced directories.
+//! The production implementation of [`Disk`], on the operating system's files. It uses positioned reads and writes,
+//! `fallocate`, `fcntl` locks, `fdatasync` and directory syncs.
 
 #![allow(clippy::disallowed_methods, reason = "this is the real implementation of Disk")]
 
@@ -18,26 +19,26 @@ use rustix::{
 
 use super::{Disk, DiskFile, OpenMode, paths::dangling, placement::copy_file};
 
-/// Only the owner may enter directories, as with etcd.
+/// The permissions of new directories: accessible only to the owner, as in etcd.
 const DIR_MODE: u32 = 0o700;
-/// Only the owner may read and write files, as with etcd.
+/// The permissions of new files: readable and writable only by the owner, as in etcd.
 const FILE_MODE: u32 = 0o600;
-/// How many links a path may lead through, as in Linux.
+/// The maximum number of symbolic links to follow when resolving one path, the same as in Linux.
 const LINKS_MAX: u32 = 40;
 
-/// The machine's own files.
+/// The `Disk` implementation that uses the operating system's real file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OsDisk;
 
 impl OsDisk {
-    /// Makes all that this process creates from now on private to its owner. RocksDB opens its files by itself, and its C
-    /// API has no option for their mode.
+    /// Sets the process's umask so that new files and directories are accessible only to their owner. This is needed
+    /// because RocksDB creates its own files, and its C API has no option for their mode.
     #[cfg_attr(fuzzing, allow(dead_code))]
     pub(crate) fn restrict_umask() {
         umask(Mode::RWXG | Mode::RWXO);
     }
 
-    /// Makes the name of a file or directory durable.
+    /// Makes the directory entry of `path` durable by syncing its parent directory.
     pub(crate) fn sync_parent(self, path: &Path) -> io::Result<()> {
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         match self.sync_dir(parent.unwrap_or(Path::new("."))) {
@@ -50,22 +51,24 @@ impl OsDisk {
         }
     }
 
-    /// Where a new file is to be made for `path`: the target of a dangling link, which a rename would replace.
+    /// Returns the path at which to create a new file for `path`. That is `path` itself, unless it is a dangling
+    /// symbolic link: then it is the link's target, because a rename to `path` would replace the link.
     pub(crate) fn place_of_new_file(self, path: &Path) -> io::Result<PathBuf> {
         if path.is_symlink() && !path.try_exists()? { self.resolve(path) } else { Ok(path.to_owned()) }
     }
 
-    /// Gives a file a second name.
+    /// Creates `to` as a hard link to the file `from`, following symbolic links in `from`.
     pub(crate) fn link(self, from: &Path, to: &Path) -> io::Result<()> {
         fs::hard_link(self.resolve(from)?, to)
     }
 
-    /// Gives a file a second name, or copies it if that is not possible, as across file systems.
+    /// Creates `to` as a hard link to `from`, or as a copy if linking fails, for example across file systems.
     pub(crate) fn link_or_copy(self, from: &Path, to: &Path) -> io::Result<()> {
         self.link(from, to).or_else(|_| copy_file(&self, from, to))
     }
 
-    /// Gives `new` and all below it the owner of `old`, so that a member can open what root has written for it.
+    /// Recursively changes the owner of `new` to the owner of `old`, so that the server can open files that root has
+    /// written for it.
     pub(crate) fn give_to_owner_of(self, old: &Path, new: &Path) -> io::Result<()> {
         let (owner, made) = (old.metadata()?, new.symlink_metadata()?);
         if made.is_dir() {
@@ -75,7 +78,8 @@ impl OsDisk {
     }
 }
 
-/// Like [`Path::canonicalize`], for a path whose end need not exist.
+/// Resolves symbolic links and `..` like [`Path::canonicalize`], but the last components of `path` need not exist.
+/// `links_left` is the number of links that may still be followed.
 fn resolve(path: &Path, links_left: &mut u32) -> io::Result<PathBuf> {
     let mut resolved = PathBuf::new();
     for component in std::path::absolute(path)?.components() {
@@ -90,7 +94,7 @@ fn resolve(path: &Path, links_left: &mut u32) -> io::Result<PathBuf> {
                 resolve(&resolved.join(target), links_left)?
             }
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(error),
-            // It is no link, or missing.
+            // The entry is not a symbolic link, or does not exist.
             Err(_) => entry,
         };
     }
@@ -103,8 +107,9 @@ pub struct OsFile(File);
 
 #[cfg(target_os = "linux")]
 impl OsFile {
-    /// Reads with `O_DIRECT`, which leaves the page cache as it is. The flag is set on this handle for the time of the
-    /// read, because closing a second handle would release the file's lock.
+    /// Reads from the storage device with `O_DIRECT`, which bypasses the page cache and leaves it unchanged. The flag
+    /// is set on this handle for the duration of the read, because closing a second handle would release the file's
+    /// lock.
     fn read_direct(&self, offset: u64, buf: &mut [u8]) -> Result<usize, Errno> {
         use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
         /// The offset, length and address of a direct read must be multiples of the device's block size.
@@ -130,14 +135,14 @@ impl Disk for OsDisk {
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         if path.as_os_str().is_empty() || path.is_dir() {
-            // A process that was killed before the sync below has left an empty directory. Somebody else's may be a
-            // mount point, whose parent can't be synced.
+            // An empty directory may be left by a process that was killed before the sync below, so sync its parent.
+            // Ignore errors: it may instead be a mount point, whose parent can't be synced.
             if fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none()) {
                 let _ = self.sync_parent(path);
             }
             return Ok(());
         }
-        // Without a `/` or `/.` at the end.
+        // Strip any trailing `/` or `/.`.
         let path = path.components().as_path();
         let parent = path.parent().unwrap_or(Path::new(""));
         self.create_dir_all(parent)?;
@@ -216,7 +221,8 @@ impl DiskFile for OsFile {
         Ok(self.0.metadata()?.len())
     }
 
-    /// With the time of creation, where there is one: a copy may get the inode number of a deleted original.
+    /// Returns the file's inode number XOR its creation time, if that is available. The inode number alone is not
+    /// enough, because a copy may reuse that of a deleted original.
     fn identity(&self) -> Option<u64> {
         let metadata = self.0.metadata().ok()?;
         let created = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
@@ -254,7 +260,7 @@ impl DiskFile for OsFile {
             }
             read => read?,
         };
-        // This also keeps a short direct read from passing for the end of the file.
+        // Read the rest normally, so that a short direct read is not mistaken for the end of the file.
         Ok(done + self.read_at(offset + done as u64, &mut buf[done..])?)
     }
 
@@ -283,7 +289,8 @@ impl DiskFile for OsFile {
         self.0.sync_data()
     }
 
-    /// Linux answers this advice by writing the dirty pages, and keeps those in its cache.
+    /// Starts writeback of a byte range with `POSIX_FADV_DONTNEED`. On Linux, that begins writing the range's dirty
+    /// pages, and keeps those in the page cache.
     #[cfg(target_os = "linux")]
     fn start_writeback(&mut self, offset: u64, len: u64) {
         let _ = rustix::fs::fadvise(
@@ -294,8 +301,8 @@ impl DiskFile for OsFile {
         );
     }
 
-    /// Takes the kind of lock that etcd checks (`fcntl`); `flock` is another kind. The process loses the lock when it
-    /// closes any handle of the file, even if it has others open.
+    /// Tries to take an exclusive `fcntl` lock, which is the kind that etcd checks (not `flock`). The process loses the
+    /// lock when it closes any handle of the file, even if it has others open.
     fn try_lock(&mut self) -> io::Result<bool> {
         match fcntl_lock(&self.0, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(true),

@@ -1,4 +1,5 @@
-//! Tables with changes that stay in memory, so that a stopped member's log can be applied without writing to its disk.
+//! An in-memory layer of changes over a read-only backend. The `utl` commands use it to apply a stopped member's WAL
+//! without writing to that member's disk.
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
@@ -10,10 +11,11 @@ use crate::{
     table::{Batch, RowFn, Scan, Table, Tables, Write},
 };
 
-/// The changed rows of each table; None for a deleted one.
+/// The rows that an `Overlay` has changed, by table and key. A value of `None` marks a deleted row.
 type Changes = BTreeMap<Table, BTreeMap<Bytes, Option<Bytes>>>;
 
-/// `base` as it would be after some batches.
+/// A view of the backend `base` with write batches applied on top. The changes are kept in memory, and `base` is never
+/// modified.
 pub(crate) struct Overlay {
     base: Arc<dyn Tables>,
     changes: RwLock<Changes>,
@@ -63,7 +65,8 @@ impl Tables for Overlay {
         };
         let bounds = (Bound::Included(start), end.map_or(Bound::Unbounded, Bound::Excluded));
         let mut changed = rows.range::<[u8], _>(bounds).peekable();
-        // Passes on the changed rows up to a row of the base, and then that one unless it is changed. None is the end.
+        // Emits the changed rows up to the given base row, and then that row unless it was changed. `None` means that
+        // the base has no more rows.
         let mut merge = |base: Option<(&[u8], &[u8])>| {
             let mut base = base;
             let until = base.map(|(key, _)| key);

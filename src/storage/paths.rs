@@ -1,4 +1,5 @@
-//! Where files lie in the data directory: etcd's places and Kontiki's own.
+//! The layout of a member's data directory: the paths that it shares with etcd, and Kontiki's own. The server and the
+//! offline tools locate a member's files through `Paths`.
 
 use std::path::{Path, PathBuf};
 
@@ -10,33 +11,35 @@ use crate::{
     types::Index,
 };
 
-/// The data directory.
+/// The paths of the files and subdirectories in a member's data directory.
 #[derive(Clone, Debug)]
 pub struct Paths {
-    /// The directory itself (`--data-dir`).
+    /// The data directory itself (`--data-dir`).
     pub data: PathBuf,
-    /// `member`: all that this member stores, except a log in `--wal-dir`.
+    /// The `member` subdirectory, which holds everything that the member stores except a WAL in `--wal-dir`.
     pub member: PathBuf,
-    /// The log's segments: `member/wal`, or `--wal-dir`.
+    /// The directory of the WAL segments: `member/wal`, or `--wal-dir` if that is set.
     pub wal: PathBuf,
-    /// `member/snap`: snapshot files, and snapshot bodies that are sent or received.
+    /// The directory `member/snap`, which holds the `.snap` files and the snapshot bodies being sent or received.
     pub snap: PathBuf,
-    /// The tables: `member/kontiki`, which etcd ignores.
+    /// The directory of the backend (RocksDB): `member/kontiki`. etcd ignores it.
     pub backend: PathBuf,
-    /// The saved key index: `member/kontiki-index`, which etcd ignores, too.
+    /// The directory of the saved key index: `member/kontiki-index`. etcd ignores it.
     pub index: PathBuf,
-    /// The bootstrap marker. While it exists, this initial member has not taken part in its cluster yet, and the data
-    /// here holds no promise.
+    /// The bootstrap marker file, `member/kontiki-founding`. While it exists, this initial member has not yet taken
+    /// part in its cluster, so its data contain no vote or acknowledgement that a peer relies on.
     pub founding: PathBuf,
-    /// Where a restore makes a member. If it exists, the restore did not end.
+    /// The directory in which a restore stages a new member. If it exists, a restore has not finished.
     pub restoring: PathBuf,
 }
 
 impl Paths {
-    /// The name of [`Paths::restoring`] in the data directory.
+    /// The name of the subdirectory of the data directory in which a restore stages a new member; see
+    /// [`Paths::restoring`].
     pub const RESTORING: &str = "restore.part";
 
-    /// The paths in the data directory `data`. The log is in `wal_dir` if that is given.
+    /// Builds the paths for the data directory `data`. The WAL is in `wal_dir` if that is given, and in `member/wal`
+    /// otherwise.
     pub fn new(data: &Path, wal_dir: Option<&Path>) -> Self {
         let member = data.join("member");
         Self {
@@ -51,8 +54,8 @@ impl Paths {
         }
     }
 
-    /// Refuses a dangling link at or above any of the directories. The data may be on a disk that is not mounted, and
-    /// must not be taken for missing.
+    /// Returns an error if one of the member's directories, or an ancestor of one, is a dangling symbolic link. The
+    /// data may be on a disk that is not mounted, and must not be mistaken for missing.
     pub(crate) fn check_links(&self, disk: &impl Disk) -> Result<(), Fault> {
         let dirs = [&self.wal, &self.snap, &self.backend, &self.index];
         let mut entries = dirs.into_iter().flat_map(|dir| dir.ancestors());
@@ -63,34 +66,38 @@ impl Paths {
         Err(Fault::Refused(dangling(link, &target)))
     }
 
-    /// [`Paths::backend`] for the links to peers, which know only [`Paths::snap`].
+    /// Derives the backend directory ([`Paths::backend`]) from the snapshot directory ([`Paths::snap`]), which is the
+    /// only path that the peer transport has.
     pub(crate) fn backend_beside(snap: &Path) -> PathBuf {
         snap.with_file_name("kontiki")
     }
 
-    /// The directory of a log that lies elsewhere: None if `wal_dir` names its usual place.
+    /// Returns `wal_dir` if it is a separate WAL directory, and `None` if it is unset or is just the default
+    /// `member/wal` in `data`.
     pub fn separate_log(data: &Path, wal_dir: Option<PathBuf>) -> Option<PathBuf> {
         wal_dir.filter(|dir| *dir != Self::new(data, None).wal)
     }
 
-    /// Where the body of a received snapshot is stored.
+    /// Returns the path at which the body of the snapshot at `index` is stored after it has been received from the
+    /// leader.
     pub fn received(&self, index: Index) -> PathBuf {
         self.snap.join(Self::received_name(index))
     }
 
-    /// The file name of a received body, for the links to peers, which know only the directory of snapshots.
+    /// Returns the file name for the body of a received snapshot at `index`. The peer transport uses it, because it has
+    /// only the snapshot directory and no `Paths`.
     pub fn received_name(index: Index) -> String {
         format!("{:016x}.snap.kontiki", index.0)
     }
 
-    /// The opposite of [`Paths::received_name`].
+    /// Parses the snapshot index from a file name made by [`Paths::received_name`]. Returns `None` for any other name.
     pub fn received_index(name: &str) -> Option<Index> {
         let number = name.strip_suffix(".snap.kontiki")?;
         u64::from_str_radix(number, 16).ok().map(Index)
     }
 
-    /// The file name of a body that is arriving. Its first bytes tell whose it is. A database of etcd gets a temporary
-    /// name, because it is converted before anybody relies on it.
+    /// Returns the file name for an incoming snapshot body at `index`. Its first bytes, `start`, show whether Kontiki
+    /// or etcd sent it. An etcd database gets a temporary name, because it is converted before the member relies on it.
     pub fn arriving_name(index: Index, start: &[u8]) -> String {
         if start.starts_with(SNAPSHOT_MAGIC) {
             Self::received_name(index)
@@ -99,12 +106,12 @@ impl Paths {
         }
     }
 
-    /// Where the body of a snapshot for the peer `to` is stored while it is sent.
+    /// Returns the path at which the body of the snapshot at `index` is stored while it is being sent to the peer `to`.
     pub fn outgoing(&self, to: crate::types::NodeId, index: Index) -> PathBuf {
         self.snap.join(format!("tmp-{to}-{:016x}.kontiki", index.0))
     }
 
-    /// Where the body that belongs to a snapshot message is stored.
+    /// Returns the path of the snapshot body to send along with the outgoing Raft snapshot `message`.
     pub fn body_of(&self, message: &Message) -> PathBuf {
         let index = match &message.body {
             Body::Snapshot(snapshot) => snapshot.meta.last.index,
@@ -114,7 +121,8 @@ impl Paths {
     }
 }
 
-/// The target of `entry`, if it is a dangling link. Errors are left to whoever opens it.
+/// Returns the target of `entry` if it is a dangling symbolic link. Ignores I/O errors, which the code that opens the
+/// path will report.
 fn missing_target(disk: &impl Disk, entry: &Path) -> Option<PathBuf> {
     let entry = Path::new(".").join(entry);
     let target = disk.resolve(&entry).ok()?;
@@ -122,7 +130,7 @@ fn missing_target(disk: &impl Disk, entry: &Path) -> Option<PathBuf> {
     (is_link && !disk.exists(&entry).ok()?).then_some(target)
 }
 
-/// Says why a dangling link is refused as a directory.
+/// Returns the error message for a directory path that is a dangling symbolic `link` to `target`.
 pub(super) fn dangling(link: &Path, target: &Path) -> String {
     format!(
         "{} is a symbolic link to {}, which does not exist: mount its disk, or create that directory if it is new",

@@ -1,8 +1,9 @@
-//! Puts a member's files into their directories, and takes them out again.
+//! Moves a member's files into and out of its directories, safely against crashes. Restores and exports use it to
+//! create a member; repairs and managed members use it to move old data aside.
 //!
-//! The operator may have prepared each of these: the data directory, `member`, `member/snap` and that of the WAL. It may
-//! be a mount point or a link, hold `lost+found`, and have a parent that can't be written. So a directory that exists is
-//! never renamed, replaced or removed. Only the member's files in it move.
+//! The operator may have prepared any of these directories: the data directory, `member`, `member/snap` and the WAL
+//! directory. Each may be a mount point or a link, hold `lost+found`, and have a parent that can't be written. So an
+//! existing directory is never renamed, replaced or removed; only the member's files in it are moved.
 //!
 //! A new member is staged in directories called `restore.part`, on the file systems where it will stay:
 //!
@@ -24,18 +25,20 @@ use crate::error::Fault;
 
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// The file in the data directory whose lock tells a command at work from the remains of an interrupted one.
+/// The name of the lock file that a restore or export holds in the data directory. The lock distinguishes a running
+/// command from the leftovers of an interrupted one.
 const LOCK: &str = "restore.lock";
 
-/// Ends the name of a file while it is copied from another file system.
+/// The suffix of a file's temporary name while it is being copied from another file system.
 const COPYING: &str = ".part";
 
-/// The directories in which a member is to be made.
+/// The destination directories in which a restore or export creates a member.
 pub(crate) struct Target<'d, D> {
     disk: &'d D,
-    /// Its directories are resolved, so they can be compared.
+    /// The destination's paths, with symbolic links resolved in the data, member, snapshot and WAL directories so that
+    /// they can be compared.
     paths: Paths,
-    /// Where `member/wal` leads, even if the WAL goes elsewhere.
+    /// The resolved path of the default WAL directory `member/wal`, even if the WAL is to be stored elsewhere.
     usual_wal: PathBuf,
 }
 
@@ -63,14 +66,15 @@ impl<'d, D: Disk> Target<'d, D> {
         self.is_vacant(&self.paths.wal)
     }
 
-    /// Has `build` make a member in the paths that it gets, and puts that into place, unless `check_vacant` refuses. If this
-    /// fails, it removes what it made. After a crash, the next call does that.
+    /// Creates a member in the target directories: calls `build` with staging paths to write the member's files, and
+    /// then moves them into place. Fails first if `check_vacant` does. On failure, removes what it created; after a
+    /// crash, the next call does so.
     pub fn fill<T>(
         &self,
         check_vacant: impl Fn() -> Result<(), Fault>,
         build: impl FnOnce(&Paths) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
-        // An occupied directory does not even get the lock file.
+        // Check before locking, so that not even the lock file is created in an occupied directory.
         check_vacant()?;
         let fault = |error| Fault::io(format!("create {}", self.paths.member.display()), error);
         let ancestors = self.directories().into_iter().flat_map(Path::ancestors);
@@ -99,7 +103,7 @@ impl<'d, D: Disk> Target<'d, D> {
         filled
     }
 
-    /// Keeps other commands out of the staging directories, or refuses if one is at work in them.
+    /// Takes the lock that keeps other commands out of the staging directories. Fails if another command holds it.
     fn lock(&self) -> Result<LockFile<D>, Fault> {
         let data = &self.paths.data;
         let fault = |error| Fault::io(format!("create {}", data.display()), error);
@@ -114,8 +118,8 @@ impl<'d, D: Disk> Target<'d, D> {
         [data, member, snap, wal, &self.usual_wal].map(PathBuf::as_path)
     }
 
-    /// Whether `dir` is missing, or holds nothing but `lost+found`, the member's other directories, what earlier members have
-    /// kept, and what an interrupted [`Self::fill`] has left.
+    /// Returns whether a member may be created in `dir`. It must be missing, or hold only `lost+found`, the member's
+    /// other directories, data kept from earlier members, and the leftovers of an interrupted [`Self::fill`].
     fn is_vacant(&self, dir: &Path) -> bool {
         let (Ok(names), Ok(stranded)) = (names(self.disk, dir), self.stranded()) else { return false };
         let leads_on = |entry: PathBuf| self.directories().iter().any(|dir| dir.starts_with(&entry));
@@ -128,7 +132,8 @@ impl<'d, D: Disk> Target<'d, D> {
         })
     }
 
-    /// The files that were moved into place while the database was still staged. No server has run on them.
+    /// Returns the files that an interrupted restore had already moved into place while its database was still staged.
+    /// No server has run on them, so they can be removed.
     fn stranded(&self) -> io::Result<Vec<PathBuf>> {
         let has_database = |paths: &Paths| -> io::Result<bool> {
             Ok(self.disk.exists(&paths.backend)? || SnapDb::of(self.disk, paths)?.has_data())
@@ -150,7 +155,8 @@ impl<'d, D: Disk> Target<'d, D> {
         Ok(stranded)
     }
 
-    /// Removes the stranded files, and then the staging directories that identify them.
+    /// Cleans up after an interrupted or finished restore. It first removes files that were moved into place without
+    /// their database, and then the staging directories, which are needed to recognize those files.
     fn discard(&self) -> io::Result<()> {
         for file in self.stranded()? {
             self.disk.remove_file(&file)?;
@@ -165,7 +171,7 @@ impl<'d, D: Disk> Target<'d, D> {
         Ok(())
     }
 
-    /// Makes the staging directories, and returns the member's paths in them.
+    /// Creates the `restore.part` staging directories, and returns the paths in them at which to build the member.
     fn stage(&self) -> Result<Paths, Fault> {
         let Paths { data, member, wal, .. } = &self.paths;
         let stage_in = |dir: &Path| {
@@ -196,8 +202,9 @@ impl<'d, D: Disk> Target<'d, D> {
     }
 }
 
-/// Whether this entry of a data directory is one that Kontiki leaves beside `member`, and that can't harm a new member.
-/// `removed.part` and `force-new-cluster` can: the next start would move that member aside, or force a new cluster.
+/// Returns whether `name` is an entry that Kontiki leaves in the data directory beside `member`, and that can't harm a
+/// newly restored member. `removed.part` and `force-new-cluster` are excluded, because the next startup would move the
+/// new member aside, or force a new cluster.
 fn is_kept(name: &str) -> bool {
     match name.rsplit_once('-') {
         Some(("etcd.old" | "kontiki.old" | "damaged" | "removed", number)) => number.parse::<u64>().is_ok(),
@@ -213,12 +220,13 @@ fn is_kept(name: &str) -> bool {
     }
 }
 
-/// Moves a member's files, the database last, and leaves its directories. After a crash, another call moves the rest.
+/// Moves a member's files from the directories of `from` to those of `to`, with the database last, and leaves the
+/// emptied directories in place. After a crash, calling it again moves the remaining files.
 pub(crate) fn move_member(disk: &impl Disk, from: &Paths, to: &Paths) -> io::Result<()> {
     Part::ALL.iter().try_for_each(|part| part.move_files(disk, from, to))
 }
 
-/// One of a member's directories.
+/// One of the three directories that hold a member's files: the WAL directory, `member/snap` or `member`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Part {
     Wal,
@@ -237,7 +245,8 @@ impl Part {
         }
     }
 
-    /// Whether the entry with this name in the directory is the member's, and not the operator's.
+    /// Returns whether the entry `name` in this directory is one of the member's files, as opposed to something that
+    /// the operator put there.
     fn owns(self, name: &str) -> bool {
         match self {
             Self::Wal => name.trim_end_matches(".broken").ends_with(".wal"),
@@ -250,7 +259,7 @@ impl Part {
         let (from, to) = (self.dir(from), self.dir(to));
         let mut names = names(disk, from)?;
         names.retain(|name| self.owns(name));
-        // The newest segment goes first, so that a part of a WAL does not pass for a short one.
+        // Move the newest segment first, so that a partly moved WAL is not mistaken for a complete, shorter one.
         names.sort_by_cached_key(|name| (name == "db" || name == "kontiki", Reverse(name.clone())));
         move_entries(disk, from, to, &names)
     }
@@ -262,7 +271,7 @@ pub(crate) fn move_entries(disk: &impl Disk, from: &Path, to: &Path, names: &[St
     for name in names {
         let (source, target) = (from.join(name), to.join(name));
         match disk.rename(&source, &target) {
-            // A directory that is not empty has a part of `source`, from an interrupted move.
+            // A non-empty target directory holds part of `source`, from an interrupted move.
             Err(e)
                 if matches!(e.kind(), io::ErrorKind::CrossesDevices | io::ErrorKind::DirectoryNotEmpty) =>
             {
@@ -312,7 +321,7 @@ pub(crate) fn copy_file(disk: &impl Disk, from: &Path, to: &Path) -> io::Result<
     target.sync()
 }
 
-/// The names in a directory; none if it is missing.
+/// Returns the names of the entries in `dir`, or an empty list if `dir` does not exist.
 fn names(disk: &impl Disk, dir: &Path) -> io::Result<Vec<String>> {
     match disk.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),

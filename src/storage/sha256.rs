@@ -1,8 +1,9 @@
-//! SHA-256 for backups. On processors without instructions for it, AWS-LC's is twice as fast as the portable one.
+//! The SHA-256 hasher for the checksums of backups, built on AWS-LC. On processors without SHA instructions, AWS-LC is
+//! twice as fast as the portable implementation.
 
 use aws_lc_rs::digest::{Context, SHA256};
 
-/// A hash that is being made.
+/// An incremental SHA-256 hasher.
 pub(crate) struct Sha256(Context);
 
 impl Sha256 {

@@ -1,8 +1,9 @@
-//! SHA-256 for backups in the simulator, which is built without AWS-LC.
+//! The SHA-256 hasher for the checksums of backups in the simulator. It replaces `sha256.rs` in madsim builds, which do
+//! not include AWS-LC.
 
 use sha2::Digest as _;
 
-/// A hash that is being made.
+/// An incremental SHA-256 hasher.
 pub(crate) struct Sha256(sha2::Sha256);
 
 impl Sha256 {

@@ -1,42 +1,47 @@
-//! Tells whose file `member/snap/db` is: etcd's database, Kontiki's periodic backup, or the placeholder for that backup.
+//! Classifies the file `member/snap/db` as etcd's database, Kontiki's periodic backup, or the placeholder for that
+//! backup. Startup and takeovers use this to decide whether a data directory is etcd's.
 //!
-//! The backup has a mark at the end of both of bbolt's meta pages, where bbolt reads nothing. Each commit of bbolt
-//! rewrites one of these pages. So once etcd or `etcdutl` has written to the file, it counts as etcd's.
-//! The placeholder has the same marks, so that release 0.4 does not take it for etcd's either.
+//! The backup has a marker at the end of both bbolt meta pages, where bbolt reads nothing. Each bbolt commit rewrites
+//! one of these pages, so once etcd or `etcdutl` has written to the file, it counts as etcd's. The placeholder has the
+//! same markers, so that release 0.4 does not mistake it for etcd's database either.
 
 use std::{io, path::Path};
 
 use super::{Disk, DiskFile, OpenMode, Paths, StagedFile, wal};
 use crate::error::Fault;
 
-/// `deploy/postinst` looks for it, too.
+/// The marker at the end of both bbolt meta pages that identifies `member/snap/db` as written by Kontiki.
+/// `deploy/postinst` also checks for it.
 const MARK: &[u8] = b"\nkontiki snap/db backup\n";
 
-/// Where the meta pages of a backup end.
+/// The file offsets at which the two bbolt meta pages of a backup end.
 const META_ENDS: [usize; 2] = [4096, 8192];
 
-/// The first line of a placeholder, by which it is recognized.
+/// The first line of the placeholder at `member/snap/db`, which distinguishes it from a real backup.
 const HEADING: &str = "Kontiki placeholder\n";
 
-/// Follows the file's name in an error, and "This file" in the placeholder itself.
+/// The message that explains why the placeholder at `member/snap/db` has no data. It follows the file's name in errors,
+/// and the words "This file" in the placeholder itself.
 const NO_DATA: &str = "is a placeholder without data: the member had no backup at member/snap/db. It had not written one yet, \
     was short of disk space, or had --snap-db-interval=0. Take a backup of a running member with `etcdctl snapshot save`";
 
-/// What is at `member/snap/db`.
+/// The kind of file found at `member/snap/db`, where etcd keeps its database and Kontiki keeps a periodic backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SnapDb {
     Missing,
-    /// A backup that Kontiki wrote. No member has run on it.
+    /// A periodic backup that Kontiki wrote, and that etcd has not modified since.
     Backup,
-    /// A short text in place of a backup, for scripts that take the file as the sign of a member with data.
+    /// A short text file that Kontiki writes in place of a backup, for scripts that treat the existence of
+    /// `member/snap/db` as the sign of a member with data.
     Placeholder,
-    /// Anything else, also a file that can't be read.
+    /// etcd's database. Any file without Kontiki's markers counts as this, including one that can't be read.
     Etcd,
 }
 
 impl SnapDb {
     pub const NAME: &str = "db";
-    /// The name that etcd's database gets when a backup takes its place. Further ones get a number, too.
+    /// The name to which an etcd database at `member/snap/db` is moved before Kontiki's backup replaces it. Further
+    /// ones also get a numeric suffix.
     pub const ASIDE: &str = "db.etcd";
 
     pub fn of(disk: &impl Disk, paths: &Paths) -> io::Result<Self> {
@@ -47,7 +52,8 @@ impl SnapDb {
         Ok(disk.open(&path, OpenMode::Read).map_or(Self::Etcd, |file| Self::of_file(&file)))
     }
 
-    /// Like [`Self::of`], for an open file, which may be a copy.
+    /// Classifies an open file as a Kontiki backup, a placeholder or an etcd database. Unlike with [`Self::of`], the
+    /// file may be a copy outside a data directory.
     pub fn of_file(file: &impl DiskFile) -> Self {
         let mut metas = vec![0; META_ENDS[1]];
         let is_marked =
@@ -59,7 +65,8 @@ impl SnapDb {
         }
     }
 
-    /// Whether the file is a database or a backup.
+    /// Returns whether `member/snap/db` holds real data (etcd's database or a backup), and is neither missing nor a
+    /// placeholder.
     pub fn has_data(self) -> bool {
         matches!(self, Self::Backup | Self::Etcd)
     }
@@ -77,7 +84,8 @@ impl SnapDb {
         StagedFile::replace(disk, &paths.snap, Self::NAME, &text)
     }
 
-    /// Fails if `file`, which messages call `name`, is a placeholder.
+    /// Returns an explanatory error if `file` is the placeholder that Kontiki writes in place of a backup. `name`
+    /// identifies the file in the message.
     pub fn refuse_placeholder(file: &impl DiskFile, name: &str) -> Result<(), Fault> {
         if Self::of_file(file) == Self::Placeholder {
             Err(Fault::Refused(format!("{name} {NO_DATA}")))
@@ -86,12 +94,14 @@ impl SnapDb {
         }
     }
 
-    /// Whether it is known to be etcd's database.
+    /// Returns whether `member/snap/db` is etcd's database. Returns `false` if the file's existence can't be
+    /// determined.
     pub fn is_etcds(disk: &impl Disk, paths: &Paths) -> bool {
         matches!(Self::of(disk, paths), Ok(Self::Etcd))
     }
 
-    /// Marks the first pages of a backup.
+    /// Writes Kontiki's marker into both bbolt meta pages in `opening`, the first pages of a backup, so that the file
+    /// is not mistaken for etcd's database.
     pub fn mark(opening: &mut [u8]) {
         for end in META_ENDS {
             let place = &mut opening[end - MARK.len()..end];
@@ -100,7 +110,8 @@ impl SnapDb {
         }
     }
 
-    /// What to tell an operator who takes the backup for a member's data.
+    /// Returns the error message for an operator who mistakes Kontiki's backup at `member/snap/db` for etcd's database.
+    /// It explains how to restore the backup.
     pub fn advice(paths: &Paths) -> String {
         let path = paths.snap.join(Self::NAME);
         let path = path.display();
@@ -111,18 +122,19 @@ impl SnapDb {
     }
 }
 
-/// Whether a data directory has a backend of Kontiki that can be used.
+/// Whether a data directory has a Kontiki backend, and whether that backend is still valid for the directory's WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BackendState {
     Missing,
     Current,
-    /// The WAL belongs to etcd's database at `member/snap/db`, and no longer continues the backend. That happens when a
-    /// rollback copies etcd's files back.
+    /// The backend is outdated: the WAL belongs to etcd's database at `member/snap/db`, and no longer continues the
+    /// backend. That happens when a rollback copies etcd's files back.
     Superseded,
 }
 
 impl BackendState {
-    /// No member may run on the directory in this process.
+    /// Determines whether the data directory has a usable Kontiki backend. No member in this process may be running on
+    /// the directory.
     pub fn of(disk: &impl Disk, paths: &Paths) -> Result<Self, Fault> {
         let fault = |path: &Path, error| Fault::io(format!("stat {}", path.display()), error);
         if !disk.exists(&paths.backend).map_err(|error| fault(&paths.backend, error))? {

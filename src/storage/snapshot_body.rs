@@ -1,5 +1,6 @@
-//! Bodies of snapshots as files of rows: those sent to peers and those received from them. A received body may also be a
-//! directory of table files (`snapshot_dir`).
+//! Writes, verifies and installs snapshot bodies: the copies of the backend that accompany Raft snapshots between
+//! members. This module handles bodies that are files of rows (key-value records), and delegates those that are
+//! directories of SST files to `snapshot_dir`.
 
 use std::path::Path;
 
@@ -18,21 +19,24 @@ use crate::{
     v2,
 };
 
-/// Describes the state in `view` for raft and the log. The keys of the v2 API are left out: the tables have them.
+/// Builds the Raft snapshot (index, term, configuration and members) that describes the backend `view`. Its data omit
+/// the v2 keys, because those are stored in the backend.
 pub(crate) fn describe(view: &impl OneMoment) -> Result<Snapshot, Fault> {
     let data = v2::Store::load_head(view, false)?.to_bare_snapshot(&Roster::load(view)?);
     Ok(Snapshot { meta: state::position(view)?, data: data.into() })
 }
 
-/// The index of the last entry that was applied to the tables.
+/// Returns the index of the last log entry that was applied to the backend `tables`.
 pub(crate) fn applied_index(tables: &impl Tables) -> Result<Index, Fault> {
     Ok(state::position(tables)?.last.index)
 }
 
-/// What a body leaves free on the disk: two segments of the log.
+/// The free disk space, in bytes, that writing a snapshot body must leave for the WAL. It is enough for two WAL
+/// segments.
 pub(crate) const ROOM_MIN: u64 = 128 << 20;
 
-/// Checks that a body in `dir` may grow. A member stops if its log finds the disk full.
+/// Returns an error if the disk that holds `dir` has too little free space to write more of a snapshot body. The
+/// remaining space is reserved for the WAL, because a member stops if a WAL write finds the disk full.
 pub(crate) fn check_room(disk: &impl Disk, dir: &Path) -> Result<(), Fault> {
     match disk.room(dir) {
         Ok(room) if room < ROOM_MIN => Err(Fault::Refused(format!(
@@ -43,8 +47,8 @@ pub(crate) fn check_room(disk: &impl Disk, dir: &Path) -> Result<(), Fault> {
     }
 }
 
-/// Writes the tables in `view` as a body, in frames of about `frame_bytes_max` bytes. Before each, it asks `room` whether the
-/// disk may take more.
+/// Writes all rows of `view` to `path` as a snapshot body, in frames of about `frame_bytes_max` bytes. Calls `room`
+/// before each frame to check for free disk space, and aborts with its error if it fails.
 pub(crate) fn write_body(
     disk: &impl Disk,
     path: &Path,
@@ -56,7 +60,8 @@ pub(crate) fn write_body(
     write_batches(disk, path, batches).map(drop)
 }
 
-/// Writes `batches` as the body of a received snapshot. The file `body` is complete and durable, or it is not there.
+/// Stores `batches` as the body of a received snapshot, at the path `body`. The file appears atomically: it is either
+/// complete and durable, or absent.
 pub(crate) fn keep_body(
     disk: &impl Disk,
     body: &Path,
@@ -90,8 +95,8 @@ fn write_batches<D: Disk>(
     file.end().map(|(file, _)| file)
 }
 
-/// Checks that the body of the snapshot at `index` is complete and is of that index. Callers do this before they rely
-/// on it.
+/// Reads the received body file of the snapshot at `index`, and checks that it is complete and has that applied index.
+/// Call this before relying on the body.
 pub(crate) fn verify(disk: &impl Disk, paths: &Paths, index: Index) -> Result<(), Fault> {
     let path = paths.received(index);
     let mut found = None;
@@ -104,7 +109,8 @@ pub(crate) fn verify(disk: &impl Disk, paths: &Paths, index: Index) -> Result<()
     }
 }
 
-/// Like [`verify`], for a snapshot that the log names: the fault says what to do. Table files are not read.
+/// Checks the received body of the snapshot at `index`, which the WAL refers to, like [`verify`], but with an error
+/// that names the corrupt file. A body that consists of SST files is accepted without being read.
 pub(crate) fn check_received(disk: &impl Disk, paths: &Paths, index: Index) -> Result<(), Fault> {
     if snapshot_dir::is_received(disk, paths, index)? {
         return Ok(());
@@ -112,7 +118,8 @@ pub(crate) fn check_received(disk: &impl Disk, paths: &Paths, index: Index) -> R
     verify(disk, paths, index).map_err(|fault| not_whole(paths, index, fault))
 }
 
-/// Replaces `old` by tables made from the body of the snapshot at `index`, then removes the body.
+/// Replaces the backend `old` with one built from the received body of the snapshot at `index`, removes the body, and
+/// returns the new backend.
 pub(crate) fn install<B: Backend>(
     disk: &impl Disk,
     paths: &Paths,
@@ -126,8 +133,9 @@ pub(crate) fn install<B: Backend>(
     replace(disk, paths, old, index)
 }
 
-/// Like [`install`], for a start. Nobody reads the old tables then, and the log has gone beyond them. So this empties
-/// them first, and the disk does not need room for both. The caller has called [`check_received`].
+/// Installs the snapshot at `index` during startup, like [`install`]. At that point the backend `old` has no readers
+/// and is behind the start of the WAL, so it is emptied before a body of rows is loaded, and the disk does not need
+/// space for both. The caller must have called [`check_received`].
 pub(crate) fn install_at_start<B: Backend>(
     disk: &impl Disk,
     paths: &Paths,
@@ -150,7 +158,7 @@ fn replace<B: Backend>(disk: &impl Disk, paths: &Paths, old: &B, index: Index) -
     Ok(new)
 }
 
-/// Names the file of a received body that the log needs but that is damaged.
+/// Adds the path of the received body of the snapshot at `index` to a corruption error. Returns other errors unchanged.
 fn not_whole(paths: &Paths, index: Index, fault: Fault) -> Fault {
     match fault {
         Fault::Corrupt(why) => {
@@ -160,14 +168,16 @@ fn not_whole(paths: &Paths, index: Index, fault: Fault) -> Fault {
     }
 }
 
-/// Whether the body of the snapshot at `index` has been received.
+/// Returns whether the body of the snapshot at `index` is on disk, either as a file of rows or as a directory of SST
+/// files.
 pub(crate) fn is_received(disk: &impl Disk, paths: &Paths, index: Index) -> Result<bool, Fault> {
     let path = paths.received(index);
     let rows = disk.exists(&path).map_err(|e| Fault::io(format!("stat {}", path.display()), e))?;
     Ok(rows || snapshot_dir::is_received(disk, paths, index)?)
 }
 
-/// The fault of a start whose log begins after the last entry that the tables hold.
+/// Builds the startup error for a backend that ends before `base`, the index after which the WAL starts. If the
+/// directory also has an etcd database, the error suggests a takeover.
 pub(crate) fn tables_missing(disk: &impl Disk, paths: &Paths, base: Index) -> Fault {
     if super::SnapDb::is_etcds(disk, paths) {
         return Fault::Refused(Advice::Replace.after(&format!(
@@ -185,7 +195,7 @@ pub(crate) fn tables_missing(disk: &impl Disk, paths: &Paths, base: Index) -> Fa
     ))
 }
 
-/// The batches of a body.
+/// Opens the snapshot body file at `path`, and returns an iterator over its write batches.
 fn batches<D: Disk>(
     disk: &D,
     path: &Path,

@@ -1,5 +1,5 @@
-//! Bodies of snapshots that are directories of the backend's own files. They lie inside the backend's directory, so that
-//! hard links and renames work wherever that is mounted.
+//! Manages snapshot bodies (the backend data that accompany a Raft snapshot) that are directories of RocksDB's own
+//! files. They are kept inside the backend's directory, so that hard links and renames work wherever that is mounted.
 //!
 //! ```text
 //!   member/kontiki/transfer-to-ID-INDEX/   hard links for the peer ID, while they are sent
@@ -7,7 +7,7 @@
 //!   member/kontiki/transfer-INDEX/         complete, checked and durable: the WAL may name this snapshot
 //! ```
 //!
-//! A body also has a copy of the saved key index that its tables name, if there is one.
+//! A body also includes a copy of the saved key index that its backend refers to, if there is one.
 
 use std::{
     io::{
@@ -24,46 +24,50 @@ use crate::{
     types::{Index, NodeId},
 };
 
-/// How the names of all these directories begin.
+/// The name prefix of all directories that hold snapshot files being sent or received.
 pub(super) const PREFIX: &str = "transfer-";
-/// How the name of the saved key index begins. Its name in [`Paths::index`] follows.
+/// The name prefix of the saved key index file inside a snapshot directory. The rest of the name is the file's name in
+/// [`Paths::index`].
 pub(super) const KEY_INDEX: &str = "index-";
 
-/// Where the body for the peer `to` lies while it is sent. `home` is [`Paths::backend`].
+/// Returns the directory that holds the files of the snapshot at `index` while they are sent to the peer `to`. `home`
+/// is the backend directory, [`Paths::backend`].
 pub fn outgoing(home: &Path, to: NodeId, index: Index) -> PathBuf {
     home.join(format!("{PREFIX}to-{to}-{:016x}", index.0))
 }
 
-/// Where a received body lies until it is installed.
+/// Returns the directory, inside the backend directory `home`, that holds the received files of the snapshot at `index`
+/// until they are installed.
 pub fn received(home: &Path, index: Index) -> PathBuf {
     home.join(format!("{PREFIX}{:016x}", index.0))
 }
 
-/// The opposite of [`received`].
+/// Parses the snapshot index from the name of a directory given by [`received`]. Returns `None` for any other name.
 pub(super) fn received_index(name: &str) -> Option<Index> {
     u64::from_str_radix(name.strip_prefix(PREFIX)?, 16).ok().map(Index)
 }
 
-/// Whether the snapshot at `index` has been received in this form.
+/// Returns whether the snapshot at `index` has been received as a directory of SST files.
 pub(crate) fn is_received(disk: &impl Disk, paths: &Paths, index: Index) -> Result<bool, Fault> {
     let dir = received(&paths.backend, index);
     disk.exists(&dir).map_err(|error| Fault::io(format!("stat {}", dir.display()), error))
 }
 
-/// Makes a body for the peer `to`, and returns a view of what it holds. None if the backend has no files to link.
+/// Prepares a snapshot for the peer `to` as a directory with hard links to the backend's files and a copy of the saved
+/// key index. Returns a view of the linked data, or `None` if the backend can't link its files.
 pub(crate) fn build<B: Backend>(
     disk: &impl Disk,
     paths: &Paths,
     backend: &B,
     to: NodeId,
 ) -> Result<Option<B::View>, Fault> {
-    // The index is known only when the links exist.
+    // The snapshot's index is known only after the files are linked, so use 0 until `name` renames the directory.
     let dir = outgoing(&paths.backend, to, Index(0));
     let Some(view) = backend.link_files(&dir)? else { return Ok(None) };
     if let Some(name) = SavedIndexName::load(&view)? {
         let copy = dir.join(format!("{KEY_INDEX}{}", index_file::name_of(name.at)));
         match copy_file(disk, &paths.index.join(index_file::name_of(name.at)), &copy) {
-            // The receiver can do without.
+            // The receiver can rebuild the key index.
             Err(error) if error.kind() == NotFound => {}
             copied => copied.map_err(|error| Fault::io(format!("write {}", copy.display()), error))?,
         }
@@ -71,13 +75,15 @@ pub(crate) fn build<B: Backend>(
     Ok(Some(view))
 }
 
-/// Gives the body that [`build`] has made the name under which it is sent. Its view must be dropped before.
+/// Renames the snapshot directory that [`build`] made for the peer `to`, so that its name has the snapshot's `index`
+/// and it can be sent. The view returned by `build` must be dropped first.
 pub(crate) fn name(disk: &impl Disk, paths: &Paths, to: NodeId, index: Index) -> Result<(), Fault> {
     let [built, named] = [Index(0), index].map(|index| outgoing(&paths.backend, to, index));
     disk.rename(&built, &named).map_err(|error| Fault::io(format!("rename {}", built.display()), error))
 }
 
-/// Replaces `old` by the received body of the snapshot at `index`.
+/// Replaces the backend `old` with the received files of the snapshot at `index`, and returns the new backend. Also
+/// moves the snapshot's saved key index into place.
 pub(super) fn install<B: Backend>(
     disk: &impl Disk,
     paths: &Paths,
@@ -91,7 +97,8 @@ pub(super) fn install<B: Backend>(
     old.replace_with_files(&dir)
 }
 
-/// The tables have the file's checksum, so a crash in here can only make the next start slower.
+/// Moves the saved key index from the snapshot directory `dir` to the index directory `to`. The backend stores the
+/// file's checksum, so a crash during the move can only make the next startup slower.
 fn move_key_index(disk: &impl Disk, dir: &Path, to: &Path) -> io::Result<()> {
     for name in disk.list(dir)? {
         let Some(revision) = name.strip_prefix(KEY_INDEX) else { continue };
@@ -107,17 +114,17 @@ fn move_key_index(disk: &impl Disk, dir: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the bodies that were made for the peer `to`.
+/// Removes the outgoing snapshot directories that were prepared for the peer `to`.
 pub(crate) fn remove_outgoing(disk: &impl Disk, paths: &Paths, to: NodeId) -> Result<(), Fault> {
     remove(disk, &paths.backend, |name| name.starts_with(&format!("{PREFIX}to-{to}-")))
 }
 
-/// Removes the bodies for all peers. They keep files that the backend no longer needs.
+/// Removes the outgoing snapshot directories for all peers. Their hard links would keep obsolete backend files on disk.
 pub(crate) fn remove_all_outgoing(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     remove(disk, &paths.backend, |name| name.starts_with(&format!("{PREFIX}to-")))
 }
 
-/// Removes the received bodies of the snapshots that `which` picks.
+/// Removes the directories of the received snapshots for whose index `which` returns true.
 pub(crate) fn remove_received(
     disk: &impl Disk,
     paths: &Paths,
@@ -129,7 +136,7 @@ pub(crate) fn remove_received(
 fn remove(disk: &impl Disk, home: &Path, which: impl Fn(&str) -> bool) -> Result<(), Fault> {
     let fault = |error| Fault::io(format!("remove old snapshots from {}", home.display()), error);
     let names = match disk.list(home) {
-        // Whoever opens the backend says better what is wrong with its directory.
+        // Opening the backend reports a problem with its directory more clearly.
         Err(error) if matches!(error.kind(), NotFound | NotADirectory | PermissionDenied) => return Ok(()),
         names => names.map_err(fault)?,
     };

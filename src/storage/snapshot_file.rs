@@ -1,11 +1,13 @@
-//! Snapshot files in etcd's format, `.snap`.
+//! Reads, writes and purges `.snap` files, which have etcd's format. Checkpoints and received snapshots write them, and
+//! startup loads the newest.
 //!
-//! A `.snap` (`TERM-INDEX.snap`, 16 hex digits each) holds raft's part of a snapshot: the configuration and etcd's JSON
-//! of the members. It is written before its record in the log, and is used only if the log has that record. A member
-//! that is far behind also receives the tables, as a separate stream of [`crate::state::Rows`].
+//! A `.snap` file (`TERM-INDEX.snap`, 16 hex digits each) holds Raft's part of a snapshot: the configuration, and
+//! etcd's JSON of the members. It is written before its snapshot record in the WAL, and is used only if the WAL has
+//! that record. A member that is far behind also receives the backend's data, as a separate stream of
+//! [`crate::state::Rows`].
 //!
-//! A file gets its name only when it is durable. Until then its name begins with `tmp`. Both Kontiki and etcd remove
-//! such files at start.
+//! A file gets its final name only once it is durable. Until then its name begins with `tmp`. Both Kontiki and etcd
+//! remove such files at startup.
 
 use std::{
     io,
@@ -23,7 +25,7 @@ use crate::{
     wire::{raftpb, walpb},
 };
 
-/// The name of a snapshot's file.
+/// Returns the file name, `TERM-INDEX.snap`, for the snapshot whose last entry is `at`.
 pub fn snapshot_name(at: LogId) -> String {
     format!("{:016x}-{:016x}.snap", at.term.0, at.index.0)
 }
@@ -33,7 +35,8 @@ fn parse_name(name: &str) -> Option<LogId> {
     Some(LogId { term: Term(hex(term)?), index: Index(hex(index)?) })
 }
 
-/// The snapshots in a directory, newest first, found by their file names. A missing directory has none.
+/// Returns the term and index of each `.snap` file in `dir`, newest first, as parsed from the file names. The list is
+/// empty if `dir` does not exist.
 pub fn list_snapshots<D: Disk>(disk: &D, dir: &Path) -> Result<Vec<LogId>, Fault> {
     let names = match disk.list(dir) {
         Ok(names) => names,
@@ -46,12 +49,13 @@ pub fn list_snapshots<D: Disk>(disk: &D, dir: &Path) -> Result<Vec<LogId>, Fault
     Ok(ids)
 }
 
-/// Writes a snapshot's file, durable on return. The caller writes the log's record after that.
+/// Durably writes `snapshot` as a `.snap` file in `dir`, and returns its path. The caller must then append the snapshot
+/// record to the WAL.
 pub fn write_snapshot<D: Disk>(disk: &D, dir: &Path, snapshot: &Snapshot) -> Result<PathBuf, Fault> {
     write_encoded(disk, dir, snapshot.meta.last, &encode_snapshot(snapshot))
 }
 
-/// The bytes of a snapshot's file.
+/// Encodes `snapshot` as the contents of a `.snap` file: etcd's protobuf message with a CRC.
 pub(crate) fn encode_snapshot(snapshot: &Snapshot) -> Bytes {
     let data = raftpb::Snapshot::from(snapshot).encode_to_vec();
     let file = walpb::SnapshotFile { crc: crc32c::crc32c(&data), data: Some(data.into()) };
@@ -63,7 +67,8 @@ pub(crate) fn encode_snapshot(snapshot: &Snapshot) -> Bytes {
     file
 }
 
-/// [`write_snapshot`] for the bytes of the snapshot that ends at `last`.
+/// Durably writes a `.snap` file like [`write_snapshot`], from the already encoded contents `file`. `last` is the
+/// snapshot's last entry, which determines the file name.
 pub(crate) fn write_encoded<D: Disk>(
     disk: &D,
     dir: &Path,
@@ -82,7 +87,7 @@ pub(crate) fn write_encoded<D: Disk>(
     write().map_err(|error| Fault::io(format!("writing {}", dir.join(&name).display()), error))
 }
 
-/// Reads a snapshot's file.
+/// Reads and decodes the `.snap` file at `path`.
 ///
 /// # Errors
 /// [`Fault::Corrupt`] if the file is damaged.
@@ -94,7 +99,7 @@ pub fn read_snapshot<D: Disk>(disk: &D, path: &Path) -> Result<Snapshot, Fault> 
         .map_err(|what| Fault::corrupt(format!("the snapshot {} is corrupt: {what}", path.display())))
 }
 
-/// The opposite of [`encode_snapshot`].
+/// Decodes the contents of a `.snap` file, as produced by [`encode_snapshot`], and verifies the checksum.
 pub(crate) fn decode_snapshot(bytes: Bytes) -> Result<Snapshot, String> {
     let file = walpb::SnapshotFile::decode(bytes).map_err(|error| error.to_string())?;
     let data = file.data.unwrap_or_default();
@@ -108,8 +113,9 @@ pub(crate) fn decode_snapshot(bytes: Bytes) -> Result<Snapshot, String> {
     Snapshot::try_from(wire).map_err(|error| error.to_string())
 }
 
-/// Reads the newest intact snapshot that `snapshot_records` names. It renames a damaged file to `….broken` and tries
-/// the next older one. Also returns the names of the damaged files.
+/// Loads the newest intact `.snap` file in `dir` that has a record in `snapshot_records`, the snapshot records of the
+/// WAL. Renames a damaged file to `NAME.broken` and tries the next older one. Returns the snapshot, if there is one,
+/// and the names of the damaged files.
 pub fn load_newest_snapshot<D: Disk>(
     disk: &D,
     dir: &Path,
@@ -136,12 +142,13 @@ pub fn load_newest_snapshot<D: Disk>(
     Ok((None, broken))
 }
 
-/// Removes all but the newest `snapshots_max` snapshots (0 keeps all).
+/// Removes all but the newest `snapshots_max` `.snap` files from `dir`. A limit of 0 keeps all.
 pub fn purge_snapshots<D: Disk>(disk: &D, dir: &Path, snapshots_max: usize) -> Result<(), Fault> {
     purge_up_to(disk, dir, snapshots_max, Index(u64::MAX))
 }
 
-/// As [`purge_snapshots`], but files after `index` neither count nor are removed: the log may not name them yet.
+/// Removes old `.snap` files like [`purge_snapshots`], but neither counts nor removes those after `index`, because the
+/// WAL may not have their snapshot records yet.
 pub(crate) fn purge_up_to(
     disk: &impl Disk,
     dir: &Path,
@@ -160,7 +167,8 @@ pub(crate) fn purge_up_to(
     Ok(())
 }
 
-/// Removes half-written files in `dir`. A start calls this before it writes anything there.
+/// Removes the unfinished `tmp*` files from the snapshot directory `dir`. Startup calls this before it writes anything
+/// there.
 pub fn remove_leftovers<D: Disk>(disk: &D, dir: &Path) -> Result<(), Fault> {
     let names = match disk.list(dir) {
         Ok(names) => names,

@@ -1,4 +1,5 @@
-//! Snapshot files against etcd's own, and which of several is loaded.
+//! Tests `.snap` files on an in-memory disk: a file written by etcd must round-trip byte for byte, and the newest
+//! intact file that the WAL refers to must be the one loaded.
 
 #![allow(clippy::disallowed_methods, reason = "fixtures are read from the repository")]
 

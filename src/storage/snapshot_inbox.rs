@@ -1,13 +1,14 @@
-//! Stores the files of a snapshot as they arrive, and keeps them for the next try if the transfer breaks.
+//! The receiving side of a snapshot that is sent as RocksDB files. It stores the files as the peer transport delivers
+//! them, and keeps them for the next attempt if the transfer is interrupted.
 //!
 //! ```text
 //!   offer    names and sizes   ──►  the checksums of the files that are here already
-//!   write    the other files, piece by piece
+//!   write    the other files, chunk by chunk
 //!   verify   all checksums     ──►  commit: one rename makes the directory a received body
 //! ```
 //!
-//! A file counts by its contents alone: its checksum must be the one that the sender has computed from its own file.
-//! So nothing is recorded about a transfer, and neither a crash nor another sender can slip in a wrong file.
+//! A file is accepted on its contents alone: its checksum must equal the one that the sender computed from its own
+//! file. So no transfer state needs to be stored, and neither a crash nor another sender can introduce a wrong file.
 
 use std::{
     collections::BTreeMap,
@@ -26,20 +27,23 @@ use super::{
 };
 use crate::{knob::Knob, types::Index};
 
-/// The sizes of files, by name.
+/// The sizes in bytes of a snapshot's files, by file name.
 pub(crate) type Sizes = BTreeMap<String, u64>;
-/// The XXH3-128 of files, by name.
+/// The XXH3-128 checksums of a snapshot's files, by file name.
 pub(crate) type Checksums = BTreeMap<String, u128>;
 
-/// The most files of a snapshot.
+/// The maximum number of files in a snapshot that is sent as RocksDB files.
 pub(crate) const FILES_MAX: usize = 50_000;
-/// At most about so many bytes are not synced. An fsync of the WAL may have to wait for them.
+/// The number of bytes of an incoming snapshot file after which it is synced. This limits the unsynced data that an
+/// fsync of the WAL may have to wait for.
 const UNSYNCED_MAX: Knob<u64> = Knob::new("snapshot_inbox.unsynced_max", 16 << 20, 256..=8_192);
 const READ_BYTES: usize = 256 << 10;
-/// A file has this name until it is synced. After a failed sync it may read well, and no later sync makes it durable.
+/// The temporary name of an incoming snapshot file until it is complete and synced. A file whose sync failed must not
+/// get its real name: it may still read correctly, but no later sync makes it durable.
 const PARTIAL: &str = "partial";
 
-/// Whether a snapshot may have a file of this name. None of them leads out of a directory.
+/// Returns whether `name` is a valid name for a file in a snapshot: `CURRENT`, a MANIFEST, an SST file or the saved key
+/// index. No such name can escape the snapshot's directory.
 fn is_part(name: &str) -> bool {
     let number = |digits: Option<&str>, radix| {
         digits.is_some_and(|text| (1..=20).contains(&text.len()) && text.chars().all(|c| c.is_digit(radix)))
@@ -50,7 +54,8 @@ fn is_part(name: &str) -> bool {
         || number(name.strip_prefix(KEY_INDEX), 16)
 }
 
-/// The files of an outgoing body that are sent. The receiver has its own options, and RocksDB's log is empty.
+/// Returns the names and sizes of the files to send from the outgoing snapshot directory `dir`. Omits RocksDB's options
+/// file, because the receiver has its own options, and RocksDB's log, which is empty.
 pub(crate) fn list(disk: &impl Disk, dir: &Path) -> io::Result<Sizes> {
     let names = disk.list(dir)?.into_iter().filter(|name| is_part(name));
     names.map(|name| disk.open(&dir.join(&name), OpenMode::Read)?.len().map(|size| (name, size))).collect()
@@ -67,22 +72,24 @@ fn found(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// Gives a file a second name.
+/// A function that creates a hard link on the disk `D`. The first path is the existing file, and the second is the
+/// link.
 pub(crate) type Link<D> = fn(&D, &Path, &Path) -> io::Result<()>;
 
-/// The directory of arriving files. A request that is not valid fails with `InvalidInput`.
+/// Receives the files of an incoming snapshot into the directory `transfer-in`, and verifies them. Invalid requests
+/// from the sender fail with `InvalidInput`.
 pub(crate) struct Inbox<D: Disk> {
     disk: D,
     link: Link<D>,
     home: PathBuf,
     dir: PathBuf,
     offered: Sizes,
-    /// The offered files that are complete and synced.
+    /// The checksums of the offered snapshot files that have been received completely and synced.
     whole: Checksums,
     partial: Option<Partial<D::File>>,
 }
 
-/// The file that is being written.
+/// The state of the snapshot file that is currently being received.
 struct Partial<F> {
     name: String,
     file: F,
@@ -92,19 +99,20 @@ struct Partial<F> {
 }
 
 impl<D: Disk> Inbox<D> {
-    /// The inbox of the backend in `home`. It touches nothing yet.
+    /// Creates the inbox for snapshots inside the backend directory `home`, without accessing the disk.
     pub fn new(disk: D, link: Link<D>, home: &Path) -> Self {
         let (home, dir) = (home.to_owned(), home.join(format!("{PREFIX}in")));
         Self { disk, link, home, dir, offered: Sizes::new(), whole: Checksums::new(), partial: None }
     }
 
-    /// Where the files lie.
+    /// Returns the directory in which incoming snapshot files are stored.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Begins a transfer. Returns the checksums of the files with an offered name and size that this member has: from a
-    /// broken transfer, or from an earlier snapshot. Other arrived files are removed.
+    /// Begins the transfer of a snapshot with the `offered` files. Returns the checksums of the files that this member
+    /// already has with the same name and size, from an interrupted transfer or an earlier snapshot. Removes all other
+    /// files from the inbox.
     pub fn offer(&mut self, offered: Sizes) -> io::Result<Checksums> {
         if offered.len() > FILES_MAX {
             return Err(invalid(format!("{} files exceed the limit of {FILES_MAX}", offered.len())));
@@ -133,8 +141,9 @@ impl<D: Disk> Inbox<D> {
         Ok(self.whole.clone())
     }
 
-    /// Links the offered table files that earlier snapshots have brought. So a member that the leader's log has outrun
-    /// during a long transfer needs only the newer files next time.
+    /// Hard-links into the inbox any `offered` SST files that this member has from earlier snapshots. If the leader
+    /// truncated its log during a long transfer and must send another snapshot, only the newer files are then
+    /// transferred.
     fn link_installed(&self, offered: &Sizes) -> io::Result<()> {
         let bodies = self.disk.list(&self.home)?.into_iter();
         let bodies = bodies.filter(|name| snapshot_dir::received_index(name).is_some());
@@ -151,7 +160,8 @@ impl<D: Disk> Inbox<D> {
         Ok(())
     }
 
-    /// Reads and syncs a file, which an earlier release may have left unsynced. None if it has another size.
+    /// Returns the XXH3-128 checksum of the file at `path`, or `None` if its length is not `size`. Also syncs the file,
+    /// which an earlier release may have left unsynced.
     fn checksum(&self, path: &Path, size: u64) -> io::Result<Option<u128>> {
         let mut file = self.disk.open(path, OpenMode::Write)?;
         if file.len()? != size {
@@ -166,7 +176,8 @@ impl<D: Disk> Inbox<D> {
         Ok(Some(hasher.digest128()))
     }
 
-    /// Gives up the transfer, and frees its space, if `bytes` more would leave the WAL too little.
+    /// Checks that storing `bytes` more would leave enough disk space for the WAL. If not, aborts the snapshot
+    /// transfer, removes its files, and returns an error.
     fn check_room(&mut self, bytes: u64) -> io::Result<()> {
         let room = self.disk.room(&self.home)?;
         if room >= ROOM_MIN.saturating_add(bytes) {
@@ -181,7 +192,8 @@ impl<D: Disk> Inbox<D> {
         Err(io::Error::new(io::ErrorKind::StorageFull, why))
     }
 
-    /// Writes the next piece of a file. A piece at offset 0 begins the file anew.
+    /// Writes the next chunk, `piece`, of the offered snapshot file `name`. A chunk at `offset` 0 restarts the file;
+    /// any other must directly follow the previous chunk.
     pub fn write(&mut self, name: &str, offset: u64, piece: &[Bytes]) -> io::Result<()> {
         let length = piece.iter().map(|bytes| bytes.len() as u64).sum();
         let size = self.offered.get(name).copied().filter(|size| offset.saturating_add(length) <= *size);
@@ -209,7 +221,7 @@ impl<D: Disk> Inbox<D> {
         Ok(())
     }
 
-    /// Checks that all offered files are here, with the sender's checksums.
+    /// Checks that all offered snapshot files have arrived, and that their checksums equal the sender's, `expected`.
     pub fn verify(&self, expected: &Checksums) -> io::Result<()> {
         if self.offered.is_empty() || !expected.keys().eq(self.offered.keys()) {
             return Err(invalid("the checksums are not those of the offered files".into()));
@@ -220,13 +232,15 @@ impl<D: Disk> Inbox<D> {
         }
     }
 
-    /// Makes the verified files the received body of the snapshot at `index`, durably. Returns its path.
+    /// Durably renames the inbox's directory of verified files to that of the received snapshot at `index`, and returns
+    /// the new path.
     pub fn commit(&mut self, index: Index) -> io::Result<PathBuf> {
-        // Even if this fails, the files may have left, and the next offer may link others under their names.
+        // Forget the checksums first: even if the commit fails, the files may have moved, and the next offer may link
+        // others under their names.
         let whole = std::mem::take(&mut self.whole);
         assert!(whole.keys().eq(self.offered.keys()), "snapshot committed before all files arrived");
         let body = snapshot_dir::received(&self.home, index);
-        // The WAL may name a body that is there already, so that one stays.
+        // Keep an existing body for this index, because the WAL may already refer to it.
         if !self.disk.exists(&body)? {
             self.disk.sync_dir(&self.dir)?;
             self.disk.rename(&self.dir, &body)?;
@@ -236,7 +250,7 @@ impl<D: Disk> Inbox<D> {
         Ok(body)
     }
 
-    /// Ends the transfer, and removes what has arrived.
+    /// Aborts any snapshot transfer in progress, and removes the files received so far.
     pub fn clear(&mut self) -> io::Result<()> {
         (self.offered, self.whole, self.partial) = (Sizes::new(), Checksums::new(), None);
         found(self.disk.remove_dir_all(&self.dir))

@@ -1,4 +1,5 @@
-//! Transfers of table files on a simulated disk, with a crash at every step.
+//! Tests how `Inbox` receives and installs a snapshot that is sent as RocksDB files. The tests run on an in-memory
+//! disk, with an I/O error or a crash injected at every step.
 
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -26,7 +27,7 @@ fn checksums(files: &Files) -> Checksums {
     files.iter().map(|(name, bytes)| (name.clone(), xxh3_128(bytes))).collect()
 }
 
-/// A disk whose tables in use are one file.
+/// Creates an in-memory disk whose current backend consists of a single `CURRENT` file.
 fn disk() -> MemDisk {
     let disk = MemDisk::new();
     disk.create_dir_all(home()).expect("no fault");
@@ -42,7 +43,7 @@ fn inbox(disk: &MemDisk) -> Inbox<MemDisk> {
     Inbox::new(disk.clone(), copy_file, home())
 }
 
-/// Sends the files that the inbox lacks, and returns how many these are.
+/// Offers `files` to the inbox, and sends those that it lacks. Returns the number of files sent.
 fn send(inbox: &mut Inbox<MemDisk>, files: &Files) -> io::Result<usize> {
     let there = inbox.offer(sizes(files))?;
     let mut sent = 0;
@@ -67,13 +68,14 @@ fn install(disk: &MemDisk) -> io::Result<()> {
     old.remove(disk)
 }
 
-/// The files in a directory; None if it is missing.
+/// Returns the contents of the snapshot files in `dir`, by name, or `None` if `dir` does not exist.
 fn held(disk: &MemDisk, dir: &Path) -> Option<Files> {
     let names = disk.list(dir).ok()?.into_iter().filter(|name| is_part(name));
     Some(names.map(|name| (name.clone(), disk.contents(&dir.join(name)).expect("a file"))).collect())
 }
 
-/// Crashes in which nothing, all, or some of what was not synced survives.
+/// Returns copies of `disk` after several different crashes, in which none, all or some of the unsynced changes
+/// survive.
 fn crashes(disk: &MemDisk) -> impl Iterator<Item = MemDisk> {
     [(0, 0), (1, 0), (0, 1), (1, 1), (2, 3)].into_iter().map(|(mut choice, step): (u64, u64)| {
         let disk = disk.fork();
@@ -119,7 +121,7 @@ fn after_disk_errors_the_next_try_reuses_only_files_that_are_right_and_durable()
     let (first, second) = (AT.next(), AT.next().next());
     let received = disk();
     transfer(&mut inbox(&received), &earlier, AT).expect("no fault");
-    // The second error hits the cleanup after the first.
+    // With two errors, the second one hits the cleanup that follows the first.
     for errors in [1, 2] {
         for step in 0.. {
             let disk = received.fork();

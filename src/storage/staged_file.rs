@@ -1,4 +1,5 @@
-//! A file that gets its name only when it is complete and durable.
+//! Creates files atomically: a file is written under a temporary name, and gets its final name only when it is complete
+//! and durable. Snapshot files and small state files are written this way.
 
 use std::{
     io,
@@ -7,8 +8,8 @@ use std::{
 
 use super::{Disk, DiskFile, OpenMode};
 
-/// A file that does not have its final name yet. Until [`StagedFile::keep`] its name begins with `tmp`. If it is
-/// dropped before, it is removed at once. After a crash, the next start removes it.
+/// A file being written under a temporary name that begins with `tmp`, until [`StagedFile::keep`] gives it its final
+/// name. Dropping it before that removes the file. After a crash, the next startup removes it.
 pub struct StagedFile<D: Disk> {
     disk: D,
     dir: PathBuf,
@@ -16,14 +17,14 @@ pub struct StagedFile<D: Disk> {
     staging: PathBuf,
     file: D::File,
     offset: u64,
-    /// Whether all that was written is durable.
+    /// Whether all bytes written to the temporary file have been synced.
     synced: bool,
     kept: bool,
 }
 
 impl<D: Disk> StagedFile<D> {
-    /// Creates a file that will be called `name` in `dir`. `by` tells apart writers that use the same name at the same
-    /// time.
+    /// Creates a temporary file that will be renamed to `name` in `dir`. `by` is part of the temporary name, and
+    /// distinguishes concurrent writers of the same `name`.
     pub fn create(disk: D, dir: &Path, name: &str, by: u64) -> io::Result<Self> {
         let staging = dir.join(format!("tmp{by}.{name}"));
         let file = disk.open(&staging, OpenMode::Truncate)?;
@@ -31,7 +32,7 @@ impl<D: Disk> StagedFile<D> {
         Ok(Self { disk, dir, name, staging, file, offset: 0, synced: true, kept: false })
     }
 
-    /// Makes `bytes` the contents of the file `name` in `dir`, atomically. Durable on return.
+    /// Atomically and durably replaces the contents of the file `name` in `dir` with `bytes`.
     pub(crate) fn replace(disk: &D, dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
         let mut file = Self::create(disk.clone(), dir, name, 0)?;
         file.write(bytes)?;
@@ -39,7 +40,7 @@ impl<D: Disk> StagedFile<D> {
         file.keep().map(drop)
     }
 
-    /// Appends `bytes`.
+    /// Appends `bytes` to the temporary file.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.synced = false;
         self.file.write_at(self.offset, bytes)?;
@@ -47,14 +48,15 @@ impl<D: Disk> StagedFile<D> {
         Ok(())
     }
 
-    /// Makes what was written durable.
+    /// Syncs the bytes written to the temporary file, which is required before `keep`.
     pub fn sync(&mut self) -> io::Result<()> {
         self.file.sync()?;
         self.synced = true;
         Ok(())
     }
 
-    /// Gives the synced file its final name, replacing a file that has it. Durable on return.
+    /// Durably renames the temporary file to its final name, replacing any existing file, and returns the final path.
+    /// Panics if the file has unsynced writes.
     pub fn keep(mut self) -> io::Result<PathBuf> {
         assert!(self.synced, "staged file renamed before it was synced");
         let path = self.dir.join(&self.name);

@@ -1,4 +1,5 @@
-//! A disk whose syncs can be left out (`--unsafe-no-fsync`), for tests and clusters that are thrown away.
+//! Implements `--unsafe-no-fsync` as a `Disk` wrapper that can skip all syncs. That is meant for tests and disposable
+//! clusters.
 
 use std::{
     io,
@@ -7,15 +8,16 @@ use std::{
 
 use super::{Disk, DiskFile, OpenMode};
 
-/// A disk that syncs, or only says so. Without syncs a crash of the machine may lose anything; one of the process alone
-/// loses nothing, because the system still has what was written.
+/// A `Disk` wrapper that either passes syncs through or, for `--unsafe-no-fsync`, skips them and reports success.
+/// Without syncs, a machine crash may lose any data. A process crash loses nothing, because the operating system still
+/// has the writes.
 #[derive(Clone, Copy, Debug)]
 pub struct SyncOption<D> {
     disk: D,
     syncs: bool,
 }
 
-/// An open file of it.
+/// An open file on a `SyncOption` disk. Its `sync` does nothing if syncs are disabled.
 #[derive(Debug)]
 pub struct SyncOptionFile<F> {
     file: F,
@@ -23,7 +25,7 @@ pub struct SyncOptionFile<F> {
 }
 
 impl<D> SyncOption<D> {
-    /// The disk `disk`, which is synced only if `syncs`.
+    /// Wraps `disk`. File and directory syncs are skipped if `syncs` is false.
     pub fn new(disk: D, syncs: bool) -> Self {
         Self { disk, syncs }
     }

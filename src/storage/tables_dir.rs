@@ -1,13 +1,15 @@
-//! Where the tables lie. Tables that replace others get a directory beside them.
+//! Names and switches the directories that hold the generations of the RocksDB backend. Each installed snapshot creates
+//! the next generation in a directory of its own, so that it replaces the previous one atomically.
 //!
 //! ```text
-//!   member/kontiki/                the first tables' files
-//!   member/kontiki/tables-1.new/   being filled: a start ignores them
-//!   member/kontiki/tables-1/       have replaced the first, and are in use
+//!   member/kontiki/                the files of the initial generation
+//!   member/kontiki/tables-1.new/   being filled: startup ignores it
+//!   member/kontiki/tables-1/       has replaced the initial generation, and is in use
 //! ```
 //!
-//! One rename switches to the new tables. The directory with the highest number is in use. All others are leftovers,
-//! which the next start removes at the latest. The directories of `snapshot_dir` lie here, too, and are left alone.
+//! One rename switches to the new generation. The directory with the highest number is in use. All others are
+//! leftovers, which are removed by the next startup at the latest. The snapshot directories of `snapshot_dir` are kept
+//! here too, and are left alone.
 
 use std::{
     io,
@@ -19,15 +21,18 @@ use super::{Disk, snapshot_dir};
 const PREFIX: &str = "tables-";
 const STAGING: &str = ".new";
 
-/// The directory of one set of tables.
+/// The directory of one generation of the backend: `member/kontiki` for the initial one, and `member/kontiki/tables-N`
+/// after N installed snapshots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TablesDir {
     home: PathBuf,
-    /// How many sets of tables came before this one.
+    /// The generation number of this backend directory: 0 for the initial one, and one higher for each replacement by a
+    /// snapshot.
     number: u64,
 }
 
-/// The number in a directory's name, finished or not. None for the files of the first tables.
+/// Parses the generation number `N` from a directory name `tables-N` or `tables-N.new`. Returns `None` for other names,
+/// such as the files of the initial generation.
 fn number_in(name: &str) -> Option<u64> {
     name.strip_suffix(STAGING).unwrap_or(name).strip_prefix(PREFIX)?.parse().ok()
 }
@@ -40,7 +45,8 @@ fn found(result: io::Result<()>) -> io::Result<()> {
 }
 
 impl TablesDir {
-    /// The newest complete tables in `home`; the place of the first tables if there are none.
+    /// Returns the newest complete backend generation in `home`, which is generation 0 (`home` itself) if there is no
+    /// `tables-N` directory.
     pub fn current(disk: &impl Disk, home: &Path) -> io::Result<Self> {
         let names = match disk.list(home) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -58,12 +64,13 @@ impl TablesDir {
         }
     }
 
-    /// The place of the tables that will replace these.
+    /// Returns the directory of the next backend generation, which will replace this one.
     pub fn next(&self) -> Self {
         Self { home: self.home.clone(), number: self.number + 1 }
     }
 
-    /// The directory in which these tables are to be filled. Leftovers in it are removed.
+    /// Returns the path of the staging directory, `tables-N.new`, in which to build this backend generation. Removes
+    /// any leftover directory at that path.
     pub fn stage(&self, disk: &impl Disk) -> io::Result<PathBuf> {
         assert!(self.number > 0, "the initial backend directory cannot replace another");
         let staging = self.staging();
@@ -75,12 +82,14 @@ impl TablesDir {
         self.home.join(format!("{PREFIX}{}{STAGING}", self.number))
     }
 
-    /// Puts these tables into use, after they have been filled and made durable. A crash does not undo it.
+    /// Makes this backend generation the current one by durably renaming its staging directory, which must already be
+    /// filled and synced.
     pub fn establish(&self, disk: &impl Disk) -> io::Result<()> {
         self.adopt(disk, &self.staging())
     }
 
-    /// The same for durable tables in `dir`, which lies beside the others.
+    /// Makes the synced database in `dir` the current backend, by durably renaming it to this generation's directory.
+    /// `dir` must be beside the generations' directories.
     pub fn adopt(&self, disk: &impl Disk, dir: &Path) -> io::Result<()> {
         disk.rename(dir, &self.path())?;
         disk.sync_dir(&self.home)?;
@@ -88,12 +97,12 @@ impl TablesDir {
         Ok(())
     }
 
-    /// Removes tables that were being filled and are not needed.
+    /// Removes the staging directory of this backend generation, to abandon an unfinished replacement.
     pub fn give_up(&self, disk: &impl Disk) -> io::Result<()> {
         found(disk.remove_dir_all(&self.staging()))
     }
 
-    /// Removes these tables after others have replaced them.
+    /// Removes the files of this backend generation, after a newer one has replaced it.
     pub fn remove(&self, disk: &impl Disk) -> io::Result<()> {
         if self.number > 0 {
             return found(disk.remove_dir_all(&self.path()));
@@ -104,14 +113,16 @@ impl TablesDir {
         Ok(())
     }
 
-    /// The names that belong to any tables.
+    /// Returns the entries of the backend's directory that belong to any generation, which is all except the snapshot
+    /// transfer directories.
     fn names(&self, disk: &impl Disk) -> io::Result<Vec<String>> {
         let mut names = disk.list(&self.home)?;
         names.retain(|name| !name.starts_with(snapshot_dir::PREFIX));
         Ok(names)
     }
 
-    /// Removes all tables except these, which are open.
+    /// Removes all backend generations and staging directories except this generation, which must be the current, open
+    /// one.
     pub fn tidy(&self, disk: &impl Disk) -> io::Result<()> {
         assert!(
             Self::current(disk, &self.home)? == *self,
@@ -146,7 +157,7 @@ mod tests {
         disk.sync_dir(dir)
     }
 
-    /// What the tables in use hold.
+    /// Returns the contents of the `CURRENT` file of the backend generation in use.
     fn held(disk: &MemDisk) -> Vec<u8> {
         let dir = TablesDir::current(disk, home()).expect("no fault").path();
         read_all(&disk.open(&dir.join("CURRENT"), OpenMode::Read).expect("they are there")).expect("no fault")

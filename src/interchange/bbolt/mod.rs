@@ -1,4 +1,5 @@
-//! bbolt's file format, in which etcd keeps its database: a tree of pages for each bucket.
+//! Reads and writes bbolt's file format, in which etcd stores its database: one B+ tree of pages for each bucket.
+//! Backups, restores and the conversion of etcd's data directories build on it.
 //!
 //! ```text
 //! page 0, 1   meta: magic, version, page size, root bucket, free list, high water mark, txid, FNV-1a checksum
@@ -8,10 +9,11 @@
 //! root bucket bucket names to the headers of their trees; a small bucket lies whole in its header (inline)
 //! ```
 //!
-//! A page with large elements goes on in the pages after it (`overflow`). The meta with the higher txid is the valid
-//! one.
+//! A page with large elements continues in the pages after it (`overflow`). Of the two meta pages, the one with the
+//! higher txid is current.
 //!
-//! [`Writer`] writes a file from start to end; [`Database`] reads any. Neither needs more memory than a few pages.
+//! [`Writer`] writes a file sequentially, and [`Database`] reads any bbolt file. Neither needs more memory than a few
+//! pages.
 
 mod page;
 mod reader;
@@ -20,11 +22,12 @@ mod writer;
 pub use reader::Database;
 pub use writer::Writer;
 
-/// The size of the pages that are written. Files that are read may have another.
+/// The page size in bytes of the bbolt files that Kontiki writes. Files that it reads may use another size.
 const PAGE: usize = 4096;
 const PAGE_HEADER: usize = 16;
 const ELEMENT: usize = 16;
-/// A bucket's header: its root page, or 0 if the bucket is inline, and a sequence that etcd does not use.
+/// The size in bytes of a bucket header: the bucket's root page id (0 if the bucket is inline), and a sequence number
+/// that etcd does not use.
 const BUCKET_HEADER: usize = 16;
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
@@ -34,7 +37,7 @@ const LEAF: u16 = 0x02;
 const META: u16 = 0x04;
 const FREELIST: u16 = 0x10;
 
-/// A leaf element whose value is a bucket's header.
+/// The flag that marks a leaf element whose value is a bucket header.
 const BUCKET_ELEMENT: u32 = 0x01;
 
 fn fnv1a(bytes: &[u8]) -> u64 {

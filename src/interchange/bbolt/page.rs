@@ -1,13 +1,14 @@
-//! One page in memory. When it is read, it is checked once that all its elements are inside it.
+//! Parses single bbolt pages (meta, branch and leaf) for the reader of etcd's database files. Parsing a page checks
+//! once that all its elements lie within it, so the accessors need no further checks.
 
 use bytes::Bytes;
 
 use super::{BRANCH, BUCKET_ELEMENT, ELEMENT, LEAF, MAGIC, PAGE_HEADER, VERSION, fnv1a};
 
-/// What is wrong with a page.
+/// The error message that says why a bbolt page is invalid.
 pub(super) type Broken = &'static str;
 
-/// A little endian number at `at`. The caller has checked that it is inside `bytes`.
+/// Reads a little-endian `u32` at byte offset `at`. The caller must have checked that it lies within `bytes`.
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
@@ -16,17 +17,17 @@ pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from(u32_at(bytes, at)) | u64::from(u32_at(bytes, at + 4)) << 32
 }
 
-/// The head of a page.
+/// The 16-byte header at the start of every bbolt page.
 pub(super) struct Header {
     pub id: u64,
     kind: u16,
     count: usize,
-    /// How many of the pages after it belong to it.
+    /// The number of additional consecutive pages that this page's contents occupy.
     pub overflow: u64,
 }
 
 impl Header {
-    /// Reads the first [`PAGE_HEADER`] bytes.
+    /// Parses a page header from the first [`PAGE_HEADER`] bytes of `bytes`.
     pub fn read(bytes: &[u8]) -> Result<Self, Broken> {
         if bytes.len() < PAGE_HEADER {
             return Err("page is truncated");
@@ -41,7 +42,7 @@ impl Header {
     }
 }
 
-/// A complete leaf or branch.
+/// A bbolt leaf or branch page, including its overflow pages, whose elements have been bounds-checked.
 #[derive(Clone, Debug)]
 pub(super) struct Page {
     bytes: Bytes,
@@ -49,7 +50,7 @@ pub(super) struct Page {
     pub count: usize,
 }
 
-/// A leaf's element.
+/// One key and its value in a bbolt leaf page.
 pub(super) struct Row<'p> {
     pub key: &'p [u8],
     pub value: &'p [u8],
@@ -58,7 +59,8 @@ pub(super) struct Row<'p> {
 }
 
 impl Page {
-    /// Takes a page's bytes, with its header, and checks that all elements are inside.
+    /// Parses a leaf or branch page from `bytes`, which include the page header. Fails if an element lies outside the
+    /// page.
     pub fn new(bytes: Bytes) -> Result<Self, Broken> {
         let Header { kind, count, .. } = Header::read(&bytes)?;
         let leaf = match kind {
@@ -80,7 +82,8 @@ impl Page {
         Ok(page)
     }
 
-    /// Where an element's key is in the page, the key's length, and the length of the value after it.
+    /// Returns the location of element `at` as (offset of its key in the page, key length, value length). The value
+    /// directly follows the key.
     fn extent(&self, at: usize) -> (u64, u64, u64) {
         let element = PAGE_HEADER + at * ELEMENT;
         let number = |field: usize| u64::from(u32_at(&self.bytes, element + 4 * field));
@@ -95,7 +98,7 @@ impl Page {
         &self.bytes[place as usize..][..key as usize]
     }
 
-    /// An element of a leaf.
+    /// Returns the key and value of element `at`. The page must be a leaf.
     pub fn row(&self, at: usize) -> Row<'_> {
         let (place, key, value) = self.extent(at);
         let (key, rest) = self.bytes[place as usize..].split_at(key as usize);
@@ -103,12 +106,13 @@ impl Page {
         Row { key, value: &rest[..value as usize], bucket: flags & BUCKET_ELEMENT != 0 }
     }
 
-    /// The page below an element of a branch.
+    /// Returns the id of the child page that element `at` points to. The page must be a branch.
     pub fn child(&self, at: usize) -> u64 {
         u64_at(&self.bytes, PAGE_HEADER + at * ELEMENT + 8)
     }
 
-    /// The first element whose key is not below `key`; `count` if there is none.
+    /// Returns the position of the first element whose key is at least `key`, or the page's element count if there is
+    /// none.
     pub fn lower_bound(&self, key: &[u8]) -> usize {
         let (mut low, mut high) = (0, self.count);
         while low < high {
@@ -118,19 +122,19 @@ impl Page {
         low
     }
 
-    /// The element of a branch that leads to `key`, if the tree has that key.
+    /// Returns the position of the element in this branch page whose subtree would contain `key`.
     pub fn towards(&self, key: &[u8]) -> usize {
         let at = self.lower_bound(key);
         if at < self.count && self.key(at) == key { at } else { at.saturating_sub(1) }
     }
 }
 
-/// The contents of a meta page.
+/// The fields of a bbolt meta page that are needed to read the file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Meta {
     pub page_bytes: u64,
     pub root: u64,
-    /// How many pages there are.
+    /// The number of pages in the database (bbolt's high water mark).
     pub pages: u64,
     pub txid: u64,
 }
@@ -138,7 +142,7 @@ pub(super) struct Meta {
 impl Meta {
     const BYTES: usize = 64;
 
-    /// Reads a meta page. The errors have bbolt's texts.
+    /// Parses and validates a bbolt meta page. The error messages are the same as bbolt's.
     pub fn read(page: &[u8]) -> Result<Self, Broken> {
         let Some(meta) = page.get(PAGE_HEADER..PAGE_HEADER + Self::BYTES) else {
             return Err("invalid database");

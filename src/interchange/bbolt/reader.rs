@@ -1,7 +1,9 @@
-//! Reads a bbolt file in place, one page at a time. Its buckets are tables.
+//! Reads a bbolt file in place, one page at a time, and exposes its buckets through the `Tables` trait, so that etcd's
+//! database can be read like Kontiki's backend.
 //!
-//! The file may hold any bytes. Each page is checked when it is read, and keys must ascend across all leaves of a
-//! bucket. A scan reads no more pages than there are, so a file whose pages form a loop ends in an error as well.
+//! The file may hold arbitrary bytes. Each page is validated when it is read, and keys must ascend across all leaves of
+//! a bucket. A scan reads no more pages than the file has, so page references that form a cycle also result in an
+//! error.
 
 use std::collections::BTreeMap;
 
@@ -17,37 +19,40 @@ use crate::{
     table::{RowFn, Scan, Table, Tables},
 };
 
-/// The highest number of levels that a tree may have. A real one has less than ten.
+/// The maximum depth of a bucket's B+ tree; a deeper tree is reported as corrupt. Real trees have fewer than ten
+/// levels.
 const DEPTH_MAX: usize = 64;
 
-/// The longest key that bbolt writes.
+/// The maximum length in bytes of a key that bbolt can write.
 const KEY_BYTES_MAX: usize = 32_768;
 
-/// A bbolt file. As [`Tables`], it has etcd's buckets; a missing one is empty.
+/// A bbolt database file, opened for reading. It implements [`Tables`] with one table for each of etcd's buckets; a
+/// missing bucket reads as empty.
 pub struct Database<F> {
     file: F,
-    /// The name of the file in messages.
+    /// The name that identifies the database file in error messages.
     name: String,
     meta: Meta,
     buckets: BTreeMap<Vec<u8>, Tree>,
 }
 
-/// Where a bucket begins.
+/// The root of a bucket's B+ tree: either the id of a page, or a leaf stored inline in the bucket header.
 enum Tree {
     At(u64),
     Inline(Page),
 }
 
 impl<F: DiskFile> Database<F> {
-    /// Opens a file. Messages call it `name`.
+    /// Opens `file` as a bbolt database. `name` identifies the file in error messages.
     ///
     /// # Errors
-    /// [`Fault::Corrupt`] with bbolt's text (`invalid database`) if it is not such a file.
+    /// [`Fault::Corrupt`] with bbolt's message (`invalid database`) if `file` is not a bbolt database.
     pub fn open(file: F, name: &str) -> Result<Self, Fault> {
         Self::open_saying(file, name, "")
     }
 
-    /// As [`Self::open`], with `intro` before bbolt's text, which does not name the file.
+    /// Opens a bbolt database like [`Self::open`], but prefixes `intro` to bbolt's error messages, which do not name
+    /// the file.
     pub(crate) fn open_saying(file: F, name: &str, intro: &str) -> Result<Self, Fault> {
         let meta = Self::read_meta(&file, name, intro)?;
         let mut database = Self { file, name: name.to_owned(), meta, buckets: BTreeMap::new() };
@@ -55,8 +60,8 @@ impl<F: DiskFile> Database<F> {
         Ok(database)
     }
 
-    /// Moves on to the newest transaction, and returns whether there was a newer one. If so, a running etcd may have
-    /// overwritten the pages that were read since the last call.
+    /// Rereads the meta pages to switch to the file's newest transaction, and returns whether the transaction changed.
+    /// If it did, a running etcd may have overwritten pages that were read since the previous call.
     pub(crate) fn refresh(&mut self) -> Result<bool, Fault> {
         let meta = Self::read_meta(&self.file, &self.name, "")?;
         let changed = meta.txid != self.meta.txid;
@@ -79,7 +84,7 @@ impl<F: DiskFile> Database<F> {
         let first = read(0).map_err(cannot_read)?;
         let second = match &first {
             Ok(meta) => read(meta.page_bytes).map_err(cannot_read)?,
-            // Only the meta itself says how large pages are, so all sizes are tried.
+            // The page size is stored only in the meta pages, so try every size to locate the second one.
             Err(broken) => {
                 let mut found = Err(*broken);
                 for exponent in 10..25 {
@@ -120,7 +125,7 @@ impl<F: DiskFile> Database<F> {
         Ok(())
     }
 
-    /// The names of its buckets, in order.
+    /// Returns the names of the database's buckets in ascending order.
     pub fn buckets(&self) -> impl Iterator<Item = &[u8]> {
         self.buckets.keys().map(Vec::as_slice)
     }
@@ -130,8 +135,8 @@ impl<F: DiskFile> Database<F> {
         self.meta.pages * self.meta.page_bytes
     }
 
-    /// Says why etcd would fail on this file although it can be read here, and what to do. None if it would not.
-    /// Reads the whole file.
+    /// Returns a warning, with a remedy, if etcd would fail on this database even though Kontiki can read it, and
+    /// `None` otherwise. Reads the whole file.
     pub fn warning_for_etcd(&self) -> Result<Option<String>, Fault> {
         for (name, tree) in &self.buckets {
             let (file, bucket) = (&self.name, bucket_text(name));
@@ -158,7 +163,7 @@ impl<F: DiskFile> Database<F> {
         Ok(None)
     }
 
-    /// Calls `row` with each key and value of a bucket from `start` on, in order, until it stops.
+    /// Calls `row` with each key and value in `bucket`, in key order from `start`, until `row` returns `Scan::Stop`.
     pub fn rows(&self, bucket: &[u8], start: &[u8], row: &mut RowFn<'_>) -> Result<(), Fault> {
         let Some(tree) = self.buckets.get(bucket) else { return Ok(()) };
         self.walk(tree, start, &mut |found| {
@@ -198,7 +203,7 @@ impl<F: DiskFile> Database<F> {
         Ok(())
     }
 
-    /// Reads a page, with the pages that it goes on in.
+    /// Reads and validates the page `id`, including its overflow pages.
     fn page(&self, id: u64) -> Result<Page, Fault> {
         let broken = |why| self.broken(format!("page {id}"), why);
         let read = |bytes: &mut Vec<u8>, length: u64| {
@@ -238,7 +243,7 @@ fn bucket_text(name: &[u8]) -> String {
     format!("the bucket {:?}", String::from_utf8_lossy(name))
 }
 
-/// The tree that an element of the root bucket leads to.
+/// Parses an element of the root bucket as a bucket header, and returns the root of that bucket's tree.
 fn bucket(row: &Row<'_>) -> Result<Tree, Broken> {
     if !row.bucket || row.value.len() < BUCKET_HEADER {
         return Err("not a bucket");
@@ -252,17 +257,18 @@ fn bucket(row: &Row<'_>) -> Result<Tree, Broken> {
     }
 }
 
-/// The leaves of a tree, from left to right.
+/// A cursor that visits the leaf pages of a bucket's B+ tree in key order.
 struct Leaves<'d, F> {
     database: &'d Database<F>,
-    /// The branches above the leaf, each with the element that leads to the leaf.
+    /// The branch pages from the root down to the current leaf, each with the position of the child that was followed.
     path: Vec<(Page, usize)>,
-    /// How many pages may still be read. A tree has no page twice.
+    /// How many more pages this scan may read. A valid tree contains each page once, so reaching zero indicates a
+    /// cycle.
     pages_left: u64,
 }
 
 impl<F: DiskFile> Leaves<'_, F> {
-    /// The leaf that has `key`, or would have it.
+    /// Positions the cursor at the leaf of `tree` that contains `key`, or would contain it, and returns that leaf.
     fn first(&mut self, tree: &Tree, key: &[u8]) -> Result<Page, Fault> {
         match tree {
             Tree::At(root) => self.descend(*root, key),

@@ -1,4 +1,5 @@
-//! Writes a bbolt file from start to end, from sorted keys.
+//! Writes a bbolt file sequentially from sorted keys. Backups and exports use it to produce a database that etcd can
+//! open. The file's layout is:
 //!
 //! ```text
 //! page 0, 1   meta: magic, version, page size, root bucket, free list, high water mark, txid, FNV-1a checksum
@@ -19,28 +20,29 @@ use crate::storage::DiskFile;
 /// Writes one bbolt file. Buckets must come in the order of their names, and keys in ascending order.
 pub struct Writer<F> {
     pages: Pages<F>,
-    /// The name of the open bucket.
+    /// The name of the bucket being written, or `None` between buckets.
     bucket: Option<String>,
     leaf: Page,
-    /// The pages of the open bucket that have no parent yet, by level from the leaves up: the first key and number of each.
+    /// The unfinished branch pages of the current bucket, one for each level from the lowest up. Each lists the first
+    /// key and page id of the children written so far.
     levels: Vec<Page>,
     roots: Vec<(String, u64)>,
 }
 
-/// Appends pages to a file.
+/// Appends encoded pages to a bbolt file, and assigns their page ids.
 struct Pages<F> {
     file: F,
     next: u64,
-    /// Whether the pages are only counted.
+    /// Whether this is a dry run, which counts pages without writing them.
     is_dry: bool,
     buffer: Vec<u8>,
 }
 
-/// The elements of a page that is being made.
+/// A bbolt leaf or branch page under construction, not yet encoded.
 #[derive(Default)]
 struct Page {
     elements: Vec<Element>,
-    /// Their keys and values, one after the other.
+    /// The keys and values of the page's elements, concatenated in order.
     data: Vec<u8>,
     bytes: usize,
 }
@@ -48,7 +50,7 @@ struct Page {
 #[derive(Default)]
 struct Element {
     flags: u32,
-    /// The lengths of the key and the value.
+    /// The length of the element's key in bytes. `value` is the length of its value.
     key: usize,
     value: usize,
     child: u64,
@@ -72,10 +74,11 @@ impl Page {
         self.bytes = 0;
     }
 
-    /// Splits off the last two children of a branch that overflows.
+    /// If this branch exceeds one page, removes its last two children and returns them as a new branch. Otherwise
+    /// returns `None`.
     ///
-    /// bbolt panics when it rebalances below a branch with one child. So a branch with fewer than four children stays
-    /// whole, and overflows into the next page.
+    /// bbolt panics when it rebalances below a branch with one child. So a branch with fewer than four children is not
+    /// split, and overflows into the next page.
     fn split_branch(&mut self) -> Option<Self> {
         if PAGE_HEADER + self.bytes <= PAGE || self.elements.len() < 4 {
             return None;
@@ -87,13 +90,14 @@ impl Page {
         Some(Self { elements, data, bytes })
     }
 
-    /// How many pages it takes.
+    /// Returns how many 4 KiB file pages this node occupies once encoded, including overflow pages.
     fn pages(&self) -> usize {
         (PAGE_HEADER + self.bytes).div_ceil(PAGE)
     }
 
-    /// Whether a leaf is to end before an element. It overflows into further pages as long as more than an eighth of it
-    /// would stay empty: values of 4 KiB in leaves of their own would make the file twice as large.
+    /// Returns whether this leaf should be finished before an element with the given key and value lengths is added. A
+    /// leaf grows into overflow pages as long as more than an eighth of it would otherwise stay empty, because 4 KiB
+    /// values in leaves of their own would double the file's size.
     fn ends_before(&self, key: usize, value: usize) -> bool {
         let taken = (PAGE_HEADER + self.bytes).next_multiple_of(PAGE);
         let empty = taken - PAGE_HEADER - self.bytes;
@@ -125,7 +129,7 @@ impl Page {
 }
 
 impl<F: DiskFile> Pages<F> {
-    /// Returns the page's number.
+    /// Appends `page` to the file as the page type given by `flags`, and returns its page id.
     fn append(&mut self, page: &Page, flags: u16) -> io::Result<u64> {
         assert!(flags != BRANCH || page.elements.len() >= 2, "a branch page has fewer than two children");
         let id = self.next;
@@ -137,7 +141,8 @@ impl<F: DiskFile> Pages<F> {
         Ok(id)
     }
 
-    /// Appends a page of the `level`, which is 0 for leaves, and enters it into its parent.
+    /// Appends `page`, which is at tree `level` (0 for leaves), to the file and adds it to its parent branch in
+    /// `levels`. Also writes the parent if that overflows.
     fn append_child(&mut self, page: &Page, level: usize, levels: &mut Vec<Page>) -> io::Result<()> {
         let (child, key) = (self.append(page, if level == 0 { LEAF } else { BRANCH })?, page.first_key());
         levels.resize_with(levels.len().max(level + 1), Page::default);
@@ -158,29 +163,31 @@ fn page_header(out: &mut Vec<u8>, id: u64, flags: u16, count: u16, overflow: u32
 }
 
 impl<F: DiskFile> Writer<F> {
-    /// Starts a file, which must be empty.
+    /// Creates a writer that builds a bbolt database in `file`, which must be empty.
     pub fn new(file: F) -> io::Result<Self> {
         let pages = Pages { file, next: 3, is_dry: false, buffer: Vec::new() };
         Ok(Self { pages, bucket: None, leaf: Page::default(), levels: Vec::new(), roots: Vec::new() })
     }
 
-    /// Writes only the first three pages, and counts the others.
+    /// Switches the writer to a dry run, which writes only the meta pages and the free list, and merely counts all
+    /// other pages.
     pub(crate) fn dry(mut self) -> Self {
         self.pages.is_dry = true;
         self
     }
 
-    /// Starts a bucket. Its name must be above the names before it.
+    /// Starts a new bucket. `name` must sort after the names of all earlier buckets.
     pub fn begin_bucket(&mut self, name: &str) {
         assert!(self.bucket.is_none(), "a bucket is still open");
         assert!(self.roots.last().is_none_or(|(last, _)| last.as_str() < name), "buckets are out of order");
         self.bucket = Some(name.to_owned());
     }
 
-    /// Adds a key to the open bucket. It must be above the keys before it.
+    /// Adds a key and its value to the current bucket. `key` must sort after all earlier keys in that bucket.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         assert!(self.bucket.is_some(), "put without an open bucket");
-        // Counts have 16 bits. A leaf has far fewer elements: they fill eight pages, and the rest of a large one's last page.
+        // A page's element count has 16 bits, which is ample: a leaf's elements fill at most eight pages, plus the rest
+        // of a large element's last page.
         if self.leaf.ends_before(key.len(), value.len()) {
             self.flush_leaf()?;
         }
@@ -195,7 +202,7 @@ impl<F: DiskFile> Writer<F> {
         Ok(())
     }
 
-    /// Ends the bucket: writes its last leaf and the branches above it.
+    /// Finishes the current bucket by writing its last leaf and the remaining branch pages above it.
     pub fn end_bucket(&mut self) -> io::Result<()> {
         let name = self.bucket.take().expect("no bucket is open");
         self.flush_leaf()?;
@@ -210,7 +217,8 @@ impl<F: DiskFile> Writer<F> {
         Ok(())
     }
 
-    /// Ends the file: the root bucket, the free list, both metas. Returns its length in bytes, synced.
+    /// Completes the file by writing the root bucket, the free list and both meta pages. Syncs the file and returns its
+    /// length in bytes.
     pub fn finish(mut self) -> io::Result<u64> {
         assert!(self.bucket.is_none(), "the last bucket is still open");
         let mut root = Page::default();

@@ -1,6 +1,6 @@
-//! Takes over the data directory of a stopped etcd: it locks etcd out, runs the checks of `preflight`, and converts
-//! nothing unless they pass. [`Takeover`] has the steps on the disk.
-#![allow(clippy::disallowed_methods)] // it works on files of production only
+//! Takes over the data directory of a stopped etcd: it locks etcd out, runs the checks of `preflight`, and converts the
+//! directory only if they pass. [`Takeover`] performs the file operations.
+#![allow(clippy::disallowed_methods)] // This code runs only in production, on real files.
 
 use std::{fs::File, path::Path, sync::Arc};
 
@@ -25,7 +25,8 @@ use crate::{
     storage::{BackendState, OsDisk, Paths, RocksBackend, RocksOptions, SnapDb},
 };
 
-/// Refuses to join a cluster that has members of etcd 3.4.
+/// Returns an error if another member in `--initial-cluster` runs etcd 3.4 or older, which would crash on Kontiki's log
+/// entries. Skips members that can't be reached.
 pub async fn check_others(config: &Config, tls: &Arc<Tls>) -> Result<(), Fault> {
     let members = config.initial_members().unwrap_or_default();
     for (name, urls) in members.iter().filter(|(name, _)| **name != config.name) {
@@ -37,7 +38,8 @@ pub async fn check_others(config: &Config, tls: &Arc<Tls>) -> Result<(), Fault> 
     Ok(())
 }
 
-/// Warns if `--take-over-etcd` finds no member at all. That is no error: new members may have the flag, too.
+/// Logs a warning if `--take-over-etcd` is set but the data directory holds no member. That is not an error, because
+/// new members may be started with the flag too.
 pub(crate) fn warn_if_empty(config: &Config, paths: &Paths) {
     if config.take_over_etcd && !paths.backend.exists() && !SnapDb::is_etcds(&OsDisk, paths) {
         let data = std::path::absolute(&paths.data).unwrap_or_else(|_| paths.data.clone());
@@ -49,8 +51,8 @@ pub(crate) fn warn_if_empty(config: &Config, paths: &Paths) {
     }
 }
 
-/// Takes the data directory over if `--take-over-etcd` asks for it and the directory is etcd's. The caller has opened
-/// the ports and read the certificates and keys.
+/// Takes over the data directory at startup if `--take-over-etcd` is set and the directory is etcd's. The caller must
+/// already have opened the ports and loaded the certificates and keys.
 pub(crate) async fn if_asked(
     config: &Config,
     extensions: &Extensions,
@@ -65,7 +67,7 @@ pub(crate) async fn if_asked(
     }
     startup.enter(Phase::Converting);
     tracing::info!(data_dir = %data.display(), "taking over the data directory of etcd");
-    // The first step reads the whole store, and the second writes it.
+    // Both steps block for long: `prepare` reads the whole store, and `finish` writes it.
     let aborted = |error| Fault::Refused(format!("the takeover was aborted: {error}"));
     let preparing = spawn_blocking(move || Locked::prepare(&data, wal.as_deref(), Meter::logged()));
     let mut takeover = preparing.await.map_err(aborted)??;
@@ -77,15 +79,16 @@ pub(crate) async fn if_asked(
     Ok(())
 }
 
-/// Makes the member in `data` Kontiki's, and keeps etcd's files beside it. Its log is in `wal` if that is given. If this
-/// fails, etcd's files are where they were. Returns what the operator should know.
+/// Converts the etcd data directory `data` to Kontiki's in place, and keeps a copy of etcd's files in `etcd.old`. `wal`
+/// is the WAL directory, if it is separate. Returns a message for the operator. On failure, etcd's files stay where
+/// they were.
 ///
-/// If root calls it, the new files get the owner of etcd's, as whom the server will run.
+/// If called as root, gives the new files the same owner as etcd's files, because the server will run as that user.
 pub fn take_over(data: &Path, wal: Option<&Path>) -> Result<String, Fault> {
     take_over_with(data, wal, Meter::logged())
 }
 
-/// As [`take_over`], with a `meter` for its progress.
+/// Takes over etcd's data directory like [`take_over`], and reports progress to `meter`.
 pub(crate) fn take_over_with(data: &Path, wal: Option<&Path>, meter: Meter) -> Result<String, Fault> {
     let takeover = Locked::prepare(data, wal, meter)?;
     let warnings: String =
@@ -93,7 +96,8 @@ pub(crate) fn take_over_with(data: &Path, wal: Option<&Path>, meter: Meter) -> R
     Ok(warnings + &takeover.finish(geteuid().is_root(), &RocksOptions::default())?)
 }
 
-/// A directory that etcd is locked out of, with what the checks have found.
+/// A takeover that is ready to convert: it holds the lock that keeps etcd out of the data directory, and the results of
+/// the preflight checks.
 struct Locked {
     takeover: Takeover<Counted<OsDisk>>,
     meter: Meter,
@@ -112,7 +116,8 @@ impl Locked {
         Ok(Self { takeover, meter, report, _lock })
     }
 
-    /// Converts the directory, unless a check has found a problem. With `chown`, the new files get the owner of etcd's.
+    /// Converts the data directory, unless a preflight check found a problem, and returns a message for the operator.
+    /// If `chown` is set, the new files get the same owner as etcd's files.
     fn finish(self, chown: bool, backend: &RocksOptions) -> Result<String, Fault> {
         let _step = self.meter.step("converting etcd's data", preflight::database_bytes(&self.takeover.from));
         let staged = self.stage(chown, backend);
@@ -143,7 +148,8 @@ impl Locked {
     }
 }
 
-/// Makes sure that etcd does not run on the directory, until the result is dropped.
+/// Locks etcd's database file, so that etcd can't run on the data directory until the returned file is dropped. Fails
+/// if etcd is running, or if the directory is not etcd's.
 fn lock(paths: &Paths) -> Result<File, Fault> {
     let (data, database) = (paths.data.display(), paths.snap.join("db"));
     let is_kontikis = BackendState::of(&OsDisk, paths)? == BackendState::Current;
@@ -157,7 +163,7 @@ fn lock(paths: &Paths) -> Result<File, Fault> {
         let (database, text) = (database.display(), go::io_text(&error));
         Fault::Refused(format!("{data} is not a data directory of etcd (open {database}: {text})"))
     })?;
-    // bbolt locks its file in this way. The log's files have another kind of lock.
+    // bbolt locks its database with `flock`. The WAL segments use `fcntl` locks instead.
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
         Err(_) => Err(Fault::Refused(format!("{data} is in use: stop etcd first"))),

@@ -1,6 +1,8 @@
-//! Takes over the data directory of a stopped etcd.
+//! Takes over the data directory of a stopped etcd, so that Kontiki can run as the same member. The file operations are
+//! in `interchange::takeover`.
 //!
-//! `preflight` checks, and changes nothing. `convert` locks etcd out, runs those checks, and converts the directory.
+//! `preflight` checks that a takeover can succeed, without changing anything. `convert` locks etcd out, runs those
+//! checks, and converts the directory.
 
 pub(crate) mod convert;
 pub(crate) mod preflight;

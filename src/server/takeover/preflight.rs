@@ -1,8 +1,9 @@
-//! Checks what a takeover and the start after it will need: directory, disk, flags, certificates, keys and peers.
+//! Checks everything that a takeover of etcd's data directory and the following startup will need: the directory, disk
+//! space, flags, certificates, keys and peers.
 //!
-//! No check writes, listens or takes a lock, so [`check`] can run beside etcd. A takeover runs the same checks before it
-//! converts anything.
-#![allow(clippy::disallowed_methods)] // it looks at files of production only
+//! No check writes, listens or takes a lock, so [`check`] can run while etcd is running. A takeover runs the same
+//! checks before it converts anything.
+#![allow(clippy::disallowed_methods)] // This code runs only in production, on real files.
 
 use std::{
     collections::BTreeMap,
@@ -36,20 +37,21 @@ use crate::{
     storage::{BackendState, Disk as _, OsDisk, Paths, SnapDb, wal::WalOptions},
 };
 
-/// How long a peer may take to report its version.
+/// The timeout for a request for a peer's etcd version.
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What the checks have found.
+/// The results of the preflight checks for a takeover of etcd's data directory.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
-    /// Each of these stops a takeover.
+    /// Descriptions of the problems found, any of which prevents the takeover.
     pub problems: Vec<String>,
     pub warnings: Vec<String>,
-    /// None if the directory can't be read, or is Kontiki's already.
+    /// The contents of etcd's data directory, or `None` if it can't be read or is already Kontiki's.
     pub inspection: Option<Inspection>,
 }
 
-/// Runs all checks.
+/// Runs all preflight checks for taking over the etcd data directory named in `config`, and returns the problems and
+/// warnings found. Changes nothing, so etcd may be running.
 pub(crate) async fn check(config: &Config, extensions: &Extensions, meter: &Meter) -> Report {
     let mut report = Report::default();
     report.check_listeners(config);
@@ -99,8 +101,8 @@ pub(crate) async fn check(config: &Config, extensions: &Extensions, meter: &Mete
     report
 }
 
-/// Refuses a peer of etcd 3.4 or older. At an entry that it does not know, it panics, and at each start again; Kontiki
-/// writes such entries, as etcd 3.5 does.
+/// Returns an error if the peer `name` runs etcd 3.4 or older. Kontiki, like etcd 3.5, writes log entries that such a
+/// peer does not know, and at which it would panic on every start.
 pub(super) fn check_peer_version(name: &str, version: &str) -> Result<(), String> {
     if !is_before_3_5(version) {
         return Ok(());
@@ -119,7 +121,8 @@ fn is_before_3_5(version: &str) -> bool {
 }
 
 impl Report {
-    /// Checks etcd's directory: the permissions, all of its data, and the room for a copy.
+    /// Checks that etcd's data directory is writable, that all its data can be read, and that there is enough disk
+    /// space for a copy.
     pub(super) fn check_directory(&mut self, paths: &Paths, meter: &Meter) {
         let mut written = vec![paths.data.clone(), paths.member.clone(), paths.snap.clone()];
         if paths.wal.exists() {
@@ -144,7 +147,8 @@ impl Report {
         }
     }
 
-    /// Adds up what each file system must take. The data are counted uncompressed.
+    /// Reports a problem for each file system that lacks the free space that the takeover needs. `data_bytes` is the
+    /// uncompressed size of the new backend.
     fn check_room(&mut self, paths: &Paths, data_bytes: u64) {
         let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
         let mut copied = [files(&paths.wal, "wal"), files(&paths.snap, "snap")].concat();
@@ -173,7 +177,8 @@ impl Report {
         }
     }
 
-    /// Checks what the flags mean for the content of the v2 store.
+    /// Reports a problem or warning if etcd has v2 data that the server would reject, delete or not serve, given
+    /// `--v2-deprecation` (`stage`) and `--enable-v2` (`served`).
     fn check_v2_content(&mut self, stage: V2Deprecation, served: bool) {
         let Some(found) = self.inspection.as_ref().filter(|found| found.has_v2_content) else { return };
         let example = found.v2_keys.first().map(|key| format!(", such as {key:?}")).unwrap_or_default();
@@ -188,7 +193,8 @@ impl Report {
         }
     }
 
-    /// Checks the flags that the server would act on only after the conversion.
+    /// Checks the flags whose problems the server would otherwise notice only after the takeover: the tracing address,
+    /// the v2 flags and the backend quota.
     pub(super) fn check_settings(&mut self, config: &Config, extensions: &Extensions) {
         if config.tracing.enabled
             && let Err(error) = format!("http://{}", config.tracing.address).parse::<hyper::Uri>()
@@ -207,7 +213,8 @@ impl Report {
         }
     }
 
-    /// Asks the other members for their versions, with this member's certificate.
+    /// Checks that the other members are reachable with this member's peer certificate, and that they run etcd 3.5 or
+    /// newer.
     pub(super) async fn check_peers(&mut self, tls: &Arc<Tls>) {
         let Some(found) = &self.inspection else { return };
         let peers: Vec<_> = found.roster.members().filter(|member| member.id != found.handed.node).collect();
@@ -240,7 +247,7 @@ impl Report {
         }
     }
 
-    /// Finds the URLs at which the server could not listen even after etcd has released its ports.
+    /// Reports the listen URLs that the server could not bind even after etcd has released its ports.
     fn check_listeners(&mut self, config: &Config) {
         let flags =
             [&config.listen_peer, &config.listen_client, &config.listen_client_http, &config.listen_metrics];
@@ -264,7 +271,8 @@ impl Report {
         }
     }
 
-    /// Reads the files that a server reads before it takes over. Returns the TLS for peers, if it can be used.
+    /// Checks the files that the server opens before a takeover: the JWT keys, the log outputs, and the TLS
+    /// certificates and keys. Returns the TLS configuration for peers, if it is usable.
     fn check_files(&mut self, config: &Config) -> Option<Arc<Tls>> {
         self.problems.extend(jwt::of_flag(&config.auth_token).err().map(|fault| fault.to_string()));
         let is_file = |name: &&String| !["default", "stdout", "stderr", JOURNAL].contains(&name.as_str());
@@ -288,14 +296,14 @@ impl Report {
             tls.load().map(|()| tls).map_err(|error| format!("TLS for {side}: {error}"))
         };
         let none = TlsFiles::default;
-        // The server would make a certificate, which no peer asks for.
+        // With auto TLS, the server would generate a certificate. The checks need none, because no peer asks for it.
         let automatic = files.auto && files.cert.is_empty();
         let first = match load(if automatic { TlsFiles { trust_any: true, ..none() } } else { files.clone() })
         {
             Ok(tls) => return Some(tls),
             Err(first) => first,
         };
-        // A load ends at the first file that is wrong. To name all, each is loaded alone.
+        // Loading stops at the first bad file. To report all of them, load each one separately.
         let TlsFiles { cert, key, client_cert, client_key, trusted_ca, crl, .. } = files.clone();
         let parts = [
             TlsFiles { cert, key, ..none() },
@@ -311,18 +319,20 @@ impl Report {
     }
 }
 
-/// The size of etcd's database with its free pages, for reports of progress. 0 if it is not known.
+/// Returns the size in bytes of etcd's database file, including free pages, or 0 if it is unknown. Used for progress
+/// reports.
 pub(crate) fn database_bytes(paths: &Paths) -> u64 {
     fs::metadata(paths.snap.join(SnapDb::NAME)).map_or(0, |found| found.len())
 }
 
-/// The files in a directory that have this extension. None if it can't be read, which other checks report.
+/// Returns the files in `directory` that have `extension`. The list is empty if the directory can't be read, which
+/// other checks report.
 fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
     let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
 }
 
-/// Whether no socket can be bound to `ip`. The socket that tries it sends nothing.
+/// Returns whether `ip` is not an address of this machine. Tests that by binding a UDP socket, which sends nothing.
 fn is_foreign(ip: IpAddr) -> bool {
     UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }

@@ -1,4 +1,5 @@
-//! The handle of an open file.
+//! Implements `DiskFile` for open files of the in-memory disk `MemDisk`. A handle becomes invalid when the disk
+//! crashes.
 
 use std::io;
 
@@ -34,7 +35,8 @@ impl MemFile {
 }
 
 impl DiskFile for MemFile {
-    /// This disk is copied only as a whole, at one moment.
+    /// Returns the same identity for every file. An in-memory disk is copied only as a whole and atomically, so copies
+    /// of a file need not be detected.
     fn identity(&self) -> Option<u64> {
         Some(0)
     }

@@ -1,20 +1,20 @@
-//! A [`Disk`] in memory, for tests and the simulator. It loses data as a real disk may.
+//! An in-memory [`Disk`] for tests and the simulator, which loses data in a crash as a real disk may.
 //!
-//! [`MemDisk::crash`] loses what was written and not synced, in any order. Of each 512-byte sector, one of the versions
-//! since the last sync survives, or a torn mixture of two. Of a file's lengths since then, any one may survive; so may
-//! any of a directory's changes. The caller makes all choices. Their order depends only on the operations before, so a
-//! run is a function of its seed.
+//! [`MemDisk::crash`] loses unsynced writes, in any order. For each 512-byte sector, one of its versions since the last
+//! sync survives, or a torn mixture of two. Any one of a file's lengths since the last sync may survive, and so may any
+//! of a directory's changes. The caller makes all these choices. Their order depends only on the earlier operations, so
+//! a run is a function of its seed.
 //!
 //! ```text
 //! write_at ─▶ live bytes ─ sync ─▶ durable bytes ─┐
 //!                └─ versions since the sync ──────┴─ crash(choose) ─▶ live = durable = one of them
 //! ```
 //!
-//! Operations that change or sync something are counted; [`MemDisk::crash_at`] and [`MemDisk::fail_at`] name one of
-//! them by its number. Handles from before a crash are dead: their calls fail. After the power goes, all calls fail
-//! until [`MemDisk::crash`], which also brings the power back.
+//! Operations that change or sync something are numbered, and [`MemDisk::crash_at`] and [`MemDisk::fail_at`] inject a
+//! fault into the one with a given number. Calls on handles from before a crash fail. After a power failure, all calls
+//! fail until [`MemDisk::crash`], which also restores the power.
 //!
-//! Left out: a rename from one directory to another is two changes, and a crash may lose only one of them.
+//! Unlike on a real disk, a rename from one directory to another is two changes, and a crash may lose only one of them.
 
 mod file;
 mod node;
@@ -33,7 +33,8 @@ pub use file::MemFile;
 use node::{DirNode, FileNode};
 pub use observe::DiskEvent;
 
-/// Bytes of a sector. A disk writes a sector whole or, at worst, torn once.
+/// The size of a disk sector in bytes. In a crash, a sector is written completely or not at all or, at worst, is torn
+/// at one point.
 pub const SECTOR: u64 = 512;
 
 type NodeNumber = u64;
@@ -65,13 +66,13 @@ struct Inner {
     observers: observe::Observers,
 }
 
-/// The disk; clones are the same one.
+/// An in-memory file system that simulates crashes, I/O errors and corruption. Clones share the same files.
 #[derive(Clone, Debug)]
 pub struct MemDisk(Arc<Mutex<Inner>>);
 
-/// The number of Linux's I/O error, for [`MemDisk::fail_at`].
+/// Linux's error number for an I/O error, for use with [`MemDisk::fail_at`].
 pub const EIO: i32 = 5;
-/// The number of Linux's "no space left on device".
+/// Linux's error number for "no space left on device".
 pub const ENOSPC: i32 = 28;
 
 impl Default for MemDisk {
@@ -81,7 +82,7 @@ impl Default for MemDisk {
 }
 
 impl MemDisk {
-    /// An empty disk.
+    /// Creates an empty in-memory disk.
     pub fn new() -> Self {
         Self(Arc::new(Mutex::new(Inner {
             nodes: BTreeMap::from([(ROOT, Node::Dir(DirNode::default()))]),
@@ -101,37 +102,42 @@ impl MemDisk {
         lock(&self.0)
     }
 
-    /// How many operations were counted since the last crash, from 0.
+    /// Returns the number of operations that have changed or synced something since the last crash. That is also the
+    /// number of the next such operation.
     pub fn operations(&self) -> u64 {
         self.inner().operations
     }
 
-    /// Turns the power off in operation number `n` (counted from 0). Its change may or may not survive, a sync does not
-    /// finish, and every call fails until [`MemDisk::crash`].
+    /// Schedules a power failure during operation number `n` (counting changes and syncs from 0). If that operation is
+    /// a change, it may or may not survive; if it is a sync, it does not complete. Every call then fails until
+    /// [`MemDisk::crash`].
     pub fn crash_at(&self, n: u64) {
         self.inner().crash_at = Some(n);
     }
 
-    /// Makes operation number `n` fail with a system error such as [`EIO`]. A write or change then does nothing. A sync
-    /// loses its changes for good, as on Linux: reads still see them, but no later sync writes them.
+    /// Makes operation number `n` (counting changes and syncs from 0) fail with `errno`, such as [`EIO`]. A failed
+    /// write or other change has no effect. A failed file sync drops the unsynced changes, as on Linux: reads still see
+    /// them, but no later sync makes them durable.
     pub fn fail_at(&self, n: u64, errno: i32) {
         self.inner().fail_at.insert(n, errno);
     }
 
-    /// Cancels what [`MemDisk::crash_at`] and [`MemDisk::fail_at`] announced and has not happened yet.
+    /// Cancels all faults that were scheduled with [`MemDisk::crash_at`] or [`MemDisk::fail_at`] and have not happened
+    /// yet.
     pub fn heal(&self) {
         let mut inner = self.inner();
         inner.crash_at = None;
         inner.fail_at.clear();
     }
 
-    /// Whether the power is off.
+    /// Returns whether a simulated power failure is in effect, so that all calls on the disk fail.
     pub fn is_off(&self) -> bool {
         self.inner().power == Power::Off
     }
 
-    /// Turns the power off and on again. `choose(n)` picks one of `n` (at least 2) outcomes: 0 is the durable one, `n -
-    /// 1` the newest. Locks are released, and counters start from 0.
+    /// Simulates a power cycle, which may lose unsynced changes. For each such change, `choose(n)` picks one of `n` (at
+    /// least 2) outcomes, from 0 (the durable state) to `n - 1` (the newest). Releases all file locks, and resets the
+    /// operation count to 0.
     pub fn crash(&self, mut choose: impl FnMut(u64) -> u64) {
         let mut inner = self.inner();
         let inner = &mut *inner;
@@ -150,7 +156,8 @@ impl MemDisk {
         inner.fail_at.clear();
     }
 
-    /// The process that had files open is gone: its handles are dead, and its locks are free. Written bytes stay.
+    /// Simulates the death of the process that uses the disk: its open handles become invalid and its file locks are
+    /// released. No written data is lost.
     pub fn disown(&self) {
         let mut inner = self.inner();
         for node in inner.nodes.values_mut() {
@@ -161,14 +168,15 @@ impl MemDisk {
         inner.epoch += 1;
     }
 
-    /// Turns the power on again without a loss: in the operation of [`MemDisk::crash_at`] only the process was killed.
+    /// Restores the power after [`MemDisk::crash_at`] without losing unsynced data, to simulate that only the process
+    /// was killed in that operation.
     #[doc(hidden)]
     pub fn revive(&self) {
         self.inner().power = Power::On;
     }
 
-    /// Copies the disk in its present state, to try several crashes from one moment. The copy shares nothing with this
-    /// one.
+    /// Returns an independent copy of the disk in its current state, so that a test can try several crash outcomes from
+    /// the same point.
     pub fn fork(&self) -> Self {
         let inner = self.inner();
         Self(Arc::new(Mutex::new(Inner {
@@ -179,8 +187,8 @@ impl MemDisk {
         })))
     }
 
-    /// Flips the bits of `mask` in one byte, durably, as a decaying disk does. What was not synced becomes durable,
-    /// too; to lose it, crash first.
+    /// Simulates bit rot by durably flipping the bits of `mask` in the byte at `offset` of a file. The file's unsynced
+    /// writes also become durable; to lose them, crash first.
     pub fn rot(&self, path: &Path, offset: u64, mask: u8) -> io::Result<()> {
         let mut inner = self.inner();
         let number = inner.find(path)?;
@@ -191,8 +199,8 @@ impl MemDisk {
         Ok(())
     }
 
-    /// Simulates a misdirected write: the disk wrote the bytes meant for the sector `from` to the sector `to`. They are
-    /// there now, durably, and `from` holds zeros. A sector is a file and its number in it.
+    /// Simulates a misdirected write: durably moves the contents of the sector `from` to the sector `to`, and leaves
+    /// zeros in `from`. Each sector is given as (file, sector number within the file).
     pub fn misdirect(&self, from: (&Path, u64), to: (&Path, u64)) -> io::Result<()> {
         let mut inner = self.inner();
         let (source, victim) = (inner.find(from.0)?, inner.find(to.0)?);
@@ -204,15 +212,16 @@ impl MemDisk {
         Ok(())
     }
 
-    /// How many of a file's first bytes were durable before its newest write of data other than zeros, which came after
-    /// them. The writer knew that they were durable.
+    /// Returns the length of the file's prefix that was already durable when the latest write of nonzero data was made
+    /// after that prefix. The writer knew these bytes to be durable, so recovery must not mistake damage in them for a
+    /// torn write.
     pub fn vouched(&self, path: &Path) -> io::Result<u64> {
         let mut inner = self.inner();
         let number = inner.find(path)?;
         Ok(inner.file(number)?.vouched)
     }
 
-    /// The bytes of a file.
+    /// Returns the current contents of the file at `path`, including unsynced writes.
     pub fn contents(&self, path: &Path) -> io::Result<Vec<u8>> {
         let mut inner = self.inner();
         let number = inner.find(path)?;
@@ -222,7 +231,8 @@ impl MemDisk {
         Ok(bytes)
     }
 
-    /// Puts a file at `path` and creates its directories, all durable.
+    /// Durably creates or replaces the file at `path` with the contents `bytes`, and creates any missing parent
+    /// directories.
     pub fn put(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let parent = path.parent().unwrap_or(Path::new(""));
         self.create_dir_all(parent)?;
@@ -241,7 +251,7 @@ fn power_off() -> io::Error {
     io::Error::other("simulated power failure")
 }
 
-/// Splits a path into names. The root and the working directory are the same here.
+/// Splits a path into its component names. On the in-memory disk, the working directory is the root.
 fn parts(path: &Path) -> io::Result<Vec<String>> {
     let mut parts = Vec::new();
     for component in path.components() {
@@ -256,15 +266,16 @@ fn parts(path: &Path) -> io::Result<Vec<String>> {
     Ok(parts)
 }
 
-/// Whether a counted operation takes place.
+/// Whether the simulated power stays on after a disk operation that is allowed to run.
 enum Gate {
     Go,
-    /// It takes place, then the power is off.
+    /// The power fails during this disk operation: a change is still made, but the call returns an error.
     Last,
 }
 
 impl Inner {
-    /// Counts an operation.
+    /// Counts one disk operation, and applies any fault scheduled for it. The `bool` in the error is `true` for an
+    /// injected I/O error, and `false` if the power is already off.
     fn gate(&mut self) -> Result<Gate, (io::Error, bool)> {
         if self.power == Power::Off {
             return Err((power_off(), false));
@@ -281,7 +292,8 @@ impl Inner {
         }
     }
 
-    /// Runs a counted change. If the power goes in this operation, the change is made and reported as failed.
+    /// Runs `change` as one counted disk operation. If the power fails during this operation, the change is made but
+    /// reported as failed.
     fn change<T>(&mut self, change: impl FnOnce(&mut Self) -> io::Result<T>) -> io::Result<T> {
         let gate = self.gate().map_err(|(error, _)| error)?;
         let result = change(self);
@@ -324,7 +336,7 @@ impl Inner {
         }
     }
 
-    /// The directory that holds `path`, and its name there.
+    /// Returns the node number of the directory that contains `path`, and the last component of `path`.
     fn parent(&self, path: &Path) -> io::Result<(NodeNumber, String)> {
         let mut names = parts(path)?;
         let name = names
@@ -363,7 +375,7 @@ impl Inner {
                 None => {
                     let number = self.add(Node::Dir(DirNode::default()));
                     let dir = self.dir(at)?;
-                    // Durable at once, as the trait asks.
+                    // `Disk::create_dir_all` must make new directories durable at once.
                     dir.names.insert(part.clone(), number);
                     dir.durable.insert(part, number);
                     number
@@ -492,7 +504,7 @@ impl Disk for MemDisk {
         })
     }
 
-    /// It is full only when a fault says so.
+    /// Reports unlimited free space. The in-memory disk appears full only through an injected `ENOSPC` error.
     fn room(&self, _: &Path) -> io::Result<u64> {
         Ok(u64::MAX)
     }

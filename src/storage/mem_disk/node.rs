@@ -1,4 +1,5 @@
-//! The bytes of a file and the names in a directory, live and durable, and what a crash leaves of them.
+//! The file and directory nodes of the in-memory disk `MemDisk`. Each node tracks its current and its durable contents,
+//! and computes which unsynced changes survive a simulated crash.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -13,20 +14,23 @@ pub(super) struct FileNode {
     sectors: BTreeMap<u64, Sector>,
     durable_len: u64,
     durable: BTreeMap<u64, Sector>,
-    /// Lengths and sector versions since the last sync, oldest first.
+    /// The lengths that the file has had since the last sync, oldest first. `dirty` has the corresponding versions of
+    /// each sector.
     lens: Vec<u64>,
     dirty: BTreeMap<u64, Vec<Sector>>,
-    /// How far anything was written, and how much of that is durable.
+    /// The end offset of the furthest write of nonzero data. `synced` is its value at the last successful sync.
     written: u64,
     synced: u64,
-    /// What [`super::MemDisk::vouched`] says, now and after a crash.
+    /// The length of the file's prefix that was known to be durable at the latest write; see
+    /// [`super::MemDisk::vouched`]. `vouched_durable` is the value that survives a crash.
     pub(super) vouched: u64,
     vouched_durable: u64,
-    /// The handle that has the lock.
+    /// The id of the open handle that holds the file's lock, if the file is locked.
     pub(super) lock: Option<u64>,
 }
 
-/// One change of a directory's names. A crash keeps all of it or nothing.
+/// An atomic change to a directory's entries, which a crash keeps or loses as a whole. Each pair is (name, the node
+/// that it now refers to, or `None` for a removal).
 pub(super) type NameChange = Vec<(String, Option<NodeNumber>)>;
 
 #[derive(Clone, Debug, Default)]
@@ -54,13 +58,15 @@ impl FileNode {
         out.len()
     }
 
-    /// Looks only at the sectors that were written. What they hold beyond the file's end is zeros.
+    /// Returns the file's length without trailing zeros. It inspects only sectors that were written, which hold zeros
+    /// beyond the end of the file.
     pub(super) fn used_len(&self) -> u64 {
         let mut lens = self.sectors.iter().map(|(number, bytes)| (number * SECTOR, used(&bytes[..])));
         lens.rfind(|(_, len)| *len > 0).map_or(0, |(start, len)| start + len as u64)
     }
 
-    /// At most `bytes_max` durable bytes from `offset` on, up to the first sector that was never written.
+    /// Returns up to `bytes_max` of the file's durable bytes from `offset`, stopping at the first sector that was never
+    /// written.
     pub(super) fn durable_from(&self, offset: u64, bytes_max: usize) -> Vec<u8> {
         let mut bytes = Vec::new();
         for (number, sector) in self.durable.range(offset / SECTOR..) {
@@ -85,7 +91,7 @@ impl FileNode {
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) {
         let mut at = offset;
         let end = offset + bytes.len() as u64;
-        // Zeros that are written ahead of a log are no part of it, and carry no record of what was durable.
+        // Zeros written ahead of the WAL's end are not part of the log, and carry no durable offset.
         if bytes.iter().any(|byte| *byte != 0) {
             self.vouched = self.synced.min(offset);
             self.written = self.written.max(end);
@@ -153,8 +159,8 @@ impl FileNode {
         (self.synced, self.vouched_durable) = (self.written, self.vouched);
     }
 
-    /// Damages bytes, durably. This is no write by the process, so the counts of written, synced and vouched bytes
-    /// stay.
+    /// Durably overwrites the bytes at `offset` to simulate corruption. This is not a write by the process, so the
+    /// `written`, `synced` and `vouched` offsets do not change.
     pub(super) fn damage(&mut self, offset: u64, bytes: &[u8]) {
         let (written, synced, vouched) = (self.written, self.synced, (self.vouched, self.vouched_durable));
         self.write(offset, bytes);
@@ -162,7 +168,7 @@ impl FileNode {
         (self.written, self.synced, (self.vouched, self.vouched_durable)) = (written, synced, vouched);
     }
 
-    /// A failed sync forgets which changes are unwritten, so no later sync writes them.
+    /// Simulates a failed sync: forgets which changes are unsynced, so that no later sync makes them durable.
     pub(super) fn fail_sync(&mut self) {
         self.dirty.clear();
         self.lens.clear();

@@ -1,23 +1,24 @@
-//! Lets the simulator follow what is durable, without a copy of the disk. Nothing here counts as an operation.
+//! Lets the simulator track what is durable on a `MemDisk` without copying the disk, through event callbacks and
+//! read-only queries. None of these counts as a disk operation for fault injection.
 
 use std::{fmt, io, path::Path, sync::Arc};
 
 use super::{Inner, MemDisk, Node, NodeNumber};
 use crate::sync::{Mutex, lock};
 
-/// An operation that has succeeded, and changes what a crash can leave.
+/// A successful `MemDisk` operation that changes which data can survive a crash. It is passed to the disk's observer.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskEvent<'a> {
-    /// The file with this number was synced.
+    /// The file with this node number (the in-memory disk's inode number) was synced.
     Synced(u64),
-    /// A directory was synced.
+    /// The directory at this path was synced.
     DirSynced(&'a Path),
-    /// A file was given a new length.
+    /// A file was truncated or extended with `set_len`.
     Resized,
     /// A file or directory was removed.
     Removed,
-    /// A file or directory was given this name.
+    /// A file or directory was renamed to this path.
     Renamed(&'a Path),
 }
 
@@ -43,17 +44,19 @@ impl Inner {
 
 #[doc(hidden)]
 impl MemDisk {
-    /// Calls `observer` after each event, until [`MemDisk::unobserve`]. It may use the disk. Forks do not have it.
+    /// Registers `observer` to be called after each `DiskEvent`, until [`MemDisk::unobserve`]. The observer may use the
+    /// disk. Copies made with `fork` do not inherit it.
     pub fn observe(&self, observer: impl Fn(DiskEvent<'_>) + Send + Sync + 'static) {
         self.inner().observers.after_event = Some(Arc::new(observer));
     }
 
-    /// Likewise before each sync of a file, with the number of its sectors that a crash could tear.
+    /// Registers `observer` to be called before each file sync, with the number of that file's unsynced sectors, which
+    /// a crash could tear.
     pub fn observe_syncs(&self, observer: impl Fn(usize) + Send + Sync + 'static) {
         self.inner().observers.before_sync = Some(Arc::new(observer));
     }
 
-    /// Drops the observers.
+    /// Removes the callbacks that were registered with `observe` and `observe_syncs`.
     pub fn unobserve(&self) {
         let observers = std::mem::take(&mut self.inner().observers);
         drop(observers);
@@ -67,14 +70,15 @@ impl MemDisk {
         observer(sectors);
     }
 
-    /// Runs an operation, and reports `event` if it succeeds.
+    /// Runs the disk `operation` and, if it succeeds, passes `event` to the disk's observer.
     #[track_caller]
     pub(super) fn reporting(
         &self,
         event: DiskEvent<'_>,
         operation: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
-        // The simulator lets no other thread run while this one has a lock, so the observer sees the same moment.
+        // The simulator does not preempt a thread that holds a lock, so the observer sees the state right after the
+        // operation.
         let step = Mutex::new(());
         let _one_step = lock(&step);
         operation()?;
@@ -83,7 +87,7 @@ impl MemDisk {
         Ok(())
     }
 
-    /// The names in a directory that any crash leaves, with the numbers of their files.
+    /// Returns the entries of `dir` that would survive any crash, as (name, node number).
     pub fn durable_names(&self, dir: &Path) -> Vec<(String, u64)> {
         let inner = self.inner();
         let Some(Node::Dir(dir)) = inner.find(dir).ok().and_then(|number| inner.nodes.get(&number)) else {
@@ -93,12 +97,13 @@ impl MemDisk {
         dir.durable.iter().filter(stays).map(|(name, number)| (name.clone(), *number)).collect()
     }
 
-    /// The durable bytes of a file from `offset` on, up to the first sector that was never written.
+    /// Returns the durable bytes of the file with the node number `file`, from `offset` up to the first sector that was
+    /// never written.
     pub fn durable_bytes(&self, file: u64, offset: u64) -> Vec<u8> {
         self.durable_bytes_up_to(file, offset, usize::MAX)
     }
 
-    /// The first `bytes_max` of [`MemDisk::durable_bytes`].
+    /// Returns a file's durable bytes from `offset` like [`MemDisk::durable_bytes`], but at most `bytes_max` of them.
     pub fn durable_bytes_up_to(&self, file: u64, offset: u64, bytes_max: usize) -> Vec<u8> {
         match self.inner().nodes.get(&file) {
             Some(Node::File(file)) => file.durable_from(offset, bytes_max),
@@ -106,13 +111,14 @@ impl MemDisk {
         }
     }
 
-    /// Whether all that was written to the file at `path` is synced. Its name may not be.
+    /// Returns whether all writes to the file at `path` have been synced. Its directory entry may still be unsynced.
     pub fn is_synced(&self, path: &Path) -> bool {
         let inner = self.inner();
         inner.find(path).is_ok_and(|number| inner.is_synced(number))
     }
 
-    /// Whether any crash leaves a whole file at `path`: this one, or one that it has replaced.
+    /// Returns whether every possible crash leaves a fully synced file at `path`: either the current file, or the one
+    /// that it replaced.
     pub fn is_durable(&self, path: &Path) -> bool {
         let inner = self.inner();
         let Ok((dir, name)) = inner.parent(path) else { return false };

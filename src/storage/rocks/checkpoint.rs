@@ -1,6 +1,7 @@
-//! The database as a directory of files for another member: making one, checking one, and putting one into use.
+//! Supports sending the backend to another member as RocksDB's own files. The sender hard-links the files into a
+//! directory; the receiver verifies its copy and installs it as its backend.
 //!
-//! The links are made here because `tools/build-rocksdb` leaves out RocksDB's utility for checkpoints.
+//! The links are made by this module because `tools/build-rocksdb` leaves out RocksDB's checkpoint utility.
 
 use std::{collections::BTreeSet, io, path::Path, sync::atomic::Ordering};
 
@@ -16,8 +17,8 @@ use crate::{
 };
 
 impl RocksBackend {
-    /// Links the files of the database in `dir`, and opens them for reading. None if the file system has no hard links, or
-    /// if the files are too many for a snapshot.
+    /// Flushes the database, hard-links its files into `dir`, and returns a read-only view of them. Returns `None` if
+    /// the file system has no hard links, or if there are too many files for one snapshot.
     pub(super) fn checkpoint(&self, dir: &Path) -> Result<Option<RocksView>, Fault> {
         let (database, shared) = (self.inner.database(), self.inner.shared.clone());
         let fault = |error| Fault::io(format!("link the backend's files in {}", dir.display()), error);
@@ -31,7 +32,7 @@ impl RocksBackend {
         }
         let linked = Database::open_read_only(dir, &shared)?;
         let linked = linked.ok_or_else(|| fault(io::Error::other("they are no database")))?;
-        // The others are obsolete, or still being written.
+        // Remove the SST files that the MANIFEST does not list: they are obsolete, or still being written.
         let live = linked.db.live_files().map_err(|error| linked.fault("list", error))?;
         let live: BTreeSet<&str> = live.iter().map(|file| file.name.trim_start_matches('/')).collect();
         for name in files::table_files(dir)?.iter().filter(|name| !live.contains(name.as_str())) {
@@ -40,8 +41,8 @@ impl RocksBackend {
         Self::new(linked, current(dir)?, shared, None).snapshot().map(Some)
     }
 
-    /// Checks that the files in `dir` are a database that has applied the entry `last`. It reads all blocks, so that
-    /// damage on the sender's disk does not spread. The error says what is wrong.
+    /// Checks that the received snapshot files in `dir` are a RocksDB database whose last applied entry is `last`.
+    /// Reads all blocks, so that corruption on the sender's disk does not spread. The error describes the problem.
     pub(crate) fn check_files(dir: &Path, last: LogId) -> Result<(), String> {
         let check = || {
             let tables = Self::open_read_only(dir, &Default::default())?;
@@ -56,7 +57,8 @@ impl RocksBackend {
         check().map_err(|fault| fault.to_string())
     }
 
-    /// Renames `dir` to the next tables' directory, and opens it.
+    /// Installs the RocksDB database in `dir` as the replacement of this backend: renames `dir` to the next `tables-N`
+    /// directory, and opens it.
     pub(super) fn adopt(&self, dir: &Path) -> Result<Self, Fault> {
         let Inner { place, shared, replaced, .. } = &*self.inner;
         assert!(!replaced.load(Ordering::Acquire), "backend was already replaced through this handle");
@@ -65,7 +67,8 @@ impl RocksBackend {
             .map_err(|error| Fault::io(format!("replace the backend in {}", self.path().display()), error))?;
         replaced.store(true, Ordering::Release);
         let new = Self::writable(Database::open(&next.path(), shared)?, next, shared.clone())?;
-        // The count of bytes fits the files, but how the quota treats them is this member's own matter.
+        // The sender's size counter is valid for its files, but whether the quota counts compressed bytes is a local
+        // setting.
         if usage::is_upgraded(new.inner.database())? != upgraded {
             new.inner.usage()?.set_upgraded(new.inner.database(), upgraded)?;
             new.flush()?;
@@ -74,8 +77,9 @@ impl RocksBackend {
     }
 }
 
-/// Copies the MANIFEST, and then links all table files, while RocksDB deletes none. So `to` has what a crash could leave
-/// in `from`. Returns false if that can't be a snapshot.
+/// Copies `CURRENT` and the MANIFEST from `from` to `to`, and then hard-links all SST files, so that `to` holds a state
+/// that a crash could leave in `from`. RocksDB's file deletions must be disabled meanwhile. Returns `false` if linking
+/// fails, or if there are too many files for a snapshot.
 fn link_all(from: &Path, to: &Path) -> io::Result<bool> {
     let read = |name: &str| read_all(&OsDisk.open(&from.join(name), OpenMode::Read)?);
     let write =

@@ -1,13 +1,14 @@
-//! Frees the disk space of deleted rows by rewriting table files on a thread of its own: those of all tables for a
-//! defragmentation, and those of the revisions after an MVCC compaction.
+//! Reclaims the disk space of deleted rows by rewriting RocksDB's SST files on a background thread. A defragmentation
+//! rewrites the files of all tables; an MVCC compaction leads to a rewrite of the revision table only.
 //!
 //! ```text
 //!   deleted ── worth a rewrite, or a defragmentation ──▶ scheduled ── no older view is open ──▶ rewritten
 //! ```
 //!
-//! RocksDB flushes a compaction's deletions into one file, and merges that with all files that it overlaps. So a rewrite copies
-//! the rows from the oldest deleted revision on. It is worth that when it frees at least as much as it copies, or when the disk is
-//! filling up. RocksDB's own merge may come earlier. It makes the same copy, and fails on a full disk.
+//! RocksDB flushes the deletions of an MVCC compaction into one file, and merges that file with all files that it
+//! overlaps. So a rewrite copies all rows from the oldest deleted revision on. That is worthwhile when it frees at
+//! least as much as it copies, or when the disk is filling up. RocksDB may merge the files earlier by itself; that
+//! makes the same copy, and fails on a full disk.
 
 use std::{sync::Arc, thread};
 
@@ -20,10 +21,11 @@ use crate::{
     types::{Revision, SubRevision},
 };
 
-/// Fewer deleted bytes are not worth a rewrite.
+/// The minimum size in bytes of deleted rows for which SST files are rewritten to reclaim the space.
 const DELETED_MIN: u64 = 1 << 20;
 
-/// No rewrite is put off unless the disk has room for so many copies of the backend: one for the rewrite, and one for writes meanwhile.
+/// The free disk space, as a multiple of the backend's size, below which reclaiming deleted rows is no longer
+/// postponed. One copy is for the rewrite of the files, and one for writes in the meantime.
 const ROOM_COPIES_MIN: u64 = 2;
 
 impl RocksBackend {
@@ -37,8 +39,9 @@ impl RocksBackend {
         Ok(())
     }
 
-    /// Frees the space of the revisions that a compaction to `compacted` has deleted, if that is worth it. Returns at
-    /// once. The caller repeats the call, because a rewrite may have to wait for views.
+    /// Starts a background rewrite of SST files to free the revisions deleted by an MVCC compaction to `compacted`, if
+    /// enough space would be gained. Does not block. Call it repeatedly, because the rewrite may have to wait for open
+    /// views to close.
     pub(crate) fn reclaim(&self, compacted: Revision) -> Result<(), Fault> {
         let end = SubRevision { main: compacted.next(), sub: 0 }.to_key(false);
         let mut rewrites = lock(&self.inner.rewrites);
@@ -55,12 +58,12 @@ impl RocksBackend {
         Ok(())
     }
 
-    /// Schedules the deleted revisions, which are all before the key `end`, if they are worth a rewrite on a disk with `room`
-    /// free bytes. Returns whether scheduled ones can be freed now.
+    /// Schedules the deleted revisions, whose keys all sort before `end`, for a rewrite of their SST files if that is
+    /// worthwhile with `room()` bytes of free disk space. Returns whether a scheduled rewrite can run now.
     fn schedule(&self, rewrites: &mut Rewrites, end: &[u8], room: impl Fn() -> u64) -> Result<bool, Fault> {
         let (usage, database) = (self.inner.usage()?, self.inner.database());
         if rewrites.scheduled.is_none() && usage.deleted() >= DELETED_MIN {
-            // To list the files takes time, so it is done only after new deletions.
+            // Listing the files is slow, so do it only after further deletions.
             let sequence = usage.last_deletion();
             let is_new = rewrites.weighed_at.replace(sequence) != Some(sequence);
             if room() < ROOM_COPIES_MIN * database.allocated()? || is_new && self.frees_half(end)? {
@@ -70,7 +73,8 @@ impl RocksBackend {
         Ok(rewrites.scheduled.as_ref().is_some_and(|deletions| self.inner.can_free(deletions)))
     }
 
-    /// Whether half of the rows are deleted in the files that a rewrite up to the key `end` reads.
+    /// Returns whether a rewrite of the revision table up to the key `end` would free at least half of the bytes that
+    /// it reads, by estimate.
     fn frees_half(&self, end: &[u8]) -> Result<bool, Fault> {
         let (usage, database) = (self.inner.usage()?, self.inner.database());
         let start = usage.first_deleted_key();
@@ -83,12 +87,13 @@ impl RocksBackend {
         Ok(2.0 * usage.deleted() as f64 >= share * (usage.bytes() + usage.deleted()) as f64)
     }
 
-    /// The free bytes of the backend's disk. A file system that does not tell is taken to have enough.
+    /// Returns the free space in bytes on the backend's disk, or `u64::MAX` if the file system does not report it.
     fn room(&self) -> u64 {
         OsDisk.room(self.path()).unwrap_or(u64::MAX)
     }
 
-    /// Refuses a rewrite that may fill the disk, which would stop the member.
+    /// Returns an error if the disk has too little free space to rewrite the backend's files. Filling the disk would
+    /// stop the member.
     fn check_room(&self) -> Result<(), Fault> {
         let (path, room) = (self.path(), self.room());
         let needed = self.inner.database().allocated()?.min(self.size_in_use()?);
@@ -102,7 +107,8 @@ impl RocksBackend {
         )))
     }
 
-    /// Starts a thread that rewrites files until no work is left. If `end` is given, all scheduled rows are before that key.
+    /// Starts the thread that rewrites SST files to reclaim space, which runs until no work is left. `end`, if given,
+    /// is an upper bound on the keys of the deleted rows that are scheduled.
     fn start_thread(&self, rewrites: &mut Rewrites, end: Option<Vec<u8>>) -> Result<(), Fault> {
         let inner = Arc::clone(&self.inner);
         let work = move || {
@@ -116,13 +122,14 @@ impl RocksBackend {
 }
 
 impl Inner {
-    /// Whether no open view still reads the deleted rows.
+    /// Returns whether the space of `deletions` can be reclaimed, which requires that no open view predates them.
     fn can_free(&self, deletions: &Deletions) -> bool {
         !self.database().has_view_before(deletions.sequence)
     }
 
-    /// Defragments if somebody has asked, or else frees the scheduled rows, which are before the key `end`. Returns false if there
-    /// is nothing to do now. A defragmentation does not wait for views: the rows that they read stay scheduled.
+    /// Runs one rewrite of SST files: a defragmentation if one was requested, and otherwise a rewrite of the scheduled
+    /// deletions, whose keys sort before `end`. Returns `false` if there is nothing to do now. A defragmentation does
+    /// not wait for open views; deleted rows that they can still read stay scheduled.
     fn rewrite(&self, end: Option<&[u8]>) -> bool {
         let mut rewrites = lock(&self.rewrites);
         let callers = std::mem::take(&mut rewrites.defragmentations);
@@ -165,13 +172,14 @@ mod tests {
         SubRevision { main: Revision(revision), sub: 0 }.to_key(false)
     }
 
-    /// Does what [`RocksBackend::reclaim`] does on a disk with `room` free bytes, but on this thread. Returns whether it rewrote files.
+    /// Reclaims deleted revisions like [`RocksBackend::reclaim`], but on the calling thread and as if the disk had
+    /// `room` free bytes. Returns whether it rewrote files.
     fn reclaim(backend: &RocksBackend, room: u64) -> Result<bool, Fault> {
         let is_due = backend.schedule(&mut lock(&backend.inner.rewrites), &key(32), || room)?;
         Ok(is_due && backend.inner.rewrite(Some(&key(32))))
     }
 
-    /// A backend with the revisions from 0 to 31, four in each file.
+    /// Creates a backend with the revisions 0 to 31, stored four to an SST file.
     fn filled() -> Result<(TempDir, RocksBackend), Fault> {
         let dir = tempfile::tempdir().expect("a directory");
         let backend = RocksBackend::open(dir.path(), &RocksOptions::default())?;
@@ -193,7 +201,8 @@ mod tests {
         backend.write(batch)
     }
 
-    /// The names and sizes of the files of revisions, once RocksDB has no work left.
+    /// Waits for RocksDB's background compactions to finish, and returns the name and size of each SST file of the
+    /// revision table.
     fn files(backend: &RocksBackend) -> BTreeSet<(String, usize)> {
         let db = &backend.inner.database().db;
         db.wait_for_compact(&Default::default()).expect("no fault");

@@ -1,4 +1,5 @@
-//! One RocksDB database: its options, the ways to open it, and its errors as faults.
+//! A thin wrapper around one RocksDB database, on which `RocksBackend` is built. It sets the tuning options, provides
+//! the ways to open a database, and converts RocksDB's errors to `Fault`s.
 
 use std::{
     io,
@@ -23,16 +24,16 @@ use crate::{
 
 pub(super) type Db = DBWithThreadMode<SingleThreaded>;
 
-/// How much memory and how many threads RocksDB may use.
+/// Limits on the memory, background threads and open files that RocksDB may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RocksOptions {
-    /// Bytes of the block cache, which all tables but that of the revisions share.
+    /// The size in bytes of RocksDB's block cache, which is shared by all tables except the revision table.
     pub block_cache_max: usize,
-    /// Bytes of one memtable of the revision table. Up to three are in memory while they are flushed.
+    /// The size in bytes of one memtable of the revision table. Up to three memtables are in memory during flushes.
     pub write_buffer_max: usize,
-    /// How many flushes and compactions may run at once.
+    /// The maximum number of RocksDB flushes and compactions that run concurrently.
     pub background_jobs_max: i32,
-    /// How many files RocksDB keeps open.
+    /// The maximum number of files that RocksDB keeps open.
     pub open_files_max: i32,
 }
 
@@ -48,10 +49,11 @@ impl Default for RocksOptions {
 }
 
 impl RocksOptions {
-    /// Options with which about so many `bytes` are written to a new database in little memory. Each memtable becomes a file, so
-    /// larger data get larger memtables.
+    /// Returns options for loading about `bytes` of data into a new database with little memory. Each memtable becomes
+    /// one SST file, so more data get larger memtables.
     ///
-    /// `SstFileWriter` would need no memtable. But through RocksDB's C API its files don't name their table, which a salvage needs.
+    /// `SstFileWriter` would need no memtable. But files that it writes through RocksDB's C API don't record their
+    /// column family, which `utl salvage` needs.
     #[cfg(feature = "cli")]
     pub(crate) fn for_loading(bytes: u64) -> Self {
         const FILES: u64 = 256;
@@ -60,7 +62,8 @@ impl RocksOptions {
     }
 }
 
-/// The options and the block cache, which all databases of a member share.
+/// The RocksDB options and block cache that are shared by all of a member's databases: the current one, and those of
+/// snapshots.
 #[derive(Clone)]
 pub(super) struct SharedOptions {
     pub options: RocksOptions,
@@ -82,15 +85,15 @@ impl SharedOptions {
     }
 }
 
-/// An open database.
+/// An open RocksDB database, with one column family for each backend table, and its directory.
 pub(super) struct Database {
     pub db: Db,
     pub path: PathBuf,
 }
 
 impl Database {
-    /// Creates a database, or completes one whose creation was interrupted. RocksDB deletes the table files that a new
-    /// database does not list, so `path` must have none.
+    /// Creates a RocksDB database in `path`, or completes one whose creation was interrupted. `path` must contain no
+    /// SST files, because RocksDB deletes those that the new database does not list.
     pub fn create(path: &Path, shared: &SharedOptions) -> Result<Self, Fault> {
         assert!(files::table_files(path)?.is_empty(), "creating a database over existing SST files");
         OsDisk
@@ -108,8 +111,8 @@ impl Database {
         Self::opened(path, Db::open_cf_descriptors(&db_options(&shared.options), path, shared.families()))
     }
 
-    /// Opens a database without writing anything, not even a lock. None if there is no data in `path`: no database, or
-    /// one whose creation was interrupted.
+    /// Opens the database in `path` read-only, without writing anything, not even a lock file. Returns `None` if `path`
+    /// holds no database, or only one whose creation was interrupted.
     pub fn open_read_only(path: &Path, shared: &SharedOptions) -> Result<Option<Self>, Fault> {
         let blank = files::table_files(path)?.is_empty();
         match files::check_current(path) {
@@ -123,19 +126,19 @@ impl Database {
         }
     }
 
-    /// Whether the database can't be opened because of a table file.
+    /// Returns whether opening the database in `path` fails with an error that names an SST file.
     pub fn fails_at_a_table_file(path: &Path, shared: &SharedOptions) -> bool {
         let opened =
             Db::open_cf_descriptors_read_only(&db_options(&shared.options), path, shared.families(), false);
         opened.is_err_and(|error| error.as_ref().contains(".sst"))
     }
 
-    /// Writes a new MANIFEST that lists the readable table files in `path`, and opens the result. RocksDB moves the other
-    /// files to `path/lost`.
+    /// Runs RocksDB's repair, which writes a new MANIFEST that lists the readable SST files in `path`, and opens the
+    /// result. RocksDB moves unreadable files to `path/lost`.
     pub fn repair(path: &Path, shared: &SharedOptions) -> Result<Self, Fault> {
         let mut options = db_options(&shared.options);
         Db::repair(&options, path).map_err(|error| fault("repair", path, error))?;
-        // An empty table has no file, so the repair does not know of it.
+        // An empty column family has no SST file, so the repair does not recreate it.
         options.create_missing_column_families(true);
         let mut family = Options::default();
         family.set_disable_auto_compactions(true);
@@ -151,7 +154,7 @@ impl Database {
         family(&self.db, table)
     }
 
-    /// The column family that belongs to no table.
+    /// Returns RocksDB's default column family, which holds the backend's size counter and none of etcd's buckets.
     pub fn default_family(&self) -> &ColumnFamily {
         self.db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME).expect("default column family is missing")
     }
@@ -178,8 +181,8 @@ impl Database {
         self.db.flush_cfs_opt(&families, &options).map_err(|error| self.fault("flush", error))
     }
 
-    /// Rewrites the files of `table` with keys from `start` to `end`, without their deleted rows. RocksDB's call returns no error:
-    /// [`Database::check`] has it.
+    /// Runs a manual RocksDB compaction of `table` from the key `start` to `end`, which drops deleted rows from its
+    /// files. RocksDB's call returns no error, so use [`Database::check`] to detect a failure.
     pub fn compact(&self, table: Table, start: Option<&[u8]>, end: Option<&[u8]>) {
         let mut options = CompactOptions::default();
         options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
@@ -188,14 +191,14 @@ impl Database {
         self.db.compact_range_cf_opt(self.family(table), start, end, &options);
     }
 
-    /// Sets the size of the next memtables of the revisions.
+    /// Sets the size in bytes of the revision table's future memtables.
     pub fn set_memtable_bytes(&self, bytes: usize) -> Result<(), Fault> {
         let set =
             self.db.set_options_cf(self.family(Table::Rev), &[("write_buffer_size", &bytes.to_string())]);
         set.map_err(|error| self.fault("set the options of", error))
     }
 
-    /// Returns the error of a flush or compaction that failed since the database was opened.
+    /// Returns an error if a RocksDB flush or compaction has failed since the database was opened.
     pub fn check(&self) -> Result<(), Fault> {
         // RocksDB forgets an error from which it has recovered, such as a full disk, but it keeps the count. The count is
         // read first, so that an error which comes meanwhile is not reported without its cause.
@@ -217,14 +220,14 @@ impl Database {
         Err(Fault::io(format!("compact {}", self.path.display()), io::Error::other(why)))
     }
 
-    /// Reads the count of bytes, and the newest revision.
+    /// Checks that the data needed to open the backend are readable: the newest revision and the stored size counter.
     pub fn check_openable(&self) -> Result<(), Fault> {
         self.last_key(Table::Rev)?;
         let mut rows = self.db.iterator_cf(self.default_family(), rocksdb::IteratorMode::Start);
         rows.try_for_each(|row| row.map(drop)).map_err(|error| self.fault("read", error))
     }
 
-    /// The last key of the table; None if the table is empty.
+    /// Returns the greatest key in `table`, or `None` if the table is empty.
     pub fn last_key(&self, table: Table) -> Result<Option<Bytes>, Fault> {
         let mut rows = self.db.raw_iterator_cf(self.family(table));
         rows.seek_to_last();
@@ -233,25 +236,26 @@ impl Database {
         Ok(last)
     }
 
-    /// The bytes of the table files, which are compressed, and of the memtables.
+    /// Returns the total size in bytes of the database's SST files, which are compressed, and its memtables.
     pub fn allocated(&self) -> Result<u64, Fault> {
         Ok(self.sum(properties::LIVE_SST_FILES_SIZE)? + self.sum(properties::CUR_SIZE_ALL_MEM_TABLES)?)
     }
 
-    /// The files that hold a table's rows.
+    /// Returns the metadata of the live SST files of `table`.
     pub fn files_of(&self, table: Table) -> Result<impl Iterator<Item = LiveFile>, Fault> {
         let files = self.db.live_files().map_err(|error| self.fault("list", error))?;
         Ok(files.into_iter().filter(move |file| file.column_family_name == table.name()))
     }
 
-    /// Whether a view is open that was taken before the write with this `sequence` number.
+    /// Returns whether a view (RocksDB snapshot) is open that was taken before the write with the RocksDB sequence
+    /// number `sequence`.
     pub fn has_view_before(&self, sequence: u64) -> bool {
         // Without any view, the property is 0.
         let oldest = self.db.property_int_value("rocksdb.oldest-snapshot-sequence");
         oldest.ok().flatten().is_some_and(|oldest| (1..sequence).contains(&oldest))
     }
 
-    /// The sum of a property over all tables.
+    /// Returns the sum of an integer RocksDB `property` over the column families of all backend tables.
     pub fn sum(&self, property: &PropName) -> Result<u64, Fault> {
         let of = |table| {
             self.db.property_int_value_cf(self.family(table), property).map(Option::unwrap_or_default)
@@ -298,11 +302,12 @@ impl Database {
 fn db_options(options: &RocksOptions) -> Options {
     let mut db = Options::default();
     db.set_atomic_flush(true);
-    // There is one writer at a time, and it is faster without.
+    // There is only one writer at a time, and it is faster without concurrent memtable writes.
     db.set_allow_concurrent_memtable_write(false);
     db.set_max_background_jobs(options.background_jobs_max);
     db.set_max_open_files(options.open_files_max);
-    // Each shard has its part of that limit. With the default of 64, some close files while the others have room.
+    // The open-files limit is divided among the table cache's shards. With the default of 64 shards, some close files
+    // while others have spare capacity.
     db.set_table_cache_num_shard_bits(2);
     // The default of 16 reserves 128 MiB for stacks, which `RLIMIT_DATA` counts.
     db.set_max_file_opening_threads(options.background_jobs_max);
@@ -323,7 +328,8 @@ fn family_options(table: Table, options: &RocksOptions, cache: &Cache) -> Option
     if table == Table::Rev {
         // The store caches the values that are read often, and the system caches the files.
         blocks.disable_cache();
-        // Files with a compaction's deletions span all older revisions. Without a filter, each read would take a block of each.
+        // SST files with a compaction's deletions span all older revisions. Without a filter, every read would load a
+        // block from each of them.
         blocks.set_bloom_filter(8.0, false);
     } else {
         blocks.set_block_cache(cache);
@@ -331,7 +337,8 @@ fn family_options(table: Table, options: &RocksOptions, cache: &Cache) -> Option
     // A read of one value decompresses a whole block.
     blocks.set_block_size(4 << 10);
     blocks.set_format_version(5);
-    // The indexes of open files stay in memory, outside the cache. So encoded, they take about eight bytes a block.
+    // The indexes of open files stay in memory, outside the cache. With this restart interval, they take about eight
+    // bytes per block.
     blocks.set_index_block_restart_interval(16);
     let mut family = if table == Table::Rev { append_only_options() } else { Options::default() };
     family.set_block_based_table_factory(&blocks);
@@ -343,9 +350,10 @@ fn family_options(table: Table, options: &RocksOptions, cache: &Cache) -> Option
             family.set_max_write_buffer_number(3);
             family.set_target_file_size_base(4 * options.write_buffer_max as u64);
             family.set_max_bytes_for_level_base(16 * options.write_buffer_max as u64);
-            // A file with deletions has all of the next level rewritten when it leaves level 0. Other files are only moved.
+            // When a file with deletions leaves level 0, the whole next level is rewritten. Other files are only moved.
             family.set_level_zero_file_num_compaction_trigger(8);
-            // Deletions that reach the last level have its files rewritten. With a large level above it, many go there together.
+            // Deletions that reach the last level cause its files to be rewritten. A large level above it lets many
+            // arrive together.
             family.set_max_bytes_for_level_multiplier(3.0);
             // The key index asks only for revisions that exist, so the last level needs no filter.
             family.set_optimize_filters_for_hits(true);
@@ -371,8 +379,9 @@ fn family_options(table: Table, options: &RocksOptions, cache: &Cache) -> Option
     family
 }
 
-/// Whenever a view is dropped, RocksDB would rewrite each file that overlaps no older one, only to zero its sequence numbers.
-/// In a table that is appended to, those are all files. So that is put off for as long as possible.
+/// Returns column family options that postpone RocksDB's bottommost-file compaction for as long as possible. Otherwise,
+/// whenever a view is dropped, RocksDB rewrites each file that overlaps no older one, only to zero its sequence
+/// numbers. In an append-only table, that means all files.
 fn append_only_options() -> Options {
     let text = format!("bottommost_file_compaction_delay={}", u32::MAX);
     Options::default().get_options_from_string(text).expect("RocksDB lacks an option")
@@ -383,7 +392,8 @@ fn family(db: &Db, table: Table) -> &ColumnFamily {
 }
 
 fn rocks_batch(db: &Db, batch: &Batch) -> WriteBatch {
-    /// A write's tag, column family and lengths; and the batch's header with the row that `usage` adds.
+    /// The estimated bytes that each write adds to a RocksDB batch besides its data: the tag, column family and
+    /// lengths. `BATCH_OVERHEAD` covers the batch's header and the size counter row that `usage` adds.
     const WRITE_OVERHEAD: usize = 12;
     const BATCH_OVERHEAD: usize = 64;
     let bytes = batch.writes.iter().map(|write| match write {
@@ -408,8 +418,8 @@ fn rocks_batch(db: &Db, batch: &Batch) -> WriteBatch {
     rocks
 }
 
-/// Turns an error of RocksDB into a fault that tells the operator what to do. RocksDB's text names the file if there is
-/// one.
+/// Converts a RocksDB error from the operation `doing` on the database at `path` into a `Fault`: corruption, a database
+/// in use, or an I/O error. Keeps RocksDB's message, which names the affected file if there is one.
 fn fault(doing: &str, path: &Path, error: rocksdb::Error) -> Fault {
     let dir = path.display();
     let text = error.to_string();
@@ -422,10 +432,11 @@ fn fault(doing: &str, path: &Path, error: rocksdb::Error) -> Fault {
     }
 }
 
-/// Whether an error means that a file is gone, or does not give back what was written.
+/// Returns whether a RocksDB error indicates corruption: a file is missing, or does not read back as it was written. A
+/// lack of resources or a failed write does not count.
 fn is_damage(kind: &ErrorKind, text: &str) -> bool {
     let says = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
-    // RocksDB calls each table file that it can't open corrupt.
+    // RocksDB reports any SST file that it can't open as corrupt, so rule out the other causes first.
     if says(&["Permission denied", "Too many open files", "Cannot allocate memory", "No space left"]) {
         return false;
     }
@@ -448,7 +459,8 @@ fn lacks_a_table(error: &rocksdb::Error) -> bool {
     error.as_ref().contains("Column family not found")
 }
 
-/// RocksDB has no error code for a lock that is held, only two sentences: one for this process, one for another.
+/// Returns whether the RocksDB error message `text` says that the database is already locked. RocksDB has no error code
+/// for that, only two messages: one for this process, and one for another.
 fn is_locked(text: &str) -> bool {
     text.contains("lock hold by current process") || text.contains("While lock file")
 }

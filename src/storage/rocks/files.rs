@@ -1,5 +1,5 @@
-//! The files of a database, seen without RocksDB. RocksDB deletes each table file that its MANIFEST does not list, so
-//! these checks come before it may write.
+//! Inspects and preserves the files in a RocksDB directory without opening the database. RocksDB deletes every SST file
+//! that its MANIFEST does not list, so the backend runs these checks before it lets RocksDB write.
 #![allow(clippy::disallowed_methods, reason = "RocksDB's files are not behind the Disk seam")]
 
 use std::{
@@ -18,7 +18,7 @@ use crate::{
     storage::{Disk as _, OsDisk, lock_file::means_no_locks},
 };
 
-/// The fault for a database with a missing or damaged file.
+/// Builds the corruption error for a backend at `path` that has a missing or damaged file.
 pub(super) fn damaged(path: &Path, why: &str) -> Fault {
     Fault::corrupt(format!("{}: the backend is corrupt ({why})", path.display()))
 }
@@ -28,7 +28,7 @@ fn failed(doing: &str, path: &Path) -> impl Fn(io::Error) -> Fault + use<> {
     move |error| Fault::io(what.clone(), error)
 }
 
-/// The names of the table files in `dir`; none if `dir` is missing.
+/// Returns the names of the SST files in `dir`, or an empty list if `dir` does not exist.
 pub(super) fn table_files(dir: &Path) -> Result<Vec<String>, Fault> {
     match OsDisk.list(dir) {
         Ok(names) => Ok(names.into_iter().filter(|name| name.ends_with(".sst")).collect()),
@@ -37,7 +37,7 @@ pub(super) fn table_files(dir: &Path) -> Result<Vec<String>, Fault> {
     }
 }
 
-/// The names of `CURRENT` and of the MANIFEST files in `dir`.
+/// Returns the names of RocksDB's `CURRENT` and `MANIFEST-*` files in `dir`.
 pub(super) fn manifests(dir: &Path) -> Result<Vec<String>, Fault> {
     let names = OsDisk.list(dir).map_err(failed("list", dir))?.into_iter();
     Ok(names.filter(|name| name == "CURRENT" || name.starts_with("MANIFEST-")).collect())
@@ -52,7 +52,7 @@ pub(super) fn check_current(dir: &Path) -> Result<(), Fault> {
     }
 }
 
-/// Fails with [`Fault::Corrupt`] if the MANIFEST ends inside a record.
+/// Fails with [`Fault::Corrupt`] if RocksDB's current MANIFEST in `dir` is truncated in the middle of a record.
 pub(super) fn check_manifest(dir: &Path) -> Result<(), Fault> {
     let Ok(name) = fs::read_to_string(dir.join("CURRENT")) else { return Ok(()) };
     let manifest = dir.join(name.trim_end());
@@ -67,7 +67,8 @@ pub(super) fn check_manifest(dir: &Path) -> Result<(), Fault> {
     )))
 }
 
-/// Walks RocksDB's log format: blocks of 32 KiB with fragments of checksum (4), length (2), type (1) and data.
+/// Returns whether `bytes`, the contents of a MANIFEST, end at a record boundary. Parses RocksDB's log format: 32 KiB
+/// blocks of fragments, each with a checksum (4 bytes), length (2), type (1) and data.
 pub(super) fn ends_with_a_record(bytes: &[u8]) -> bool {
     const BLOCK: usize = 32 << 10;
     const HEADER: usize = 7;
@@ -86,8 +87,8 @@ pub(super) fn ends_with_a_record(bytes: &[u8]) -> bool {
     complete
 }
 
-/// If the MANIFEST is cut, keeps hard links to the table files in `aside`, in place of those of an earlier time. RocksDB is
-/// about to delete the newest ones.
+/// If the MANIFEST in `dir` is truncated, preserves the SST files as hard links (or copies) in the directory `aside`,
+/// replacing its earlier contents. Opening the database would make RocksDB delete the newest of them.
 pub(super) fn keep_if_manifest_is_cut(dir: &Path, aside: &Path) -> Result<(), Fault> {
     if check_manifest(dir).is_ok() {
         return Ok(());
@@ -112,7 +113,7 @@ pub(super) fn keep_if_manifest_is_cut(dir: &Path, aside: &Path) -> Result<(), Fa
     Ok(())
 }
 
-/// Makes symbolic links in `to` to the table files in `dir`.
+/// Creates a symbolic link in the directory `to` for each SST file in `dir`.
 pub(super) fn link_table_files(dir: &Path, to: &Path) -> Result<(), Fault> {
     let dir = std::path::absolute(dir).map_err(failed("resolve", dir))?;
     for name in table_files(&dir)? {
@@ -121,8 +122,8 @@ pub(super) fn link_table_files(dir: &Path, to: &Path) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Takes a shared lock of the file that RocksDB locks when it opens the database for writing. None if there is no such
-/// file.
+/// Takes a shared lock on RocksDB's `LOCK` file in `dir`, which keeps other processes from opening the database for
+/// writing. Returns `None` if there is no such file, or if the file system has no locks.
 pub(super) fn lock_shared(dir: &Path) -> Result<Option<File>, Fault> {
     let path = dir.join("LOCK");
     let file = match File::open(&path) {

@@ -1,11 +1,11 @@
-//! Tables in RocksDB, one column family each.
+//! The production `Backend`, on RocksDB, with one column family for each of etcd's buckets.
 //!
-//! RocksDB's own write-ahead log is off, because raft's log does the same work. With atomic flush, a crash leaves a
-//! prefix of the batches across all column families; `tests/storage/backend_crash.rs` proves this with a killed process. Tables
-//! from a snapshot get a database of their own beside the old one (`tables_dir`).
+//! RocksDB's own write-ahead log is off, because the Raft log does the same work. With atomic flush, a crash leaves a
+//! prefix of the batches across all column families; `tests/storage/backend_crash.rs` verifies this by killing a
+//! process. An installed snapshot gets a RocksDB database of its own beside the old one (see `tables_dir`).
 //!
-//! The options are tuned for appends in order of revision. Files of the revision table do not overlap, so compaction
-//! mostly moves them.
+//! The options are tuned for appends in revision order. The SST files of the revision table do not overlap, so
+//! RocksDB's compaction mostly just moves them.
 
 mod checkpoint;
 mod compaction;
@@ -41,16 +41,18 @@ use crate::{
     table::{Batch, Lengths, OneMoment, RowFn, Table, Tables},
 };
 
-/// A store is large once it would fill so many memtables.
+/// The data size, as a multiple of the initial memtable size, from which a store counts as large and gets larger
+/// memtables.
 const LARGE_STORE_MEMTABLES: u64 = 32;
 
-/// Tables in a directory of RocksDB. Clones share it; it is closed when the last one is dropped.
+/// A `Backend` stored in a RocksDB directory. Clones share the database, which is closed when the last clone is
+/// dropped.
 #[derive(Clone)]
 pub struct RocksBackend {
     inner: Arc<Inner>,
 }
 
-/// Bytes that RocksDB holds in memory.
+/// RocksDB's memory usage in bytes, by component.
 pub(crate) struct RocksMemory {
     pub block_cache: u64,
     pub memtables: u64,
@@ -58,30 +60,32 @@ pub(crate) struct RocksMemory {
 }
 
 struct Inner {
-    /// None only while this is being dropped.
+    /// The open RocksDB database. It is `None` only while the backend is being dropped.
     database: Option<Database>,
     place: TablesDir,
-    /// The options and the cache, which the tables that replace these use, too.
+    /// The RocksDB options and block cache, shared with any backend that later replaces this one.
     shared: SharedOptions,
-    /// None if the database is read-only.
+    /// The counter of the backend's uncompressed size, for the quota. `None` if the database is open read-only.
     usage: Option<Usage>,
     rewrites: Mutex<Rewrites>,
-    /// Whether newer tables have replaced these.
+    /// Whether an installed snapshot has replaced this backend, in which case its files are removed when it is dropped.
     replaced: AtomicBool,
     /// Whether [`RocksBackend::grow_memtables`] has enlarged the memtables.
     has_grown: AtomicBool,
 }
 
-/// The work of the thread that rewrites files, in `compaction`.
+/// The state and pending work of the background thread that rewrites SST files to reclaim space; see the module
+/// `compaction`.
 #[derive(Default)]
 struct Rewrites {
     is_running: bool,
-    /// The callers who wait for the next defragmentation.
+    /// The completion callbacks of the defragmentation requests that wait for the next run.
     defragmentations: Vec<Done>,
-    /// The deleted rows to free once no view reads them. Later deletions are not added while these wait, so overlapping views
-    /// can't put the rewrite off for ever.
+    /// The deleted rows whose space is to be reclaimed once no open view can read them. Later deletions are not added
+    /// while these wait, so that overlapping views can't postpone the rewrite forever.
     scheduled: Option<Deletions>,
-    /// What [`Usage::last_deletion`] was when the gain of a rewrite was last compared with its cost.
+    /// The value of [`Usage::last_deletion`] when the space that rewriting SST files would free was last compared with
+    /// the cost of the rewrite.
     weighed_at: Option<u64>,
 }
 
@@ -91,7 +95,8 @@ fn current(home: &Path) -> Result<TablesDir, Fault> {
 }
 
 impl RocksBackend {
-    /// Opens the tables in `path`. Creates them only if `path` is missing or holds no data.
+    /// Opens the backend in `path` for reading and writing. Creates a new database only if `path` is missing or holds
+    /// no data.
     ///
     /// Returns [`Fault::Refused`] if another process has the directory open, and [`Fault::Corrupt`] if files are
     /// damaged.
@@ -105,15 +110,15 @@ impl RocksBackend {
             Database::open(&dir, &shared)?
         };
         let backend = Self::writable(database, place, shared)?;
-        // The tables are open, so no other process uses this directory.
+        // The database is open and locked, so no other process uses this directory.
         if let Err(error) = backend.inner.place.tidy(&OsDisk) {
             tracing::warn!(%error, "failed to remove the old backend from {}", path.display());
         }
         Ok(backend)
     }
 
-    /// Opens the tables in `path` without changing anything; None if it holds no data. Reads may fail if another process
-    /// writes them meanwhile: see [`RocksBackend::lock_shared`].
+    /// Opens the backend in `path` without modifying any file, or returns `None` if it holds no data. Reads may fail if
+    /// another process writes to the backend meanwhile; [`RocksBackend::lock_shared`] prevents that.
     pub(crate) fn open_read_only(path: &Path, options: &RocksOptions) -> Result<Option<Self>, Fault> {
         let (place, shared) = (current(path)?, SharedOptions::new(options));
         let dir = place.path();
@@ -124,14 +129,15 @@ impl RocksBackend {
         }
     }
 
-    /// Whether the backend in `path` can't be opened because of a table file.
+    /// Returns whether opening the backend in `path` fails because of a missing or damaged SST file.
     pub(crate) fn fails_at_a_table_file(path: &Path) -> bool {
         let shared = SharedOptions::new(&RocksOptions::default());
         current(path).is_ok_and(|place| Database::fails_at_a_table_file(&place.path(), &shared))
     }
 
-    /// Reads the table files in `path` without their MANIFEST, through links in the empty directory `scratch`. Nothing in
-    /// `path` is changed. Also returns the names of the files that can't be read.
+    /// Opens a damaged backend by running RocksDB's repair on links to the SST files in `path`, ignoring their
+    /// MANIFEST. The links are made in the empty directory `scratch`, so `path` is not modified. Returns the backend,
+    /// and the names of the SST files that can't be read.
     pub(crate) fn open_repaired(path: &Path, scratch: &Path) -> Result<(Self, Vec<String>), Fault> {
         let shared = SharedOptions::new(&RocksOptions::default());
         files::link_table_files(&current(path)?.path(), scratch)?;
@@ -140,8 +146,8 @@ impl RocksBackend {
         Ok((Self::new(database, current(scratch)?, shared, None), unreadable))
     }
 
-    /// Keeps servers away from the tables in `path` until the result is dropped. Refuses if one runs there. It writes
-    /// nothing.
+    /// Takes a shared lock that keeps servers from opening the backend in `path` until the returned file is dropped.
+    /// Fails if a server is running there. Writes nothing, and returns `None` if there is no lock file to lock.
     pub(crate) fn lock_shared(path: &Path) -> Result<Option<File>, Fault> {
         files::lock_shared(&current(path)?.path())
     }
@@ -157,22 +163,24 @@ impl RocksBackend {
         Self { inner: Arc::new(inner) }
     }
 
-    /// The directory of the database.
+    /// Returns the directory that holds the files of the open RocksDB database.
     pub fn path(&self) -> &Path {
         &self.inner.database().path
     }
 
-    /// Fails if the MANIFEST of the tables in `path` ends inside a record. RocksDB then goes back to an earlier state.
+    /// Fails if the MANIFEST of the backend in `path` is truncated inside a record, because RocksDB would then silently
+    /// revert to an earlier state.
     pub(crate) fn check_manifest(path: &Path) -> Result<(), Fault> {
         files::check_manifest(&current(path)?.path())
     }
 
-    /// Reads what [`RocksBackend::open`] reads: the count of bytes, and the newest revision.
+    /// Checks that [`RocksBackend::open`] would succeed, by reading what it reads: the stored size counter and the
+    /// newest revision.
     pub(crate) fn check_openable(&self) -> Result<(), Fault> {
         self.inner.database().check_openable()
     }
 
-    /// What RocksDB holds in memory.
+    /// Returns the memory that RocksDB uses for its block cache, memtables and SST indexes.
     pub(crate) fn memory(&self) -> Result<RocksMemory, Fault> {
         let database = self.inner.database();
         Ok(RocksMemory {
@@ -182,8 +190,9 @@ impl RocksBackend {
         })
     }
 
-    /// Enlarges the memtables of the revisions to `bytes`, once, if the store is large. Each memtable becomes a file, and reads are much
-    /// slower when not all files can stay open. A small store saves the memory instead.
+    /// Enlarges the memtables of the revision table to `bytes` if the store is large; this happens at most once. Each
+    /// memtable becomes one SST file, and reads are much slower when there are too many files to keep open. A small
+    /// store keeps small memtables to save memory.
     pub(crate) fn grow_memtables(&self, bytes: usize) -> Result<(), Fault> {
         let initial = self.inner.shared.options.write_buffer_max;
         let is_large = self.size_in_use()? >= LARGE_STORE_MEMTABLES * initial as u64;
@@ -193,24 +202,26 @@ impl RocksBackend {
         Ok(())
     }
 
-    /// Fails if the file that names the database's MANIFEST is gone.
+    /// Fails if RocksDB's `CURRENT` file, which names the MANIFEST, has been removed.
     pub(crate) fn check_present(&self) -> Result<(), Fault> {
         files::check_current(self.path())
     }
 
-    /// The size as releases measured it that counted compressed bytes. None unless one of them wrote these tables, and
-    /// after [`RocksBackend::forget_compressed_size`].
+    /// Returns the backend's compressed size in bytes, which is what earlier releases counted against the quota.
+    /// Returns `None` if no such release wrote this backend, or after [`RocksBackend::forget_compressed_size`].
     pub(crate) fn compressed_size(&self) -> Result<Option<u64>, Fault> {
         let database = self.inner.database();
         usage::is_upgraded(database)?.then(|| database.allocated()).transpose()
     }
 
-    /// From now on only the uncompressed size counts.
+    /// Clears the mark that says that an earlier release, whose quota counted compressed bytes, wrote this backend.
+    /// From then on, only the uncompressed size counts against the quota.
     pub(crate) fn forget_compressed_size(&self) -> Result<(), Fault> {
         self.inner.usage()?.set_upgraded(self.inner.database(), false)
     }
 
-    /// Passes the [`RocksBackend::compressed_size`] on to the tables that take the place of these.
+    /// Copies to the backend `to`, which replaces this one, the mark that makes [`RocksBackend::compressed_size`]
+    /// report a size for the quota.
     pub(crate) fn pass_on_compressed_size(&self, to: &Self) -> Result<(), Fault> {
         to.inner.usage()?.set_upgraded(to.inner.database(), usage::is_upgraded(self.inner.database())?)
     }
@@ -226,7 +237,7 @@ impl Inner {
         self.usage.as_ref().ok_or_else(read_only)
     }
 
-    /// Writes all of `batches` to a new database and closes it. Durable on return.
+    /// Creates a RocksDB database at `path`, writes all `batches` to it, then flushes and closes it.
     fn fill(
         &self,
         path: &Path,
@@ -242,7 +253,8 @@ impl Inner {
     }
 }
 
-/// Closes and removes replaced tables in a thread of its own: the last reader is often a task that must not wait.
+/// Closes and deletes a backend that a snapshot has replaced. That runs on a separate thread, because the last reader
+/// is often an async task that must not block.
 impl Drop for Inner {
     fn drop(&mut self) {
         if !*self.replaced.get_mut() {
@@ -255,7 +267,7 @@ impl Drop for Inner {
                 tracing::warn!(%error, "the old backend remains in {} until the next start", place.path().display());
             }
         };
-        // If no thread can be started, the tables are closed here, and the next start removes them.
+        // If no thread can be started, the database is closed here, and the next startup removes its files.
         drop(thread::Builder::new().name("old backend".into()).spawn(close));
     }
 }
@@ -263,7 +275,8 @@ impl Drop for Inner {
 type DbSnapshot<'d> = SnapshotWithThreadMode<'d, Db>;
 
 self_cell! {
-    /// A consistent view of RocksDB at one moment. It keeps its database open.
+    /// A consistent view of the backend at one point in time (a RocksDB snapshot). It keeps the database open until it
+    /// is dropped.
     pub struct RocksView {
         owner: Arc<Inner>,
         #[not_covariant]

@@ -1,5 +1,5 @@
-//! Long reads on several threads. RocksDB reads, checks and decompresses one block after the other, and a disk serves
-//! several reads in the time of one.
+//! Spreads long reads of the RocksDB backend (batched lookups and whole-table checks) over several threads. RocksDB
+//! reads, verifies and decompresses one block at a time, while a disk can serve several reads at once.
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "RocksDB is not simulated")]
 
 use std::{
@@ -16,21 +16,26 @@ use crate::{
     table::{RowFn, Scan, Table},
 };
 
-/// How many threads share a read, the caller's included.
+/// The maximum number of threads, including the caller's, that work on one long read of the backend.
 static THREADS: LazyLock<usize> =
     LazyLock::new(|| thread::available_parallelism().map_or(1, |n| n.get().min(4)));
 
-/// RocksDB reads so many keys together.
+/// The number of keys in one group, which is looked up with a single RocksDB `MultiGet` call.
 const GROUP_KEYS: usize = 32;
 
-/// Another thread is worth starting for so many groups.
+/// The minimum number of key groups (`MultiGet` calls) per thread for which starting another reader thread is
+/// worthwhile.
 const THREAD_GROUPS_MIN: usize = 2;
 
-/// A group that takes longer has waited for the disk. While the system has the files cached, more threads would only take more CPU.
+/// The longest that a lookup of one group of keys takes when the files are in the page cache. A slower lookup has
+/// waited for the disk, so the remaining groups are read on several threads; for cached files, that would only cost
+/// more CPU.
 const CACHED_GROUP_MAX: Duration = Duration::from_millis(1);
 
 impl Database {
-    /// As [`Tables::get_sorted`](crate::table::Tables::get_sorted).
+    /// Looks up the sorted `keys` in `table`, and calls `row` in order for each one that exists, as
+    /// [`Tables::get_sorted`](crate::table::Tables::get_sorted) requires. Uses several threads once a lookup has had to
+    /// wait for the disk.
     pub fn get_sorted(
         &self,
         table: Table,
@@ -67,7 +72,7 @@ impl Database {
         })
     }
 
-    /// Reads all rows of a table, and so checks each of its blocks.
+    /// Reads every row of `table`, on several threads, so that RocksDB verifies the checksum of each block.
     pub fn read_through(&self, table: Table) -> Result<(), Fault> {
         let files = self.files_of(table)?;
         let mut starts: Vec<Vec<u8>> = files.filter_map(|file| file.start_key).chain([Vec::new()]).collect();
@@ -83,8 +88,9 @@ impl Database {
     }
 }
 
-/// The results of `work` for all `jobs`, in order. The threads take the jobs in turns, and each is at most two ahead.
-/// The caller does the turns of a thread that can't be started.
+/// Runs `work` on all `jobs` with up to `threads` threads, including the caller's, and yields the results in order.
+/// Jobs are assigned round-robin, and each thread runs at most two jobs ahead. If a thread can't be started, the caller
+/// runs its jobs.
 fn in_turns<'s, J: Sync, R: Send + 's>(
     scope: &'s Scope<'s, '_>,
     threads: usize,

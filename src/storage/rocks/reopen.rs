@@ -1,5 +1,6 @@
-//! Finds damage that an open database hides: it has the MANIFEST, the indexes of its files and the blocks of the small
-//! tables in memory.
+//! Implements `Backend::verify` for RocksDB by opening the database a second time. The running database keeps its
+//! MANIFEST, SST indexes and the blocks of the small tables in memory, so it would not notice corruption of these on
+//! disk.
 
 use rocksdb::ReadOptions;
 
@@ -14,7 +15,8 @@ use crate::{
 };
 
 impl RocksBackend {
-    /// Opens the database a second time, read-only. Reads the small tables, and the beginning of each file of revisions.
+    /// Checks the files on disk by opening the database a second time, read-only. Reads all tables in full except the
+    /// revision table, of which it reads the start of each SST file.
     pub(super) fn reopen(&self) -> Result<(), Fault> {
         let open = self.inner.database();
         open.db.disable_file_deletions().map_err(|error| open.fault("keep the files of", error))?;
@@ -24,7 +26,7 @@ impl RocksBackend {
     }
 
     fn read_reopened(&self) -> Result<(), Fault> {
-        // A cache of its own, and few file descriptors.
+        // Use a separate cache, so that blocks come from the files, and few file descriptors.
         let options =
             RocksOptions { block_cache_max: 1 << 20, open_files_max: 32, ..RocksOptions::default() };
         let again = Database::open_read_only(self.path(), &SharedOptions::new(&options))?;
@@ -33,7 +35,7 @@ impl RocksBackend {
             again.scan(table, b"", None, ReadOptions::default(), &mut |_, _| Ok(Scan::Continue))?;
         }
         for first in again.files_of(Table::Rev)?.filter_map(|file| file.start_key) {
-            // With a bound, the read does not go on through deleted rows.
+            // The upper bound keeps the read from continuing through deleted rows.
             let end = [&first[..], &[0]].concat();
             again.scan(Table::Rev, &first, Some(&end), ReadOptions::default(), &mut |_, _| Ok(Scan::Stop))?;
         }

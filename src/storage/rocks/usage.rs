@@ -1,7 +1,9 @@
-//! Counts the bytes of all rows, uncompressed: etcd's `dbSizeInUse`, and about what a backup takes.
+//! Tracks the uncompressed size of all rows in the RocksDB backend. That size is etcd's `dbSizeInUse`, which the quota
+//! limits, and is roughly the size of a backup.
 //!
-//! The count is a row of the default column family, written with each batch, so it is exact after a crash. It names the
-//! applied index that it belongs to. If a release that does not count has written since, the rows are counted anew.
+//! The counter is a row in the default column family that is written with each batch, so it is exact after a crash. It
+//! records the applied index that it belongs to. If a release that does not maintain the counter has written since, the
+//! rows are counted again.
 
 use std::{
     collections::BTreeMap,
@@ -22,21 +24,22 @@ use crate::{
 
 const KEY: &[u8] = b"usage";
 
-/// The stored row: these fields in order, 8 bytes each, big endian.
+/// The backend's size counter, as stored in the `usage` row: these fields in order, each as 8 big-endian bytes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Count {
     applied: u64,
     rows: u64,
-    /// Bytes of deleted revisions that are still in the table files.
+    /// The size in bytes of deleted revisions that still occupy space in the SST files.
     deleted: u64,
-    /// Whether the tables come from a release that counted compressed bytes.
+    /// Whether the backend was written by an earlier release whose quota counted compressed bytes.
     upgraded: bool,
 }
 
 impl Count {
-    /// The stored count, if it belongs to the rows.
+    /// Reads the size counter from the database. Returns `None` if it is missing, or is stale because it belongs to a
+    /// different applied index.
     fn stored(database: &Database) -> Result<Option<Self>, Fault> {
-        // Both rows are of one moment.
+        // Read the counter and the applied index from the same RocksDB snapshot.
         let moment = database.db.snapshot();
         let read = |family, key| moment.get_cf(family, key).map_err(|error| database.fault("read", error));
         let Some(row) = read(database.default_family(), KEY)? else { return Ok(None) };
@@ -48,7 +51,7 @@ impl Count {
         Ok(decode().filter(|count| count.applied == applied))
     }
 
-    /// The stored count, or else that of a scan.
+    /// Returns the stored size counter if it is current, and otherwise recomputes it by scanning all rows.
     fn load(database: &Database) -> Result<Self, Fault> {
         if let Some(count) = Self::stored(database)? {
             return Ok(count);
@@ -76,29 +79,32 @@ fn index(row: Option<&[u8]>) -> u64 {
     row.and_then(|mut row| row.try_get_u64().ok()).unwrap_or(0)
 }
 
-/// The bytes in use of a database that is not written.
+/// Returns the uncompressed size in bytes (`dbSizeInUse`) of a database that is open read-only.
 pub(super) fn measure(database: &Database) -> Result<u64, Fault> {
     Ok(EMPTY_BYTES + Count::load(database)?.rows)
 }
 
-/// Whether the tables come from a release that counted compressed bytes.
+/// Returns whether the database was written by an earlier release whose quota counted compressed bytes. A missing or
+/// stale size counter is taken to mean that it was.
 pub(super) fn is_upgraded(database: &Database) -> Result<bool, Fault> {
     Ok(Count::stored(database)?.is_none_or(|count| count.upgraded))
 }
 
-/// Deleted revisions that a rewrite of the table files would free.
+/// A summary of deleted revisions whose disk space a rewrite of the SST files would free.
 #[derive(Debug, Default)]
 pub(super) struct Deletions {
-    /// No deleted row has a lower key.
+    /// A lower bound on the keys of the deleted revision rows, or `None` if none was deleted.
     pub first_key: Option<Bytes>,
-    /// RocksDB's sequence number after the newest deletion. Older views keep deleted rows in the files.
+    /// RocksDB's sequence number after the newest deletion. While an older view is open, the deleted rows stay in the
+    /// files.
     pub sequence: u64,
-    /// What [`Usage::deleted`] was when these were taken. It includes earlier deletions that were not freed yet.
+    /// The size in bytes of the deleted revisions: the value of [`Usage::deleted`] when they were scheduled for a
+    /// rewrite. It includes earlier deletions that were not freed yet.
     pub bytes: u64,
 }
 
 impl Deletions {
-    /// Adds the deletions that were taken before these, and not freed.
+    /// Merges these deletions with `earlier` ones, which were scheduled before but whose space has not been freed yet.
     pub fn including(self, earlier: Option<Self>) -> Self {
         let Some(earlier) = earlier else { return self };
         let first_key = self.first_key.into_iter().chain(earlier.first_key).min();
@@ -106,13 +112,17 @@ impl Deletions {
     }
 }
 
-/// The count of a database that is open for writing. All writes go through it.
+/// Maintains the size counter of a database that is open for writing. All writes must go through it to keep the counter
+/// exact.
 pub(super) struct Usage {
-    /// Locked while a batch is written, so that counts reach the database in their order.
+    /// The current size counter. It stays locked while a batch is written, so that its updates reach the database in
+    /// order.
     count: Mutex<Count>,
-    /// No revision is beyond this key. So a new revision needs no look-up of a row that it might replace.
+    /// An upper bound on the keys in the revision table. A greater key is new, so writing it needs no lookup of the
+    /// size of a row that it might replace.
     last_revision: Mutex<Bytes>,
-    /// A copy of [`Count::rows`] for the quota, which reads it before each write.
+    /// A lock-free copy of [`Count::rows`], the total size of the rows in bytes. The quota check reads it before each
+    /// write.
     rows: AtomicU64,
     deletions: Mutex<Deletions>,
 }
@@ -121,7 +131,7 @@ impl Usage {
     pub fn open(database: &Database) -> Result<Self, Fault> {
         let count = Count::load(database)?;
         let last_revision = Mutex::new(database.last_key(Table::Rev)?.unwrap_or_default());
-        // Where the deleted rows of earlier runs are is not stored.
+        // The keys of rows deleted before this startup are not stored, so assume that they start at the lowest key.
         let deletions =
             Mutex::new(Deletions { first_key: (count.deleted > 0).then(Bytes::new), ..Deletions::default() });
         let usage =
@@ -136,27 +146,30 @@ impl Usage {
         EMPTY_BYTES + self.rows.load(Ordering::Relaxed)
     }
 
-    /// Bytes of deleted revisions that no rewrite has freed yet. RocksDB's own compactions may have freed some of them.
+    /// Returns the size in bytes of the deleted revisions that no rewrite of SST files has freed yet. RocksDB's own
+    /// compactions may have freed some of them.
     pub fn deleted(&self) -> u64 {
         lock(&self.count).deleted
     }
 
-    /// The lowest key that was deleted since [`Usage::take_deletions`].
+    /// Returns the lowest revision key deleted since the last [`Usage::take_deletions`], or `None` if none was.
     pub fn first_deleted_key(&self) -> Option<Bytes> {
         lock(&self.deletions).first_key.clone()
     }
 
-    /// RocksDB's sequence number after the newest deletion since [`Usage::take_deletions`]; 0 if there was none.
+    /// Returns RocksDB's sequence number after the newest deletion of a revision since the last
+    /// [`Usage::take_deletions`], or 0 if there was none.
     pub fn last_deletion(&self) -> u64 {
         lock(&self.deletions).sequence
     }
 
-    /// Hands the deletions since the last call over to a rewrite.
+    /// Returns a summary of the revisions deleted since the last call, for scheduling a rewrite of their SST files, and
+    /// starts a new summary.
     pub fn take_deletions(&self) -> Deletions {
         Deletions { bytes: self.deleted(), ..std::mem::take(&mut lock(&self.deletions)) }
     }
 
-    /// Notes that a rewrite of the files has dropped deleted revisions.
+    /// Records that a rewrite of the SST files has freed `bytes` of deleted revisions.
     pub fn freed(&self, bytes: u64) {
         let mut count = lock(&self.count);
         count.deleted = count.deleted.saturating_sub(bytes);
@@ -166,12 +179,13 @@ impl Usage {
         self.commit(database, WriteBatch::default(), |count| count.upgraded = upgraded)
     }
 
-    /// Writes a batch that deletes all rows.
+    /// Writes `batch`, which must delete all rows, and resets the size counter with it.
     pub fn clear(&self, database: &Database, batch: WriteBatch) -> Result<(), Fault> {
         self.commit(database, batch, |count| *count = Count { upgraded: count.upgraded, ..Count::default() })
     }
 
-    /// Writes a batch with the new count. Batches that are written at the same time must not change the same row.
+    /// Writes `batch` atomically with the updated size counter. `known` has the value lengths of revisions that the
+    /// batch deletes, which saves reading them. Concurrent batches must not change the same row.
     pub fn write(&self, database: &Database, batch: &Batch, known: &Lengths) -> Result<(), Fault> {
         let (mut added, mut removed, mut deleted) = (0, 0, 0);
         let mut first_deleted = None;
@@ -210,7 +224,8 @@ impl Usage {
         Ok(())
     }
 
-    /// The bytes of a batch's revisions, if it only appends them in order, as applied entries do.
+    /// If `batch` only appends to the revision table in key order, as applying log entries does, returns the size in
+    /// bytes of the appended rows and records the new last key. Otherwise returns `None`.
     fn appended(&self, batch: &Batch) -> Option<u64> {
         let mut last_revision = lock(&self.last_revision);
         let (mut last, mut bytes) = (&*last_revision, 0);
@@ -253,7 +268,8 @@ impl Usage {
     }
 }
 
-/// The bytes that each counted row of the batch has afterwards; 0 if it is deleted.
+/// Returns the size in bytes that each row changed by `batch` will have afterwards, which is 0 for a deleted row. Omits
+/// `meta` rows, which the quota does not count, and written revisions if `skips_revisions` is set.
 fn sizes_after(
     database: &Database,
     batch: &Batch,

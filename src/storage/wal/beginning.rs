@@ -1,4 +1,5 @@
-//! Finds the first command of a log, which identifies its history.
+//! Searches the WAL for the first command (an entry with a request) committed after the cluster's bootstrap. A member
+//! that has no stored history id derives one from that command, to tell its cluster's history apart from others.
 
 use std::path::Path;
 
@@ -15,18 +16,22 @@ use crate::{
     types::{Index, Term},
 };
 
-/// What a log says about the first command after its cluster's bootstrap or restore.
+/// What the WAL reveals about the first command after the cluster's bootstrap or restore, from which the cluster's
+/// history id is derived.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum FirstCommand {
-    /// It was applied to an empty store.
+    /// The encoded first command of the cluster, which is committed and was applied to an empty store.
     Committed(Bytes),
-    /// The first command is the next that the member applies.
+    /// The member has not applied any command since the bootstrap or restore, so the next one that it applies is the
+    /// first.
     Pending,
-    /// The log's beginning was purged, replaced by a snapshot, or damaged; or the store that a restore began with has changed.
+    /// The first command can't be used to derive the history id: the start of the WAL was purged, replaced by a
+    /// snapshot, or damaged; or the store that a restore began with has changed since.
     Unknown,
 }
 
-/// Reads the log of a member whose backend has `applied` so far. Call it before the log is locked.
+/// Searches the WAL in `dir` for the cluster's first command. `applied` is the applied index of the member's backend.
+/// Call this before the WAL is locked, because closing a segment releases this process's lock on it.
 pub(crate) fn first_command(disk: &impl Disk, dir: &Path, applied: Index) -> FirstCommand {
     let names = segment::list(disk, dir).unwrap_or_default();
     search(disk, dir, &names, applied).unwrap_or(FirstCommand::Unknown)
@@ -70,7 +75,7 @@ fn search(disk: &impl Disk, dir: &Path, names: &[Name], applied: Index) -> Optio
         (is_torn, chain) = (reader.offset < reader.used().ok()?, reader.chain);
     }
     match first.filter(|(index, _)| *index <= applied) {
-        // Behind damage, another entry may have taken its place.
+        // If the WAL is damaged, an unreadable later record may have replaced this entry.
         Some((_, command)) => (!is_torn && !is_restored).then_some(FirstCommand::Committed(command)),
         None => (applied.0 < terms.len() as u64).then_some(FirstCommand::Pending),
     }

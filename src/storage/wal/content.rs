@@ -1,4 +1,5 @@
-//! Decodes a record, for the readers that need no reason when that fails.
+//! Decodes the payload of a WAL record into an entry, hard state or snapshot id. It serves the WAL readers that need
+//! only know whether decoding failed, and not why.
 
 use prost::Message as _;
 
@@ -9,12 +10,12 @@ use crate::{
     wire::{raft::decode_entry, raftpb, walpb},
 };
 
-/// What a record says about the log.
+/// The decoded payload of a WAL record.
 pub(super) enum Content {
     Entry(Entry),
     State(HardState),
     Snapshot(LogId),
-    /// The checksum or the metadata with which a segment begins.
+    /// A CRC or metadata record, with which each WAL segment begins.
     Head,
 }
 

@@ -1,12 +1,14 @@
-//! Notices a log that has lost its end: its newest segment is missing or cut short, or its last write is garbled. By its
-//! own bytes, such a log looks like one that a crash has left.
+//! Maintains and checks the WAL end mark, the file `member/kontiki-wal-end`. It lets startup detect a WAL that has lost
+//! its end: the newest segment is missing or truncated, or the last write is garbled. From the WAL's bytes alone, that
+//! looks like the result of a crash.
 //!
-//! So the durable offsets before and after each batch are also written to a file of its own, without a sync. Whatever a crash
-//! leaves of that file is a lower bound, or fails its checksum and is ignored. etcd and earlier releases only append to
-//! the log, so the bound holds after they have run.
+//! The durable offsets before and after each batch are written to the mark, without a sync. Whatever a crash leaves of
+//! that file is a lower bound on the WAL's end, or fails its checksum and is ignored. etcd and earlier releases only
+//! append to the WAL, so the bound still holds after they have run.
 //!
-//! In a copy of a running member's files, the mark may be newer than the log, which then has zeros where the mark expects
-//! records. etcd starts from such a copy. So the mark names its own file, and zeros count as a loss only in the original.
+//! In a copy of a running member's files, the mark may be newer than the WAL, which then has zeros where the mark
+//! expects records. etcd starts from such a copy. So the mark stores the identity of its own file, and zeros count as
+//! lost data only in the original.
 
 use std::{
     io,
@@ -21,20 +23,22 @@ use crate::{
     storage::{Disk, DiskFile, OpenMode, Paths, read_all, remove_durably},
 };
 
-/// The name of the mark's file in `member`.
+/// The name of the file, in the `member` directory, that records how far the WAL is known to be durable (the end mark).
 pub(crate) const END_MARK: &str = "kontiki-wal-end";
 
 const EXTENT_BYTES: usize = 20;
 
-/// A record ends in fewer zeros than this, and is longer.
+/// The number of bytes before the marked durable offset that are checked for zeros. Every WAL record is longer than
+/// this and ends in fewer zeros, so all zeros there mean that data were lost.
 const LAST_BYTES: usize = 16;
 
-/// How far the log reaches at least. The file has these fields and their CRC-32C, big endian.
+/// A position up to which the WAL is known to be durable. The end mark file stores its fields and their CRC-32C,
+/// big-endian.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extent {
-    /// The number of a segment.
+    /// The sequence number of the WAL segment in which the durable part of the log ends.
     pub seq: u64,
-    /// How many of its bytes are durable.
+    /// The number of bytes at the start of the WAL segment `seq` that are durable.
     pub durable: u64,
 }
 
@@ -56,11 +60,13 @@ fn path(paths: &Paths) -> PathBuf {
     paths.member.join(END_MARK)
 }
 
-/// The file with the extent, open for writing.
+/// The writer of the WAL end mark, the file that records how far the WAL is durable so that startup can detect a lost
+/// tail.
 pub(crate) struct EndMark<F> {
     file: F,
     path: PathBuf,
-    /// The file's identity, or 0. It follows the extents.
+    /// The `DiskFile::identity` of the end mark file, or 0 if it has none. It is stored after the two positions, so
+    /// that a copy of the file can be recognized.
     identity: u64,
     marked: Option<[Extent; 2]>,
 }
@@ -73,7 +79,8 @@ impl<F: DiskFile> EndMark<F> {
         Ok(Self { identity: file.identity().unwrap_or(0), file, path, marked: None })
     }
 
-    /// Marks how far the log was durable `before` the last batch, and is `after` it.
+    /// Records in the end mark how far the WAL was durable `before` the last batch, and how far it is durable `after`
+    /// it. Does not sync the file.
     pub fn set(&mut self, before: Extent, after: Extent) -> Result<(), Fault> {
         if self.marked.replace([before, after]) == Some([before, after]) {
             return Ok(());
@@ -85,7 +92,7 @@ impl<F: DiskFile> EndMark<F> {
     }
 }
 
-/// Removes the mark of an earlier log, before a new one is made. Durable on return.
+/// Durably removes the end mark file of a previous WAL. Call this before creating a new WAL.
 pub(crate) fn forget_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     let path = path(paths);
     match remove_durably(disk, &path) {
@@ -96,8 +103,8 @@ pub(crate) fn forget_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     }
 }
 
-/// Fails unless the log can be read as far as it is marked. It changes nothing. Call it before the log is opened for
-/// writing: closing a segment releases this process's lock of it.
+/// Returns a corruption error unless the WAL is readable up to the position recorded in its end mark. Modifies no file.
+/// Call this before the WAL is opened for writing, because closing a segment releases this process's lock on it.
 pub(crate) fn check_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     let Some(end) = MarkedEnd::read(disk, paths)? else { return Ok(()) };
     let what = match end.missing(disk)? {
@@ -105,14 +112,16 @@ pub(crate) fn check_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
         missing => missing,
     };
     let Some(what) = what else { return Ok(()) };
-    // The mark is the only evidence, so it must outlast a power loss. If that fails, the damage still matters more.
+    // The mark is the only evidence, so it must survive a power loss. If the sync fails, the WAL damage is still the
+    // error to report.
     let synced = disk.open(&path(paths), OpenMode::Read).and_then(|mut mark| mark.sync());
     let _ = synced.and_then(|()| disk.sync_dir(&paths.member));
     Err(Fault::corrupt(format!("the WAL is corrupt: {what}")))
 }
 
-/// Whether etcd's records stand where Kontiki's last write was, or etcd has purged that segment. This is false if etcd has only
-/// appended to the log. Like [`check_end`], it releases this process's lock of a segment.
+/// Returns whether etcd has replaced Kontiki's WAL: etcd's records are at the position of Kontiki's last write, or etcd
+/// has purged that segment. Returns `false` if etcd has only appended to the WAL. Like [`check_end`], this releases
+/// this process's lock on a segment.
 pub(crate) fn is_replaced_by_etcd(disk: &impl Disk, paths: &Paths) -> Result<bool, Fault> {
     let Some(end) = MarkedEnd::read(disk, paths)? else { return Ok(false) };
     let Extent { seq, durable } = end.after.unwrap_or(end.before);
@@ -130,7 +139,9 @@ pub(crate) fn is_replaced_by_etcd(disk: &impl Disk, paths: &Paths) -> Result<boo
     Ok(is_etcds && reader.furthest_durable(reader.used()?)? == 0)
 }
 
-/// What is missing of the log's end, if anything. It is for readers that go on behind a damaged record.
+/// Describes the synced data that are missing from the end of the WAL according to its end mark, or returns `None` if
+/// there are none. Unlike `check_end`, it does not check the records, so it suits readers that continue past damaged
+/// ones.
 pub(super) fn missing_end(disk: &impl Disk, paths: &Paths) -> Result<Option<String>, Fault> {
     MarkedEnd::read(disk, paths)?.map_or(Ok(None), |end| end.missing(disk))
 }
@@ -139,19 +150,20 @@ fn fault(path: &Path, error: io::Error) -> Fault {
     Fault::reading(format!("reading {}", path.display()), error)
 }
 
-/// What the mark says, as far as its checksums are right, and the newest segment.
+/// The parts of the WAL end mark whose checksums are valid, together with the newest WAL segment, to compare them with.
 struct MarkedEnd {
     before: Extent,
-    /// Earlier releases write only `before`.
+    /// The WAL's durable position after the last batch. `None` if its checksum is invalid, or in marks of earlier
+    /// releases, which write only `before`.
     after: Option<Extent>,
-    /// Whether a member has written this very file.
+    /// Whether the end mark is the very file that a member wrote, and not a copy of it.
     is_original: bool,
     seq: u64,
     segment: PathBuf,
 }
 
 impl MarkedEnd {
-    /// None without a mark or without a segment.
+    /// Reads the end mark and finds the newest WAL segment. Returns `None` if there is no valid mark, or no segment.
     fn read(disk: &impl Disk, paths: &Paths) -> Result<Option<Self>, Fault> {
         let read = |file| Ok((read_all(&file)?, DiskFile::identity(&file)));
         let (bytes, own) = match disk.open(&path(paths), OpenMode::Read).and_then(read) {
@@ -172,7 +184,8 @@ impl MarkedEnd {
         }))
     }
 
-    /// Describes bytes before the last batch that are gone.
+    /// Returns a description of the loss if WAL data that were synced before the last batch are gone, because a segment
+    /// is missing, truncated or zeroed.
     fn missing(&self, disk: &impl Disk) -> Result<Option<String>, Fault> {
         let (Extent { seq, durable }, shown) = (self.before, self.segment.display());
         if self.seq != seq {
@@ -194,7 +207,8 @@ impl MarkedEnd {
         Ok(is_zeroed.then(|| format!("{shown} has zeros before offset {durable}, up to which it was synced")))
     }
 
-    /// Describes a synced record that is damaged. In the last batch, one that looks unfinished passes, as in etcd.
+    /// Returns a description of the damage if a synced record in the newest WAL segment can't be read. As in etcd, a
+    /// record of the last batch that looks partly written is tolerated.
     fn unreadable(&self, disk: &impl Disk) -> Result<Option<String>, Fault> {
         let Some(Extent { seq, durable }) = self.after.filter(|after| after.seq == self.seq) else {
             return Ok(None);

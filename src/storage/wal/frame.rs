@@ -1,17 +1,18 @@
-//! One record of a segment: its frame, its two checksums, and what may be wrong with it.
+//! Encodes and decodes single WAL records: their framing, their two checksums, and the kinds of damage that they can
+//! have. The WAL's writer and all its readers build on this.
 //!
 //! ```text
 //! length u64 LE │ Record { type 1, crc 2, data 3, durable 100, check 101 } │ zeros up to a multiple of 8
 //! ```
 //!
-//! `crc` is etcd's: CRC-32C over the data of all records so far. It covers neither the type, nor the place, nor the
-//! durable offset, and after damage it says nothing about the records that follow. So each of our records also has its
-//! own `check` over all of these. A durable offset with a valid `check` can be trusted wherever it is found. etcd's
-//! readers skip both fields.
+//! `crc` is etcd's checksum: a CRC-32C over the data of all records so far. It does not cover the record's type,
+//! position or durable offset, and after damage it says nothing about the records that follow. So each record that
+//! Kontiki writes also has its own `check` over all of these. A durable offset with a valid `check` can be trusted
+//! wherever it is found. etcd's readers skip both of Kontiki's fields.
 
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, encode_varint, skip_field};
 
-/// What a record holds.
+/// The type of a WAL record, with etcd's type numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Metadata = 1,
@@ -42,26 +43,28 @@ const FIELD_CHECK: u32 = 101;
 const TAG_DURABLE: u64 = (FIELD_DURABLE as u64) << 3;
 const TAG_CHECK: u64 = (FIELD_CHECK as u64) << 3 | 5;
 
-/// A record. Its data points into the segment's bytes.
+/// A parsed WAL record, whose `data` borrows from the segment's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Record<'a> {
     pub kind: Kind,
     pub crc: u32,
     pub data: Option<&'a [u8]>,
-    /// How many bytes of the segment were durable when this was written. Set only if the check is valid.
+    /// The durable offset: how many bytes of the segment were synced when this record was written. `None` unless the
+    /// record has this field and a valid per-record checksum.
     pub durable: Option<u64>,
-    /// Whether Kontiki wrote it: it has a check, and the check is valid.
+    /// Whether Kontiki wrote this record, and not etcd: it has Kontiki's per-record checksum, and that checksum is
+    /// valid.
     pub ours: bool,
 }
 
-/// What is wrong with a frame.
+/// The ways in which the frame of a WAL record can be damaged. Recovery uses them to tell a torn write from corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Damage {
-    /// The file ends inside the frame.
+    /// The segment file ends in the middle of the record's frame.
     Cut,
-    /// Its bytes are wrong, and one of its 512-byte sectors is all zeros, so that sector may never have been written.
+    /// The record is invalid, and one of its 512-byte sectors is all zeros, so that sector may never have been written.
     Hole,
-    /// Its bytes are wrong.
+    /// The record is invalid in a way that does not look like an unfinished write. The string describes the problem.
     Garbage(&'static str),
 }
 
@@ -75,12 +78,13 @@ impl Damage {
     }
 }
 
-/// Adds `data` to the crc chain.
+/// Returns the WAL's running CRC-32C, `chain`, extended by the `data` of one more record.
 pub(super) fn extend(chain: u32, data: &[u8]) -> u32 {
     crc32c::crc32c_append(chain, data)
 }
 
-/// The checksum of one record at its place.
+/// Computes Kontiki's per-record checksum (field 101) over the record's position (segment `seq` and `offset`), type,
+/// running CRC and durable offset.
 fn check(seq: u64, offset: u64, kind: Kind, crc: u32, durable: Option<u64>) -> u32 {
     let mut bytes = [0; 36];
     bytes[..8].copy_from_slice(&seq.to_le_bytes());
@@ -91,15 +95,16 @@ fn check(seq: u64, offset: u64, kind: Kind, crc: u32, durable: Option<u64>) -> u
     crc32c::crc32c(&bytes)
 }
 
-/// Encodes the next records of a segment.
+/// Encodes consecutive records for one WAL segment into a buffer, and maintains the running CRC.
 #[derive(Clone, Debug)]
 pub(super) struct Encoder {
     pub seq: u64,
-    /// Where the first byte of `out` goes in the segment.
+    /// The offset in the WAL segment at which the buffer `out` is to be written.
     pub start: u64,
     pub chain: u32,
     pub out: Vec<u8>,
-    /// Whether records get Kontiki's own fields, which etcd's records do not have.
+    /// Whether records get Kontiki's extra fields (the durable offset and the per-record checksum), which etcd's
+    /// records lack.
     pub stamped: bool,
 }
 
@@ -108,12 +113,13 @@ impl Encoder {
         Self { seq, start, chain, out: Vec::new(), stamped: true }
     }
 
-    /// Where the next record goes.
+    /// Returns the offset in the WAL segment at which the next record will start.
     pub fn end(&self) -> u64 {
         self.start + self.out.len() as u64
     }
 
-    /// Adds a record. `durable` is how many bytes of the segment are durable, if the record is to say so.
+    /// Encodes a WAL record and appends it to the buffer. `durable`, if given, is stored in the record as the number of
+    /// bytes of the segment that are already synced.
     pub fn push(&mut self, kind: Kind, data: Option<&[u8]>, durable: Option<u64>) {
         let offset = self.end();
         assert!(offset.is_multiple_of(8), "WAL frame offset {offset} is not 8-byte aligned");
@@ -147,7 +153,8 @@ impl Encoder {
         self.check_last(head, Record { kind, crc: self.chain, data, durable, ours: self.stamped });
     }
 
-    /// Reads the last record, at `head` of the batch, as a start will. One that it refused would count as a torn end.
+    /// Asserts that the record just encoded, at offset `head` in the buffer, decodes to `written` as it will in
+    /// recovery. Recovery would treat an undecodable record as a torn tail, and drop it.
     fn check_last(&self, head: usize, written: Record<'_>) {
         let (body, end) = frame(&self.out, head).ok().flatten().expect("encoded WAL frame does not parse");
         assert!(end == self.out.len(), "parsed WAL frame ends at the wrong offset");
@@ -160,23 +167,26 @@ fn padding(len: u64) -> u64 {
     (8 - len % 8) % 8
 }
 
-/// The part of a frame's first eight bytes that is the record's length.
+/// The mask that extracts the record's length from the 8-byte header of a WAL frame. The top byte describes the
+/// padding.
 const LEN_MASK: u64 = (1 << 56) - 1;
 
-/// How many bytes the frame at the beginning of `bytes` claims to have. A damaged length may be far more than the file has.
+/// Returns the total length, with header and padding, that the WAL frame at the start of `bytes` declares. If the
+/// header is damaged, this may far exceed the size of the file.
 pub(super) fn claimed_length(bytes: &[u8]) -> u64 {
     8 + bytes.first_chunk().map_or(0, |head| (u64::from_le_bytes(*head) & LEN_MASK).next_multiple_of(8))
 }
 
-/// Whether a search for intact records should read the whole frame that `bytes` may begin with. Only entries are large.
+/// Returns whether `bytes` plausibly begin with a WAL frame, so that a search for intact records should read all of it.
+/// Only entry records can be large, so a large frame must begin like one.
 pub(super) fn may_be_record(bytes: &[u8]) -> bool {
     let Some((head, rest @ [TAG_TYPE, ..])) = bytes.split_first_chunk::<8>() else { return false };
     let len = u64::from_le_bytes(*head) & LEN_MASK;
     len < 64 << 10 || confirms_length(rest, len)
 }
 
-/// The record's bytes in the frame at `offset`, and where the next frame is. None if the length is zero or the file
-/// ends there: nothing was written.
+/// Splits off the WAL frame at `offset` in `bytes`, and returns its encoded record and the offset of the next frame.
+/// Returns `None` if nothing was written there: the length field is zero, or the file ends.
 pub(super) fn frame(bytes: &[u8], offset: usize) -> Result<Option<(&[u8], usize)>, Damage> {
     let rest = bytes.get(offset..).unwrap_or_default();
     if rest.is_empty() {
@@ -202,15 +212,17 @@ pub(super) fn frame(bytes: &[u8], offset: usize) -> Result<Option<(&[u8], usize)
     Ok(Some((&rest[..len as usize], offset + 8 + whole as usize)))
 }
 
-/// A record of this size or more counts as cut off only if its first fields confirm its length. Otherwise one flipped bit
-/// in a length field would pass for a torn write, and all records after it would be dropped.
+/// The size in bytes from which a WAL record that extends past the end of the file counts as truncated only if its
+/// first fields confirm its length. Otherwise one flipped bit in a length field would look like a torn write, and all
+/// records after it would be dropped.
 pub(super) const LARGE_RECORD: u64 = 10 << 20;
 
-/// Whether `start` can be the beginning of an entry's record of `len` bytes. Zeros may never have been written.
+/// Returns whether `start` can be the beginning of an entry record that is `len` bytes long. Also returns `true` if
+/// `start` is zeros after the first fields, because those bytes may never have been written.
 fn confirms_length(start: &[u8], len: u64) -> bool {
-    /// The most bytes that a record has besides its data.
+    /// The maximum number of bytes in a WAL record besides its data.
     const OVERHEAD: u64 = 64;
-    /// The most bytes that a record has before its data.
+    /// The maximum number of bytes in a WAL record before its data.
     const FIRST_FIELDS: usize = 14;
     let data_len = || {
         let mut rest = start.strip_prefix(&[TAG_TYPE, Kind::Entry as u8, TAG_CRC])?;
@@ -221,7 +233,7 @@ fn confirms_length(start: &[u8], len: u64) -> bool {
         || start.iter().skip(FIRST_FIELDS).all(|byte| *byte == 0)
 }
 
-/// A parsed record whose checksums have not been checked yet.
+/// The protobuf fields of a WAL record, parsed but with the checksums not yet verified.
 #[derive(Default)]
 struct Fields<'a> {
     kind: u64,
@@ -257,7 +269,8 @@ fn parse(mut buf: &[u8]) -> Option<Fields<'_>> {
     Some(fields)
 }
 
-/// Makes a record of `fields`. If it has its own check, that must be right for this place.
+/// Converts the parsed `fields` to a `Record`. If they include Kontiki's per-record checksum, fails unless it is valid
+/// for this `offset` in the segment `seq`.
 fn checked(fields: Fields<'_>, seq: u64, offset: usize) -> Result<Record<'_>, &'static str> {
     let kind = Kind::from_number(fields.kind).ok_or("unknown record type")?;
     let crc = u32::try_from(fields.crc).map_err(|_| "record checksum is out of range")?;
@@ -270,16 +283,16 @@ fn checked(fields: Fields<'_>, seq: u64, offset: usize) -> Result<Record<'_>, &'
     Ok(Record { kind, crc, data: fields.data, durable, ours })
 }
 
-/// Reads a segment's records in order.
+/// Reads WAL records in order from the in-memory bytes of a segment, and verifies their checksums.
 #[derive(Clone, Debug)]
 pub(super) struct Reader<'a> {
     bytes: &'a [u8],
     seq: u64,
-    /// Where `bytes` begin in the segment.
+    /// The offset in the WAL segment of the first byte of `bytes`.
     base: usize,
-    /// Where the next frame begins, which is the end of the last valid one.
+    /// The offset in the reader's bytes at which the next frame begins, which is the end of the last valid record.
     pub offset: usize,
-    /// The crc chain; None until a record has set it.
+    /// The running CRC over the records read so far, or `None` if it is not known yet.
     pub chain: Option<u32>,
 }
 
@@ -288,12 +301,13 @@ impl<'a> Reader<'a> {
         Self { bytes, seq, base: 0, offset: 0, chain }
     }
 
-    /// For bytes that begin with the frame at `base` of their segment. Offsets count from there.
+    /// Declares that the reader's bytes begin with the frame at offset `base` of their segment. The offsets that the
+    /// reader reports stay relative to its bytes.
     pub fn starting_at(self, base: usize) -> Self {
         Self { base, ..self }
     }
 
-    /// The next record and its offset. None if nothing more was written.
+    /// Returns the next WAL record with its offset, as (offset, record), or `None` at the end of the written data.
     pub fn next(&mut self) -> Result<Option<(usize, Record<'a>)>, Damage> {
         let offset = self.offset;
         let Some((body, end)) = frame(self.bytes, offset)? else {
@@ -326,7 +340,8 @@ impl<'a> Reader<'a> {
         Ok(record)
     }
 
-    /// Whether a sector is all zeros in its part that lies in `[start, end)`.
+    /// Returns whether the bytes in `[start, end)` are all zeros within some 512-byte disk sector, which suggests that
+    /// the sector was never written.
     fn has_hole(&self, start: usize, end: usize) -> bool {
         let mut at = start;
         while at < end {
@@ -340,7 +355,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The record that `bytes` begin with, without a look at the crc chain, and the length of its frame. They are at `offset` of their segment.
+/// Parses the WAL record at the start of `bytes` without verifying the running CRC, and returns it with the length of
+/// its frame. `bytes` must come from `offset` in the segment `seq`. Returns `None` if there is no valid record.
 pub(super) fn unverified(bytes: &[u8], seq: u64, offset: usize) -> Option<(Record<'_>, usize)> {
     let (body, length) = frame(bytes, 0).ok()??;
     Some((checked(parse(body)?, seq, offset).ok()?, length))

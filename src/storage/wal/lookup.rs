@@ -1,7 +1,8 @@
-//! Finds committed entries in a log that is open, also before its last snapshot, for the continuous backup.
+//! Reads a range of committed entries from the open WAL, including entries before its last snapshot. The continuous
+//! backup uses it to fetch entries that it has yet to archive.
 //!
-//! A later record may replace an entry. But when the log has a known committed entry, those before it are committed, too.
-//! So a lookup reads on until it meets the index and term of its last entry.
+//! A later record may replace an entry. But once the WAL has an entry that is known to be committed, the entries before
+//! it are committed too. So a lookup reads until it reaches the index and term of the last requested entry.
 
 use super::{
     content::Content,
@@ -14,23 +15,24 @@ use crate::{
     types::Index,
 };
 
-/// The entries to look for.
+/// The range of committed entries that a `Lookup` is to read from the WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub first: Index,
-    /// It must be committed, and durable in this log.
+    /// The term and index of the last entry to read. That entry must be committed, and durable in this WAL.
     pub last: LogId,
-    /// The lookup fails if the entries are larger.
+    /// The limit on the total size of the entries to read, in bytes. The lookup fails if they exceed it.
     pub bytes_max: usize,
 }
 
-/// Reads the log piece by piece. Lookups in ascending order read each record once.
+/// An incremental search for a range of entries in the open WAL, which is fed one chunk of bytes at a time. Successive
+/// lookups of ascending ranges read each record only once.
 #[derive(Debug, Default)]
 pub(crate) struct Lookup {
     wanted: Wanted,
-    /// What is to be read next.
+    /// The WAL position from which the next chunk must be read.
     pub next: Place,
-    /// The bytes before that which are not decoded yet.
+    /// The bytes already read from the WAL that do not yet form a complete record.
     partial: Vec<u8>,
     chain: Option<u32>,
     found: Vec<Entry>,
@@ -38,7 +40,8 @@ pub(crate) struct Lookup {
 }
 
 impl Lookup {
-    /// The next lookup, after this one has succeeded.
+    /// Starts a lookup of the entries `wanted`, after this lookup has succeeded. It continues from the current WAL
+    /// position if `wanted` comes after the previous range, and starts over otherwise.
     pub fn then(self, wanted: Wanted) -> Self {
         Self {
             wanted,
@@ -47,10 +50,11 @@ impl Lookup {
         }
     }
 
-    /// Takes what [`Wal::read_for`](super::Wal::read_for) has returned. None if more is needed.
+    /// Decodes the next chunk of the WAL, as returned by [`Wal::read_for`](super::Wal::read_for). Returns the requested
+    /// entries once all are found, or `None` if more chunks are needed.
     ///
     /// # Errors
-    /// If the log does not have the entries.
+    /// Fails if the WAL does not have the entries, is damaged, or if the entries exceed the size limit.
     pub fn take(&mut self, piece: &Piece) -> Result<Option<Vec<Entry>>, Fault> {
         if piece.at != self.next {
             *self = Self { wanted: self.wanted, ..Self::default() };
@@ -63,7 +67,7 @@ impl Lookup {
         let ends_segment = loop {
             let record = match reader.next() {
                 Ok(Some((_, record))) => record,
-                // If zeros hide records, the next segment's checksum shows it.
+                // If zeroed bytes hide records here, the next segment's CRC record will not match.
                 Ok(None) => break piece.ends_segment || reader.offset < bytes.len(),
                 Err(Damage::Cut) if !piece.ends_segment => break false,
                 Err(damage) => return Err(lacks(damage.text())),
@@ -87,7 +91,8 @@ impl Lookup {
         Ok(None)
     }
 
-    /// Returns whether the entries are complete.
+    /// Processes one decoded WAL record, and collects it if it is a requested entry. Returns `true` once the last
+    /// requested entry has been found.
     fn add(&mut self, content: Content) -> Result<bool, &'static str> {
         let Wanted { first, last, bytes_max } = self.wanted;
         let offset = |index: Index| index.0.checked_sub(first.0).map(|offset| offset as usize);

@@ -1,8 +1,9 @@
-//! Reading a log back: what it holds, where it ends, and whether its end is torn or corrupt.
+//! WAL recovery: reads the log back, finds where it ends, and decides whether damage is a torn tail or corruption.
+//! Startup and the offline tools use it.
 //!
-//! There are two passes over the segments. If a snapshot is known, they skip the segments before it. The first pass
-//! ([`survey`]) checks every record and finds the last hard state, the snapshots and the end. The second pass locates
-//! the entries after the chosen snapshot. Only [`super::Wal::open`] changes anything.
+//! There are two passes over the segments, which skip the segments before a known snapshot. The first pass ([`survey`])
+//! checks every record, and finds the last hard state, the snapshot records and the end. The second pass locates the
+//! entries after the chosen snapshot. Neither modifies any file; only [`super::Wal::open`] does.
 
 use std::path::Path;
 
@@ -22,37 +23,40 @@ use crate::{
 };
 use prost::Message as _;
 
-/// What a log holds.
+/// The Raft state recovered from a WAL: the hard state, the snapshot records, and the entries after the chosen
+/// snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
-    /// Which member the log belongs to.
+    /// The ids of the member and cluster that the WAL belongs to.
     pub identity: Identity,
-    /// The last hard state. If its term is older than the last entry's, it gets that term (see the module `wal`).
+    /// The last hard state in the WAL. If its term is older than that of the last entry, it is replaced by that entry's
+    /// term, without a vote (see the module `wal`).
     pub hard_state: HardState,
-    /// The snapshots up to the commit index of which the log has a record, in the order they were written.
+    /// The WAL's snapshot records at or below the commit index, in the order they were written.
     pub snapshot_records: Vec<SnapshotMeta>,
-    /// The snapshot after which the entries begin.
+    /// The snapshot from which recovery started. The recovered entries directly follow it.
     pub start: SnapshotMeta,
-    /// The entries after `start`, without a gap, including those beyond the commit index.
+    /// The consecutive WAL entries after the snapshot `start`, including those beyond the commit index.
     pub entries: Vec<Entry>,
-    /// What was cut off as torn. The node writes this to its own log.
+    /// A description of the torn tail that recovery discards from the WAL, if there is one. The member logs it.
     pub repaired: Option<String>,
 }
 
-/// What a log holds besides its entries, read without changing anything.
+/// A summary of a WAL without its entries, obtained without modifying any file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Survey {
-    /// Which member the log belongs to.
+    /// The ids of the member and cluster that the WAL belongs to.
     pub identity: Identity,
-    /// The last hard state.
+    /// The last Raft hard state (term, vote and commit index) in the WAL.
     pub hard_state: HardState,
-    /// The snapshots up to the commit index of which the log has a record, in the order they were written.
+    /// The WAL's snapshot records at or below the commit index, in the order they were written.
     pub snapshot_records: Vec<SnapshotMeta>,
-    /// What [`super::Wal::open`] would cut off.
+    /// A description of the torn tail that [`super::Wal::open`] would truncate, or `None` if the WAL ends cleanly.
     pub torn: Option<String>,
 }
 
-/// Reads which snapshots a log has records of, so that a snapshot can be chosen. Fails as [`super::Wal::open`] does.
+/// Checks the WAL in `dir` without modifying it, and returns its hard state and snapshot records, so that the caller
+/// can choose a snapshot to recover from. Fails on corruption, as [`super::Wal::open`] does.
 pub fn survey<D: Disk>(disk: &D, dir: &Path) -> Result<Survey, Fault> {
     let findings = Findings::gather(disk, dir, Index(0))?;
     let (identity, snapshot_records) = (findings.identity()?, findings.committed_snapshots());
@@ -64,44 +68,48 @@ pub fn survey<D: Disk>(disk: &D, dir: &Path) -> Result<Survey, Fault> {
     })
 }
 
-/// Reads a log from a snapshot on (the newest, if `start` is none), without changing anything. Fails as
-/// [`super::Wal::open`] does.
+/// Reads the WAL in `dir` without modifying it, and loads the entries after the snapshot `start` (the newest, if
+/// `None`). Fails on corruption, as [`super::Wal::open`] does.
 pub fn read<D: Disk>(disk: &D, dir: &Path, start: Option<LogId>) -> Result<Recovered, Fault> {
     locate(disk, dir, start)?.load(disk)
 }
 
-/// Like [`read`], but leaves the entries on the disk.
+/// Checks the WAL in `dir` like [`read`], but records only where each entry is on disk instead of loading it into
+/// memory.
 pub(crate) fn locate<D: Disk>(disk: &D, dir: &Path, start: Option<LogId>) -> Result<StoredLog, Fault> {
     conclude(disk, dir, &Findings::gather(disk, dir, Index(0))?, start)
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Torn {
-    /// What is wrong, and where.
+    /// A description of the damage at the WAL's torn tail, with its file and offset.
     pub what: String,
 }
 
-/// What the first pass found.
+/// The results of the first pass of WAL recovery, which checks all records and finds the end of the log.
 #[derive(Debug)]
 pub(super) struct Findings {
     pub names: Vec<Name>,
     pub metadata: Option<Vec<u8>>,
     pub hard: HardState,
     pub snapshot_records: Vec<SnapshotMeta>,
-    /// Where the last segment's valid records end.
+    /// The offset in the last WAL segment at which its valid records end.
     pub end: u64,
-    /// The crc chain at `end`.
+    /// The WAL's running CRC after the last valid record.
     pub chain: u32,
-    /// How many bytes of the last segment are durable, according to its records.
+    /// The highest durable offset recorded in the last WAL segment: the number of its bytes that are known to have been
+    /// synced.
     pub durable: u64,
-    /// Whether Kontiki wrote the last record.
+    /// Whether Kontiki, and not etcd, wrote the last valid record of the WAL.
     pub ours: bool,
     pub torn: Option<Torn>,
-    /// The last entry in the log, by position.
+    /// The index of the most recently written entry in the WAL, or of a later snapshot record if that is higher. It is
+    /// used to locate damage in error messages.
     pub last: Index,
 }
 
-/// Says where the damage is and what to do about it.
+/// Builds the error for WAL corruption `what` at `offset` in the segment `name`. `last` is the index of the last entry
+/// read before the damage.
 fn corrupt(dir: &Path, name: Name, offset: u64, last: Index, what: &str) -> Fault {
     Fault::corrupt(format!(
         "the WAL is corrupt: {what} in {} at offset {offset}, after index {last}",
@@ -114,8 +122,8 @@ fn undecodable(what: &str, error: impl std::fmt::Display) -> String {
 }
 
 impl Findings {
-    /// Reads the segments from the one that holds the entry after `from`, where a snapshot's record should be. If none
-    /// is found there, it reads all segments.
+    /// Runs the first pass of WAL recovery. It starts at the segment that should hold the record of the snapshot at
+    /// index `from`, and rereads all segments if it finds no committed snapshot at or after `from`.
     pub fn gather<D: Disk>(disk: &D, dir: &Path, from: Index) -> Result<Self, Fault> {
         let names = segment::newest_run(&segment::list(disk, dir)?).to_vec();
         let first = names.iter().rposition(|name| name.index <= from).unwrap_or(0);
@@ -162,7 +170,8 @@ impl Findings {
         Ok(Identity { node: NodeId(wire.node_id), cluster: ClusterId(wire.cluster_id) })
     }
 
-    /// The snapshots that are known to be committed. Records of others may have been written just before a crash.
+    /// Returns the WAL's snapshot records at or below the commit index. Later records may have been written just before
+    /// a crash, and are not known to be committed.
     pub fn committed_snapshots(&self) -> Vec<SnapshotMeta> {
         self.snapshot_records
             .iter()
@@ -172,15 +181,15 @@ impl Findings {
     }
 }
 
-/// The first pass through one segment.
+/// The state of the first pass of WAL recovery while it scans one segment.
 struct Pass<'a> {
     dir: &'a Path,
     name: Name,
     found: &'a mut Findings,
-    /// The furthest durable offset so far.
+    /// The highest durable offset seen so far in this segment's records.
     durable: u64,
-    /// Whether the metadata was found. A segment gets its name only after its head is synced, so a missing one is
-    /// damage.
+    /// Whether the segment's metadata record has been read. A segment gets its name only after its header is synced, so
+    /// missing metadata means corruption.
     headed: bool,
 }
 
@@ -189,10 +198,11 @@ impl Pass<'_> {
         corrupt(self.dir, self.name, offset as u64, self.found.last, what)
     }
 
-    /// Returns the crc chain at the segment's end.
+    /// Checks all records of the segment, and returns the running CRC at its end. `tail` says whether it is the last
+    /// segment, the only one that may have a torn write.
     fn run(&mut self, mut reader: SegmentReader<impl DiskFile>, tail: bool) -> Result<u32, Fault> {
         assert!(self.found.torn.is_none(), "WAL segment follows a torn write");
-        // First, because a running member may append meanwhile.
+        // Get the length before reading the records, because a running member may append meanwhile.
         let used = reader.used()?;
         let damage = loop {
             let offset = reader.offset;
@@ -219,8 +229,9 @@ impl Pass<'_> {
         Ok(chain)
     }
 
-    /// Decides whether damage at `end` is a torn end, which is noted, or corruption, which is an error. The records behind it
-    /// say that `durable` bytes were synced.
+    /// Classifies the `damage` at offset `end` of a WAL segment: records it if it is a torn tail, and returns an error
+    /// if it is corruption. `tail` says whether this is the last segment. `durable` is the highest durable offset in
+    /// the records after the damage.
     fn judge(&mut self, end: usize, damage: Damage, tail: bool, durable: u64) -> Result<(), Fault> {
         let what = damage.text();
         if !tail || !self.headed {
@@ -288,16 +299,17 @@ impl Pass<'_> {
     }
 }
 
-/// The second pass: the log as raft had it, from `start` on.
+/// The state of the second pass of WAL recovery, which reconstructs the Raft log after the snapshot `start`.
 struct Replay {
     start: LogId,
-    /// The term of the entry at `start`, as long as that entry is in the log.
+    /// The term of the entry at the snapshot's index, or `None` if the log replayed so far has no such entry.
     start_term: Option<Term>,
     entries: Vec<Location>,
 }
 
 impl Replay {
-    /// A new entry replaces the one at its index and all after it.
+    /// Replays an entry record that is stored at `location`. As in Raft, it replaces any entry at its index, and all
+    /// later ones. Fails if it leaves a gap.
     fn entry(&mut self, entry: &Entry, location: Location) -> Result<(), String> {
         if entry.index <= self.start.index {
             self.entries.clear();
@@ -314,8 +326,9 @@ impl Replay {
         Ok(())
     }
 
-    /// If raft did not have the snapshot's last entry in its log, the snapshot replaced the whole log. So older entries
-    /// after it are gone.
+    /// Replays the record of a snapshot that ends at `last`, if it is the one that recovery starts from. If the log did
+    /// not contain the snapshot's last entry, the snapshot replaced the whole log, so the entries collected so far are
+    /// dropped.
     fn snapshot(&mut self, last: LogId) -> Result<(), String> {
         if last.index != self.start.index {
             return Ok(());
@@ -342,7 +355,7 @@ fn first_segments_missing(dir: &Path, found: &Findings, symptom: &str) -> Fault 
     ))
 }
 
-/// Locates the entries after `start`.
+/// Runs the second pass of WAL recovery, and returns the on-disk locations of the entries after the snapshot `start`.
 fn replay<D: Disk>(disk: &D, dir: &Path, found: &Findings, start: LogId) -> Result<Vec<Location>, Fault> {
     let Some(first) = found.names.iter().rposition(|name| name.index <= start.index) else {
         let symptom = format!("starts after index {}, where the snapshot ends", start.index);
@@ -381,7 +394,8 @@ fn replay<D: Disk>(disk: &D, dir: &Path, found: &Findings, start: LogId) -> Resu
     Ok(replay.entries)
 }
 
-/// Runs the second pass, and checks that entries, snapshots and hard state fit together.
+/// Completes WAL recovery from the first pass's results, `found`. Locates the entries after the snapshot `start` (the
+/// newest, if `None`), and checks that entries, snapshots and hard state are consistent.
 pub(super) fn conclude<D: Disk>(
     disk: &D,
     dir: &Path,

@@ -1,4 +1,5 @@
-//! Reads what is sound of a damaged log. After damage it goes on at the next record that can be found.
+//! Reads as much as possible of a damaged WAL, for `utl salvage` and other code that can't rely on normal recovery.
+//! After damage, it resumes at the next record that can be parsed.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -20,32 +21,34 @@ use crate::{
     wire::{command, raft::decode_entry, raftpb, walpb},
 };
 
-/// What is left of a log.
+/// The readable contents of a possibly damaged WAL, and descriptions of the damage.
 #[derive(Debug, Default)]
 pub(crate) struct Remains {
-    /// The entries that can be read and were not replaced. There may be gaps.
+    /// The readable WAL entries that no later record replaced, by index. There may be gaps.
     pub entries: BTreeMap<Index, Entry>,
-    /// The highest commit index that can be read.
+    /// The highest commit index in any readable hard state of the WAL.
     pub commit: Index,
-    /// The snapshots of which a record can be read.
+    /// The term and index of each readable snapshot record in the WAL.
     pub snapshots: Vec<LogId>,
-    /// What is damaged, and where.
+    /// A description of each damaged part of the WAL, with its location.
     pub damage: Vec<String>,
-    /// Whether an unreadable part after the last entry may have held more entries.
+    /// Whether a damaged part of the WAL after the last readable entry may have held more entries.
     pub open_end: bool,
-    /// The commit index before that part.
+    /// The commit index that had been read when the latest unreadable stretch of the WAL began.
     commit_before_gap: Index,
-    /// Set by [`salvage_members`].
+    /// If set, only membership information in the entries after this applied index is kept, to save memory; see
+    /// [`salvage_members`].
     members_after: Option<Index>,
 }
 
-/// Reads the log of a member. It fails only if the files can't be listed.
+/// Reads all readable records of a member's WAL, skipping damaged ones. Fails only if the segments can't be listed.
 pub(crate) fn salvage(disk: &impl Disk, paths: &Paths) -> Result<Remains, Fault> {
     read_into(Remains::default(), disk, paths)
 }
 
-/// Like [`salvage`], with little memory: it keeps only what says who the members are after the entry `applied`. Earlier entries are
-/// left out, and other commands than the members' attributes are empty.
+/// Reads a damaged WAL like [`salvage`], but saves memory by keeping only what determines the membership after the
+/// index `applied`. Entries before `applied` are dropped, and all commands except updates of member attributes become
+/// empty entries.
 pub(crate) fn salvage_members(disk: &impl Disk, paths: &Paths, applied: Index) -> Result<Remains, Fault> {
     read_into(Remains { members_after: Some(applied), ..Remains::default() }, disk, paths)
 }
@@ -71,7 +74,8 @@ fn read_into(mut remains: Remains, disk: &impl Disk, paths: &Paths) -> Result<Re
     Ok(remains)
 }
 
-/// Whose log it is, by the first head of a segment that can be read.
+/// Returns the member and cluster ids of the WAL in `dir`, from the newest segment whose metadata record is readable.
+/// Returns `None` if there is no such segment.
 pub(crate) fn identity(disk: &impl Disk, dir: &Path) -> Option<Identity> {
     let of_segment = |name: Name| {
         let mut head = [0; 512];
@@ -86,20 +90,21 @@ pub(crate) fn identity(disk: &impl Disk, dir: &Path) -> Option<Identity> {
 }
 
 impl Remains {
-    /// The highest index that the log is known to have had.
+    /// Returns the highest index that the WAL is known to have reached, from its readable entries, snapshot records and
+    /// commit index.
     pub fn last_index(&self) -> Index {
         let snapshots = self.snapshots.iter().map(|snapshot| snapshot.index);
         snapshots.chain(self.entries.keys().next_back().copied()).fold(self.commit, Index::max)
     }
 
-    /// The newest entry that can be read, or that a snapshot stands for.
+    /// Returns the term and index of the newest readable entry, or of the newest snapshot record if that is later.
     pub fn last(&self) -> LogId {
         let entry =
             self.entries.values().next_back().map(|entry| LogId { term: entry.term, index: entry.index });
         self.snapshots.iter().copied().chain(entry).max().unwrap_or_default()
     }
 
-    /// Notes damage that may have held entries.
+    /// Records the damage described by `what` as a gap in the WAL, in which entries may have been lost.
     fn gap(&mut self, what: String) {
         self.damage.push(what);
         if !std::mem::replace(&mut self.open_end, true) {
@@ -176,7 +181,8 @@ impl Remains {
         self.entries.insert(entry.index, entry);
     }
 
-    /// Drops the entries after `commit`, unless the leader of `term` has written behind them.
+    /// Drops the entries after the index `commit` if the newest entry has a term below `term`, because the leader of
+    /// `term` may have overwritten them.
     fn drop_older(&mut self, commit: Index, term: Term) {
         if self.entries.values().next_back().is_some_and(|last| last.term < term) {
             drop(self.entries.split_off(&commit.next()));

@@ -1,48 +1,51 @@
-//! Checks the durable records of a log that is open, piece by piece. Any flaw in them is corruption.
+//! Verifies the durable records of the open WAL one chunk at a time, for the background scrubber. These records were
+//! synced, so any damage in them is corruption.
 
 use std::path::PathBuf;
 
 use super::frame::{Damage, Reader};
 use crate::error::Fault;
 
-/// A byte of the log.
+/// A byte position in the WAL: a segment and an offset in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place {
-    /// The number of its segment.
+    /// The sequence number of the WAL segment that contains the position.
     pub seq: u64,
     pub offset: u64,
 }
 
-/// Durable bytes of one segment.
+/// A chunk of durable bytes that was read from one segment of the open WAL.
 #[derive(Debug)]
 pub(crate) struct Piece {
     pub path: PathBuf,
     pub at: Place,
     pub bytes: Vec<u8>,
-    /// Whether they are the last durable ones of their segment.
+    /// Whether the chunk reaches the end of its segment's durable bytes.
     pub ends_segment: bool,
-    /// How far the whole log is durable.
+    /// The position up to which the whole WAL was durable when this chunk was read.
     pub log_end: Place,
 }
 
-/// One pass through the log.
+/// The state of one scrubber pass over the WAL, which verifies all durable records chunk by chunk.
 #[derive(Debug, Default)]
 pub(crate) struct Scrub {
-    /// What is to be read next.
+    /// The WAL position from which the next chunk must be read.
     pub next: Place,
-    /// The bytes before that which are not a whole record yet.
+    /// The bytes already read from the WAL that do not yet form a complete record.
     partial: Vec<u8>,
     chain: Option<u32>,
-    /// Where the log ended when the pass began. It may grow faster than it is checked.
+    /// The WAL's durable end when the scrubber pass began. The pass stops there, because the WAL may grow faster than
+    /// it is checked.
     until: Option<Place>,
 }
 
 impl Scrub {
-    /// Checks what [`Wal::reread`](super::Wal::reread) has returned. True if the pass is complete.
+    /// Verifies the records in the next chunk of the WAL, as returned by [`Wal::reread`](super::Wal::reread). Returns
+    /// `true` once the scrubber pass is complete.
     pub fn take(&mut self, piece: &Piece) -> Result<bool, Fault> {
         let until = *self.until.get_or_insert(piece.log_end);
         if piece.at != self.next {
-            // The segments in between are not needed any more.
+            // The reader skipped segments that are no longer needed.
             (self.partial, self.chain) = (Vec::new(), None);
         }
         let base = piece.at.offset as usize - self.partial.len();
@@ -53,7 +56,8 @@ impl Scrub {
             match reader.next() {
                 Ok(Some(_)) => {}
                 Ok(None) if reader.offset == self.partial.len() => break None,
-                // A finished segment may end in zeros. If they hide records, the next segment's checksum shows it.
+                // A finished segment may end in zeros. If they hide records, the next segment's CRC record will not
+                // match.
                 Ok(None) if !is_tail && self.partial[reader.offset..].iter().all(|b| *b == 0) => {
                     break None;
                 }
@@ -103,7 +107,7 @@ mod tests {
         Ok(())
     }
 
-    /// The kind and the data of each record that can be read.
+    /// Returns the type and data of each WAL record in the segment `bytes`, up to the first damaged one.
     fn records(bytes: &[u8], seq: u64) -> Vec<(u8, Option<Vec<u8>>)> {
         let mut reader = Reader::new(bytes, seq, None);
         let read = std::iter::from_fn(|| reader.next().ok().flatten());

@@ -1,4 +1,5 @@
-//! A segment's file: its name, its bytes, and its place among the other segments.
+//! Names, lists, locks and renames the WAL's segment files, following etcd's conventions. The WAL's writer and readers
+//! share these helpers.
 
 use std::{
     io,
@@ -11,12 +12,12 @@ use crate::{
     types::Index,
 };
 
-/// The two numbers in a segment's name.
+/// The parsed file name of a WAL segment, `SEQ-INDEX.wal`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Name {
-    /// Segments are numbered from 0 without a gap.
+    /// The sequence number of the WAL segment. Segments are numbered consecutively from 0.
     pub seq: u64,
-    /// The first index that the segment can hold.
+    /// The index of the first entry that the WAL segment can hold.
     pub index: Index,
 }
 
@@ -36,19 +37,19 @@ impl Name {
         dir.join(text)
     }
 
-    /// Where the segment is until its head is durable. These are the names that etcd uses.
+    /// Returns the temporary path of a new WAL segment until its header is durable: `0.tmp` or `1.tmp`, as in etcd.
     pub fn staging(self, dir: &Path) -> PathBuf {
         dir.join(format!("{}.tmp", self.seq % 2))
     }
 }
 
-/// Parses 16 lowercase hex digits.
+/// Parses a number of exactly 16 lowercase hex digits, as used in WAL and snapshot file names.
 pub(in crate::storage) fn hex(text: &str) -> Option<u64> {
     let digits = text.len() == 16 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     digits.then(|| u64::from_str_radix(text, 16).ok()).flatten()
 }
 
-/// All segments of a directory, in order.
+/// Returns the names of all WAL segments in `dir`, oldest first. Fails if two have the same sequence number.
 pub(super) fn list<D: Disk>(disk: &D, dir: &Path) -> Result<Vec<Name>, Fault> {
     let names = disk.list(dir).map_err(|error| Fault::io(format!("listing {}", dir.display()), error))?;
     let mut names: Vec<Name> = names.iter().filter_map(|name| Name::parse(name)).collect();
@@ -65,8 +66,8 @@ pub(super) fn list<D: Disk>(disk: &D, dir: &Path) -> Result<Vec<Name>, Fault> {
     Ok(names)
 }
 
-/// The newest segments without a gap in their numbers. Purging removes the oldest ones, and a crash may bring some of
-/// them back.
+/// Returns the longest suffix of the sorted segment `names` whose sequence numbers are consecutive. Gaps can occur
+/// because a crash may undo the removal of some purged segments.
 pub(super) fn newest_run(names: &[Name]) -> &[Name] {
     assert!(names.is_sorted(), "WAL segments are not sorted");
     let gap = names.windows(2).rposition(|pair| pair[0].seq + 1 != pair[1].seq);
@@ -84,12 +85,14 @@ pub(super) fn lock<F: DiskFile>(file: &mut F, path: &Path) -> Result<(), Fault> 
     )))
 }
 
-/// Ignores that a released segment is gone. Another thread than the log's purges them.
+/// Treats `NotFound` from an operation on a WAL segment as success. Released segments are purged by another thread than
+/// the log worker, so they may disappear at any time.
 pub(super) fn unless_missing(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
-/// Renames the segments before number `seq` to `*.wal.broken`, the oldest first. They replace earlier files of that kind.
+/// Renames the WAL segments with sequence numbers below `seq` to `*.wal.broken`, oldest first. Removes any existing
+/// `*.wal.broken` files beforehand.
 pub(super) fn set_aside_before(disk: &impl Disk, dir: &Path, seq: u64) -> Result<(), Fault> {
     let names = list(disk, dir)?;
     let set_aside = || {

@@ -1,4 +1,5 @@
-//! Reads the records of a segment through a small buffer, so that a start needs no memory for a whole segment.
+//! Reads the records of a WAL segment file through a small buffer, so that recovery does not need memory for a whole
+//! segment. It can also search past damaged records.
 
 use std::{
     io,
@@ -12,27 +13,30 @@ use crate::{
     storage::{Disk, DiskFile, OpenMode},
 };
 
-/// So much is read at once, or one record if that is larger.
+/// The number of bytes to read from a WAL segment at a time. A larger record is read in one go.
 const BUFFER_BYTES: Knob<usize> = Knob::new("segment_reader.buffer_bytes", 256 << 10, 64..=4_096);
 
-/// A frame's length and its record's first fields fit into so many bytes.
+/// The number of bytes that is enough to hold a WAL frame's length and the first fields of its record.
 const HEAD_BYTES: usize = 32;
 
-/// So much is read of a frame that reaches beyond the file, to tell a torn write from a damaged length.
+/// The number of bytes to read of a WAL frame that extends past the end of the file, to tell a torn write from a
+/// corrupt length field.
 const CUT_FRAME_BYTES: usize = 64 << 10;
 
-/// The outer error of each method is a failed read.
+/// A buffered reader of the records in one WAL segment file. Its methods return a `Fault` if a read fails; damage in
+/// the data is reported separately, inside the `Ok` value.
 pub(super) struct SegmentReader<F> {
     file: BufferedFile<F>,
     seq: u64,
-    /// Where the next frame begins, which is the end of the last valid one.
+    /// The offset in the segment at which the next frame begins, which is the end of the last valid record.
     pub offset: usize,
-    /// The crc chain; None until a record has set it.
+    /// The running CRC over the records read so far, or `None` if it is not known yet.
     pub chain: Option<u32>,
 }
 
 impl<F: DiskFile> SegmentReader<F> {
-    /// Opens the segment with the number `seq`. Dropping the reader releases this process's lock of the segment.
+    /// Opens the WAL segment at `path`, which has the sequence number `seq`. `chain` is the running CRC at the end of
+    /// the previous segment, if known. Dropping the reader releases this process's lock on the segment.
     pub fn open(
         disk: &impl Disk<File = F>,
         path: &Path,
@@ -45,17 +49,18 @@ impl<F: DiskFile> SegmentReader<F> {
         Ok(Self { file, seq, offset: 0, chain })
     }
 
-    /// The segment's length when it was opened.
+    /// Returns the length in bytes that the segment file had when it was opened.
     pub fn file_bytes(&self) -> usize {
         self.file.len
     }
 
-    /// The segment's length without the zeros at its end.
+    /// Returns the segment file's length in bytes without its trailing zeros.
     pub fn used(&self) -> Result<usize, Fault> {
         Ok(self.file.file.used_len().map_err(|error| fault(&self.file.path, error))? as usize)
     }
 
-    /// The next record. None if nothing more was written.
+    /// Returns the next WAL record, or `None` at the end of the written data. The outer error is a failed read, and the
+    /// inner error is a damaged record.
     pub fn next(&mut self) -> Result<Result<Option<Record<'_>>, Damage>, Fault> {
         let mut reader =
             Reader::new(self.file.frame_at(self.offset)?, self.seq, self.chain).starting_at(self.offset);
@@ -64,8 +69,9 @@ impl<F: DiskFile> SegmentReader<F> {
         Ok(next.map(|found| found.map(|(_, record)| record)))
     }
 
-    /// Goes on behind the first frame before `end` that can be parsed, with that frame's checksum as the chain; or at
-    /// `end`. Returns the kind of the record that was skipped, if it was only one and its own check confirms that.
+    /// Skips a damaged part of the segment. Resumes after the first parsable frame before the offset `end`, and adopts
+    /// that frame's CRC as the running CRC; if there is none, resumes at `end`. Returns the type of the skipped record
+    /// if only one was skipped and its per-record checksum is valid.
     pub fn skip_damage(&mut self, end: usize) -> Result<Option<Kind>, Fault> {
         let damaged = self.offset;
         for at in (damaged..end).step_by(8) {
@@ -78,8 +84,8 @@ impl<F: DiskFile> SegmentReader<F> {
         Ok(None)
     }
 
-    /// Goes on behind the record after the damaged one, and returns it. None, and nothing changes, unless the damage is
-    /// one record long, and Kontiki wrote the next.
+    /// Skips one damaged record, and returns the record after it, resuming after that. Returns `None` and stays in
+    /// place unless the damage spans exactly one record and Kontiki wrote the following one.
     pub fn skip_damaged_record(&mut self) -> Result<Option<Record<'_>>, Fault> {
         let Ok(Some((_, length))) = frame::frame(self.file.frame_at(self.offset)?, 0) else {
             return Ok(None);
@@ -97,7 +103,8 @@ impl<F: DiskFile> SegmentReader<F> {
         Ok(Some(record))
     }
 
-    /// Whether only zeros follow from within the next record on. One zero at its end may be a part of its checksum.
+    /// Returns whether the next record looks partly written: it ends in zeros, and only zeros follow it. A single
+    /// trailing zero is not enough, because it may be part of the checksum.
     pub fn is_at_unfinished_record(&mut self) -> Result<bool, Fault> {
         let Ok(Some((body, length))) = frame::frame(self.file.frame_at(self.offset)?, 0) else {
             return Ok(false);
@@ -105,7 +112,8 @@ impl<F: DiskFile> SegmentReader<F> {
         Ok(body.ends_with(&[0; 2]) && self.used()? <= self.offset + length)
     }
 
-    /// The furthest durable offset in any of our records that begins between here and `end`, even behind damage; or 0.
+    /// Returns the highest durable offset in any Kontiki record that begins between the current position and `end`,
+    /// searching past damage. Returns 0 if there is none.
     pub fn furthest_durable(&mut self, end: usize) -> Result<u64, Fault> {
         let mut furthest = None;
         for at in (self.offset..end).step_by(8) {
@@ -124,13 +132,14 @@ struct BufferedFile<F> {
     file: F,
     path: PathBuf,
     len: usize,
-    /// Where the buffer begins in the file.
+    /// The file offset of the first byte in the buffer.
     start: usize,
     buffer: Vec<u8>,
 }
 
 impl<F: DiskFile> BufferedFile<F> {
-    /// The bytes from `at` on: at least `count`, unless the file ends before.
+    /// Returns the file's bytes from the offset `at`, refilling the buffer if needed. Returns at least `count` bytes,
+    /// unless the file ends first.
     fn bytes_at(&mut self, at: usize, count: usize) -> Result<&[u8], Fault> {
         if at < self.start || (at + count).min(self.len) > self.start + self.buffer.len() {
             self.start = at;
@@ -142,7 +151,8 @@ impl<F: DiskFile> BufferedFile<F> {
         Ok(self.buffer.get(at - self.start..).unwrap_or_default())
     }
 
-    /// The bytes from `at` on, with the whole frame there if the file has it.
+    /// Returns the segment's bytes from the offset `at`, including the whole frame that starts there unless it extends
+    /// past the end of the file.
     fn frame_at(&mut self, at: usize) -> Result<&[u8], Fault> {
         let length = frame::claimed_length(self.bytes_at(at, HEAD_BYTES)?);
         self.bytes_at(
@@ -151,7 +161,8 @@ impl<F: DiskFile> BufferedFile<F> {
         )
     }
 
-    /// [`frame::unverified`] at any offset.
+    /// Tries to parse a WAL record at the arbitrary offset `at` of the segment `seq`, without verifying the running CRC
+    /// (see [`frame::unverified`]). Returns the record and the length of its frame.
     fn unverified(&mut self, seq: u64, at: usize) -> Result<Option<(Record<'_>, usize)>, Fault> {
         if !frame::may_be_record(self.bytes_at(at, HEAD_BYTES)?) {
             return Ok(None);

@@ -1,4 +1,5 @@
-//! A log that recovery has checked. Its entries stay on the disk, and are read as they are needed.
+//! Represents a WAL that recovery has checked, as the on-disk locations of its entries. Startup reads the entries on
+//! demand, so a long log need not fit into memory.
 
 use std::path::PathBuf;
 
@@ -10,30 +11,31 @@ use crate::{
     types::{Index, Term},
 };
 
-/// Where an entry's record is.
+/// The term of a log entry, and the position of its record in the WAL.
 #[derive(Clone, Copy)]
 pub(super) struct Location {
     pub term: Term,
-    /// A position in [`StoredLog::segments`].
+    /// The segment that holds the record, as an index into [`StoredLog::segments`].
     pub segment: u32,
     pub offset: usize,
-    /// The size of the record's frame.
+    /// The size in bytes of the record's frame.
     pub bytes: u32,
-    /// The crc chain before the record.
+    /// The WAL's running CRC just before this record, which is needed to verify the record when it is read again.
     pub chain: Option<u32>,
 }
 
 pub(crate) struct StoredLog {
-    /// All but the entries.
+    /// The recovered hard state, identity and snapshot records. Its `entries` are empty, because the entries stay on
+    /// disk.
     pub summary: Recovered,
     pub(super) dir: PathBuf,
     pub(super) segments: Vec<Name>,
-    /// Of the entries after the summary's `start`, without a gap.
+    /// The on-disk locations of the consecutive entries after the snapshot from which recovery started.
     pub(super) locations: Vec<Location>,
 }
 
 impl StoredLog {
-    /// The index of the snapshot after which the entries begin.
+    /// Returns the index of the snapshot from which recovery started. The log's entries directly follow it.
     pub fn base(&self) -> Index {
         self.summary.start.last.index
     }
@@ -42,13 +44,14 @@ impl StoredLog {
         Index(self.base().0 + self.locations.len() as u64)
     }
 
-    /// The term and index of an entry between [`Self::base`] and [`Self::last`].
+    /// Returns the term and index of the entry at `index`, which must be between [`Self::base`] and [`Self::last`],
+    /// inclusive.
     pub fn id_at(&self, index: Index) -> LogId {
         let before = &self.locations[..(index.0 - self.base().0) as usize];
         before.last().map_or(self.summary.start.last, |location| LogId { term: location.term, index })
     }
 
-    /// The lowest index after which the entries have at most `bytes_max`.
+    /// Returns the lowest index such that the WAL records of all entries after it total at most `bytes_max` bytes.
     pub fn start_of_tail(&self, bytes_max: u64) -> Index {
         let mut bytes = 0;
         let tail = self.locations.iter().rev().take_while(|location| {
@@ -58,7 +61,8 @@ impl StoredLog {
         Index(self.last().0 - tail.count() as u64)
     }
 
-    /// Reads the entries after `index`, one at a time. That releases this process's locks of their segments.
+    /// Returns an iterator that reads the entries after `index` from disk, one at a time. Reading releases this
+    /// process's locks on their WAL segments.
     pub fn entries_after<D: Disk>(
         &self,
         disk: &D,
@@ -87,7 +91,7 @@ impl StoredLog {
         })
     }
 
-    /// Reads all entries into memory.
+    /// Reads all entries from disk, and returns the complete recovered state.
     pub fn load(self, disk: &impl Disk) -> Result<Recovered, Fault> {
         let entries = self.entries_after(disk, self.base()).collect::<Result<_, _>>()?;
         Ok(Recovered { entries, ..self.summary })

@@ -1,8 +1,9 @@
-//! Continues a damaged log from a checkpoint, if nothing that a start needs lies in or before the damage.
+//! Repairs a damaged WAL locally, by rewriting it to start at a checkpoint. That is possible only if nothing that
+//! startup needs lies in or before the damage.
 //!
-//! A hard state replaces all earlier ones, and an entry replaces all from its index on. So the records after the last
-//! damage are the whole log after the backend's last entry, if they have a hard state, and entries from there on.
-//! That entry itself may be the damaged record.
+//! A hard state replaces all earlier ones, and an entry replaces all entries from its index on. So the records after
+//! the last damage are the complete log after the backend's applied entry, provided that they include a hard state and
+//! the entries from that index on. The applied entry itself may be the damaged record.
 
 use std::path::Path;
 
@@ -24,22 +25,24 @@ use crate::{
     wire::{raft::encode_entry, raftpb, walpb},
 };
 
-/// All that a damaged log has after an applied entry.
+/// The intact end of a damaged WAL: its latest hard state and all entries after the backend's applied entry, which
+/// suffice to write a replacement WAL.
 pub(crate) struct Suffix {
     identity: Identity,
     hard: HardState,
     entries: Vec<Entry>,
-    /// The number of the log's last segment.
+    /// The sequence number of the damaged WAL's last segment.
     seq: u64,
 }
 
-/// What the records since the last damage say.
+/// The Raft state collected from the consecutive intact WAL records since the most recent damage.
 #[derive(Default)]
 struct Run {
     hard: Option<HardState>,
-    /// The entries after the applied one; None while some of them may be missing.
+    /// The entries after the backend's applied entry, or `None` if some of them may be missing.
     entries: Option<Vec<Entry>>,
-    /// Whether the log has come as far as the entry before the applied one, and no further.
+    /// Whether the last entry read directly precedes the backend's applied entry, so that the next entry record is
+    /// expected to be the applied one.
     awaits_applied: bool,
 }
 
@@ -72,7 +75,8 @@ impl Run {
 }
 
 impl Suffix {
-    /// Reads the log after the entry `applied`. None if the log has no damage, or may have lost more than applied entries.
+    /// Reads the part of a damaged WAL after `applied`, the backend's last applied entry. Returns `None` if the WAL is
+    /// not damaged, or if the damage may have destroyed anything other than applied entries.
     pub fn read(disk: &impl Disk, paths: &Paths, applied: LogId) -> Option<Self> {
         missing_end(disk, paths).ok()?.is_none().then_some(())?;
         let names = segment::list(disk, &paths.wal).ok()?;
@@ -83,13 +87,13 @@ impl Suffix {
             while reader.offset < used {
                 match reader.next().ok()? {
                     Ok(Some(record)) if record.ours => run.take(Content::of(record)?, applied),
-                    // Only Kontiki's own checksum shows that a record is in its place.
+                    // Only Kontiki's per-record checksum proves that a record is at its original position.
                     Ok(Some(_)) => run = Run::default(),
                     Ok(None) | Err(_) => {
                         let next = if run.awaits_applied { reader.skip_damaged_record().ok()? } else { None };
                         (run, is_damaged) = (Run::default(), true);
                         match next {
-                            // One record can hide the applied entry, but none after it.
+                            // A single damaged record can be the applied entry, but can't also hide a later one.
                             Some(record) => {
                                 run.entries = Some(Vec::new());
                                 run.take(Content::of(record)?, applied);
@@ -109,9 +113,11 @@ impl Suffix {
         (follows && hard.commit <= last).then_some(Self { identity, hard, entries, seq })
     }
 
-    /// Replaces the log in `dir` by one that begins with the `checkpoint` at the applied entry. Durable on return.
+    /// Durably replaces the damaged WAL in `dir` with a new segment that holds the snapshot record `checkpoint` (at the
+    /// applied entry), followed by this suffix. Renames the old segments to `*.wal.broken`.
     pub fn write(&self, disk: &impl Disk, dir: &Path, checkpoint: &SnapshotMeta) -> Result<(), Fault> {
-        // A start reads no segment before a gap in the numbers, so one rename replaces the whole log.
+        // Startup ignores all segments before a gap in the sequence numbers, so skipping a number lets one rename
+        // replace the whole log.
         let name = Name { seq: self.seq + 2, index: checkpoint.last.index };
         let metadata = walpb::Metadata { node_id: self.identity.node.0, cluster_id: self.identity.cluster.0 };
         let mut records = Encoder::new(name.seq, 0, 0);

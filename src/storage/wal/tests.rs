@@ -1,4 +1,5 @@
-//! The log's bytes against etcd's own (`tests/fixtures/disk`), and etcd's rule for its torn ends.
+//! Tests the WAL's byte format against segments written by etcd (`tests/fixtures/disk`), and how recovery tells a torn
+//! tail from corruption. The tests damage records on an in-memory disk.
 
 #![allow(clippy::disallowed_methods, reason = "fixtures are read from the repository")]
 
@@ -49,7 +50,8 @@ fn unhex(text: &str) -> Vec<u8> {
     (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).expect("hex")).collect()
 }
 
-/// Reads a fixture as described, writes the same records, and compares the bytes.
+/// Checks that etcd's WAL segment in the fixture `name` decodes as its JSON description says, and that re-encoding its
+/// records yields the same bytes.
 fn round_trip(name: &str, seq: u64) {
     let (bytes, json) = (fixture(&format!("{name}.wal")), described(name));
     let seed = u32::from_str_radix(json["seed_crc"].as_str().unwrap_or("0"), 16).expect("hex");
@@ -71,7 +73,7 @@ fn round_trip(name: &str, seq: u64) {
     assert!(encoder.out == bytes[..reader.offset], "{name}: other bytes than etcd's");
 }
 
-/// Decodes a record's data into our types and encodes those.
+/// Decodes the data of a WAL record into Kontiki's types, and returns them encoded again.
 fn recode(kind: Kind, data: &[u8]) -> Vec<u8> {
     match kind {
         Kind::Entry => encode_entry(&decode_entry(data).expect("an entry")),
@@ -138,8 +140,8 @@ fn a_member_that_joined_by_snapshot_starts_behind_it() {
     assert_eq!(found.entries.first().map(|entry| entry.index), Some(Index(5607)));
 }
 
-/// A damaged record of etcd's is corrupt; a damaged record of Kontiki's may be half written. The first open of etcd's
-/// log says where Kontiki's records begin. Later opens write nothing.
+/// A damaged last record is corruption if etcd wrote it, but may be a torn write if Kontiki did. So the first open of
+/// an etcd WAL must append a record that marks where Kontiki's records begin, and later opens must write nothing.
 #[test]
 fn from_its_first_start_on_our_rule_holds_for_a_log_of_etcd() {
     let path = dir().join(FIRST);
@@ -168,7 +170,8 @@ fn from_its_first_start_on_our_rule_holds_for_a_log_of_etcd() {
     assert!(matches!(Wal::open(disk, &dir(), options()), Err(Fault::Corrupt(_))), "the offset itself");
 }
 
-/// A length beyond the end of the file means a record that was cut off, unless no record can be so long.
+/// A record whose length extends past the end of the file counts as a torn write, unless the length is implausibly
+/// large, which is corruption.
 #[test]
 fn a_length_is_below_the_limit() {
     let whole = fixture("wal-0.wal");
@@ -184,7 +187,7 @@ fn a_length_is_below_the_limit() {
     for len in [LARGE_RECORD, LARGE_RECORD + 8, RECORD_MAX, 1 << 40] {
         assert!(matches!(with(len), Err(Fault::Corrupt(what)) if what.contains("invalid record length")));
     }
-    // A length's flag says how many zeros follow it.
+    // The flag byte of the length gives the padding, and must match the length.
     assert!(
         matches!(with(1 << 20 | 0x81 << 56), Err(Fault::Corrupt(what)) if what.contains("invalid record length"))
     );
@@ -205,7 +208,8 @@ fn a_large_record_of_etcd_that_is_cut_off_is_torn() {
     }
 }
 
-/// The last two of wal-0's records are an entry at 3152 and a state at 3200; damage them in several ways.
+/// Damages a WAL written by etcd in several ways, and checks which count as a torn tail and which as corruption. The
+/// last two records of the fixture `wal-0` are an entry at offset 3152 and a hard state at 3200.
 #[test]
 fn without_durable_offsets_etcds_rule_tells_torn_from_corrupt() {
     let whole = fixture("wal-0.wal");
@@ -231,7 +235,8 @@ fn without_durable_offsets_etcds_rule_tells_torn_from_corrupt() {
     assert!(matches!(open(&head), Err(Fault::Corrupt(_))), "the head is never torn");
 }
 
-/// A record that covers several sectors. One sector was never written in the first case, and rotted in the others.
+/// In an etcd WAL record that spans several sectors, one fully zeroed sector means a torn write. Zeros that do not
+/// cover a whole sector mean corruption.
 #[test]
 fn without_durable_offsets_an_empty_sector_inside_a_record_is_torn() {
     let whole = fixture("wal-0.wal");
@@ -263,7 +268,8 @@ fn without_durable_offsets_an_empty_sector_inside_a_record_is_torn() {
     }
 }
 
-/// A record's own checksum also covers its segment, its place and its durable offset.
+/// Kontiki's per-record checksum must reject a record that was moved to another segment or offset, or whose durable
+/// offset was changed.
 #[test]
 fn a_record_of_ours_belongs_where_it_is() {
     let mut encoder = Encoder::new(5, 0, 0);
@@ -281,7 +287,8 @@ fn a_record_of_ours_belongs_where_it_is() {
     assert!(read(&forged, 5).is_err(), "another offset");
 }
 
-/// wal-0 with one more record.
+/// Appends one etcd-style record with the given `kind` and `data` to the fixture `wal-0`, and returns the result of
+/// opening that WAL.
 fn with_one_more(kind: Kind, data: &[u8]) -> Result<super::Recovered, Fault> {
     let whole = fixture("wal-0.wal");
     let mut reader = Reader::new(&whole, 0, None);
@@ -339,7 +346,7 @@ fn zeros_at_the_end_are_not_used() {
     }
 }
 
-/// The offsets of a segment's records, and the damage after them.
+/// Returns the offsets of the valid records in the WAL segment `bytes`, and the damage that follows them, if any.
 fn walk(bytes: &[u8]) -> (Vec<usize>, Option<Damage>) {
     let (mut reader, mut offsets) = (Reader::new(bytes, 0, None), Vec::new());
     loop {
@@ -407,7 +414,7 @@ fn zeros_ahead_overwrite_no_record() -> Result<(), Fault> {
     let options = WalOptions { segment_bytes: 900_000, ..WalOptions::default() };
     let mut wal = Wal::create(disk.clone(), dir, identity, options.clone())?;
     let mut entries = Vec::new();
-    // The large entries end beyond the zeros, and in the next segment.
+    // The large entries extend past the zeros written ahead, and into the next segment.
     for (index, bytes) in (1..).zip([10, 5_000, 300_000, 60_000].repeat(4)) {
         let payload = Payload::Command(vec![7; bytes].into());
         entries.push(Entry { term: Term(1), index: Index(index), payload });

@@ -1,4 +1,5 @@
-//! Writing the log: batches, new segments, and records of snapshots.
+//! Implements `Wal`, the writing side of the write-ahead log: it creates and opens the log, appends batches and
+//! snapshot records, and starts new segments. The log worker owns it while the member runs.
 
 pub(super) mod retention;
 
@@ -23,52 +24,56 @@ use crate::{
     wire::{raftpb, walpb},
 };
 
-/// How much of a segment a start copies at once.
+/// The number of bytes to copy at a time when recovery rewrites part of a WAL segment, or keeps a copy of a torn one.
 const COPY_BYTES: usize = 1 << 20;
 
-/// How much [`Wal::write_zeros_ahead`] writes at a time.
+/// The maximum number of bytes of zeros that one call of [`Wal::write_zeros_ahead`] writes after the WAL's end.
 const ZEROS_BYTES: Knob<u64> = Knob::new("wal.zeros_bytes", 256 << 10, 8..=8_192);
 
-/// Zeros are written page by page. For a larger write Linux makes a large folio, and accounts all of it to each later append.
+/// One page of zeros, the unit in which zeros are written ahead in the WAL. For a larger write, Linux creates a large
+/// folio, and accounts all of it to each later append.
 const ZERO_PAGE: [u8; 4096] = [0; 4096];
 
-/// A log that is open for writing. It holds the lock of every segment that is not released.
+/// The write-ahead log, open for appending. It holds a file lock on every segment that has not been released for
+/// purging.
 #[derive(Debug)]
 pub struct Wal<D: Disk> {
     disk: D,
     dir: PathBuf,
     options: WalOptions,
-    /// The metadata record, which each segment repeats at its head.
+    /// The encoded metadata record (member and cluster id), which is repeated in the header of each segment.
     metadata: Vec<u8>,
-    /// Unreleased segments before the tail, oldest first.
+    /// The open, locked WAL segments before the one being written, oldest first. Segments that were released for
+    /// purging are not included.
     held: Vec<(Name, D::File)>,
     name: Name,
     tail: D::File,
-    /// Where the next record goes in the tail.
+    /// The offset in the current WAL segment at which the next record is written.
     offset: u64,
-    /// How many bytes of the tail are durable.
+    /// The number of bytes at the start of the current WAL segment that are synced.
     durable: u64,
-    /// Up to here, zeros were written ahead in the tail.
+    /// The offset in the current WAL segment up to which zeros have been written ahead, to make later syncs faster.
     zeroed: u64,
     chain: u32,
-    /// Bytes written since it was opened.
+    /// The number of bytes of records appended since the WAL was opened.
     written: u64,
     hard: HardState,
-    /// The last index written.
+    /// The index of the last entry written to the WAL, or of a later snapshot record.
     last: Index,
-    /// The newest snapshot of which the log has a record.
+    /// The index of the newest snapshot that has a record in the WAL.
     snapshot: Index,
     poison: Option<String>,
 }
 
-/// A log that is locked and read, but not yet open for writing.
+/// A WAL that has been locked and checked, but not modified yet. Call `repair` to open it for writing.
 pub(crate) struct Locked<D: Disk> {
     wal: Wal<D>,
     found: Findings,
 }
 
 impl<D: Disk> Locked<D> {
-    /// The second half of [`Wal::open`]: it cuts off a torn end, and makes the rest durable.
+    /// Finishes opening the WAL for writing (the second half of [`Wal::open`]): truncates a torn tail, and makes the
+    /// remaining records durable.
     pub fn repair(self) -> Result<Wal<D>, Fault> {
         let Self { mut wal, found } = self;
         wal.settle(&found)?;
@@ -79,8 +84,8 @@ impl<D: Disk> Locked<D> {
 }
 
 impl<D: Disk> Wal<D> {
-    /// Makes a new log in `dir`, and `dir` if it is missing. Durable on return. It replaces a half-made log and refuses
-    /// to replace a complete one. Other files in `dir` stay.
+    /// Durably creates a new WAL in `dir`, and creates `dir` if it is missing. Replaces a partly created WAL, but fails
+    /// if a complete one exists. Leaves other files in `dir` alone.
     pub fn create(disk: D, dir: &Path, identity: Identity, options: WalOptions) -> Result<Self, Fault> {
         let check_missing = || match super::exists(&disk, dir)? {
             true => Err(Fault::Refused(format!("a WAL already exists in {}", dir.display()))),
@@ -128,11 +133,13 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// Opens a log, cuts off a torn end, and returns what the log holds. All of it is durable on return.
+    /// Opens the WAL in `dir` for writing, truncates a torn tail, and returns the WAL with its recovered contents. All
+    /// recovered records are durable on return.
     ///
     /// # Errors
     /// [`Fault::Corrupt`] for damage that a crash does not explain, a gap between entries, or a commit index beyond the
-    /// last entry; nothing is changed then. [`Fault::Refused`] if another process has the log, or there is none.
+    /// last entry; no file is changed in that case. [`Fault::Refused`] if another process has the WAL open, or if there
+    /// is no WAL.
     pub fn open(disk: D, dir: &Path, options: WalOptions) -> Result<(Self, Recovered), Fault> {
         let (mut locked, log) = Self::lock(disk.clone(), dir, options)?;
         let recovered = log.load(&disk)?;
@@ -140,7 +147,8 @@ impl<D: Disk> Wal<D> {
         Ok((locked.repair()?, recovered))
     }
 
-    /// The first half of [`Wal::open`]: it locks and reads the log, and changes nothing.
+    /// Locks and checks the WAL in `dir` without modifying it (the first half of [`Wal::open`]). Returns the locked
+    /// WAL, and its recovered state with the locations of its entries.
     pub(crate) fn lock(disk: D, dir: &Path, options: WalOptions) -> Result<(Locked<D>, StoredLog), Fault> {
         let fault = |error| Fault::io(format!("opening the WAL in {}", dir.display()), error);
         let mut held = Vec::new();
@@ -183,7 +191,8 @@ impl<D: Disk> Wal<D> {
         Ok((Locked { wal, found }, log))
     }
 
-    /// Must follow each read through other handles, since closing those releases the locks.
+    /// Reacquires the locks on all of the WAL's open segments. Call this after reading the segments through other file
+    /// handles, because closing those releases the process's locks.
     pub(crate) fn lock_again(&mut self) -> Result<(), Fault> {
         for (name, file) in &mut self.held {
             segment::lock(file, &name.path(&self.dir))?;
@@ -191,8 +200,9 @@ impl<D: Disk> Wal<D> {
         segment::lock(&mut self.tail, &self.name.path(&self.dir))
     }
 
-    /// Makes what was read durable, and the rest zeros. Before this, it may only be in the page cache, but later
-    /// records will say that it is on the disk.
+    /// Prepares the last segment for appending: truncates a torn tail so that only zeros follow the records, and makes
+    /// the recovered records durable. They may be only in the page cache so far, but later records will claim that they
+    /// are on disk.
     fn settle(&mut self, found: &Findings) -> Result<(), Fault> {
         let path = self.name.path(&self.dir);
         let fault = |error| Fault::io(format!("repairing {}", path.display()), error);
@@ -212,7 +222,8 @@ impl<D: Disk> Wal<D> {
         self.tail.sync().map_err(fault)?;
         self.disk.sync_dir(&self.dir).map_err(fault)?;
         if !found.ours {
-            // From here on, our rule for a torn end holds. So first make the place durable where it begins.
+            // etcd wrote the last record, and Kontiki's rule for a torn tail applies from here on. So first durably
+            // mark where that begins.
             let mut batch = self.encoder();
             batch.push(Kind::Crc, None, Some(self.durable));
             self.write(batch)?;
@@ -221,7 +232,7 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Up to [`COPY_BYTES`] of the tail, from `at` on and before `end`.
+    /// Reads up to [`COPY_BYTES`] of the current WAL segment, starting at the offset `at` and stopping before `end`.
     fn read_chunk(&self, at: u64, end: u64) -> std::io::Result<Vec<u8>> {
         let mut chunk = vec![0; COPY_BYTES.min((end - at) as usize)];
         let read = self.tail.read_at(at, &mut chunk)?;
@@ -229,7 +240,8 @@ impl<D: Disk> Wal<D> {
         Ok(chunk)
     }
 
-    /// Keeps a copy of the segment before it is cut, as etcd does, but without the zeros at its end.
+    /// Saves a copy of the current WAL segment as `NAME.wal.broken` before its torn tail is truncated, as etcd does.
+    /// Omits the trailing zeros.
     fn keep_copy(&self, path: &Path) -> std::io::Result<()> {
         let mut copy = path.as_os_str().to_owned();
         copy.push(".broken");
@@ -241,11 +253,13 @@ impl<D: Disk> Wal<D> {
         copy.sync()
     }
 
-    /// Appends a batch: the entries, then the hard state if there is a new one. With `sync` the batch is durable on
-    /// return, by one fdatasync. A hard state in which only the commit index is new needs no sync.
+    /// Appends one batch to the WAL: `entries`, followed by the hard state `hard` if it is given. If `sync` is set, the
+    /// batch is made durable with one `fdatasync`. A hard state in which only the commit index has changed needs no
+    /// sync.
     ///
     /// # Errors
-    /// Any I/O error poisons the log. An entry of [`RECORD_MAX`] bytes is refused.
+    /// After any I/O error, all later writes to the WAL fail too. An entry that does not fit into a record of
+    /// [`RECORD_MAX`] bytes is rejected.
     ///
     /// # Panics
     /// If the entries are not consecutive, leave a gap after the last one written, or replace a committed one.
@@ -286,7 +300,7 @@ impl<D: Disk> Wal<D> {
             batch.push(Kind::State, Some(&state(&hard)), durable.take());
             self.promise(hard);
         }
-        // After a crash, a term without a state counts as one in which this member has not voted.
+        // Recovery treats an entry's term that has no hard state as a term in which this member has not voted.
         let term = entries.last().map_or(Term(0), |entry| entry.term);
         assert!(term <= self.hard.term, "entry of term {term} is written in earlier term {}", self.hard.term);
         assert!(entries.is_sorted_by_key(|entry| entry.term), "entry terms decrease");
@@ -300,7 +314,7 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// What holds after each write. The next start relies on it.
+    /// Asserts the invariants that must hold after each write to the WAL, and that recovery relies on.
     fn check(&self) {
         let (commit, last) = (self.hard.commit, self.last);
         assert!(commit <= last, "commit index {commit} is beyond last WAL index {last}");
@@ -311,9 +325,9 @@ impl<D: Disk> Wal<D> {
         assert!(follows, "gap in WAL segment sequence");
     }
 
-    /// Records that a complete snapshot is on disk. Durable on return. A snapshot holds committed entries only. So the
-    /// same write also contains the hard state (`hard`, or else the last one), with a commit index that is at least the
-    /// snapshot's.
+    /// Durably appends a snapshot record, which states that the snapshot `meta` is complete on disk. A snapshot holds
+    /// only committed entries, so the same write stores the hard state (`hard`, or else the last one) with its commit
+    /// index raised to at least the snapshot's index.
     pub fn save_snapshot_record(
         &mut self,
         meta: &SnapshotMeta,
@@ -338,8 +352,8 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Keeps the hard state that is being written, and checks that the member takes back no promise: neither its term,
-    /// nor its vote in that term, nor its commit index.
+    /// Records `hard` as the WAL's latest hard state. Panics if that would lower the term or the commit index, or
+    /// change a vote within a term.
     fn promise(&mut self, hard: HardState) {
         let before = std::mem::replace(&mut self.hard, hard);
         assert!(hard.term >= before.term, "term regressed to {} from {}", hard.term, before.term);
@@ -358,7 +372,7 @@ impl<D: Disk> Wal<D> {
         );
     }
 
-    /// Makes all that was appended durable.
+    /// Syncs the WAL, which makes all appended records durable.
     pub fn sync(&mut self) -> Result<(), Fault> {
         self.usable()?;
         let synced = self.tail.sync();
@@ -368,10 +382,11 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Writes zeros after the log's end and syncs them, unless the next `bytes` have been written that way.
+    /// Writes and syncs zeros after the WAL's end, unless the next `bytes` bytes have already been zeroed this way.
+    /// This makes later appends faster to sync.
     ///
-    /// Preallocated blocks read as zeros, too. But the first write to one changes the file's metadata, so its sync has to wait for
-    /// the file system's journal.
+    /// Preallocated blocks also read as zeros. But the first write to one changes the file's metadata, so its sync has
+    /// to wait for the file system's journal.
     pub(crate) fn write_zeros_ahead(&mut self, bytes: u64) -> Result<(), Fault> {
         self.usable()?;
         let start = self.zeroed.max(self.offset);
@@ -387,30 +402,32 @@ impl<D: Disk> Wal<D> {
         self.sync()
     }
 
-    /// Whether all that was appended is durable.
+    /// Returns whether all records appended to the WAL are durable.
     pub fn is_synced(&self) -> bool {
         self.durable == self.offset
     }
 
-    /// How many bytes of records have been appended since the log was opened.
+    /// Returns the number of bytes of records appended since the WAL was opened.
     pub fn written(&self) -> u64 {
         self.written
     }
 
-    /// Begins a new segment. Returns the first index at which a checkpoint makes the earlier segments needless.
+    /// Starts a new WAL segment, and returns its first index. After a checkpoint at or beyond that index, the earlier
+    /// segments are no longer needed.
     pub(crate) fn begin_segment(&mut self) -> Result<Index, Fault> {
         self.usable()?;
         let cut = self.cut();
         self.poisoning("cutting", cut).map(|()| self.name.index)
     }
 
-    /// How far the log is durable now.
+    /// Returns the position (segment and offset) up to which the WAL is durable.
     pub(crate) fn extent(&self) -> Extent {
         Extent { seq: self.name.seq, durable: self.durable }
     }
 
-    /// Reads durable bytes for a [`Scrub`](super::Scrub): at `from`, or else the first that a start would need after it.
-    /// It uses the open files, because closing another handle would release their locks.
+    /// Reads up to `bytes_max` durable WAL bytes from the storage device, bypassing the page cache, for a
+    /// [`Scrub`](super::Scrub). Starts at `from`, but skips segments that recovery no longer needs. Uses the WAL's open
+    /// files, because closing another handle would release their locks.
     pub(crate) fn reread(&self, from: Place, bytes_max: usize) -> Result<Piece, Fault> {
         let held = self.held.iter().map(|(name, file)| (*name, file));
         let segments: Vec<_> = held.chain([(self.name, &self.tail)]).collect();
@@ -420,8 +437,9 @@ impl<D: Disk> Wal<D> {
         self.piece(name, file, from, bytes_max, DiskFile::read_device_at)
     }
 
-    /// Reads durable bytes for a [`Lookup`](super::Lookup) of the entries from `first` on: at `from`, unless they begin in
-    /// a later segment.
+    /// Reads up to `bytes_max` durable WAL bytes for a [`Lookup`](super::Lookup) of the entries from the index `first`.
+    /// Starts at `from`, or at the beginning of the segment that holds `first` if that is later. Fails if that segment
+    /// was purged.
     pub(crate) fn read_for(&self, first: Index, from: Place, bytes_max: usize) -> Result<Piece, Fault> {
         let names = segment::list(&self.disk, &self.dir)?;
         let names = segment::newest_run(&names);
@@ -456,18 +474,18 @@ impl<D: Disk> Wal<D> {
         let end = if is_tail { self.durable } else { file.len().map_err(fault)? };
         let left = end.saturating_sub(at.offset);
         let mut bytes = vec![0; left.min(bytes_max as u64) as usize];
-        // What a file that was cut short lacks stays zeros, which are damage.
+        // If the file was truncated, the missing bytes stay zeros, which the reader reports as damage.
         read(file, at.offset, &mut bytes).map_err(fault)?;
         let log_end = Place { seq: self.name.seq, offset: self.durable };
         Ok(Piece { path, at, ends_segment: bytes.len() as u64 == left, log_end, bytes })
     }
 
-    /// The last hard state written.
+    /// Returns the last Raft hard state that was written to the WAL.
     pub fn hard_state(&self) -> HardState {
         self.hard
     }
 
-    /// The index of the last entry, or of a snapshot beyond it.
+    /// Returns the index of the last entry in the WAL, or of the newest snapshot record if that is higher.
     pub fn last_index(&self) -> Index {
         self.last
     }
@@ -482,7 +500,8 @@ impl<D: Disk> Wal<D> {
         }
     }
 
-    /// After a failed write nobody knows what is on the disk, so all later writes are refused.
+    /// Converts the `result` of the file operation `what` to a `Fault`. On error, it also poisons the WAL so that all
+    /// later writes fail, because the contents on disk are then unknown.
     fn poisoning<T>(&mut self, what: &str, result: std::io::Result<T>) -> Result<T, Fault> {
         result.map_err(|error| {
             let path = self.name.path(&self.dir);
@@ -518,7 +537,8 @@ impl<D: Disk> Wal<D> {
         self.poisoning("cutting", cut)
     }
 
-    /// Ends the last segment and starts the next one, which gets its name only when its head is durable.
+    /// Finishes the current WAL segment and starts the next one, which gets its final name only after its header is
+    /// durable.
     fn cut(&mut self) -> std::io::Result<()> {
         self.tail.set_len(self.offset)?;
         self.tail.sync()?;

@@ -1,4 +1,5 @@
-//! Decides which segments the log no longer needs, and removes them.
+//! Decides which WAL segments are no longer needed after a checkpoint, and removes them. It honors `--max-wals`, and
+//! can keep extra segments whose entries the continuous backup has yet to archive.
 
 use std::{io, path::PathBuf};
 
@@ -12,10 +13,12 @@ use crate::{
     types::Index,
 };
 
-/// With less free space than this, no segments are kept for the backup.
+/// The minimum free disk space, in bytes, for keeping extra WAL segments whose entries the continuous backup has not
+/// archived yet.
 const KEEPING_ROOM_MIN: u64 = 1 << 30;
 
-/// Segments that can be removed, the oldest first. To remove one can take 100 ms, so this needs no access to the open log.
+/// A list of WAL segments that can be deleted, oldest first. Deleting one can take 100 ms, so the list is separate from
+/// the open WAL and can be processed on another thread.
 #[derive(Debug, Default)]
 pub(crate) struct Surplus {
     dir: PathBuf,
@@ -23,7 +26,7 @@ pub(crate) struct Surplus {
 }
 
 impl Surplus {
-    /// Removes the segments. Durable on return. Some may have been removed or set aside since they were listed.
+    /// Durably deletes the listed WAL segments. Ignores segments that were removed or renamed since they were listed.
     pub fn remove(&self, disk: &impl Disk) -> Result<(), Fault> {
         self.unlink(disk)?;
         self.sync_dir(disk).map_err(|error| Fault::io(format!("syncing {}", self.dir.display()), error))
@@ -42,8 +45,8 @@ impl Surplus {
 }
 
 impl<D: Disk> Wal<D> {
-    /// Releases the segments that hold nothing after `index`, so that [`Wal::purge`] may remove them. `index` must not
-    /// be beyond the newest snapshot on disk, nor beyond what the state machine has flushed.
+    /// Unlocks the WAL segments that hold no entries after `index`, so that [`Wal::purge`] may remove them. `index`
+    /// must not be beyond the newest snapshot on disk, nor beyond the last entry that the backend has flushed.
     pub fn release_to(&mut self, index: Index) {
         assert!(
             index <= self.snapshot,
@@ -64,7 +67,7 @@ impl<D: Disk> Wal<D> {
         );
     }
 
-    /// Removes released segments, the oldest first, down to `wals_max`; returns how many.
+    /// Removes released WAL segments, oldest first, until only `wals_max` segments remain. Returns the number removed.
     pub fn purge(&mut self) -> Result<usize, Fault> {
         let surplus = self.surplus(Index(0), 0)?;
         surplus.unlink(&self.disk)?;
@@ -72,7 +75,9 @@ impl<D: Disk> Wal<D> {
         Ok(surplus.names.len())
     }
 
-    /// What [`Self::purge`] would remove, less up to `bytes_max` for the entries from `first` on, while the disk has room.
+    /// Lists the WAL segments that [`Self::purge`] would remove, without removing them. If the disk has enough free
+    /// space, it spares up to `bytes_max` bytes of segments with entries from the index `first` on, for the continuous
+    /// backup.
     pub(crate) fn surplus(&self, first: Index, bytes_max: u64) -> Result<Surplus, Fault> {
         self.usable()?;
         if self.options.wals_max == 0 {
@@ -89,7 +94,8 @@ impl<D: Disk> Wal<D> {
         Ok(Surplus { dir: self.dir.clone(), names })
     }
 
-    /// Takes the segments out of the log that a start from the checkpoint at `index` does not read.
+    /// Renames to `*.wal.broken` the WAL segments that recovery from the checkpoint at `index` does not read. This
+    /// takes damaged old segments out of the log.
     pub(crate) fn set_aside_before(&mut self, index: Index) -> Result<(), Fault> {
         assert!(index <= self.snapshot, "setting WAL segments aside beyond the latest snapshot");
         let mut names = self.held.iter().map(|(name, _)| *name).chain([self.name]);
