@@ -1,6 +1,8 @@
-//! What a peer can do, by the program and the release that it runs.
+//! Describes the features that a peer supports, which depend on whether it runs etcd or Kontiki, and which release. A
+//! member gets them from `PeerNet::capabilities`, so that it uses only what a peer in a mixed cluster understands.
 
-/// What a peer said of itself when it last connected. The default is a peer that has not connected, and may run etcd.
+/// The features that a peer advertised when it last connected. The default describes a peer that has not connected yet,
+/// and so may run etcd.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PeerCapabilities {
@@ -8,24 +10,28 @@ pub struct PeerCapabilities {
     pub runs_kontiki: bool,
     /// The version (major, minor, patch) of a peer that runs etcd.
     pub etcd_version: Option<[u32; 3]>,
-    /// The best form of a snapshot that the peer takes.
+    /// The best snapshot format that the peer accepts.
     pub snapshots: SnapshotForm,
-    /// Whether the peer takes part in checks and repairs, through [`Runtime::call_member`](super::Runtime::call_member).
+    /// Whether the peer responds to the consistency-check and repair requests of
+    /// [`Runtime::call_member`](super::Runtime::call_member).
     pub answers_calls: bool,
-    /// Whether the peer runs a release of Kontiki that skips the entries of the v2 API.
+    /// Whether the peer runs a release of Kontiki that ignores the log entries of the v2 API.
     pub lacks_v2_store: bool,
-    /// Whether the peer runs a release of Kontiki that forwards a promotion without the client's token.
+    /// Whether the peer runs a release of Kontiki that forwards a learner promotion to the leader without the client's
+    /// auth token.
     pub forwards_no_token: bool,
-    /// Whether the peer runs a release of Kontiki that skips the entries of quotas by prefix.
+    /// Whether the peer runs a release of Kontiki that ignores the log entries for key-prefix quotas.
     pub lacks_quotas: bool,
-    /// Whether the peer takes proposals that are bound to a term.
+    /// Whether the peer, as leader, supports forwarded proposals that are valid only in a given Raft term. Such
+    /// proposals can be retried safely after a leader change.
     pub takes_bound_proposals: bool,
     /// The peer's `--leader-priority`.
     pub leader_priority: i64,
 }
 
 impl PeerCapabilities {
-    /// A peer of this version of Kontiki, on links that carry no table files.
+    /// The capabilities of a peer that runs this version of Kontiki, over a transport that can't send snapshots as
+    /// table files.
     pub const KONTIKI: Self = Self {
         runs_kontiki: true,
         etcd_version: None,
@@ -39,15 +45,17 @@ impl PeerCapabilities {
     };
 }
 
-/// The form of a snapshot's body. A peer that takes one form also takes those before it.
+/// The format in which a snapshot's data is sent to a peer. A peer that accepts one variant also accepts all earlier
+/// variants.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SnapshotForm {
-    /// A database of etcd.
+    /// An etcd database file.
     #[default]
     EtcdDatabase,
-    /// Kontiki's rows.
+    /// A stream of backend rows (key-value records) in Kontiki's own format.
     Rows,
-    /// The files of [`Backend::link_files`](crate::storage::Backend::link_files). The links find that directory themselves.
+    /// The backend's table files, from [`Backend::link_files`](crate::storage::Backend::link_files). The peer transport
+    /// locates their directory by itself.
     TableFiles,
 }

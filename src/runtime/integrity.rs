@@ -1,4 +1,5 @@
-//! How a member checks its stored data, and what it does about damage.
+//! The options that control how a member checks its stored data and repairs damage. They are set by flags, and used by
+//! `server::integrity`.
 
 use std::time::Duration;
 
@@ -7,25 +8,26 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct IntegrityOptions {
-    /// The pause between two checks (`--corrupt-check-time`). With zero it is a minute, or more if a check takes long, and
-    /// members that run etcd are not asked for `HashKV`.
+    /// The pause between two consistency checks (`--corrupt-check-time`). Zero means one minute, or longer if a check
+    /// is slow, and also turns off the periodic `HashKV` comparison with members that run etcd.
     pub check_interval: Duration,
-    /// How fast a check reads (`--scrub-bytes-per-second`); 0 for no limit.
+    /// The rate at which a consistency check reads stored data (`--scrub-bytes-per-second`). 0 means no limit.
     pub scrub_bytes_per_second: u64,
-    /// Whether `HashKV` is compared before clients are served (the feature gate `InitialCorruptCheck`).
+    /// Whether the member compares `HashKV` with its peers before it serves clients (the feature gate
+    /// `InitialCorruptCheck`).
     pub initial_check: bool,
-    /// Whether the hash of each compaction is compared (the feature gate `CompactHashCheck`).
+    /// Whether the member compares the hash of each compaction with its peers (the feature gate `CompactHashCheck`).
     pub compact_check: bool,
-    /// How often that check looks for a new compaction (`--compact-hash-check-time`).
+    /// How often the compaction hash check polls for a new compaction (`--compact-hash-check-time`).
     pub compact_check_interval: Duration,
-    /// Whether a damaged member repairs itself from the others (`--auto-repair`).
+    /// Whether a member with damaged data repairs itself from the other members (`--auto-repair`).
     pub repair: bool,
-    /// A member repairs itself at most [`IntegrityOptions::REPAIRS_MAX`] times in this span.
+    /// The time window in which a member repairs itself at most [`IntegrityOptions::REPAIRS_MAX`] times.
     pub repair_window: Duration,
 }
 
 impl IntegrityOptions {
-    /// See [`IntegrityOptions::repair_window`].
+    /// The maximum number of self-repairs within one [`IntegrityOptions::repair_window`].
     pub const REPAIRS_MAX: usize = 3;
 }
 

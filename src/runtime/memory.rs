@@ -1,24 +1,25 @@
-//! How a member divides its memory budget.
+//! Divides a member's memory budget into fixed shares for requests, watches, the Raft log and the caches. Each of those
+//! components takes its limit from [`MemoryBudget`].
 
-/// The memory that a member may use for caches and for work in progress. The key index, leases, users and watches
-/// themselves grow with what clients store, and come on top of it.
+/// The number of bytes that a member may use for caches and for work in flight. The key index, leases, users and
+/// watches grow with what clients create, and are not counted in the budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryBudget(u64);
 
-/// What takes a share of a [`MemoryBudget`].
+/// A consumer of memory that gets a fixed share of the [`MemoryBudget`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// Requests and responses under way.
+    /// Client requests and responses in flight.
     Requests,
-    /// Events that wait for slow watchers.
+    /// Watch events that are buffered for slow watchers.
     Watches,
-    /// Entries of the Raft log.
+    /// Raft log entries that are kept in memory.
     Log,
-    /// Current values.
+    /// The cache of keys' current values.
     Values,
-    /// RocksDB's blocks.
+    /// RocksDB's block cache.
     BlockCache,
-    /// RocksDB's writes that are not flushed yet.
+    /// RocksDB's memtables: writes that are not flushed yet.
     Memtables,
 }
 
@@ -29,32 +30,33 @@ impl Default for MemoryBudget {
 }
 
 impl MemoryBudget {
-    /// The smallest budget.
+    /// The smallest allowed memory budget, in bytes.
     pub const BYTES_MIN: u64 = 64 << 20;
 
-    /// A budget of `bytes`, or the smallest one.
+    /// Returns a budget of `bytes`, raised to [`Self::BYTES_MIN`] if it is smaller.
     pub fn of(bytes: u64) -> Self {
         Self(bytes.max(Self::BYTES_MIN))
     }
 
-    /// A budget that may be below the smallest one, for a simulation.
+    /// Returns a budget of exactly `bytes`, even below [`Self::BYTES_MIN`]. Used by the simulator.
     #[cfg(feature = "internals")]
     pub(crate) fn unchecked(bytes: u64) -> Self {
         Self(bytes)
     }
 
-    /// The default for a process that may use `limit` bytes in all: half of that, if it is less than usual.
+    /// Returns the default budget for a process whose memory is limited to `limit` bytes: half of the limit, but at
+    /// most the usual default of 1 GiB.
     pub(crate) fn within(limit: Option<u64>) -> Self {
         Self::of(limit.map_or(u64::MAX, |limit| limit / 2).min(Self::default().0))
     }
 
-    /// The whole budget.
+    /// Returns the total budget in bytes.
     pub fn bytes(self) -> u64 {
         self.0
     }
 
-    /// The bytes that a part may take. The caches are small, because the system caches the backend's files, and can take
-    /// that memory back. The shares leave a tenth to the allocator.
+    /// Returns the number of bytes that `part` may use. The caches get little, because the operating system caches the
+    /// backend's files in memory that it can reclaim. A tenth of the budget is left for allocator overhead.
     pub(crate) fn share(self, part: Part) -> usize {
         let sixty_fourths = match part {
             Part::Requests => 24,
@@ -72,7 +74,7 @@ impl Part {
     pub const ALL: [Self; 6] =
         [Self::Requests, Self::Watches, Self::Log, Self::Values, Self::BlockCache, Self::Memtables];
 
-    /// Its label in the metrics.
+    /// Returns the metrics label for this share of the memory budget.
     pub fn name(self) -> &'static str {
         match self {
             Self::Requests => "requests",

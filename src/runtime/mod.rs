@@ -1,10 +1,11 @@
-//! What production and the simulator do differently: time, randomness, links to peers, files and tables, in one trait.
+//! The [`Runtime`] trait, through which a member reaches time, randomness, its peers, files and its backend.
 //!
 //! Production uses tokio, real files, RocksDB, and HTTP between peers. The simulator uses madsim's tasks and time, a
-//! simulated disk and backend, and encoded messages over a simulated network. All other code is the same.
+//! simulated disk and backend, and encoded messages over a simulated network. All other code is the same in both.
 //!
-//! A default method keeps a runtime that was written for an earlier release compiling, and does without the feature. The
-//! runtimes in this repository implement each one that is not deprecated; `tests/tidy` checks that.
+//! Default methods exist so that a runtime written for an earlier release still compiles; that runtime then lacks the
+//! feature. The runtimes in this repository implement every method that is not deprecated, and `tests/tidy` checks
+//! that.
 
 use std::{
     collections::BTreeMap,
@@ -39,30 +40,31 @@ pub use task::Task;
 
 pub use crate::deprecated::runtime::*;
 
-/// What the links to peers need to know of this member.
+/// The local member's identity and paths, which [`Runtime::open_peers`] needs to set up the peer links.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Local {
-    /// Its id.
+    /// The id of the local member.
     pub id: NodeId,
-    /// Its cluster.
+    /// The id of the local member's cluster.
     pub cluster: ClusterId,
-    /// The URLs at which its peers reach it.
+    /// The URLs at which peers reach the local member.
     pub peer_urls: Vec<String>,
-    /// The directory for the bodies of received snapshots.
+    /// The directory in which the bodies of snapshots received from peers are stored.
     pub snap_dir: PathBuf,
 }
 
-/// Why a peer does not count an id among its members.
+/// Why a member id is missing from a peer's member list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Absence {
-    /// It has neither added nor removed it.
+    /// The peer has no record of the id being added or removed.
     Unknown,
-    /// It has removed it.
+    /// The peer has recorded the id as removed from the cluster.
     Removed,
 }
 
-/// What production and the simulator do differently.
+/// A member's access to the outside world: clock, randomness, peer network, disk, backend and tasks. Production and the
+/// simulator each implement it.
 pub trait Runtime: Clone + Send + Sync + 'static {
     /// The source of time and timers.
     type Clock: Clock;
@@ -75,13 +77,13 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     /// The key-value store that holds the applied state.
     type Backend: Backend;
 
-    /// The clock.
+    /// Returns a handle to the runtime's clock.
     fn clock(&self) -> Self::Clock;
 
-    /// The source of randomness.
+    /// Returns a handle to the runtime's source of random numbers.
     fn entropy(&self) -> Self::Entropy;
 
-    /// The disk.
+    /// Returns a handle to the runtime's file system.
     fn disk(&self) -> Self::Disk;
 
     /// How much memory the member may use.
@@ -90,44 +92,48 @@ pub trait Runtime: Clone + Send + Sync + 'static {
         MemoryBudget::default()
     }
 
-    /// Where the member keeps its continuous backup; None if it has none. A start asks once.
+    /// Returns the archive that stores the member's continuous backup, or `None` if there is none. Called once at
+    /// startup.
     #[deprecated = "only `server::start` reads this"]
     fn archive(&self) -> Option<Archive> {
         None
     }
 
-    /// How the member checks its data. By default it does not repair itself: that needs [`Runtime::call_member`].
+    /// Returns the options for consistency checks and self-repair. The default disables self-repair, because that needs
+    /// an implementation of [`Runtime::call_member`].
     #[deprecated = "only `server::start` reads this"]
     fn integrity(&self) -> IntegrityOptions {
         IntegrityOptions { repair: false, ..IntegrityOptions::default() }
     }
 
-    /// Lowers limits of the node that no setting reaches. For the simulator.
+    /// Lets the simulator lower those limits in `NodeOptions` that no flag controls. The default changes nothing.
     #[doc(hidden)]
     #[deprecated = "only `server::start` reads this"]
     fn lower_limits(&self, node: NodeOptions) -> NodeOptions {
         node
     }
 
-    /// Opens the tables in a directory, and makes them if they do not exist.
+    /// Opens the backend database in `dir`, and creates it if it does not exist.
     fn open_backend(&self, dir: &Path) -> Result<Self::Backend, Fault>;
 
-    /// Opens the tables in a directory for reading, and changes nothing there. None if it has none. A start reads through
-    /// these until it is sure to go on.
+    /// Opens the backend database in `dir` without modifying any file. Returns `None` if `dir` has no database. Startup
+    /// reads through this backend until its checks have passed.
     fn read_backend(&self, dir: &Path) -> Result<Option<Self::Backend>, Fault> {
         self.open_backend(dir).map(Some)
     }
 
-    /// Opens the links of the member `local`. What arrives over them goes to `inbox`.
+    /// Opens the peer links of the member `local`. Incoming messages and link events are sent to `inbox`.
     fn open_peers(&self, local: &Local, inbox: mpsc::Sender<PeerEvent>) -> Result<Self::PeerNet, Fault>;
 
-    /// Asks the members at some peer URLs for their cluster and its members. None if none of them answers.
+    /// Requests the cluster id and the member list from the peer URLs `urls`. Returns `None` if none of the URLs
+    /// responds.
     fn fetch_cluster(
         &self,
         urls: Vec<String>,
     ) -> impl Future<Output = Option<(ClusterId, Vec<Member>)>> + Send;
 
-    /// Asks the member at some peer URLs why its cluster lacks a member. None if it has it, or does not answer.
+    /// Asks the peer at the given URLs why a member id is missing from its member list. Returns `None` if the peer does
+    /// list the id, or does not respond.
     fn fetch_absence(
         &self,
         _urls: Vec<String>,
@@ -137,8 +143,9 @@ pub trait Runtime: Clone + Send + Sync + 'static {
         std::future::ready(None)
     }
 
-    /// Passes a request about checks or repairs to `Handle::answer_member` of the member at some peer URLs, and returns
-    /// the response or why there is none. `timeout` applies to each URL.
+    /// Sends an encoded consistency-check or repair request to the member at the given peer URLs, where
+    /// `Handle::answer_member` handles it. Returns the response, or an error message. `timeout` applies to each URL
+    /// separately.
     fn call_member(
         &self,
         _urls: Vec<String>,
@@ -148,8 +155,8 @@ pub trait Runtime: Clone + Send + Sync + 'static {
         std::future::ready(Err("this runtime can't call other members".into()))
     }
 
-    /// Looks up host names: the IP addresses of each, or why it has none. By default names are not looked up, and so
-    /// URLs are equal only if their names are.
+    /// Resolves host names, and returns the IP addresses or an error message for each. The default resolves nothing, so
+    /// URLs then compare equal only if their host names are equal.
     fn resolve_hosts(
         &self,
         _hosts: Vec<String>,
@@ -157,11 +164,12 @@ pub trait Runtime: Clone + Send + Sync + 'static {
         std::future::ready(BTreeMap::new())
     }
 
-    /// Starts a task. It runs until it is done, or until the member's process ends.
+    /// Spawns a task, which runs until it completes or the member's process exits.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static);
 
-    /// Starts a worker that may block: a thread in production, a task in the simulator. `work` gets what has arrived
-    /// since its last call, in order, at most `batch_max` at a time. The worker ends when all senders are dropped.
+    /// Spawns a worker that may block: a thread in production, a task in the simulator. `work` is called with the items
+    /// that have arrived in `inbox` since its last call, in order, at most `batch_max` at a time. The worker exits when
+    /// all senders are dropped.
     fn spawn_worker<T: Send + 'static>(
         &self,
         name: &str,
@@ -173,15 +181,16 @@ pub trait Runtime: Clone + Send + Sync + 'static {
 
 /// A source of time and timers.
 pub trait Clock: Clone + Send + Sync + 'static {
-    /// Monotonic time since some start.
+    /// Returns the monotonic time, measured from an arbitrary starting point.
     fn now(&self) -> Instant;
 
-    /// The same in microseconds, to measure how long things take. No decision depends on it.
+    /// Returns the monotonic time in microseconds, for measuring durations. No decision depends on it.
     fn micros(&self) -> u64 {
         self.now().0 * 1000
     }
 
-    /// Wall-clock milliseconds since 1970, for ids, texts and the TTLs of the v2 API. No other decision depends on it.
+    /// Returns the wall-clock time in milliseconds since the Unix epoch. It serves for ids, timestamps, the TTLs of the
+    /// v2 API and the rate limit of repairs. Raft and leases use [`Clock::now`] instead.
     fn unix_millis(&self) -> u64;
 
     /// Waits for `duration`.
@@ -190,22 +199,23 @@ pub trait Clock: Clone + Send + Sync + 'static {
 
 /// A source of random numbers.
 pub trait Entropy: Clone + Send + Sync + 'static {
-    /// 64 random bits.
+    /// Returns 64 random bits.
     fn next_u64(&self) -> u64;
 }
 
 /// Links to the other members. Sending never blocks: each peer's queue is bounded, and a full queue drops messages.
 pub trait PeerNet: Clone + Send + Sync + 'static {
-    /// Queues messages. They are lost if the link is down or its queue is full.
+    /// Queues Raft messages for their recipients. A message is dropped if its link is down or its queue is full.
     fn send(&self, messages: Vec<Message>);
 
-    /// Starts links to a member. If there are links already, they go to its new URLs.
+    /// Connects to the member `id` at `urls`. If the peer was already added, this updates its URLs.
     fn add_peer(&self, id: NodeId, urls: Vec<String>);
 
-    /// Ends the links to a member.
+    /// Closes the links to the member `id`.
     fn remove_peer(&self, id: NodeId);
 
-    /// What a peer can do. The default asks the deprecated methods below.
+    /// Returns the features that the peer `id` supports. The default builds the result from this trait's deprecated
+    /// methods.
     #[allow(deprecated)]
     fn capabilities(&self, id: NodeId) -> PeerCapabilities {
         let runs_kontiki = self.takes_kontiki_snapshots(id);
@@ -223,31 +233,32 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
         }
     }
 
-    /// Sends a snapshot and its body, which is a file that the node wrote. The result comes back as
-    /// [`PeerEvent::SnapshotSent`].
+    /// Sends a Raft snapshot message to a peer, together with the snapshot data in the local file `body`. The result is
+    /// reported as [`PeerEvent::SnapshotSent`].
     fn send_snapshot(&self, to: NodeId, message: Message, body: PathBuf);
 
-    /// Since when a peer is connected; None if it is not.
+    /// Returns the time since which the peer `id` has been connected, or `None` if it is not connected.
     fn active_since(&self, id: NodeId) -> Option<Instant>;
 
-    /// Whether a peer's process has ended: its streams have closed, and its port refuses. A [`PeerEvent::Unreachable`] comes when
-    /// this becomes true.
+    /// Returns whether the peer's process has exited: its streams have closed, and its port refuses connections. A
+    /// [`PeerEvent::Unreachable`] is emitted when this becomes true.
     fn is_gone(&self, _id: NodeId) -> bool {
         false
     }
 
-    /// Sets the leader priority that the peers are sent. Called before any is added.
+    /// Sets the `--leader-priority` that this member advertises to its peers. Called before any peer is added.
     fn set_leader_priority(&self, _priority: i64) {}
 
-    /// Asks a peer for something that only a leader can do. None if no answer came.
+    /// Forwards a request that only the leader can serve (a lease renewal, a lease lookup or a promotion) to the peer
+    /// `id`. Returns `None` if no response arrived.
     fn ask(
         &self,
         id: NodeId,
         question: Question,
     ) -> impl Future<Output = Option<Result<PeerAnswer, Refusal>>> + Send;
 
-    /// [`PeerNet::ask`] with the token of the client that the request comes from. Only a promotion carries it, as in
-    /// etcd: permissions for leases are checked by the member that the client talks to.
+    /// Like [`PeerNet::ask`], but with the auth token of the client that made the request. As in etcd, only a promotion
+    /// carries the token: lease permissions are checked by the member that the client is connected to.
     fn ask_with_token(
         &self,
         id: NodeId,
@@ -257,7 +268,8 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
         self.ask(id, question)
     }
 
-    /// Asks a leader that runs Kontiki whether a learner is ready to be promoted. None if no answer came.
+    /// Asks a leader that runs Kontiki whether a learner is ready to be promoted. Returns `None` if no response
+    /// arrived.
     fn check_promotion(
         &self,
         _leader: NodeId,
@@ -266,50 +278,53 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
         std::future::ready(None)
     }
 
-    /// Asks a peer which version of etcd it reports, such as `3.7.4`. None if no answer came.
+    /// Fetches the etcd version that a peer reports, such as `3.7.4`. Returns `None` if no response arrived.
     fn server_version(&self, _id: NodeId) -> impl Future<Output = Option<String>> + Send {
         std::future::ready(None)
     }
 
-    /// Asks a peer, which may run etcd, for its `HashKV` at a revision: the hash, and the revision that it has compacted to.
-    /// None if it did not give one.
+    /// Requests `HashKV` at a revision from a peer, which may run etcd. Returns the hash and the peer's compaction
+    /// revision, or `None` if the peer returned no hash.
     fn hash_kv(&self, _id: NodeId, _at: Revision) -> impl Future<Output = Option<(u32, Revision)>> + Send {
         std::future::ready(None)
     }
 
-    /// Sets what is known of the origin of this member's history. From now on the links refuse the peers that contradict it.
+    /// Sets the origin of this member's history: an id that changes with each bootstrap or restore of the cluster. From
+    /// then on the links reject peers that present a conflicting origin.
     fn set_origin(&self, _origin: u64) {}
 
-    /// The peers that were just refused for that, listed as members or not.
+    /// Returns the peers that were recently rejected because they come from a different bootstrap or restore of the
+    /// cluster (see [`PeerNet::set_origin`]). They need not be in the member list.
     fn foreign_peers(&self) -> Vec<NodeId> {
         Vec::new()
     }
 
-    /// The peers of other histories that have refused this member as removed. They cause no [`PeerEvent::TurnedAwayBy`].
+    /// Returns the peers from a different bootstrap or restore of the cluster that have rejected this member as
+    /// removed. Their rejections cause no [`PeerEvent::TurnedAwayBy`].
     fn foreign_removers(&self) -> Vec<NodeId> {
         Vec::new()
     }
 
-    /// Whether a peer takes the bodies of snapshots that Kontiki's members send each other. Every peer takes a database
-    /// of etcd.
+    /// Returns whether the peer accepts snapshots in Kontiki's own format. Every peer accepts a snapshot as an etcd
+    /// database file.
     #[deprecated = "use `capabilities`"]
     fn takes_kontiki_snapshots(&self, id: NodeId) -> bool;
 
-    /// Whether a snapshot for a peer may be the files of [`Backend::link_files`]. The links then find that directory
-    /// themselves.
+    /// Returns whether the peer accepts a snapshot as the table files that [`Backend::link_files`] produces. The peer
+    /// transport then locates the directory of those files by itself.
     #[deprecated = "use `capabilities`"]
     fn takes_table_files(&self, _id: NodeId) -> bool {
         false
     }
 
-    /// The version of etcd (major, minor, patch) that a peer ran when it last connected. None if it ran Kontiki, or has not
-    /// connected yet.
+    /// Returns the etcd version (major, minor, patch) that the peer ran when it last connected, or `None` if it ran
+    /// Kontiki or has not connected yet.
     #[deprecated = "use `capabilities`"]
     fn etcd_version(&self, _id: NodeId) -> Option<[u32; 3]> {
         None
     }
 
-    /// Whether a peer ran a release that answers [`Runtime::call_member`] when it last connected.
+    /// Returns whether the peer, when it last connected, ran a release that responds to [`Runtime::call_member`].
     #[deprecated = "use `capabilities`"]
     fn answers_calls(&self, _id: NodeId) -> bool {
         false
@@ -322,64 +337,65 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
     }
 }
 
-/// What a member asks the leader to do for its clients.
+/// A client request that a member forwards to the leader, because only the leader can serve it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Question {
     /// Renew a lease.
     RenewLease(LeaseId),
-    /// Tell a lease's remaining time, and its keys if the flag is true.
+    /// Look up a lease's remaining TTL, and also its attached keys if the flag is true.
     LeaseInfo(LeaseId, bool),
-    /// Make a learner a voter.
+    /// Promote a learner to a voter.
     Promote(NodeId),
 }
 
-/// What a leader answers.
+/// The leader's response to a forwarded lease or promotion request (a [`Question`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerAnswer {
-    /// The seconds that the renewed lease has left; None if it does not exist, 0 if it is over and not revoked yet.
+    /// The TTL of the renewed lease, in seconds. It is `None` if the lease does not exist, and 0 if the lease has
+    /// expired but is not revoked yet.
     Renewed(Option<i64>),
-    /// The lease; None if it does not exist.
+    /// The result of a lease lookup, or `None` if the lease does not exist.
     Lease(Option<LeaseInfo>),
-    /// All members after the promotion.
+    /// The cluster's member list after a learner's promotion.
     Members(Vec<Member>),
 }
 
 /// A lease's time to live, and its keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaseInfo {
-    /// Seconds left.
+    /// The lease's remaining TTL, in seconds.
     pub ttl: i64,
-    /// Seconds granted.
+    /// The TTL that the lease was granted with, in seconds.
     pub granted: i64,
-    /// The keys attached, sorted, if asked for.
+    /// The keys attached to the lease, sorted. Empty unless they were requested.
     pub keys: Vec<Bytes>,
 }
 
-/// What arrives over the links.
+/// A message or a notification that the peer transport delivers to the member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerEvent {
-    /// A message.
+    /// A Raft message from a peer.
     Message(Message),
-    /// A message could not be sent, because the link is down.
+    /// A message could not be sent to this peer, because the link is down.
     Unreachable(NodeId),
-    /// A snapshot was sent, or could not be sent completely.
+    /// An outgoing snapshot transfer has finished, successfully or not.
     SnapshotSent {
-        /// The member that it was sent to.
+        /// The member that the snapshot was sent to.
         to: NodeId,
-        /// Whether the other member took it.
+        /// Whether the recipient accepted the snapshot.
         ok: bool,
     },
-    /// A snapshot arrived. Its body is on the disk, durably.
+    /// A snapshot has arrived from a peer, and its data is durable on disk.
     SnapshotReceived {
-        /// The member that sent it.
+        /// The member that sent the snapshot.
         from: NodeId,
-        /// Its term.
+        /// The sender's Raft term.
         term: crate::types::Term,
-        /// The part of the snapshot that raft needs.
+        /// The part of the snapshot that Raft needs, without the backend data.
         snapshot: Snapshot,
-        /// The file with the body, or the directory with its table files.
+        /// The path of the snapshot's backend data: a file, or a directory of table files.
         body: PathBuf,
     },
-    /// This peer says that this member was removed from the cluster.
+    /// The given peer has rejected this member as removed from the cluster.
     TurnedAwayBy(NodeId),
 }

@@ -1,4 +1,5 @@
-//! Tasks, on any runtime.
+//! Helpers for async tasks that work on any `Runtime`, real or simulated: an abortable task handle, a yield, and a
+//! batching worker loop.
 
 use std::future::Future;
 
@@ -7,7 +8,7 @@ use tokio::sync::oneshot;
 
 use super::Runtime;
 
-/// A task that was started. It goes on running if this is dropped.
+/// A handle to a spawned task. Dropping the handle does not stop the task.
 #[derive(Debug)]
 pub struct Task {
     abort: AbortHandle,
@@ -20,19 +21,19 @@ impl Task {
         let (work, abort) = abortable(work);
         let (done, ended) = oneshot::channel();
         runtime.spawn(async move {
-            // To the one who waits, it makes no difference whether the task was aborted or finished.
+            // `ended` does not distinguish an aborted task from a finished one.
             let _ = work.await;
             let _ = done.send(());
         });
         Self { abort, ended }
     }
 
-    /// Ends the task at its next await.
+    /// Cancels the task at its next await point.
     pub fn abort(&self) {
         self.abort.abort();
     }
 
-    /// Waits until the task has ended.
+    /// Waits until the task has finished or has been aborted.
     pub async fn ended(self) {
         let _ = self.ended.await;
     }
@@ -51,7 +52,8 @@ pub async fn behind_others() {
     std::future::poll_fn(turn).await;
 }
 
-/// A worker as a task: passes what has arrived in `inbox` to `work`, until all senders are gone.
+/// Runs a worker as an async task: passes the items from `inbox` to `work` in batches of at most `batch_max`, until all
+/// senders are dropped.
 #[allow(dead_code, reason = "only runtimes without threads need it")]
 pub async fn work_in_batches<T>(
     mut inbox: tokio::sync::mpsc::UnboundedReceiver<T>,

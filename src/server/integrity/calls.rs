@@ -1,6 +1,7 @@
-//! What members ask each other about checks and repairs.
+//! The protocol that members use with each other for consistency checks and self-repair. Requests travel through
+//! `Runtime::call_member`, and `scrubber::serve` handles them.
 //!
-//! A request is JSON. A response is JSON, a newline, and for some responses further bytes.
+//! A request is JSON. A response is JSON and a newline, followed for some responses by a binary payload.
 
 use std::time::Duration;
 
@@ -12,10 +13,11 @@ use crate::{
     runtime::Runtime,
 };
 
-/// How long a response may take that needs no work.
+/// The timeout for a request that the peer can respond to without lengthy work.
 pub(super) const QUICK: Duration = Duration::from_secs(2);
 
-/// Where reading rows goes on: a position among the tables, and the first key.
+/// The position at which a download of backend rows resumes: the index of a backend table, and the first key to read in
+/// it.
 pub(super) type Cursor = (usize, Vec<u8>);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -29,19 +31,21 @@ pub(super) struct Request {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Call {
-    /// Asks for the digest of the contents at the check with this index.
+    /// Requests the checksum of the member's stored data at the consistency check entry with this log index.
     Digest { index: u64 },
-    /// Asks whether the member knows of damage to its own data. Only a damaged member asks this.
+    /// Asks whether the receiver knows of damage to its own data. Only a damaged member sends this request.
     Health,
-    /// Asks what the newest state says about the caller's past.
+    /// Requests the receiver's history id, applied index and record of the caller, so that the caller can verify that
+    /// both share one history of committed entries.
     History,
-    /// The leader says that the member's state hash at this index is not the one of a quorum.
+    /// Reports, from the leader, that the receiver's state hash at this log index differs from that of a quorum.
     Outvoted { index: u64 },
-    /// The caller has left Raft, and asks for a check whose state it can take.
+    /// Starts a repair of the caller, which has stopped taking part in Raft. The receiver commits a consistency check,
+    /// at which it will offer a snapshot.
     BeginRepair,
-    /// Asks for the result of that.
+    /// Polls for the snapshot that an earlier `BeginRepair` requested.
     Offer,
-    /// Asks for rows of the state that was offered.
+    /// Requests the next backend rows, starting at `from`, of the snapshot that was offered at log index `index`.
     Rows { index: u64, from: Cursor },
 }
 
@@ -51,25 +55,27 @@ pub(super) enum Response {
     Done,
     Digest(u64),
     History(Past),
-    /// The member takes part in Raft, but its backend is damaged.
+    /// The responding member takes part in Raft, but its backend is damaged.
     Damaged,
-    /// The member is working on it.
+    /// The requested digest or snapshot is not ready yet.
     Pending,
-    /// The member has not applied that entry yet.
+    /// The responding member has not yet applied the consistency check entry that the request names.
     Behind,
-    /// A majority has this state, and the member is in `term`. The snapshot's description follows, as in a `.snap` file.
+    /// Offers a repair snapshot whose contents a majority has confirmed. `term` is the sender's current term. The
+    /// payload is the snapshot's metadata, encoded as in a `.snap` file.
     Offer {
         term: u64,
         history: Option<HistoryId>,
     },
-    /// Rows follow, which have this CRC-32C.
+    /// The payload holds backend rows with the CRC-32C `checksum`. `next` is where to resume, or `None` after the last
+    /// rows.
     Rows {
         checksum: u32,
         next: Option<Cursor>,
     },
     /// The caller was removed from the cluster.
     Removed,
-    /// The member can't, and why.
+    /// The member can't serve the request, for the given reason.
     Refused(String),
 }
 
@@ -88,7 +94,7 @@ impl Response {
 }
 
 impl Request {
-    /// Sends this to the member at `urls`. Returns the response and its further bytes, or why there is none.
+    /// Sends the request to the member at `urls`. Returns the response and its binary payload, or an error message.
     pub async fn send(
         &self,
         runtime: &impl Runtime,

@@ -1,4 +1,5 @@
-//! A member together with what is known of its data.
+//! Defines [`CheckedMember`], which pairs a member's handle with the results of its integrity checks. The scrubber and
+//! the other integrity tasks work through this type.
 
 use std::{ops::Deref, sync::Arc, time::Duration};
 
@@ -9,7 +10,8 @@ use super::{
 };
 use crate::{error::Fault, runtime::Runtime, server::member::Handle, types::NodeId};
 
-/// A member's [`Handle`], whose methods it has through `Deref`, and the findings about that member. Cheap to clone.
+/// A member's [`Handle`] together with the results of the member's integrity checks. It dereferences to the handle, and
+/// is cheap to clone.
 #[derive(Clone)]
 pub(crate) struct CheckedMember<R: Runtime> {
     handle: Handle<R>,
@@ -29,7 +31,7 @@ impl<R: Runtime> CheckedMember<R> {
         Self { handle, integrity }
     }
 
-    /// The member's past repairs.
+    /// Returns the record of the member's past repairs.
     pub fn ledger(&self) -> Ledger {
         self.integrity.ledger()
     }
@@ -40,7 +42,7 @@ impl<R: Runtime> CheckedMember<R> {
         findings.ledger.write(&self.runtime().disk(), self.paths())
     }
 
-    /// Calls the member `to`. Returns its response, or why there is none.
+    /// Sends `call` to the member `to`. Returns the response, or an error message.
     pub(super) async fn call(&self, to: NodeId, call: Call, timeout: Duration) -> Result<Response, String> {
         let urls = self.view().roster.member(to).ok_or("it is not a member")?.peer_urls.clone();
         let request = Request { cluster: self.cluster().0, from: self.id().0, to: to.0, call };

@@ -1,5 +1,5 @@
-//! What the parts of a member that check its data share: the checks that the log has brought, their results, and the
-//! states that are offered to members under repair.
+//! The state that a member's integrity tasks share: the consistency checks applied from the log, their results, and the
+//! snapshots offered to peers that are repairing themselves. The member's workers update it through `hooks`.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -23,64 +23,71 @@ use crate::{
     types::{Index, Instant, NodeId},
 };
 
-/// For how many checks the digests are kept, for members that take longer.
+/// The number of recent consistency checks whose digests are kept, so that slower members can still fetch them.
 const DIGESTS_MAX: usize = 16;
 
-/// How many jobs may wait for the scrubber's thread: its own, and one for each member under repair.
+/// The queue limit of the scrubber's thread, which runs the scrubber's own reads and one job for each peer under
+/// repair.
 const JOBS_MAX: usize = 16;
 
-/// How far a member's wish for a repair has come.
+/// The progress of a peer's request for a snapshot to repair itself from.
 pub(super) enum Offer<R: Runtime> {
-    /// It waits for the check with this request id.
+    /// The consistency check for the repair was proposed with this request id, and is not applied yet.
     Proposed(u64),
-    /// That check has this index. The result of a later one will do, too.
+    /// The consistency check for the repair was applied at this log index. The offer waits for the result of that check
+    /// or of a later one.
     Wanted(Index),
-    /// A majority has these tables, at this index.
+    /// The snapshot is ready: a view of the backend at this log index, whose contents a majority has confirmed.
     Made(Index, Arc<BackendView<R>>),
-    /// There is none, and why.
+    /// No snapshot can be offered, for the given reason.
     Refused(String),
 }
 
 pub(crate) struct Integrity<R: Runtime> {
-    /// The thread that reads for checks and for repairs of other members.
+    /// The thread that performs the disk reads for consistency checks and for repairs of other members.
     pub(super) pool: BlockingPool,
-    /// Wakes the scrubber.
+    /// Wakes the scrubber task when a consistency check entry has been applied.
     pub(super) wake: Notify,
-    /// Wakes the task that acts on [`Findings::outvoted`].
+    /// Wakes the task that handles the state hash mismatches in [`Findings::outvoted`].
     pub(super) outvoted: Notify,
-    /// Wakes the task that transfers the leadership, when the backend is found damaged.
+    /// Notified when the backend is found damaged. It wakes the task that transfers leadership to another member.
     pub(super) damaged: Notify,
-    /// The index of the newest check that was applied.
+    /// The log index of the most recently applied consistency check.
     pub(super) newest: watch::Sender<Index>,
-    /// The last check that has ended, and its result.
+    /// The log index and the result of the most recently finished consistency check.
     pub(super) verdict: watch::Sender<(Index, Verdict)>,
-    /// Whether the member has a state hash.
+    /// Whether the member has a valid state hash, the running checksum of applied entries that members compare.
     pub hash_known: AtomicBool,
     findings: Mutex<Findings<R>>,
 }
 
 pub(super) struct Findings<R: Runtime> {
-    /// The newest check, until the scrubber takes it.
+    /// The backend view of the most recently applied consistency check, until the scrubber picks it up.
     pub due: Option<Moment<R>>,
-    /// The last checks' digests. None for one that could not be made.
+    /// The log index and the digest of recent consistency checks, newest first. The digest is `None` if it could not be
+    /// computed.
     digests: VecDeque<(Index, Option<u64>)>,
-    /// For each member under repair, with when it last asked.
+    /// The snapshot offer for each peer that is repairing itself, and the time of that peer's last request.
     pub offers: BTreeMap<NodeId, (Offer<R>, Instant)>,
     condition: Condition,
-    /// `--auto-repair`.
+    /// Whether self-repair is enabled (`--auto-repair`).
     repairs: bool,
-    /// The fault that has shown damage last.
+    /// The message of the most recent error that revealed damaged data.
     pub cause: String,
-    /// Whether the last pass has found damage in the WAL that no checkpoint has passed since.
+    /// Whether the last scrubber pass found WAL damage that no checkpoint has made obsolete since.
     pub is_log_damaged: bool,
     pub ledger: Ledger,
-    /// Members whose state hash is not a quorum's, and where, until that is acted on.
+    /// The members whose state hash differs from a quorum's, each with the log index of the mismatch. An item is
+    /// removed when it is handled.
     pub outvoted: BTreeMap<NodeId, Index>,
-    /// The index that the tables had when they were opened. What is said of earlier ones is not about them.
+    /// The applied index of the backend when it was opened or installed from a snapshot. Check results for earlier
+    /// indexes don't apply to this backend.
     pub opened_at: Index,
-    /// By this index, a check had found that these tables have the majority's contents.
+    /// The log index by which a consistency check had first confirmed that the current backend matches the majority's
+    /// data. `None` if no check has confirmed that.
     pub agreed_by: Option<Index>,
-    /// Whether the last check for a backup has found that the contents differ from another member's.
+    /// Whether a consistency check that was run for a backup has found that the current backend differs from another
+    /// member's.
     pub is_disputed: bool,
 }
 
@@ -89,14 +96,15 @@ impl<R: Runtime> Findings<R> {
         self.condition
     }
 
-    /// A check between the indexes `from` and `until` has found the majority's contents.
+    /// Records that a consistency check between the log indexes `from` and `until` found this member's data to match
+    /// the majority's.
     pub fn note_agreement(&mut self, from: Index, until: Index) {
         if from >= self.opened_at {
             self.agreed_by.get_or_insert(until);
         }
     }
 
-    /// Returns the new condition.
+    /// Applies `event` to the member's damage state (`Condition`), and returns the resulting state.
     pub fn step(&mut self, event: RepairEvent) -> Condition {
         match event {
             RepairEvent::Scrubbed { log, .. } => self.is_log_damaged = log,
@@ -149,7 +157,8 @@ impl<R: Runtime> Integrity<R> {
         self.findings().ledger.clone()
     }
 
-    /// A read of the backend has failed, and the member can go on without its result.
+    /// Records a failed backend read that the member can survive. If `fault` is corruption, the member is marked as
+    /// damaged.
     pub(super) fn note_failed_read(&self, fault: &Fault) {
         if let Fault::Corrupt(text) = fault {
             let mut findings = self.findings();
@@ -159,7 +168,8 @@ impl<R: Runtime> Integrity<R> {
         }
     }
 
-    /// The check with the request id `id` was applied. It takes the place of any that is still under way.
+    /// Passes the consistency check entry with request id `id`, just applied at `index`, to the scrubber. It supersedes
+    /// any check that is still in progress.
     pub(super) fn begin(&self, id: u64, index: Index, moment: Moment<R>) {
         let mut findings = self.findings();
         for (offer, _) in findings.offers.values_mut() {
@@ -169,7 +179,7 @@ impl<R: Runtime> Integrity<R> {
         }
         let before = findings.due.replace(moment);
         self.newest.send_replace(index);
-        // The last holder of replaced tables closes them, which must not happen under the lock.
+        // Dropping the last reference to a replaced backend closes it, which must not happen under the lock.
         drop(findings);
         drop(before);
         self.wake.notify_one();
@@ -181,7 +191,8 @@ impl<R: Runtime> Integrity<R> {
         digests.truncate(DIGESTS_MAX);
     }
 
-    /// The response to a request for the digest at `index`, by a member that had `applied` so far before this call.
+    /// Returns the response to a peer's request for the digest of the consistency check at `index`. `applied` is this
+    /// member's applied index, read before this call.
     pub(super) fn digest(&self, index: Index, applied: Index) -> Response {
         let findings = self.findings();
         match findings.digests.iter().find(|(at, _)| *at == index) {
@@ -193,7 +204,8 @@ impl<R: Runtime> Integrity<R> {
         }
     }
 
-    /// The state hash of `member` at `index` is not a quorum's.
+    /// Records that the state hash of `member` at `index` differs from a quorum's, and wakes the task that handles such
+    /// mismatches.
     pub(super) fn note_outvoted(&self, member: NodeId, index: Index) {
         self.findings().outvoted.insert(member, index);
         self.outvoted.notify_one();

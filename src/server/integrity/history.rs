@@ -1,16 +1,18 @@
-//! How a member learns the identity of its history (`node::HistoryId`) from its peers, and stops if they have another.
+//! Learns the member's history id (`node::HistoryId`) from its peers, and stops the member if the peers have a
+//! different history. The id names one sequence of committed entries, and changes with each bootstrap, restore or
+//! forced new cluster.
 //!
-//! | the member | takes the identity from |
+//! | if the member | it takes the history id from |
 //! |---|---|
-//! | applies the first command after a bootstrap or restore, or still has a bootstrap's in its WAL | that command |
-//! | began with a snapshot, or has passed that command under etcd or an earlier release | a peer whose state continues its own |
-//! | has the lowest id, and all other members say that they have no identity | a random number |
+//! | applies the first command after a bootstrap or restore, or still has a bootstrap's first command in its WAL | that command |
+//! | began with a snapshot, or applied that command under etcd or an earlier release | a peer whose state continues its own |
+//! | has the lowest member id, and all other members report that they have no history id | a random number |
 //!
-//! So the log has no entry for it, and members that run etcd need not know of it.
+//! So the id needs no log entry, and members that run etcd need not know of it.
 //!
-//! **Only one identity is drawn.** A member responds after a linearizable read, so it knows each change of the members that
-//! the caller knew. And a member takes an identity only if the members are still those that it has asked. So a response
-//! without an identity is not overtaken by one from a member that the caller did not ask.
+//! **Only one random id is drawn.** A member responds after a linearizable read, so it knows every membership change
+//! that the caller knew. And the caller adopts an id only if the members are still those that it queried. So after all
+//! have responded without an id, no member that the caller did not query can turn up with one.
 
 use std::time::Duration;
 
@@ -28,13 +30,14 @@ use crate::{
     types::NodeId,
 };
 
-/// The first pause between two rounds of requests, and the longest.
+/// The initial and the maximum pause between two rounds of history requests to the peers.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(15));
 
 const RESTORED_APART: &str =
     "this member has another history than its peers: they were restored to different revisions";
 
-/// Asks the peers after each start, until all have responded and the identity is known.
+/// Queries the peers for the cluster's history id after each start, with backoff, until all have responded and the id
+/// is known. Stops the member if its peers have a different history.
 pub(super) async fn learn<R: Runtime>(handle: CheckedMember<R>) {
     let mut pause = PAUSE.0;
     loop {
@@ -49,7 +52,7 @@ pub(super) async fn learn<R: Runtime>(handle: CheckedMember<R>) {
     }
 }
 
-/// Returns whether there is nothing more to learn.
+/// Runs one round of history requests to the peers. Returns `true` if no further round is needed.
 async fn ask_peers<R: Runtime>(handle: &CheckedMember<R>) -> Result<bool, Fault> {
     let own = handle.past_of(handle.id());
     let members: Vec<_> = handle.view().roster.members().map(|member| member.id).collect();
@@ -64,7 +67,8 @@ async fn ask_peers<R: Runtime>(handle: &CheckedMember<R>) -> Result<bool, Fault>
     let odd =
         responses.extract_if(.., |present| present.is_some_and(|its| own.shares_only_log(&its))).count();
     if odd > 0 && responses.iter().flatten().count() + 1 < majority(members.len()) {
-        // Nothing is stored: at the next start the origins keep the two sides apart, and the majority serves.
+        // No marker is needed: at the next start the differing origins keep the two sides apart, and the majority
+        // serves.
         return Err(Fault::Refused(Advice::KeepHistory.after(RESTORED_APART)));
     }
     for present in responses.iter().flatten() {

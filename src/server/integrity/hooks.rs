@@ -1,4 +1,5 @@
-//! Takes what a member's workers report.
+//! Implements `IntegrityHooks`, the trait through which a member's workers report applied consistency checks, failed
+//! reads and state hash mismatches to the integrity code.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 

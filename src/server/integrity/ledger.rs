@@ -1,4 +1,5 @@
-//! `member/repairs.json`: counts a member's repairs, and spaces them out.
+//! The record of a member's past self-repairs, stored in `member/repairs.json`. It limits how often the member repairs
+//! itself, and supplies the repair metrics.
 
 use std::time::Duration;
 
@@ -12,27 +13,30 @@ use crate::{
 
 const NAME: &str = "repairs.json";
 
-/// A member's past repairs.
+/// The persistent record of a member's past self-repairs, used for rate limiting and metrics.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Ledger {
-    /// How many repairs took a snapshot from another member.
+    /// The number of repairs that fetched a snapshot from another member.
     pub repairs: u64,
-    /// When the last ones were, in seconds since 1970, the newest first.
+    /// The times of the most recent snapshot repairs, in Unix seconds, newest first.
     pub times: Vec<u64>,
-    /// The index of the last one's snapshot. What the member held before that index may have been wrong.
+    /// The log index of the snapshot that the last repair installed. The member's data before that index may have been
+    /// wrong.
     pub index: u64,
-    /// Whether the member may disarm a CORRUPT alarm that names it, once its data are the majority's.
+    /// Whether the member may disarm a CORRUPT alarm that names it, once its data match the majority's.
     pub owns_alarm: bool,
-    /// How often the member has withdrawn and got no snapshot, since its last repair.
+    /// The number of times since its last repair that the member has stopped for a repair and obtained no snapshot.
     pub failures: u32,
-    /// How many repairs of the WAL needed only a checkpoint, and when the last was.
+    /// The number of WAL repairs that needed only a backend checkpoint. `checkpoint_time` is the Unix time of the last
+    /// such repair.
     pub checkpoints: u64,
     pub checkpoint_time: u64,
 }
 
 impl Ledger {
-    /// An empty one if it can't be read: nothing that must be safe depends on it.
+    /// Reads `member/repairs.json`. Returns an empty ledger if the file can't be read, since safety does not depend on
+    /// it.
     pub fn read(disk: &impl Disk, paths: &Paths) -> Self {
         let bytes = disk.open(&paths.member.join(NAME), OpenMode::Read).and_then(|file| read_all(&file));
         serde_json::from_slice(&bytes.unwrap_or_default()).unwrap_or_default()
@@ -44,17 +48,17 @@ impl Ledger {
             .map_err(|error| Fault::io(format!("write {}", paths.member.join(NAME).display()), error))
     }
 
-    /// How many repairs of either kind there were.
+    /// Returns the total number of repairs, whether by snapshot or by checkpoint.
     pub fn count(&self) -> u64 {
         self.repairs.saturating_add(self.checkpoints)
     }
 
-    /// When the last repair of either kind was; 0 if there was none.
+    /// Returns the Unix time of the last repair, whether by snapshot or by checkpoint, or 0 if there was none.
     pub fn last_time(&self) -> u64 {
         self.times.first().map_or(0, |time| *time).max(self.checkpoint_time)
     }
 
-    /// Counts and logs a repair of the WAL.
+    /// Counts and logs a WAL repair that needed only a backend checkpoint. `now` is in Unix seconds.
     pub(super) fn note_checkpoint(&mut self, now: u64) {
         (self.checkpoints, self.checkpoint_time) = (self.checkpoints.saturating_add(1), now);
         tracing::warn!(
@@ -62,7 +66,8 @@ impl Ledger {
         );
     }
 
-    /// How long a damaged member serves after its start before it withdraws again.
+    /// Returns how long a damaged member keeps serving after a start before it stops for another repair attempt. The
+    /// pause doubles with each failed attempt, up to `window`.
     pub(super) fn pause(&self, window: Duration) -> Duration {
         let doublings = self.failures.checked_sub(1);
         doublings.map_or(Duration::ZERO, |doublings| {
@@ -75,7 +80,8 @@ impl Ledger {
         Self { repairs: self.repairs.saturating_add(1), times, owns_alarm: true, failures: 0, ..self }
     }
 
-    /// How long the next repair has to wait. Repairs in the future do not count: the clock may have been set back by years.
+    /// Returns how long the next repair must wait, so that at most `REPAIRS_MAX` repairs fall within `window`. Repair
+    /// times after `now` are ignored, because the clock may have been set back by years.
     pub(super) fn wait(&self, now: u64, window: Duration) -> Duration {
         let oldest = self.times.get(IntegrityOptions::REPAIRS_MAX - 1);
         let age = oldest.and_then(|then| now.checked_sub(*then));

@@ -1,4 +1,5 @@
-//! Shows the checks and the repairs in the metrics.
+//! Exports the results of a member's integrity checks and its repair counts as Prometheus metrics, which are refreshed
+//! on each scrape.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -13,7 +14,8 @@ use crate::{
 };
 
 impl<R: Runtime> CheckedMember<R> {
-    /// Shows the checks of the stored data, and the repairs, from now on.
+    /// Registers the metrics for this member's integrity checks and repairs in `metrics`. They are refreshed on each
+    /// scrape.
     pub fn show_in(&self, metrics: &Metrics) {
         let (shown, member, integrity) =
             (metrics.add_integrity(), self.downgrade(), Arc::downgrade(&self.integrity));

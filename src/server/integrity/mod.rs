@@ -1,4 +1,6 @@
-//! Finds damage to a member's data, and repairs it. `node::Condition` has the states, and `node::Verdict` compares members.
+//! Detects damage to a member's stored data, and repairs the member from its peers. This is the I/O side of two pure
+//! state machines: `node::Condition` tracks how damaged the member is, and `node::Verdict` compares its data with that
+//! of the other members.
 //!
 //! ```text
 //!   member ── hooks ──▶ findings ◀── scrubber: reads the files, compares with the others (calls)

@@ -1,9 +1,10 @@
-//! The tasks that look after a running member's data.
+//! Starts the background tasks that check a running member's data: the scrubber, the history check, and the tasks that
+//! act on mismatches and damage.
 
 use super::{checked::CheckedMember, history, scrubber};
 use crate::runtime::{Runtime, Task};
 
-/// Starts the tasks. A member that `is_new` has nothing to check yet.
+/// Starts the member's background integrity tasks. `is_new` means that the member has no data to check yet.
 pub(crate) fn start_tasks<R: Runtime>(handle: &CheckedMember<R>, is_new: bool) -> [Task; 5] {
     let runtime = handle.runtime();
     [

@@ -1,40 +1,42 @@
-//! Decides whether a member without a log may take part in its cluster. It may have been a member before, and have
-//! lost its disk. Then it must not vote, because it has forgotten whom it voted for and which entries it
-//! acknowledged.
+//! Decides whether a member without a log may take part in its cluster. It may have been a member before, and have lost
+//! its disk. Then it must not vote, because it has forgotten whom it voted for and which entries it acknowledged. This
+//! is pure logic; `bootstrap` and `joining` send the requests.
 //!
-//! The member can't know this itself, so it asks the others. Each answers with the members that its log knows. A
-//! member publishes its client URLs as soon as it takes part, so a member with client URLs has started before.
+//! The member can't know this itself, so it asks the others. Each responds with the member list from its log. A member
+//! publishes its client URLs as soon as it takes part, so a member with client URLs has started before.
 //!
-//! **How many must answer.** The fact that a member has started is a log entry, and a majority of the voters holds
-//! it. With `n` voters, that majority includes at least `n / 2` of the `n - 1` other voters. So any `(n + 1) / 2`
-//! of the others include one that knows. Adding a member needed the same number, so a joining member is kept out
-//! only if others failed in between.
+//! **How many must respond.** The fact that a member has started is a log entry, and a majority of the voters holds it.
+//! With `n` voters, that majority includes at least `n / 2` of the `n - 1` other voters. So any `(n + 1) / 2` of the
+//! others include one that has the entry. Adding a member needed the same number, so a joining member is kept out only
+//! if others failed in between.
 //!
-//! **A new cluster** must be able to start without all of its members, as with etcd. So while no answer names a
-//! member that has started, answers from a majority, this member included, are enough.
+//! **A new cluster** must be able to start without all of its members, as with etcd. So while no response names a
+//! member that has started, responses from a majority, this member included, are enough.
 //!
-//! | way in | what may have been forgotten | what protects |
+//! In the table, `new` and `existing` are the values of `--initial-cluster-state`.
+//!
+//! | how the member starts | what it may have forgotten | protection |
 //! |---|---|---|
-//! | `new`, all for the first time | nothing | |
-//! | `new`, after the disk was lost | votes and entries | one of the others knows: refused |
-//! | the same, while others are down or lag behind | the same | it waits until at least one answer must come from a member that knows |
-//! | the same, within the moment before its first start was published | votes of that moment | **nothing** |
-//! | the same, while all who answer have never heard from a leader, and are a majority with it | everything | **nothing**, as with etcd: it looks like a new cluster |
-//! | `new`, after most members lost their disks | everything | **nothing**: it is a new cluster |
-//! | `new`, after the disk of the only initial member was lost and others had joined | everything | **nothing**: its flags name no other member to ask |
-//! | `existing`, an initial member that starts late | nothing | it joins like one that was added, once the cluster has had a leader |
+//! | `new`, all members for the first time | nothing | |
+//! | `new`, after the disk was lost | votes and entries | another member reports the earlier start: rejected |
+//! | the same, while others are down or lag behind | votes and entries | it waits until at least one response must come from a member that knows of the earlier start |
+//! | the same, just before its first start was published | votes of that moment | **none** |
+//! | the same, while all that respond have never heard from a leader, and are a majority with it | everything | **none**, as with etcd: it looks like a new cluster |
+//! | `new`, after most members lost their disks | everything | **none**: it is a new cluster |
+//! | `new`, after the disk of the only initial member was lost and others had joined | everything | **none**: its flags name no other member to ask |
+//! | `existing`, an initial member that starts late | nothing | it joins like an added member, once the cluster has had a leader |
 //! | `existing`, after the disk was lost | votes and entries | as for `new` |
-//! | `existing`, a member that was removed | | it is not in the list: refused |
-//! | `existing`, while one that lags lists a removed member at its URLs as unstarted | that member's votes and entries | an answer without the id counts only if its sender has not removed it |
-//! | none of the others can be reached | anything | `new` waits, `existing` is refused |
-//! | a directory whose WAL or backend is gone | votes and entries | refused (`directory`, `recovery`) |
-//! | a directory that another member uses, or etcd | | the lock of the log's segments: refused |
+//! | `existing`, a member that was removed | | it is not in the member list: rejected |
+//! | `existing`, while a lagging peer lists a removed member at its URLs as unstarted | that member's votes and entries | a response without the id counts only if its sender has not removed that id |
+//! | none of the others can be reached | anything | `new` waits, `existing` is rejected |
+//! | a directory whose WAL or backend is gone | votes and entries | rejected (`directory`, `recovery`) |
+//! | a directory that another member or etcd is using | | the lock on the WAL segments: rejected |
 //! | a directory of another member of the cluster | nothing | it uses the ids in the log, not the flags, and logs a warning |
-//! | a copy of a directory, both in use | whatever the other one promises | **nothing** |
-//! | an older copy of its own directory | what came after the copy | **nothing**, as with etcd: remove the member and add it anew |
-//! | a restored backup | what came after the backup | all members are restored, and form a new cluster: give it a new token |
-//! | one member restored again, after its cluster lived on | votes and entries | `utl snapshot restore` leaves the bootstrap marker: as for `new` |
-//! | `--force-new-cluster` | what only others had | only the operator: the others must not start again on their old directories |
+//! | a copy of a directory, both in use | the votes and acknowledgements of the other copy | **none** |
+//! | an older copy of its own directory | everything after the copy | **none**, as with etcd: remove the member and add it anew |
+//! | a restored backup | everything after the backup | all members are restored, and form a new cluster: give it a new token |
+//! | one member restored again, after its cluster kept running | votes and entries | `utl snapshot restore` leaves the bootstrap marker: as for `new` |
+//! | `--force-new-cluster` | entries that only others had | only the operator: the others must not start again on their old directories |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,25 +45,26 @@ use crate::{
     types::{ClusterId, NodeId},
 };
 
-/// The advice for a member that has been removed.
+/// The advice that error messages give for a member that has been removed from the cluster.
 pub(super) const ADD_AGAIN: &str = "add it again (member add), and start it with empty data and WAL directories, \
     the --initial-cluster that `member add` prints, and --initial-cluster-state existing";
 
-/// The advice for a cluster that has lost its quorum.
+/// The advice that error messages give for a cluster that has lost its quorum.
 pub(super) const FORCE_SURVIVOR: &str =
     "force a new cluster from the member that `kontiki utl survivors` names";
 
 /// A member's peer URLs, sorted. They identify a member before its id is known.
 pub(crate) type Urls = Vec<String>;
 
-/// The answers of the others: each one's cluster id and members. Members that did not answer, or that do not know
-/// any members yet, are missing here.
+/// The cluster id and member list that each peer has reported, keyed by the peer's URLs. Peers that did not respond, or
+/// that know no members yet, are absent.
 pub(crate) type Heard = BTreeMap<Urls, (ClusterId, Vec<Member>)>;
 
-/// The members that have said of an id that they have neither added nor removed it.
+/// Pairs of a peer's URLs and a member id that the peer reports as neither added nor removed. Such a peer merely lags
+/// behind the addition.
 pub(super) type Lagging = BTreeSet<(Urls, NodeId)>;
 
-/// A member that has written the first log of a new cluster, and does not take part yet.
+/// An initial member of a new cluster that has written its bootstrap log, but is not yet allowed to take part in Raft.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct InitialMember {
     pub id: NodeId,
@@ -70,13 +73,13 @@ pub(super) struct InitialMember {
     pub members: Vec<Member>,
 }
 
-/// Whether an initial member may take part.
+/// The decision whether an initial member of a new cluster may take part in Raft.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Admitted,
-    /// It can never take part with this data directory. The text says why and what to do.
+    /// The member can never take part with this data directory. The text gives the reason and advice for the operator.
     Refused(String),
-    /// This many more of the others must answer first.
+    /// The member must wait for responses from this number of additional peers.
     Waits(usize),
 }
 
@@ -86,13 +89,14 @@ pub(crate) fn sorted(urls: &[String]) -> Urls {
     urls
 }
 
-/// The member that has these peer URLs, in any order.
+/// Returns the member in `members` whose peer URLs are `urls`, in any order.
 fn listed_at<'a>(members: &'a [Member], urls: &[String]) -> Option<&'a Member> {
     let urls = sorted(urls);
     members.iter().find(|member| sorted(&member.peer_urls) == urls)
 }
 
-/// Explains how to replace a member that may have lost votes and entries.
+/// Returns etcd's "has already been bootstrapped" error, with advice on replacing a member that may have lost votes and
+/// entries.
 fn already_bootstrapped(id: NodeId) -> String {
     format!(
         "member {id} has already been bootstrapped: it has run in this cluster before, but its data \
@@ -102,19 +106,19 @@ fn already_bootstrapped(id: NodeId) -> String {
     )
 }
 
-/// Returns how many more of the other voters must answer, so that at least one answer comes from a member that
-/// would know whether `me` has started.
+/// Returns how many more of the other voters must respond, so that at least one response comes from a member that would
+/// know whether `me` has started before.
 fn missing(me: NodeId, members: &[Member], has_answered: impl Fn(&Urls) -> bool) -> usize {
     let others: Vec<&Member> = members.iter().filter(|member| member.id != me && !member.learner).collect();
     let answered = others.iter().filter(|member| has_answered(&sorted(&member.peer_urls))).count();
     let voters = others.len() + 1;
-    // One more than a majority leaves out.
+    // Enough responses to overlap with every majority: one more than the voters outside a majority.
     (voters - majority(voters) + 1).saturating_sub(answered)
 }
 
 impl InitialMember {
-    /// Returns the members to ask: the initial members, at the URLs that the answers give for them, and those that
-    /// joined later.
+    /// Returns the peer URLs of the members to query: the other initial members and those that joined later. URLs from
+    /// the responses in `heard` override the initial ones.
     pub fn whom(&self, heard: &Heard) -> Vec<Urls> {
         let lists = heard.values().filter(|(cluster, _)| *cluster == self.cluster);
         let members = self.members.iter().chain(lists.flat_map(|(_, members)| members));
@@ -123,8 +127,8 @@ impl InitialMember {
         urls.into_values().collect()
     }
 
-    /// Decides from all answers since this member's log was created. Answers do not expire: whatever this member
-    /// may have forgotten happened before that.
+    /// Decides whether this initial member may take part, from all peer responses since its log was created. Responses
+    /// never expire, because anything that the member may have forgotten happened before the log was created.
     pub fn judge(&self, heard: &Heard) -> Verdict {
         let is_ours = |urls: &Urls| heard.get(urls).is_some_and(|(cluster, _)| *cluster == self.cluster);
         let lists: Vec<&Vec<Member>> = heard
@@ -150,7 +154,7 @@ impl InitialMember {
         }
     }
 
-    /// Returns a member that answered with another cluster's id, if there is one.
+    /// Returns the URLs and the cluster id of a peer that responded with a different cluster id, if there is one.
     pub fn strangers<'a>(&self, heard: &'a Heard) -> Option<(&'a Urls, ClusterId)> {
         heard
             .iter()
@@ -167,12 +171,12 @@ pub(super) struct Joined {
     pub others: Vec<Member>,
 }
 
-/// Finds this member, as `--name` and `--initial-cluster` describe it, in the answers of the others, and checks
-/// that it may join. A member that lags may not know this one yet, so each answer is tried. (etcd uses the first
-/// answer only.)
+/// Finds this member, as `--name` and `--initial-cluster` describe it, in the peers' member lists, and checks that it
+/// may join. A lagging peer may not list this member yet, so each response is tried. (etcd uses only the first
+/// response.)
 ///
-/// An initial member is listed with its name before it has run. So a name counts as the sign of an earlier start only if this
-/// member has no client URLs to publish.
+/// An initial member is listed with its name before it has run. So a name counts as a sign of an earlier start only if
+/// this member has no client URLs to publish.
 pub(super) fn join(
     name: &str,
     has_client_urls: bool,
@@ -193,7 +197,7 @@ pub(super) fn join(
         let is_named = listed().any(|member| member.id == me && member.is_started());
         let has_published = listed().any(|member| member.id == me && member.has_published());
         if has_published || is_named && !has_client_urls {
-            // This may be its predecessor at the same URLs.
+            // The listed member may be a predecessor at the same URLs, so try the other responses.
             has_run.get_or_insert(me);
             continue;
         }
@@ -203,7 +207,7 @@ pub(super) fn join(
                  so there is no existing cluster to join".into());
             continue;
         }
-        // An answer without this id may be from after its removal, and then no longer tells whether it has run.
+        // A list without this id may be from after the id's removal, and then does not show whether the member has run.
         if missing(me, members, |urls| lists(heard, urls, me) || lagging.contains(&(urls.clone(), me))) == 0 {
             let others = members.iter().filter(|member| member.id != me).cloned().collect();
             return Ok(Joined { id: me, cluster: *id, others });
@@ -224,7 +228,8 @@ pub(super) fn join(
     Err(has_run.map(already_bootstrapped).or(refused).unwrap_or_else(|| silence.into()))
 }
 
-/// The members whose answers lack an id that another answer gives to this member, each with that id and its cluster.
+/// Returns the peers whose member lists lack an id that another peer's list assigns to this member. The keys are the
+/// peer's URLs and the missing id, and the values are the id's cluster.
 pub(super) fn doubters(
     name: &str,
     cluster: &BTreeMap<String, Vec<String>>,
@@ -239,12 +244,12 @@ pub(super) fn doubters(
     found
 }
 
-/// Whether the member at `urls` has answered with a list that has `id`.
+/// Returns whether the peer at `urls` has responded with a member list that contains `id`.
 pub(crate) fn lists(heard: &Heard, urls: &Urls, id: NodeId) -> bool {
     heard.get(urls).is_some_and(|(_, members)| members.iter().any(|member| member.id == id))
 }
 
-/// Whether all answers list the same members. If not, some of their senders lag.
+/// Returns whether all peers have reported the same set of members. If not, some of them are lagging.
 pub(super) fn agree(heard: &Heard) -> bool {
     let mut listed = heard.values().flat_map(|(_, members)| members);
     listed.all(|member| heard.keys().all(|urls| lists(heard, urls, member.id)))
@@ -284,13 +289,15 @@ mod tests {
 
     use super::*;
 
+    /// Runs the golden script of the admission rules, which has these commands:
+    ///
     /// ```text
-    /// initial_member ID MEMBERS [ID=MEMBERS|other]...    whether it may take part, and whom it asks next
-    /// join ID MEMBERS [ID=MEMBERS]...                    who joins with this --initial-cluster
+    /// initial_member ID MEMBERS [ID=MEMBERS|other]...    prints whether ID may take part, and whom it queries next
+    /// join ID MEMBERS [ID=MEMBERS]...                    prints whether ID joins with MEMBERS as --initial-cluster
     /// ```
-    /// `ID=` is what that member answers. MEMBERS are numbers with a comma between: `1*` has started, `2~` learns,
-    /// `3+` has only a name. `join_without_client_urls` is like `join`.
-    /// A member's last digit is its URL.
+    /// `ID=` gives the member list with which that peer responds. MEMBERS are comma-separated ids: `1*` has started,
+    /// `2~` is a learner, `3+` has only a name. `join_without_client_urls` is like `join`. A member's URL is the last
+    /// digit of its id.
     struct Runner;
 
     fn url(number: u64) -> Urls {

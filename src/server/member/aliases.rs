@@ -1,5 +1,6 @@
-//! At a join, `--initial-cluster` may have a member's name where the cluster has its address, or the other way round.
-//! This pairs the two, so that `admission` sees each member under the URLs that the cluster has.
+//! Matches peer URLs that are spelled differently when a member joins: `--initial-cluster` may use a host name where
+//! the cluster's member list has an IP address, or the other way round. This module pairs them, so that `admission`
+//! sees each member under the URLs of the member list.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +10,11 @@ use crate::membership::{
     urls::Url,
 };
 
-/// The members of `--initial-cluster` by their names.
+/// The peer URLs of each member in `--initial-cluster`, keyed by member name.
 type Cluster = BTreeMap<String, Urls>;
 
-/// The host names whose addresses decide which member is which. There are none if the URLs are spelled alike.
+/// Returns the host names that must be resolved to match `--initial-cluster` with the peers' member lists. The result
+/// is empty if the URLs are spelled alike.
 pub(super) fn names_to_resolve(cluster: &Cluster, heard: &Heard) -> Vec<String> {
     let (given, known) = unmatched(cluster, heard);
     let pairs = given.iter().flat_map(|given| known.iter().map(move |known| (parse(given), parse(known))));
@@ -21,14 +23,15 @@ pub(super) fn names_to_resolve(cluster: &Cluster, heard: &Heard) -> Vec<String> 
     names.into_iter().collect()
 }
 
-/// Replaces the URLs of `--initial-cluster` by the cluster's that lead to the same places, also in who was `heard`.
+/// Replaces each member's URLs in `--initial-cluster` with the URLs from the peers' member lists that resolve to the
+/// same addresses. The keys of `heard` are rewritten in the same way.
 pub(super) fn respell(cluster: &Cluster, heard: Heard, resolved: &Resolved) -> (Cluster, Heard) {
     let (given, mut known) = unmatched(cluster, &heard);
     let mut aliases = BTreeMap::new();
     for urls in given {
         let same = |other: &&Urls| resolved::compare(&parse(&urls), &parse(other), resolved).is_ok();
         if let Some(other) = known.iter().find(same).cloned() {
-            // No member is taken twice.
+            // Each listed member is matched at most once.
             known.remove(&other);
             aliases.insert(urls, other);
         }
@@ -38,7 +41,8 @@ pub(super) fn respell(cluster: &Cluster, heard: Heard, resolved: &Resolved) -> (
     (cluster, heard.into_iter().map(|(urls, answer)| (respell(&urls), answer)).collect())
 }
 
-/// The members that only `--initial-cluster` has, and those that only the answers of the right size have.
+/// Returns the members' URLs that appear only in `--initial-cluster`, and those that appear only in the peers' member
+/// lists. Lists of another length than `--initial-cluster` are ignored.
 fn unmatched(cluster: &Cluster, heard: &Heard) -> (BTreeSet<Urls>, BTreeSet<Urls>) {
     let given: BTreeSet<Urls> = cluster.values().map(|urls| sorted(urls)).collect();
     let lists = heard.values().map(|(_, members)| members).filter(|members| members.len() == cluster.len());
@@ -46,7 +50,8 @@ fn unmatched(cluster: &Cluster, heard: &Heard) -> (BTreeSet<Urls>, BTreeSet<Urls
     (&given - &known, &known - &given)
 }
 
-/// Nothing checks the URLs of a member update. A list with a malformed one is empty here, and so equals no given one.
+/// Parses a member's peer URLs. If any is malformed, the result is empty and so matches no member of
+/// `--initial-cluster`. This can happen because a member update does not validate its URLs.
 fn parse(urls: &Urls) -> Vec<Url> {
     urls.iter().map(|url| Url::parse(url)).collect::<Result<_, _>>().unwrap_or_default()
 }
@@ -60,7 +65,8 @@ mod tests {
         types::{ClusterId, NodeId},
     };
 
-    /// The id that the member `2` joins with. Member 1 answers, and knows the members at `known`.
+    /// Returns the id with which member 2 joins if `--initial-cluster` has the hosts `given`, and member 1 responds
+    /// with a member list that has the hosts `known`.
     fn joins_as(given: [&str; 2], known: [&str; 2]) -> Result<NodeId, String> {
         let urls = |host: &str| vec![format!("http://{host}:2380")];
         let cluster = Cluster::from([("1".into(), urls(given[0])), ("2".into(), urls(given[1]))]);

@@ -1,5 +1,5 @@
-//! Applies committed entries: steps the state machine, writes the backend, publishes the new state to readers, then
-//! reports to the driver.
+//! The apply worker, which receives committed entries from the driver. It applies them to the state machine, writes the
+//! backend, publishes the new state to readers, and then reports back to the driver.
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,22 +29,22 @@ use crate::{
     wire,
 };
 
-/// The state machine, and where its results go.
+/// The state of the apply worker: the state machine, and the handles through which it publishes its results.
 pub(crate) struct Applier<R: Runtime> {
     pub machine: Machine<R::Backend>,
     pub shared: Arc<Shared<R>>,
     pub driver: Reports<R>,
-    /// About how many entries are applied as one run. The limit keeps readers and waiting clients from waiting for
-    /// the whole of a long backlog.
+    /// The approximate maximum number of entries in one apply batch. The limit keeps readers and clients from waiting
+    /// for the whole of a long backlog.
     pub run_entries_max: usize,
-    /// A run that takes longer is logged.
+    /// The duration above which an apply batch is logged as slow.
     pub slow: Duration,
-    /// Set after a fault. Nothing is applied after that.
+    /// Whether the apply worker has hit a fatal error. It applies nothing after that.
     pub failed: bool,
 }
 
 impl<R: Runtime> Applier<R> {
-    /// Does the jobs in order, and applies consecutive entries as one run.
+    /// Runs the apply worker's jobs in order, and merges consecutive entries into one apply batch.
     pub fn work(&mut self, jobs: Vec<ApplyJob<R>>) {
         let mut run = Vec::new();
         for job in jobs {
@@ -73,7 +73,7 @@ impl<R: Runtime> Applier<R> {
                 }
                 ApplyJob::Look(look) => {
                     self.guarded(|a| a.apply(&std::mem::take(&mut run)));
-                    // After a fault the machine may be in the middle of a run.
+                    // After a fatal error the state machine may be in the middle of a batch.
                     if !self.failed {
                         look(&self.machine);
                     }
@@ -93,7 +93,8 @@ impl<R: Runtime> Applier<R> {
         }
     }
 
-    /// Applies entries. Those that change users and roles get runs of their own: see [`Machine::apply_until_auth`].
+    /// Applies committed entries and publishes the results. An entry that changes users or roles gets a batch of its
+    /// own: see [`Machine::apply_until_auth`].
     fn apply(&mut self, entries: &[Entry]) -> Result<(), Fault> {
         let Some(last) = entries.last() else { return Ok(()) };
         self.shared.note_first_command(entries)?;
@@ -105,7 +106,7 @@ impl<R: Runtime> Applier<R> {
             let Shared { stats, runtime, .. } = &*self.shared;
             stats.commit_time.time(&runtime.clock(), || self.machine.tables().write(batch))?;
             let check = self.machine.take_check();
-            // The attributes that a check's entry publishes are almost never new.
+            // A consistency check entry republishes a member's attributes, which almost never change the member list.
             applied.members_changed &=
                 check.is_none() || self.shared.facts.view().roster != *self.machine.roster();
             if applied.members_changed || applied.alarms_changed {
@@ -133,7 +134,8 @@ impl<R: Runtime> Applier<R> {
         Ok(())
     }
 
-    /// Applies one run. The ranges in it are only opened, and only for requests that wait on this member.
+    /// Applies one batch of `entries` to the state machine, and returns the backend writes and the results. Range reads
+    /// in the batch are not executed: their cursors go to the requests that wait on this member, if any.
     fn run(&mut self, entries: &[Entry]) -> Result<(Batch, Applied), Fault> {
         self.machine.defer_reads();
         let clock = self.shared.runtime.clock();
@@ -151,7 +153,8 @@ impl<R: Runtime> Applier<R> {
         Ok(ran)
     }
 
-    /// Gives the scrubber the moment of a check that was just applied, and marks state hashes that were started anew.
+    /// Passes a backend view to the scrubber if a consistency check entry was just applied. Also marks the state hashes
+    /// in `applied` if a check has restarted the state hash.
     fn serve_checks(&self, check: Option<Check>, applied: &mut Applied) -> Result<(), Fault> {
         if self.machine.is_hash_restarted() {
             let all = applied.state_hash.iter_mut().chain(&mut applied.state_hashes);
@@ -205,7 +208,7 @@ impl<R: Runtime> Applier<R> {
             self.shared.v2.deliver(outcomes);
         }
         self.shared.facts.note_applied(index);
-        // Sending fails if the watch hub has ended already, while the member stops.
+        // Sending fails if the member is stopping and the watch hub has already exited.
         if !events.is_empty() && self.shared.audience.is_there() {
             let bytes_max = self.shared.settings.memory.share(Part::Watches) / 2;
             let _ = self.shared.hub.send(self.shared.audience.job(events, revision, bytes_max));
@@ -221,7 +224,7 @@ impl<R: Runtime> Applier<R> {
         self.driver.send(Event::Applied(report), way);
     }
 
-    /// Publishes the machine's current backend, index and users to readers.
+    /// Publishes the state machine's current backend, key index and users to readers.
     fn show_state(&self) {
         if !self.machine.auth().enabled() {
             self.shared.sessions.end_all();
@@ -229,7 +232,8 @@ impl<R: Runtime> Applier<R> {
         self.shared.current.set(self.machine.state());
     }
 
-    /// Publishes the members and alarms. This precedes their revision, so a client that has seen it gets no older ones.
+    /// Publishes the current member list and alarms to readers. This happens before their revision is published, so a
+    /// client that has seen the revision never gets an older list.
     fn renew_view(&self) {
         let alarms = self.machine.alarms().get(AlarmKind::None);
         let before = self.shared.facts.view();
@@ -238,7 +242,7 @@ impl<R: Runtime> Applier<R> {
         self.shared.facts.set_view(View { roster: self.machine.roster().clone(), alarms });
     }
 
-    /// Updates the peer links to match the roster.
+    /// Updates the peer links to match the member list, and logs if this member was removed.
     fn members_changed(&self) {
         let (me, roster) = (self.shared.me, self.machine.roster());
         point_links(&self.shared.peers, me, roster, &[], &self.shared.foreseen.removed);
@@ -265,7 +269,7 @@ impl<R: Runtime> Applier<R> {
         if let Some(backup) = &shared.backup {
             backup.installed(index, &shared.runtime.clock());
         }
-        // The entries that the snapshot stands for may have changed passwords, and so ended tokens.
+        // The entries that the snapshot replaces may have changed passwords, and so invalidated tokens.
         shared.sessions.end_all();
         self.renew_view();
         self.show_state();
@@ -287,7 +291,8 @@ impl<R: Runtime> Applier<R> {
         Ok(())
     }
 
-    /// Opens the state machine on the tables of a snapshot, with the saved key index if one came with them.
+    /// Opens the state machine on the backend of an installed snapshot, using the saved key index if the snapshot
+    /// included one.
     fn open_installed(&self, backend: R::Backend) -> Result<Machine<R::Backend>, Fault> {
         let mut saved = index_file::open(&self.shared.runtime.disk(), &self.shared.paths, &backend)?;
         let pieces = saved.as_mut().map(|pieces| pieces as &mut dyn Iterator<Item = _>);
@@ -302,11 +307,12 @@ impl<R: Runtime> Applier<R> {
     }
 }
 
-/// Points the links at the members of a roster, and at those that it does not list yet. Who was removed is told so when it
-/// connects.
+/// Updates the peer links: adds the members of `roster` and the `unlisted` members that it lacks so far, and removes
+/// the removed members, which are then rejected when they connect.
 ///
-/// That holds for the members that the log has `removed`, too, before it is replayed. A forced removal has the old leader's
-/// term, so that leader would take it for its own entry, and append to it.
+/// `removed` names the members that unapplied log entries remove. They are rejected before the log is replayed: a
+/// removal by `--force-new-cluster` has the old leader's term, so that leader would mistake it for its own entry, and
+/// append after it.
 pub(super) fn point_links(
     peers: &impl PeerNet,
     me: NodeId,

@@ -1,5 +1,5 @@
-//! What a member does without being asked: it publishes its name and client URLs, has the cluster's version
-//! decided, and paces compaction.
+//! The background tasks of a running member, which `start` spawns. They publish its name and client URLs, set the
+//! cluster version, run auto-compaction, and delete compacted revisions from the backend.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,14 +25,14 @@ use crate::{
     types::NodeId,
 };
 
-/// How long a background task waits before it tries again.
+/// How long a background task waits before it retries a proposal.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// The version that members of this release agree on.
+/// The etcd cluster version that a Kontiki leader proposes for a cluster that has none yet.
 pub(crate) const CLUSTER_VERSION: &str = "3.5.0";
 
-/// Publishes this member's name and client URLs whenever the member list shows others. One look at the start is not
-/// enough: the log may hold what an earlier start published with other flags, and that is applied later.
+/// Proposes this member's name and client URLs whenever the member list shows different ones. One check at startup is
+/// not enough: the log may hold values that an earlier start published with other flags, and those are applied later.
 pub(crate) async fn publish<R: Runtime>(handle: Handle<R>) {
     let (id, own) = (handle.shared.me, &handle.shared.settings);
     let mut views = handle.shared.facts.views();
@@ -41,14 +41,13 @@ pub(crate) async fn publish<R: Runtime>(handle: Handle<R>) {
         None => !roster.is_removed(id),
     };
     while views.wait_for(|view| is_stale(&view.roster)).await.is_ok() {
-        // A refused proposal is tried again. The cause may be that there is no leader, or that a learner is not
-        // known yet.
+        // A rejected proposal is retried. There may be no leader, or a learner may not be known yet.
         handle.announce().await;
         handle.sleep(RETRY).await;
     }
 }
 
-/// Has the cluster's version decided, and changed by downgrades.
+/// Runs the tasks that set the initial cluster version and carry out downgrades.
 pub(crate) async fn decide_version<R: Runtime>(handle: Handle<R>) {
     futures_util::future::join(set_initial_version(&handle), monitor_downgrade(&handle)).await;
 }
@@ -66,7 +65,8 @@ async fn set_initial_version<R: Runtime>(handle: &Handle<R>) {
     }
 }
 
-/// Carries out downgrades. Followers do so, too, because their leader may run etcd: see [`version::next_step`].
+/// Advances an enabled cluster downgrade, by proposing the lower cluster version and then the end of the downgrade.
+/// Followers run this, too, because their leader may run etcd: see [`version::next_step`].
 async fn monitor_downgrade<R: Runtime>(handle: &Handle<R>) {
     const WARN_EVERY_MS: u64 = 60_000;
     let Shared { facts, peers, me, runtime, .. } = &*handle.shared;
@@ -82,7 +82,7 @@ async fn monitor_downgrade<R: Runtime>(handle: &Handle<R>) {
         for id in others.into_iter().filter(|id| !peers.capabilities(*id).runs_kontiki) {
             etcd.push(peers.server_version(id).await.as_deref().and_then(Version::of_target));
         }
-        // A member that replays its log sees downgrades that have ended.
+        // A member that is replaying its log sees downgrades that have already finished.
         if handle.read_barrier().await.is_err() {
             continue;
         }
@@ -112,7 +112,7 @@ async fn monitor_downgrade<R: Runtime>(handle: &Handle<R>) {
     }
 }
 
-/// Compacts as `--auto-compaction-retention` says.
+/// Runs the auto-compaction task, which proposes compactions according to `--auto-compaction-retention`.
 pub(crate) async fn auto_compact<R: Runtime>(handle: Handle<R>, retention: Retention) {
     let clock = handle.shared.runtime.clock();
     let mut compactor = Compactor::new(retention, clock.now());
@@ -120,10 +120,10 @@ pub(crate) async fn auto_compact<R: Runtime>(handle: Handle<R>, retention: Reten
     loop {
         clock.sleep(every).await;
         let leads = *handle.shared.facts.leader.borrow() == Some(handle.shared.me);
-        // Before the time is read: a delay in between must not make the revision seem older than it is.
+        // Read the revision before the time: a delay in between must not make the revision seem older than it is.
         let revision = handle.shared.state().store().revision();
         if let Some(revision) = compactor.look(clock.now(), revision, leads) {
-            // If this compaction is refused, or lost with its leader, the next one covers it.
+            // If this compaction is rejected, or lost with its leader, the next one covers it.
             if let Err(refusal) = handle.propose(Who::default(), Command::Compact { revision }).await {
                 tracing::warn!(%revision, %refusal, "failed auto compaction");
             }
@@ -147,14 +147,15 @@ pub(crate) async fn compact<R: Runtime>(shared: Arc<Shared<R>>) {
         let step = move || Some(compact_step(&member, &stepped));
         let Ok(progress) = worker.run(Asker::default(), step).await else { return };
         match progress {
-            // It only reads, so writes need no pause.
+            // A hashing step only reads, so it needs no pause to let writes through.
             Ok(Progress::Hashed) => {}
             Ok(Progress::Removed) => {
                 shared.stats.compaction_pause_time.observe(clock.micros().saturating_sub(start) as f64);
                 clock.sleep(shared.settings.compaction_pause).await;
             }
             Ok(Progress::Idle) if store.compaction_finished() < store.compacted() => {
-                // Readers still need the rest. Wait for them, or for another compaction or an installed snapshot.
+                // Readers still need the remaining revisions. Wait for them, or for another compaction or an installed
+                // snapshot.
                 let compactable = std::future::poll_fn(|context| store.poll_compactable(context));
                 tokio::select! {
                     biased;
@@ -186,14 +187,14 @@ pub(crate) async fn compact<R: Runtime>(shared: Arc<Shared<R>>) {
     }
 }
 
-/// What a step of a compaction has done.
+/// The outcome of one compaction step: it hashed revisions, deleted revisions, or had nothing to do.
 enum Progress {
     Hashed,
     Removed,
     Idle,
 }
 
-/// Takes the next step of a compaction, and writes its deletions.
+/// Runs the next step of a compaction, and writes its deletions to the backend.
 fn compact_step<R: Runtime>(shared: &Shared<R>, state: &State<R::Backend>) -> Result<Progress, Fault> {
     let clock = shared.runtime.clock();
     let start = clock.micros();

@@ -1,7 +1,8 @@
-//! Backups: each is one consistent view of the backend, read as fast as its client takes it.
+//! Serves the Maintenance `Snapshot` RPC. Each backup is one consistent view of the backend, streamed as an etcd
+//! database file as fast as its client reads it.
 //!
-//! A separate worker reads for all backups in turns, so that they delay neither checkpoints nor requests. Nothing
-//! is copied: a backup needs disk space only for data that is removed from the backend while it lasts.
+//! A separate worker reads for all backups in turn, so that they delay neither checkpoints nor requests. Nothing is
+//! copied: a backup needs disk space only for data that is removed from the backend while it is in progress.
 
 use std::{
     sync::{Arc, Weak},
@@ -24,18 +25,19 @@ use crate::{
     types::Index,
 };
 
-/// A backup is given up if its client takes nothing for this long.
+/// A backup stream is aborted if its client reads nothing for this duration.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// The plan that backups of the same moment share.
+/// A backend view with the computed layout of its etcd database file. Backups of the same applied index share one.
 type Planned<R> = Plan<<<R as Runtime>::Backend as Backend>::View>;
 
-/// Reads for all backups.
+/// The state of the worker that reads the backend for all backups that are being streamed to clients.
 pub(crate) struct Backups<R: Runtime> {
     shared: Arc<Shared<R>>,
-    /// The last plan and its applied index. While somebody reads it, a new backup of the same index shares it.
+    /// The applied index and the file layout of the most recent backup. While that backup is in progress, a new backup
+    /// at the same index reuses the layout.
     last: (Index, Weak<Planned<R>>),
-    /// How much one step reads.
+    /// The maximum number of bytes that the worker reads for a backup in one step.
     piece_bytes_max: usize,
 }
 
@@ -81,15 +83,16 @@ impl<R: Runtime> Backups<R> {
     }
 }
 
-/// Turns a fault into an error for the client. A failed backup does not stop the member.
+/// Logs a backend error during a backup, reports it to the integrity code, and returns the error for the client. A
+/// failed backup does not stop the member.
 fn refusal_for<R: Runtime>(shared: &Shared<R>, fault: &Fault) -> Refusal {
     shared.integrity.read_failed(fault);
     tracing::error!(error = %fault, "failed to create database snapshot for client");
     Refusal::BackupFailed
 }
 
-/// Sends a backup to its client, until its end or until the client disconnects. After an error the pieces end
-/// early, and the receiver sees that some are missing.
+/// Streams a backup to its client in chunks, until it is complete or the client disconnects. After an error the stream
+/// ends early, and the receiver detects that bytes are missing.
 pub(crate) async fn hand_out<R: Runtime>(
     shared: Arc<Shared<R>>,
     mut backup: Backup<R>,
@@ -97,7 +100,7 @@ pub(crate) async fn hand_out<R: Runtime>(
 ) {
     let clock = shared.runtime.clock();
     loop {
-        // Wait for room first, so that nothing is read before the client can take it.
+        // Wait for channel capacity first, so that nothing is read before the client can receive it.
         let room = tokio::select! {
             biased;
             room = pieces.reserve() => room,

@@ -1,11 +1,12 @@
-//! Runs long work away from the threads that answer clients and peers. A fixed number of workers does it step by
-//! step. Users take turns, and so do the connections of each user.
+//! A thread pool for long-running work, such as large range reads, which must not block the threads that serve clients
+//! and peers. A fixed number of workers run the jobs step by step, round-robin among users, and among the connections
+//! of each user.
 //!
 //! ```text
 //!   run(asker, step) ──▶ user ──▶ connection ──▶ jobs      a step of each in turn ──▶ workers
 //! ```
 //!
-//! However much one client asks for, every other client waits for one step of that work, not for all of it.
+//! However much work one client submits, every other client waits for only one step of it.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -21,28 +22,31 @@ use crate::{
     sync::{Mutex, lock},
 };
 
-/// Workers, and the jobs that wait for them.
+/// A fixed pool of workers that run blocking jobs one step at a time, round-robin among users and their connections.
 pub(crate) struct BlockingPool {
     waiting: Arc<Mutex<Waiting>>,
     workers: Vec<mpsc::UnboundedSender<()>>,
 }
 
-/// How many hashes and comparisons may wait. Beyond that, clients that have many waiting are refused.
+/// The queue limit of the pool for uninterruptible reads, such as hashes and comparisons. Beyond it, clients that
+/// already have many queued jobs are rejected.
 const READS_WAITING_MAX: usize = 4_096;
 
-/// The workers for long reads (`reads`).
+/// The thread pools and locks that keep long reads from delaying other requests. The `reads` module uses them.
 pub(crate) struct Readers {
-    /// For ranges, a piece at a time. The memory budget limits how many wait.
+    /// The pool for range reads, which run one chunk at a time. Its queue is limited only by the memory budget.
     pub pieces: BlockingPool,
-    /// For reads that can't be interrupted, such as hashes. Separate, so that no range waits for them.
+    /// The pool for reads that can't be interrupted, such as hashes. It is separate so that no range read waits for
+    /// them.
     pub wholes: BlockingPool,
-    /// Lists of leases, and those of a lease's keys, take turns: each holds up the driver or the apply worker.
+    /// Serializes requests that list all leases, because each blocks the driver or the apply worker. `leased_keys` does
+    /// the same for long lists of a lease's keys.
     pub leases: tokio::sync::Mutex<()>,
     pub leased_keys: tokio::sync::Mutex<()>,
 }
 
 impl Readers {
-    /// Starts `workers` workers for ranges, and one for the other reads.
+    /// Starts `workers` threads for range reads, and one thread for uninterruptible reads such as hashes.
     pub fn start<R: Runtime>(runtime: &R, workers: usize) -> Self {
         Self {
             pieces: BlockingPool::start(runtime, "reader", workers, usize::MAX),
@@ -55,29 +59,30 @@ impl Readers {
 
 struct Job {
     asker: Asker,
-    /// Does the next step, and returns whether it was the last.
+    /// Runs the job's next step, and returns whether the job is finished.
     step: Box<dyn FnMut() -> bool + Send>,
 }
 
 impl BlockingPool {
-    /// Starts `workers` workers called `name`. Once `waiting_max` jobs wait, only clients with few waiting jobs may
-    /// add more.
+    /// Starts a pool of `workers` threads named `name`. Once `waiting_max` jobs are queued, only clients with few
+    /// queued jobs may add more.
     pub fn start<R: Runtime>(runtime: &R, name: &str, workers: usize, waiting_max: usize) -> Self {
         let waiting = Arc::new(Mutex::new(Waiting::new(waiting_max)));
         let workers = (0..workers).map(|_| start_worker(runtime, name, waiting.clone())).collect();
         Self { waiting, workers }
     }
 
-    /// How many jobs wait for a worker.
+    /// Returns the number of jobs that are waiting for a worker.
     #[cfg(feature = "internals")]
     pub fn queued(&self) -> usize {
         lock(&self.waiting).jobs
     }
 
-    /// Calls `step` until it returns a value. Stops calling it if the caller no longer waits.
+    /// Calls `step` on the pool's workers until it returns a value. The job is cancelled if the returned future is
+    /// dropped.
     ///
     /// # Errors
-    /// [`Refusal::TooManyRequests`] if too many wait.
+    /// [`Refusal::TooManyRequests`] if the pool's queue is full.
     pub async fn run<T: Send + 'static>(
         &self,
         asker: Asker,
@@ -106,7 +111,8 @@ impl BlockingPool {
     }
 }
 
-/// A worker that does one step whenever it is woken, and wakes itself while there is more to do.
+/// Spawns a pool worker, and returns the sender that wakes it. The worker runs one step of a job per wake-up, and wakes
+/// itself while more jobs are queued.
 fn start_worker<R: Runtime>(
     runtime: &R,
     name: &str,
@@ -133,7 +139,7 @@ fn start_worker<R: Runtime>(
     wake
 }
 
-/// The waiting jobs, in the order of their turns.
+/// The queue of a `BlockingPool`, which yields jobs round-robin by user, and by connection within each user.
 struct Waiting {
     rounds: Rounds<String, Rounds<Connection, VecDeque<Job>>>,
     jobs: usize,
@@ -145,7 +151,8 @@ impl Waiting {
         Self { rounds: Rounds::default(), jobs: 0, jobs_max }
     }
 
-    /// Queues a job. Returns false if there is no room.
+    /// Queues a job. Returns false if the queue is full and the job's connection already has more than a small share of
+    /// it.
     fn add(&mut self, job: Job) -> bool {
         if self.jobs >= self.jobs_max {
             let Asker { user, connection } = &job.asker;
@@ -160,7 +167,7 @@ impl Waiting {
         true
     }
 
-    /// Queues a job for its next step, before later jobs of the same connection.
+    /// Requeues an unfinished job for its next step, ahead of later jobs of the same connection.
     fn put_back(&mut self, job: Job) {
         self.jobs += 1;
         self.line(&job.asker).push_front(job);
@@ -177,7 +184,7 @@ impl Waiting {
     }
 }
 
-/// A queue, or queues that take turns.
+/// A source of queued items: either a plain FIFO queue, or a round-robin set of such sources.
 trait Line: Default {
     type Item;
     fn next(&mut self) -> Option<Self::Item>;
@@ -196,7 +203,7 @@ impl<T> Line for VecDeque<T> {
     }
 }
 
-/// Queues that take turns. None of them is empty.
+/// A set of queues, one per key, that are served round-robin. A queue is removed when it becomes empty.
 struct Rounds<K, L>(VecDeque<(K, L)>);
 
 impl<K, L> Default for Rounds<K, L> {
@@ -210,8 +217,8 @@ impl<K: Clone + PartialEq, L: Line> Rounds<K, L> {
         self.0.iter().find(|(of, _)| of == key).map(|(_, line)| line)
     }
 
-    /// Returns the queue of `key`, and adds it if it is missing. The caller must put something into it at once, so
-    /// that no queue is empty.
+    /// Returns the queue for `key`, and creates it if it is missing. The caller must push an item immediately, because
+    /// no queue may be empty.
     fn line(&mut self, key: &K) -> &mut L {
         let at = self.0.iter().position(|(of, _)| of == key).unwrap_or_else(|| {
             self.0.push_back((key.clone(), L::default()));

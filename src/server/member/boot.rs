@@ -1,4 +1,5 @@
-//! Boots a member from its data directory: bootstraps a new cluster, joins one, or restarts.
+//! Boots a member from its data directory: bootstraps a new cluster, joins one, or restarts. It validates and opens the
+//! WAL and the backend, and returns a [`Booted`], from which `start` launches the workers.
 
 use std::path::Path;
 
@@ -33,7 +34,7 @@ use crate::{
     types::{ClusterId, Index, NodeId, Term},
 };
 
-/// A member, ready to start.
+/// A member whose WAL and backend are opened and recovered, and whose workers can be started.
 pub(crate) struct Booted<R: Runtime> {
     pub me: NodeId,
     pub cluster: ClusterId,
@@ -44,16 +45,19 @@ pub(crate) struct Booted<R: Runtime> {
     pub machine: Machine<R::Backend>,
     pub restored: Restored,
     pub start: Start,
-    /// Members that the log does not list yet, with the URLs to reach them until it does.
+    /// The peers learned while joining a cluster. Their URLs are used to reach them until the member's own log lists
+    /// them.
     pub remotes: Vec<Member>,
-    /// The members that the log knows. Others may ask for them before the backend has caught up.
+    /// The membership according to the log, including unapplied entries. Peers may request the member list before the
+    /// backend has caught up.
     pub foreseen: Foreseen,
-    /// Set if the member must first ask the others whether it may take part.
+    /// Set if this is an initial member of a new cluster that must first confirm with its peers that it has not run
+    /// before.
     pub(super) initial_member: Option<InitialMember>,
 }
 
 impl<R: Runtime> Booted<R> {
-    /// Whether the member has never had a leader.
+    /// Returns whether the member has never had a leader: its term is at most 1, and it has applied no entry.
     pub fn is_new(&self) -> bool {
         self.restored.hard.term <= Term(1) && self.restored.applied == Index(0)
     }
@@ -74,7 +78,7 @@ pub(crate) async fn boot<R: Runtime>(
     if begin == Begin::Again && !(contents.bootstrapping && is_only_bootstrapped(&disk, options, paths)?) {
         return restart(runtime, options, paths, memory, contents.bootstrapping).await;
     }
-    // A member that has lost its disk would otherwise remove those that have the data, and ask nobody for admission.
+    // Otherwise a member that has lost its disk would remove the members that have the data, and skip admission.
     if options.force_new_cluster {
         tracing::warn!(
             "--force-new-cluster is ignored: this member has no data. To recover a cluster, stop this member, and \
@@ -84,8 +88,8 @@ pub(crate) async fn boot<R: Runtime>(
     let (joined, first) =
         if options.existing { (join(runtime, options).await?, Vec::new()) } else { new_cluster(options)? };
     if contents.bootstrapping {
-        // The member never took part, so it begins anew: its flags may have changed. The marker stays until there is a
-        // new WAL, because a backend with neither is taken for that of a member that lost its WAL.
+        // The member never took part, so it starts over: its flags may have changed. The bootstrap marker stays until
+        // there is a new WAL, because a backend with neither looks like that of a member that lost its WAL.
         wal::remove(&disk, &paths.wal)?;
     }
     // A sole initial member has no peer to ask. It needs the marker, too: a crash may leave its WAL empty.
@@ -122,42 +126,43 @@ pub(crate) async fn boot<R: Runtime>(
     finish(runtime, options, paths, joined, bootstraps, wal, found).await
 }
 
-/// Whether the log holds only what an initial member writes before it takes part. It holds more if etcd ran on it since.
+/// Returns whether the WAL holds only the entries that an initial member writes before it takes part in Raft. It holds
+/// more if etcd has run on the directory since.
 fn is_only_bootstrapped(disk: &impl Disk, options: &MemberOptions, paths: &Paths) -> Result<bool, Fault> {
     let (_, log) = Wal::lock(disk.clone(), &paths.wal, wal_options(options))?;
     let log = log.load(disk)?;
     Ok(recovery::is_only_bootstrapped(&log.hard_state, &log.start, &log.entries))
 }
 
-/// The state that a start continues from: what the disk holds.
+/// The on-disk state that a starting member continues from.
 struct Found<B: Backend> {
     backend: B,
-    /// The state machine, if it was opened on the same backend while it was read-only.
+    /// The state machine, if startup has already opened it on the read-only backend.
     machine: Option<Opened<B>>,
     history: Known,
     hard: HardState,
     log: Log,
-    /// Whether a new cluster is to be forced from this state.
+    /// Whether `--force-new-cluster` applies to this start.
     is_forced: bool,
 }
 
-/// The entries that a start continues from.
+/// The Raft log that a starting member continues from.
 enum Log {
-    /// The first entries of a new member.
+    /// The initial log entries of a member that starts without data.
     New(Vec<Entry>),
-    /// The WAL of a member that restarts, and the budget for what is loaded of it.
+    /// The WAL of a restarting member, and the memory budget that limits how many of its entries are loaded.
     Stored(Box<StoredLog>, MemoryBudget),
 }
 
-/// A state machine, and why it could not use the saved key index.
+/// An opened state machine, and the reason why the saved key index was unusable, if it was.
 type Opened<B> = (Machine<B>, Option<Unusable>);
 
 pub(crate) fn wal_options(options: &MemberOptions) -> WalOptions {
     WalOptions { segment_bytes: options.segment_bytes, wals_max: options.wals_max, ..WalOptions::default() }
 }
 
-/// Creates the directories, and checks that they are writable. It syncs them, too: a process that was killed may have left
-/// changes there that this start acts on, and that a power loss would take back.
+/// Creates the data directories, checks that they are writable, and syncs them. The sync is needed because a killed
+/// process may have left unsynced changes that this start acts on, and that a power loss would undo.
 fn prepare_dirs(disk: &impl Disk, paths: &Paths, contents: Contents) -> Result<(), Fault> {
     // This comes first, because leftovers may be what fills the disk.
     snapshot_file::remove_leftovers(disk, &paths.snap)?;
@@ -176,7 +181,7 @@ fn prepare_dirs(disk: &impl Disk, paths: &Paths, contents: Contents) -> Result<(
     Ok(())
 }
 
-/// Checks what the data directory holds, and changes nothing.
+/// Inspects which kinds of files the data directory holds, without modifying it.
 fn look(disk: &impl Disk, paths: &Paths) -> Result<Contents, Fault> {
     let has = |path: &Path| disk.exists(path).map_err(|e| Fault::io(format!("stat {}", path.display()), e));
     let db = SnapDb::of(disk, paths)
@@ -191,7 +196,7 @@ fn look(disk: &impl Disk, paths: &Paths) -> Result<Contents, Fault> {
     })
 }
 
-/// For a new cluster: returns this member's identity, and the membership changes that its log begins with.
+/// Returns this member's identity in a newly bootstrapped cluster, and the membership changes that its log begins with.
 fn new_cluster(options: &MemberOptions) -> Result<(Joined, Vec<Change>), Fault> {
     let roster =
         Roster::initial(&options.cluster, &options.token).map_err(|e| Fault::Refused(e.to_string()))?;
@@ -206,7 +211,7 @@ fn new_cluster(options: &MemberOptions) -> Result<(Joined, Vec<Change>), Fault> 
     Ok((joined, roster.bootstrap_changes()))
 }
 
-/// Goes on from the data directory. The WAL and the backend are checked before the first write.
+/// Restarts the member from its existing data directory. The WAL and the backend are validated before the first write.
 async fn restart<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
@@ -250,7 +255,8 @@ async fn restart<R: Runtime>(
     finish(runtime, options, paths, joined, bootstraps, wal, found).await
 }
 
-/// Checks the body of a received snapshot that the WAL names, and that the start is going to install.
+/// Validates the stored data of the received snapshot at `index`, which the WAL refers to and startup is about to
+/// install.
 fn check_received<R: Runtime>(runtime: &R, paths: &Paths, index: Index) -> Result<(), Fault> {
     if !snapshot_dir::is_received(&runtime.disk(), paths, index)? {
         return snapshot_body::check_received(&runtime.disk(), paths, index);
@@ -266,11 +272,12 @@ fn check_received<R: Runtime>(runtime: &R, paths: &Paths, index: Index) -> Resul
     )))
 }
 
-/// Warns if the flags contradict the data directory. The directory counts, as with etcd.
+/// Logs a warning if `--name` or the initial-cluster flags contradict the data directory. As in etcd, the directory
+/// takes precedence.
 fn warn_of_ignored(options: &MemberOptions, me: NodeId, cluster: ClusterId) {
     if options.existing || options.cluster.is_empty() || !options.cluster_given {
-        // Here --initial-cluster lists the members at the time of the join, or nobody, as discovery was to find them.
-        // The cluster's id does not follow from that. Nor does it from a default.
+        // Here --initial-cluster lists the members at the time of the join, is empty because of discovery, or is a
+        // default. The cluster id can't be derived from any of those.
         return;
     }
     match new_cluster(options) {
@@ -288,8 +295,8 @@ fn warn_of_ignored(options: &MemberOptions, me: NodeId, cluster: ClusterId) {
     }
 }
 
-/// Brings the backend to the index where the WAL begins, and opens the state machine. If the member `bootstraps`, it
-/// must first ask the others whether it may take part.
+/// Completes a boot: brings the backend up to the index where the WAL begins, opens the state machine, and loads the
+/// log. If `bootstraps` is true, the member must then ask its peers whether it may take part.
 async fn finish<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
@@ -353,7 +360,8 @@ async fn finish<R: Runtime>(
     })
 }
 
-/// The state machine on a backend that includes the entry `base`. It installs a received snapshot if necessary.
+/// Returns the state machine on a backend that has applied at least index `base`. If the backend is behind that, the
+/// received snapshot at `base` is installed first.
 fn machine_from<B: Backend>(
     disk: &impl Disk,
     options: &MemberOptions,
@@ -365,7 +373,7 @@ fn machine_from<B: Backend>(
     if snapshot_body::applied_index(&backend)? < base {
         backend = snapshot_body::install_at_start(disk, paths, &backend, base)?;
     }
-    // The WAL names no other body, and a crash may have left one half removed.
+    // The WAL refers to no other received snapshot, and a crash may have left one half removed.
     snapshot_dir::remove_received(disk, paths, |_| true)?;
     let (mut machine, unusable) = match machine {
         Some(opened) => opened,

@@ -1,8 +1,9 @@
-//! Holds an initial member back from raft until enough peers have responded. `admission` makes the decision.
+//! Keeps an initial member of a new cluster out of Raft until enough peers have confirmed that it has not run before.
+//! This module does the I/O, and `admission` makes the decision.
 //!
-//! An initial member first writes a marker beside its WAL, and removes it when it is admitted. So a WAL with a marker
-//! holds no vote or acknowledgement, and a start that finds the marker asks the peers again. Until it is admitted,
-//! the member serves requests for its member list, but neither votes nor campaigns.
+//! An initial member first writes a bootstrap marker file beside its WAL, and removes it when it is admitted. So a WAL
+//! with a marker holds no vote or acknowledgement, and a start that finds the marker asks the peers again. Until it is
+//! admitted, the member serves requests for its member list, but neither votes nor campaigns.
 
 use std::time::Duration;
 
@@ -18,16 +19,18 @@ use crate::{
     storage::{Disk, DiskFile, OpenMode, Paths, remove_durably},
 };
 
-/// How long an initial member waits for each response before it retries; etcd's value.
+/// The timeout for an initial member's request for a peer's member list, after which it retries. etcd uses the same
+/// value.
 const RESPONSE_MAX: Duration = Duration::from_secs(1);
 
-/// The pause between two rounds of requests: the first, and the longest.
+/// The initial and the maximum pause between two rounds of member list requests, in milliseconds.
 const PAUSE_MS: (u64, u64) = (50, 1_000);
 
-/// After how long the wait is first logged, and the longest time until it is logged again.
+/// The delay before the wait for peers is first logged, and the maximum interval between later log messages, in
+/// milliseconds.
 const LOG_AFTER_MS: (u64, u64) = (5_000, 60_000);
 
-/// Writes the marker: this initial member has not taken part yet.
+/// Durably creates the bootstrap marker file, which records that this initial member has not taken part in Raft yet.
 pub(super) fn begin(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     let write = || {
         disk.open(&paths.founding, OpenMode::Truncate)?.sync()?;
@@ -36,13 +39,15 @@ pub(super) fn begin(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     write().map_err(|error| Fault::io(format!("writing {}", paths.founding.display()), error))
 }
 
-/// Removes the marker: the member takes part from now on, and its promises count.
+/// Durably removes the bootstrap marker file. After this the member takes part in Raft, and its WAL may hold votes and
+/// acknowledgements.
 pub(super) fn end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     remove_durably(disk, &paths.founding)
         .map_err(|error| Fault::io(format!("removing {}", paths.founding.display()), error))
 }
 
-/// Asks members for their cluster id and member list, all at the same time.
+/// Requests the cluster id and the member list from the given peers concurrently. Peers that don't respond within
+/// `response_max` are left out of the result.
 pub(crate) async fn ask<R: Runtime>(
     runtime: &R,
     whom: impl IntoIterator<Item = Urls>,
@@ -63,7 +68,8 @@ pub(crate) async fn ask<R: Runtime>(
     join_all(requests).await.into_iter().flatten().collect()
 }
 
-/// Asks until the initial member is admitted or refused.
+/// Queries the peers until the initial member is admitted to the cluster, and then removes its bootstrap marker.
+/// Returns an error if the member is rejected.
 pub(super) async fn admit<R: Runtime>(
     runtime: &R,
     paths: &Paths,

@@ -1,4 +1,5 @@
-//! What all parts of a member share: facts that any task can read at once, and the channels to the workers.
+//! The state that all parts of a member share (`Shared`): values that any task can read without waiting, and the
+//! channels to the workers. The public [`Handle`] wraps it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -47,10 +48,11 @@ use crate::{
     wire,
 };
 
-/// For how long a peer's report of its damage counts. The peer repeats it every second.
+/// How long a peer's report that it is damaged stays valid, in milliseconds. A damaged peer repeats the report every
+/// second.
 const DAMAGE_REPORT_MS: u64 = 10_000;
 
-/// A running member. Cheap to clone.
+/// A handle to a running member, through which clients and peers are served. Cheap to clone.
 pub struct Handle<R: Runtime> {
     pub(super) shared: Arc<Shared<R>>,
 }
@@ -67,11 +69,12 @@ pub(super) struct Shared<R: Runtime> {
     pub me: NodeId,
     pub cluster: ClusterId,
     pub settings: Settings,
-    /// The backend, index and users that readers see.
+    /// The currently published state for readers: the backend, the key index and the users.
     pub current: Arc<Current<R::Backend>>,
     pub peers: R::PeerNet,
     pub driver: mpsc::UnboundedSender<Event<Waiter>>,
-    /// Weak, so that the WAL is closed when its writers are gone.
+    /// The channel to the log worker. It is weak, so that the WAL is closed once the components that write to it are
+    /// dropped.
     pub log: mpsc::WeakUnboundedSender<LogJob>,
     pub applier: mpsc::UnboundedSender<ApplyJob<R>>,
     pub maintenance: mpsc::UnboundedSender<MaintenanceJob>,
@@ -84,52 +87,58 @@ pub(super) struct Shared<R: Runtime> {
     pub window: WriteWindow,
     pub deferred: DeferredReads<Reads<R>>,
     pub receipts: Mutex<Receipts>,
-    /// Limits the writes in flight under each prefix with a quota.
+    /// The reservations that limit this member's in-flight writes under each key prefix that has a quota.
     pub quota_writes: Arc<QuotaWrites>,
     pub quota_warnings: Arc<LogLimit>,
     pub facts: Facts,
     pub stats: Arc<Stats>,
     pub v2: V2Member,
-    /// Set if the member has a continuous backup.
+    /// The hooks of the member's continuous backup, or `None` if it has no continuous backup.
     pub backup: Option<Arc<dyn BackupHooks<R::Clock>>>,
     pub integrity: Arc<dyn IntegrityHooks<R, Handle<R>>>,
     pub history: Mutex<Known>,
-    /// The members that the log knew at the start.
+    /// The membership according to the log at startup, including entries that were not applied yet.
     pub foreseen: Foreseen,
 }
 
-/// Facts that change rarely and are read often. The applier replaces all of them at once.
+/// The cluster's member list and active alarms, which change rarely and are read often. The apply worker replaces both
+/// atomically.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct View {
     pub roster: Roster,
     pub alarms: Vec<Alarm>,
 }
 
-/// Facts that the workers publish and any task can read.
+/// The member's current status, such as its leader, term and log indexes. The workers publish it, and any task can read
+/// it.
 pub(super) struct Facts {
     pub leader: watch::Sender<Option<NodeId>>,
-    /// The leader, for clients. The channel closes when this member is rejected as removed, which ends their streams.
+    /// The current leader, as client streams see it. The channel closes when peers reject this member as removed, which
+    /// ends those streams.
     pub leader_seen: watch::Receiver<Option<NodeId>>,
     leader_for_clients: Mutex<Option<watch::Sender<Option<NodeId>>>>,
-    /// While there is no leader: when the last one was lost.
+    /// The monotonic time in milliseconds at which this member last lost a leader. It is meaningful while there is no
+    /// leader.
     pub had_leader_at: AtomicU64,
-    /// When this member last heard its leader while it lacked committed entries, and had no work left with those that it has.
+    /// The last time, in monotonic milliseconds, that this member heard from its leader while it lacked committed
+    /// entries but had synced and applied all that it could. Such a delay is due to the link from the leader.
     pub awaited_entries_at: AtomicU64,
     pub withdrawn: Mutex<WithdrawnProposals>,
-    /// The member to which this one relays its clients' requests.
+    /// The relay target: the peer to which this member forwards its clients' requests while it is degraded.
     pub stand_in: watch::Sender<Option<(NodeId, Weak<dyn Probe>)>>,
-    /// Set while the requests that wait here are repeated at the relay target.
+    /// Whether the relay considers this member stalled, so that the requests waiting here are repeated at the relay
+    /// target.
     pub is_stalled: AtomicBool,
-    /// The members that have rejected this one as removed, once they are enough.
+    /// The peers that have rejected this member as removed. It is set once they are enough for the member to leave.
     pub removed_by: OnceLock<BTreeSet<NodeId>>,
-    /// The index of an entry that the current leader sent and this member can't take; 0 if there is none.
+    /// The index of an entry from the current leader that this release does not support, or 0 if there is none.
     rejected: AtomicU64,
-    /// The revision up to which old versions have been removed from the backend.
+    /// The revision up to which compaction has finished deleting old versions from the backend.
     pub compacted: watch::Sender<Revision>,
     /// The revision up to which a compaction was requested.
     pub compact: watch::Sender<Revision>,
     view: watch::Sender<Arc<View>>,
-    /// When each peer last reported that it is damaged.
+    /// The time at which each peer last reported that its data is damaged.
     pub damaged_peers: Mutex<BTreeMap<NodeId, Instant>>,
     term: AtomicU64,
     last: AtomicU64,
@@ -140,8 +149,9 @@ pub(super) struct Facts {
 }
 
 impl Facts {
-    /// Creates the facts of a start. Request ids begin with 16 bits of the member's id, as in etcd. The rest counts from
-    /// a `random` number, and not from the time: after a clock was set back, a new request would get the answer to an old one.
+    /// Creates the initial status of a starting member. As in etcd, request ids begin with 16 bits of the member id.
+    /// The rest counts up from `random`, not from the time: after a clock is set back, a new request could otherwise
+    /// get the response to an old one.
     pub fn new(me: NodeId, random: u64, view: View, applied: Index) -> Self {
         let (leader_for_clients, leader_seen) = watch::channel(None);
         Self {
@@ -199,7 +209,7 @@ impl Facts {
 
     pub fn note_lead(&self, lead: Lead) {
         self.term.store(lead.term.0, Relaxed);
-        // Another leader may not have that entry.
+        // A different leader may not have the unsupported entry.
         self.rejected.store(0, Relaxed);
         let for_clients = lock(&self.leader_for_clients);
         for sender in for_clients.iter().chain([&self.leader]) {
@@ -207,7 +217,8 @@ impl Facts {
         }
     }
 
-    /// These members reject this one as removed.
+    /// Records that the peers in `by` have rejected this member as removed, and closes the leader channel that client
+    /// streams watch.
     pub fn note_removed(&self, by: &BTreeSet<NodeId>) {
         self.removed_by.get_or_init(|| by.clone());
         if let Some(sender) = lock(&self.leader_for_clients).take() {
@@ -219,8 +230,8 @@ impl Facts {
         self.rejected.store(index.0, Relaxed);
     }
 
-    /// Fails while this member can't get past an entry of the leader. If that entry is not committed either, reads still
-    /// succeed, so they do not show it.
+    /// Returns an error while this member is blocked on an entry from the leader that it does not support. Reads don't
+    /// reveal this state, because they still succeed while that entry is uncommitted.
     pub fn check_progress(&self) -> Result<(), String> {
         match Index(self.rejected.load(Relaxed)) {
             index if index > self.applied() => {
@@ -238,7 +249,7 @@ impl Facts {
         self.view.borrow().clone()
     }
 
-    /// Returns a receiver that sees each new view.
+    /// Returns a receiver that is notified whenever the member list or the alarms are replaced.
     pub fn views(&self) -> watch::Receiver<Arc<View>> {
         self.view.subscribe()
     }
@@ -247,7 +258,8 @@ impl Facts {
         self.view.send_replace(Arc::new(view));
     }
 
-    /// A new request id. That a given request of an earlier start had the same is as likely as one in 2^47.
+    /// Returns a new request id. The chance that it equals the id of a given request from an earlier start is one in
+    /// 2^47.
     pub fn new_request_id(&self) -> u64 {
         self.requests.fetch_add(1, Relaxed) + 1
     }
@@ -258,12 +270,14 @@ impl<R: Runtime> Shared<R> {
         Handle { shared: self.clone() }
     }
 
-    /// Stops the member, which has `found` itself in that condition. The advice is for the case that no repair follows.
+    /// Stops the member in the damage state `found`, and prepares a self-repair if one is possible. `advice` is shown
+    /// to the operator if no repair follows.
     pub fn stop_in(self: &Arc<Self>, found: Condition, cause: String, advice: Advice) {
         self.exits.report(self.integrity.withdraw(&self.handle(), found, cause, advice));
     }
 
-    /// Makes a repair follow if the member stops for damage, wherever that was met.
+    /// Prepares a self-repair if `reason` is corruption, whichever worker found it, and returns the resulting stop
+    /// reason. Other reasons are returned unchanged.
     pub fn prepare_repair(self: &Arc<Self>, reason: StopReason) -> StopReason {
         match reason {
             StopReason::Corrupt { cause, advice } if self.integrity.condition().takes_part() => {
@@ -278,9 +292,11 @@ impl<R: Runtime> Shared<R> {
         self.facts.view().alarms.contains(&Alarm { member: self.me, kind: AlarmKind::Corrupt })
     }
 
-    /// The leader priorities other than 0. There are none during a CORRUPT alarm, which decides who must not lead.
+    /// Returns the voters' leader priorities, omitting those that are 0. The map is empty during a CORRUPT alarm,
+    /// because the alarm then determines who must not lead.
     ///
-    /// A leader gives damaged peers the lowest priority. Other members don't, because all must rank the candidates of an election alike.
+    /// A leader gives damaged peers the lowest priority. Other members don't, because all must rank the candidates of
+    /// an election alike.
     pub fn leader_priorities(&self, now: Instant) -> BTreeMap<NodeId, i64> {
         let view = self.facts.view();
         if view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
@@ -311,8 +327,8 @@ impl<R: Runtime> Shared<R> {
         Command::SetMemberAttributes { id: self.me, name, client_urls }
     }
 
-    /// Returns the current state. A caller that reads more than once for one answer must keep this value: an
-    /// installed snapshot replaces it.
+    /// Returns the currently published state (backend, key index and users). A caller that reads more than once for one
+    /// response must keep this value, because installing a snapshot replaces it.
     #[track_caller]
     pub fn state(&self) -> Arc<State<R::Backend>> {
         self.current.get()
@@ -325,12 +341,13 @@ impl<R: Runtime> Shared<R> {
         (id, wire::command::encode(&request))
     }
 
-    /// Asks the node, and waits for its answer.
+    /// Sends a request to the node through the driver, and waits for the response.
     pub async fn ask(&self, request: impl FnOnce(Waiter) -> Request<Waiter>) -> Result<Answer, Refusal> {
         self.send_request(request).await.map_err(|_| Refusal::Stopped)?
     }
 
-    /// Queues a request for the node at once. The receiver fails if the driver has ended, or ends before it responds.
+    /// Queues a request for the node without waiting, and returns the receiver for the response. The receiver fails if
+    /// the driver exits before it responds.
     pub fn send_request(&self, request: impl FnOnce(Waiter) -> Request<Waiter>) -> PendingAnswer {
         let (waiter, answer) = Waiter::new();
         // A failed send drops the waiter, which closes the channel.
@@ -338,14 +355,14 @@ impl<R: Runtime> Shared<R> {
         answer
     }
 
-    /// Takes the measures of a state that was just opened.
+    /// Initializes the metrics for the key count and the v2 store from a state that was just opened.
     pub fn measure_state(&self) -> Result<(), Fault> {
         self.stats.keys.set(self.count_keys()?);
         self.v2.observe(&self.state().v2().read());
         Ok(())
     }
 
-    /// How many keys the store holds.
+    /// Returns the number of keys in the store at the current revision.
     pub fn count_keys(&self) -> Result<u64, Fault> {
         let all = KeyRange { start: Bytes::new(), end: RangeEnd::Unbounded };
         let request = RangeRequest { count_only: true, ..RangeRequest::of(all) };
@@ -358,8 +375,8 @@ impl<R: Runtime> Shared<R> {
         Header { cluster: self.cluster, member: self.me, revision, term: self.facts.term() }
     }
 
-    /// Returns the members, for other members that ask which of them have started. While entries of the log are yet
-    /// to be applied, the list is the one that the whole log gives.
+    /// Returns the member list to report to peers, which use it to learn which members have started. While the log is
+    /// being replayed after a start, the list includes the effect of the unapplied entries.
     pub fn members_known(&self) -> Vec<Member> {
         if self.facts.applied() < self.foreseen.until {
             return self.foreseen.members.clone();
@@ -367,7 +384,8 @@ impl<R: Runtime> Shared<R> {
         self.facts.view().roster.members().cloned().collect()
     }
 
-    /// Whether `id` was removed, also by an entry of the log that is yet to be applied.
+    /// Returns whether the member `id` was removed from the cluster, counting removals in the startup log that are not
+    /// applied yet.
     pub fn is_known_removed(&self, id: NodeId) -> bool {
         self.foreseen.removed.contains(&id) || self.facts.view().roster.is_removed(id)
     }

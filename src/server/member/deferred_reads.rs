@@ -1,6 +1,7 @@
-//! Passes the ranges of an applied write from the apply worker to the request that waits for it.
+//! Passes the range reads of an applied write (ranges in a transaction, previous values) from the apply worker to the
+//! request that waits for them. The request then does the reading, so that it does not delay the apply worker.
 //!
-//! Other members have no such request, and so read nothing.
+//! On the other members no request waits, so they skip these reads.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,16 +17,18 @@ use crate::{
 
 type Cursor<R> = RangeCursor<Arc<<R as Runtime>::Backend>>;
 
-/// The ranges of one response, each with its [slot](crate::mvcc::DeferredRead::slot), and the state that they are of.
+/// The open range cursors for one response, each with the [slot](crate::mvcc::DeferredRead::slot) of its operation in
+/// the response, and the state that they read from.
 pub(super) struct Reads<R: Runtime> {
     pub state: Arc<State<R::Backend>>,
     pub cursors: VecDeque<(usize, Cursor<R>)>,
 }
 
-/// The requests that wait, by id.
+/// The write requests that wait on this member for their range cursors, by request id. The apply worker fills in the
+/// value.
 pub(super) struct DeferredReads<T>(Mutex<BTreeMap<u64, Option<T>>>);
 
-/// One request's entry, until it is dropped.
+/// A request's registration in [`DeferredReads`]. Dropping it removes the registration.
 pub(super) struct Expected<'a, T>(&'a DeferredReads<T>, u64);
 
 impl<T> DeferredReads<T> {
@@ -33,7 +36,7 @@ impl<T> DeferredReads<T> {
         Self(Mutex::default())
     }
 
-    /// How many requests wait.
+    /// Returns the number of requests that are registered for deferred reads.
     #[cfg(feature = "internals")]
     pub fn expected(&self) -> usize {
         lock(&self.0).len()
@@ -44,7 +47,8 @@ impl<T> DeferredReads<T> {
         Expected(self, id)
     }
 
-    /// Calls `open` if the request waits here. As with its reply, the first application counts.
+    /// Stores the result of `open` for the request `id`, if that request waits on this member. If the request is
+    /// applied twice, the first result is kept, as for its response.
     pub fn deliver(&self, id: u64, open: impl FnOnce() -> T) {
         if let Some(expected) = lock(&self.0).get_mut(&id) {
             expected.get_or_insert_with(open);

@@ -1,17 +1,19 @@
-//! Decides whose data directory this is, and how a start continues from it, before anything in it is changed.
+//! Decides from the contents of a data directory whether the member can start from it, and how. This is pure logic,
+//! which `boot` calls before it changes any file.
 //!
-//! | WAL | our backend | etcd's backend | what a start does |
+//! | WAL | Kontiki's backend | etcd's backend | what startup does |
 //! |---|---|---|---|
 //! | no | no | no | bootstraps a cluster or joins one |
-//! | yes | yes | any | continues |
-//! | yes | no | no | continues, and rebuilds the backend from the WAL |
-//! | no | yes | any | refuses: the votes are lost |
-//! | any | no | yes | refuses: it is etcd's |
+//! | yes | yes | any | restarts |
+//! | yes | no | no | restarts, and rebuilds the backend from the WAL |
+//! | no | yes | any | fails: the votes are lost |
+//! | any | no | yes | fails: the directory is etcd's |
 //!
-//! A directory into which a restore was interrupted has none of these, and is refused. So is one with nothing but
-//! the backup at `member/snap/db`: a new member would overwrite it. The placeholder for that backup counts as no file.
+//! A directory in which a restore was interrupted is rejected. So is one with nothing but the backup at
+//! `member/snap/db`, because a new member would overwrite it. The placeholder for that backup counts as no file.
 //!
-//! If etcd ran on this directory for a while, its backend lies beside ours. Ours counts as long as the WAL continues it.
+//! If etcd ran on this directory for a while, its backend lies beside Kontiki's. Kontiki's is used as long as the WAL
+//! continues it.
 
 use super::admission::ADD_AGAIN;
 use crate::{
@@ -19,47 +21,48 @@ use crate::{
     storage::{Paths, SnapDb},
 };
 
-/// The contents of a data directory.
+/// Which kinds of files a data directory contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Contents {
-    /// WAL segments, written by Kontiki or by etcd.
+    /// Whether the directory has WAL segments, written by Kontiki or by etcd.
     pub log: bool,
-    /// Kontiki's backend.
+    /// Whether the directory has a Kontiki backend database.
     pub backend: bool,
-    /// etcd's database at `member/snap/db`.
+    /// Whether `member/snap/db` is etcd's own database.
     pub etcd: bool,
-    /// Kontiki's backup in the same place.
+    /// Whether `member/snap/db` is a backup that Kontiki wrote.
     pub backup: bool,
-    /// The marker of an initial member that has not taken part yet: its log holds no promise.
+    /// Whether the directory has the bootstrap marker of an initial member that has not taken part in Raft yet. Its WAL
+    /// then holds no vote or acknowledgement.
     pub bootstrapping: bool,
-    /// The leftovers of an incomplete restore.
+    /// Whether the directory has leftovers of an incomplete snapshot restore.
     pub restoring: bool,
 }
 
-/// How a start continues.
+/// Whether a member starts without data or from its existing WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Begin {
-    /// From nothing.
+    /// The member starts without data: it bootstraps a cluster or joins one.
     Anew,
-    /// From the log that is there.
+    /// The member restarts from its existing WAL.
     Again,
 }
 
-/// Why a start can't use the directory.
+/// Why a member can't start from its data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unfit {
-    /// The directory is etcd's.
+    /// The directory belongs to etcd: it has etcd's database and no Kontiki backend.
     Etcds,
-    /// There is a backend without a WAL.
+    /// The directory has a backend database but no WAL.
     NoLog,
-    /// There is the beginning of a member, from an incomplete restore.
+    /// The directory has the partial output of an interrupted snapshot restore.
     HalfRestored,
-    /// A backup is all that is left of a member.
+    /// The directory has only the backup at `member/snap/db`, and neither a WAL nor a backend.
     OnlyBackup,
 }
 
 impl Unfit {
-    /// Explains what is wrong and what to do.
+    /// Returns the startup error that tells the operator what is wrong with the data directory, and what to do.
     pub fn explain(self, paths: &Paths) -> Fault {
         let data = paths.data.display();
         Fault::Refused(match self {
@@ -85,11 +88,12 @@ impl Unfit {
     }
 }
 
-/// Decides by the table above.
+/// Decides from a data directory's contents whether the member starts without data, restarts from its WAL, or can't
+/// start.
 pub(super) fn begin(contents: Contents) -> Result<Begin, Unfit> {
     match contents {
         Contents { etcd: true, backend: false, .. } => Err(Unfit::Etcds),
-        // The log may have been made already, in a directory of its own.
+        // The restore may already have written the WAL, if that is in a separate directory.
         Contents { restoring: true, backend: false, .. } => Err(Unfit::HalfRestored),
         Contents { log: true, .. } => Ok(Begin::Again),
         Contents { bootstrapping: true, .. } => Ok(Begin::Anew),

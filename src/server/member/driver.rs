@@ -1,14 +1,14 @@
-//! The driver: passes events from clients, peers and workers to the node, and carries out the effects that the node
-//! returns. The node decides; the driver does not.
+//! The driver: passes events from clients, peers and workers to the node (the pure core around Raft), and carries out
+//! the effects that the node returns. The node makes all decisions.
 //!
-//! Requests and peer messages go through the driver's task, which handles all that has arrived as one batch. A
-//! worker with a small report locks the node and steps it on its own thread. This saves a hand-over to the task, so
-//! a client that waits alone gets its answer sooner.
+//! Requests and peer messages go through the driver's task, which handles all that have arrived as one batch. A worker
+//! with a small report locks the node and steps it on its own thread. This saves a context switch to the task, so a
+//! lone client gets its response sooner.
 //!
 //! ```text
 //!   requests, peers, time ──▶ task ──┐ one at a time
-//!                                    ├──▶ Core: node, and where its effects go
-//!   log, applier ──▶ reports ────────┘
+//!                                    ├──▶ Core: the node, and the channels for its effects
+//!   log, apply workers ──▶ reports ──┘
 //! ```
 
 use std::{
@@ -42,11 +42,12 @@ use crate::{
     wire::{self, nested::TXN_LEVELS_MAX},
 };
 
-/// How many events of peers, and how many of clients, one round passes to the node before it carries out the
-/// effects.
+/// The maximum number of peer events, and separately of client events, that the driver passes to the node in one batch
+/// before it carries out the effects.
 const EVENTS_MAX: Knob<usize> = Knob::new("driver.events_max", 4096, 1..=16);
 
-/// The node, and the channels that its effects go to.
+/// The node (the pure core around Raft), together with the channels and state that the driver needs to carry out its
+/// effects.
 pub(crate) struct Core<R: Runtime> {
     node: Node<Waiter>,
     clock: R::Clock,
@@ -54,42 +55,48 @@ pub(crate) struct Core<R: Runtime> {
     next_tick: Instant,
     log: mpsc::UnboundedSender<LogJob>,
     shared: Arc<Shared<R>>,
-    /// The last entry that the node refused because this version can't apply it. It is kept so that it is logged
-    /// only once.
+    /// The index of the last entry that the node rejected because this release can't apply it. It is kept so that the
+    /// entry is logged only once.
     unfit: Index,
-    /// The peers that have said that this member was removed.
+    /// The peers that have rejected this member as removed from the cluster.
     turned_away_by: BTreeSet<NodeId>,
-    /// Set once the member must neither vote nor acknowledge. The node gets no event from then on.
+    /// Set once the member must neither vote nor acknowledge entries, because it was removed or its log can't be
+    /// trusted. The node gets no events from then on.
     is_out: bool,
-    /// For how many ticks the member has had peers of another history, and no leader of its own.
+    /// The number of consecutive ticks for which the member has seen peers from a different bootstrap or restore of the
+    /// cluster, and had no leader from its own.
     leaderless_ticks: u64,
-    /// The latest term whose leader the node knows the capabilities of.
+    /// The latest term for which the leader's capabilities have been reported to the node.
     introduced: Term,
-    /// The highest commit index that a leader has named in response to a read.
+    /// The commit index that a leader reported in the most recent read index response.
     read_index: Index,
 }
 
-/// The core, and the workers' reports that it has not handled yet.
+/// Shares the node between the driver's task and the worker threads, and queues the workers' reports that the node has
+/// not handled yet.
 pub(crate) struct Driver<R: Runtime> {
     shared: Handover<Core<R>, Event<Waiter>>,
-    /// Wakes the driver's task when reports wait for it.
+    /// Wakes the driver's task when a worker has queued a report for it.
     reported: Notify,
 }
 
-/// How a worker reports to the driver. While the member stops, the driver may be gone already.
+/// The handle through which a worker reports events to the driver. It is weak, because the driver may already be gone
+/// while the member stops.
 pub(crate) struct Reports<R: Runtime>(Weak<Driver<R>>);
 
-/// How a report gets to the node.
+/// Which thread passes a worker's report to the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
-    /// The worker's own thread steps the node. For reports with few effects.
+    /// The worker steps the node on its own thread. This is for reports with few effects.
     Straight,
-    /// The driver's task steps the node. It wakes many waiting tasks at less cost, and the worker can go on.
+    /// The driver's task steps the node. It can wake many waiting tasks more cheaply, and the worker is free to
+    /// continue.
     Task,
 }
 
 impl Way {
-    /// Chooses the way for a report that covers this many entries.
+    /// Chooses the route for a report that covers `entries` log entries: the worker's own thread for a few, the
+    /// driver's task for more.
     pub fn of(entries: usize) -> Self {
         const FEW: Knob<usize> = Knob::new("driver.few", 4, 1..=64);
         if entries <= FEW.get() { Self::Straight } else { Self::Task }
@@ -97,7 +104,8 @@ impl Way {
 }
 
 impl<R: Runtime> Reports<R> {
-    /// Shows the node after it has handled all reports, unless another thread has locked it.
+    /// Calls `inspect` with the node after the node has handled all queued reports. Does nothing if another thread has
+    /// locked the node, or the member has left Raft.
     #[cfg(feature = "internals")]
     pub fn inspect(&self, mut inspect: impl FnMut(&Node<Waiter>)) {
         let Some(driver) = self.0.upgrade() else { return };
@@ -130,12 +138,13 @@ impl<R: Runtime> Driver<R> {
         Reports(Arc::downgrade(self))
     }
 
-    /// Passes the reports to the node. If another thread has locked the node, that thread handles them.
+    /// Passes the workers' queued reports to the node. If another thread has locked the node, that thread handles them.
     fn turn(&self) {
         self.shared.turn(|core, reports| core.round([], reports));
     }
 
-    /// Runs until `stop` fires, or until all senders of `inbox` or of `peer_events` are gone.
+    /// Runs the driver's event loop until `stop` fires, or until all senders of `inbox` or of `peer_events` are
+    /// dropped.
     pub async fn run(
         self: Arc<Self>,
         clock: R::Clock,
@@ -146,7 +155,7 @@ impl<R: Runtime> Driver<R> {
         let mut events = Vec::with_capacity(EVENTS_MAX.get());
         let mut heard = Vec::with_capacity(EVENTS_MAX.get());
         let (mut next_tick, mut crowded) = (clock.now(), false);
-        // One timer serves all rounds of a tick. To set one takes a lock, and may wake another thread.
+        // One timer serves all rounds of a tick, because setting a timer takes a lock and may wake another thread.
         let mut timer = pin!(Fuse::terminated());
         loop {
             if timer.is_terminated() {
@@ -160,8 +169,8 @@ impl<R: Runtime> Driver<R> {
                 () = self.reported.notified() => {}
                 () = &mut timer => {}
             }
-            // Under load, other tasks may first add their events to the batch. For a client that is alone, that would only
-            // wake another thread.
+            // Under load, yield so that other tasks can add their events to the batch. For a lone client, that would
+            // only wake another thread.
             if crowded {
                 behind_others().await;
             }
@@ -185,7 +194,7 @@ impl<R: Runtime> Driver<R> {
                 }
             };
             let reports = self.shared.take();
-            // A report that comes this way is of many entries.
+            // A report that is routed to this task covers many entries, so it indicates load.
             crowded = heard.len() + events.len() > 1 || !reports.is_empty();
             core.round(heard.drain(..), reports.into_iter().chain(events.drain(..)));
             next_tick = core.next_tick;
@@ -228,7 +237,8 @@ impl<R: Runtime> Core<R> {
         }
     }
 
-    /// Passes events to the node, then carries out its effects.
+    /// Runs one driver round: passes a due tick, the peer events and the other events to the node, then carries out its
+    /// effects.
     fn round(
         &mut self,
         heard: impl IntoIterator<Item = PeerEvent>,
@@ -242,7 +252,7 @@ impl<R: Runtime> Core<R> {
             return;
         }
         self.next_tick = self.ticks(due);
-        // What a tick decides about leases is proposed before a report of the applier can make it outdated.
+        // Propose the tick's lease decisions before a report from the apply worker can make them outdated.
         if self.next_tick != due && self.leads() {
             self.flush();
         }
@@ -280,7 +290,8 @@ impl<R: Runtime> Core<R> {
         next.after(self.tick_ms).max(now)
     }
 
-    /// A removed member has no history to defend, and peers of another one will never need its vote.
+    /// Stops the member if it must yield to peers from a different bootstrap or restore of the cluster. A member that
+    /// is already removed counts those peers as confirming its removal, since they will never need its vote.
     fn check_histories(&mut self) {
         let foreign = self.shared.peers.foreign_peers();
         let is_led = self.node.raft().leader().is_some_and(|leader| !foreign.contains(&leader));
@@ -292,7 +303,8 @@ impl<R: Runtime> Core<R> {
         }
     }
 
-    /// `peer` says that this member was removed.
+    /// Handles `peer` rejecting this member as removed from the cluster. Once enough peers have done so, the member
+    /// stops.
     fn turned_away(&mut self, peer: NodeId) {
         let Shared { me, facts, exits, .. } = &*self.shared;
         self.turned_away_by.insert(peer);
@@ -302,7 +314,8 @@ impl<R: Runtime> Core<R> {
         facts.note_removed(&self.turned_away_by);
         exits.report(StopReason::Removed);
         let removes_me = |entry: &Entry| entry.payload.removes(*me);
-        // A cluster may have been forced without it. Those that it left out may be a quorum, and what they commit is lost.
+        // A new cluster may have been forced without this member. The excluded members may form a quorum, and whatever
+        // they commit is lost.
         if !self.shared.is_known_removed(*me) && !self.node.raft().unapplied().any(removes_me) {
             tracing::warn!(%peer, "a peer has removed this member; it takes no further part in raft");
             self.is_out = true;
@@ -320,7 +333,7 @@ impl<R: Runtime> Core<R> {
         }
     }
 
-    /// Reports to the node whether the leader's process has ended.
+    /// Notifies the node if the leader's process has exited.
     fn check_leader(&mut self) {
         let Shared { me, peers, .. } = &*self.shared;
         if self.node.raft().leader().is_some_and(|leader| leader != *me && peers.is_gone(leader)) {
@@ -328,7 +341,7 @@ impl<R: Runtime> Core<R> {
         }
     }
 
-    /// Reports to the node what a new leader can do, before anything is proposed to it.
+    /// Reports a new leader's capabilities to the node, before any proposal is forwarded to that leader.
     fn introduce_leader(&mut self) {
         let (term, Some(leader)) = (self.node.raft().term(), self.node.raft().leader()) else { return };
         if std::mem::replace(&mut self.introduced, term) != term
@@ -373,7 +386,8 @@ impl<R: Runtime> Core<R> {
         }
     }
 
-    /// Tells the relay if `message` shows that only the link from the leader keeps this member behind.
+    /// Records the current time for the relay if `message` shows that this member is behind only because entries from
+    /// the leader have not arrived yet.
     fn note_awaited_entries(&mut self, message: &Message) {
         if let Body::ReadIndexReply { index, .. } = message.body {
             self.read_index = index;
@@ -401,7 +415,8 @@ impl<R: Runtime> Core<R> {
         self.shared.stats.log_bytes.set(self.node.log_bytes());
     }
 
-    /// Stops the member because a worker has ended. Clients and peers would wait for that worker forever.
+    /// Stops the member because a worker has exited unexpectedly. Clients and peers would otherwise wait for that
+    /// worker forever.
     fn broken(&self, what: &str) {
         self.shared.exits.report(Fault::Refused(format!("{what}: this is a bug, please report it")));
     }
@@ -454,7 +469,8 @@ impl<R: Runtime> Core<R> {
         }
     }
 
-    /// What the entries that are not applied yet do to leases. One that does not decode stops the member when it is applied.
+    /// Returns the effects on leases of the log entries that are not applied yet. An entry that fails to decode is
+    /// skipped here, and stops the member when it is applied.
     fn pending_leases(&self) -> PendingLeases {
         PendingLeases::of(self.node.raft().unapplied().filter_map(|entry| match &entry.payload {
             Payload::Command(bytes) => wire::command::decode(bytes).ok().map(|request| request.command),
@@ -462,7 +478,7 @@ impl<R: Runtime> Core<R> {
         }))
     }
 
-    /// Proposes what leases have left.
+    /// Proposes a lease checkpoint, which records the remaining TTLs in `left`, in seconds.
     fn checkpoint_leases(&mut self, term: Term, mut left: Vec<(LeaseId, i64)>) {
         let Shared { me, peers, facts, .. } = &*self.shared;
         let runs_kontiki = |member: &Member| member.id == *me || peers.capabilities(member.id).runs_kontiki;
@@ -474,7 +490,8 @@ impl<R: Runtime> Core<R> {
         if self.node.raft().leader() == Some(self.shared.me) {
             return self.propose_own(term, Command::LeaseCheckpoint(left));
         }
-        // A follower may clear checkpoints under any leader. The node asks again if this is lost, so nobody waits for it.
+        // A follower may clear checkpoints under any leader. The node repeats the request if this proposal is lost, so
+        // nobody waits for it.
         if left.iter().all(|(_, seconds)| *seconds == 0) {
             let (id, payload) = self.shared.encode(Who::member(), Command::LeaseCheckpoint(left));
             let waiter = Waiter::NOBODY;
@@ -506,7 +523,8 @@ impl<R: Runtime> Core<R> {
         self.shared.stop_in(Condition::OtherHistory, cause, Advice::KeepHistory);
     }
 
-    /// Stops the member because its log ends at `last`, although it has `acknowledged` a later index to `leader`.
+    /// Stops the member because it has lost entries: its log ends at `last`, although it had acknowledged the later
+    /// index `acknowledged` to `leader`.
     fn lost_entries(&self, leader: NodeId, last: Index, acknowledged: Index) {
         let cause = format!(
             "the WAL is corrupt: it ends at index {last}, but this member had acknowledged index {acknowledged} to the leader"
@@ -515,10 +533,12 @@ impl<R: Runtime> Core<R> {
         self.shared.stop_in(condition, cause, Advice::Replace);
     }
 
-    /// The state hash of `member` differs.
+    /// Handles a mismatch in the state hash of `member`, as the leader. It either leaves the decision to that member,
+    /// which may repair itself, or raises a CORRUPT alarm.
     fn alarm(&mut self, term: Term, member: NodeId) {
         let Shared { me, peers, integrity, .. } = &*self.shared;
-        // A leader proposes its own alarm at once: it hands over with the next tick, and takes no proposal then.
+        // A leader that can't repair itself proposes its own alarm at once: it transfers leadership at the next tick,
+        // and accepts no proposal then.
         let decides = if member == *me {
             integrity.can_repair(&self.shared.handle())
         } else {

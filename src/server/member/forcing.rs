@@ -1,5 +1,6 @@
-//! Asks the peers before `--force-new-cluster`. A forced member ends its old cluster by refusing the others' streams. Those that
-//! have removed it never call, and would go on beside it under the same cluster id.
+//! Checks with the peers, before `--force-new-cluster` takes effect, that none of them has removed this member. A
+//! forced member shuts down its old cluster by rejecting the other members' streams. Peers that have removed it never
+//! connect, so they would keep running beside it under the same cluster id.
 
 use std::time::Duration;
 
@@ -12,10 +13,11 @@ use crate::{
     runtime::{Absence, Clock as _, Runtime},
 };
 
-/// How long peers that are lost may delay the start.
+/// How long `--force-new-cluster` waits for the peers' responses. It bounds the delay that unreachable peers cause.
 const RESPONSE_MAX: Duration = Duration::from_secs(3);
 
-/// Fails if one of `members` responds that it has removed this member.
+/// Asks the peers in `members` whether they have removed this member from the cluster, and returns an error if any has.
+/// Peers that don't respond in time are ignored.
 pub(super) async fn check_not_removed<R: Runtime>(
     runtime: &R,
     own: &Joined,

@@ -1,8 +1,9 @@
-//! Reads ranges into a response, within the memory budget. All values that clients read from the store pass here.
+//! Reads ranges into a response, within the memory budget. All values that clients read from the store pass through
+//! here.
 //!
-//! Key-values are kept while few have come from the backend, and memory is free. Of the others only the places are kept, with a view of
-//! the backend: they are read when the client takes them. The request's own task does the first step, which is enough for
-//! most. The readers' threads do the rest.
+//! Key-values are kept in the response while few have been loaded from the backend and memory is free. For the others
+//! only row locators (`Places`) are kept, with a view of the backend, and the values are read as the client receives
+//! them. The request's own task runs the first step, which is enough for most requests. The reader threads do the rest.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,27 +23,29 @@ use crate::{
     storage::Backend as _,
 };
 
-/// How many chunks of values a response reads from the backend before it is sent.
+/// The maximum number of chunks of values that a response loads from the backend up front. Further values are read
+/// while the response is being sent.
 const LOADED_CHUNKS_MAX: usize = 4;
 
-/// How many chunks a response keeps, with the keys and values that were in memory. To read those from the backend would cost more.
+/// The maximum number of chunks that a response keeps if its keys and values are mostly in memory already. The limit is
+/// generous, because reading them from the backend later would cost more.
 const KEPT_CHUNKS_MAX: Knob<usize> = Knob::new("gather.kept_chunks_of_keys_max", 64, 1..=4);
 
-/// One step ends so many ranges, if they are short.
+/// The maximum number of short ranges that one read step finishes.
 const STEP_RANGES_MAX: Knob<usize> = Knob::new("gather.step_ranges_max", 8, 1..=2);
 
-/// How long the ranges of a write wait for memory. They delay a compaction meanwhile.
+/// How long the range reads of an applied write may wait for memory. Their open cursors delay compaction meanwhile.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// How ranges reach the client.
+/// Whether the results of a range read are sent as one response or as a stream of chunks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     Response,
-    /// In chunks, so no places are kept beyond a chunk.
+    /// The results are streamed in chunks, so row locators are kept for only one chunk at a time.
     Stream,
 }
 
-/// What key-values take in a response.
+/// Returns the number of bytes of memory that `kvs` occupy in a response.
 pub(super) fn memory_of(kvs: &[KvBytes]) -> usize {
     kvs.iter().map(|kv| kv.0.len() + size_of::<KvBytes>()).sum()
 }
@@ -51,20 +54,23 @@ pub(super) struct Gathering<R: Runtime> {
     handle: Handle<R>,
     pub reads: Reads<R>,
     pub charge: Charge,
-    /// The memory of the first cursors.
+    /// The memory needs of the cursors that have been measured so far, in cursor order.
     counted: Vec<CursorMemory>,
-    /// The bytes of values that were read from the backend.
+    /// The number of bytes of values that were loaded from the backend so far.
     loaded_bytes: usize,
-    /// The ranges that have ended, and the one after them.
+    /// The results of the finished ranges, each with the slot of its operation in the response. `current` is the range
+    /// that is being read.
     pub found: Vec<(usize, RangeResponse)>,
     pub current: RangeResponse,
-    /// Set once key-values have found no room.
+    /// The backend view from which the remaining values are read while the response is sent. It is set once the
+    /// response can keep no more key-values in memory.
     pub source: Option<Arc<dyn Source>>,
 }
 
 impl<R: Runtime> Gathering<R> {
-    /// Begins the ranges that `open` returns, along with whatever else. A read that has to wait for memory closes its cursors, or
-    /// it would delay compactions, and calls `open` again.
+    /// Starts a read-only request: calls `open` for the range cursors and an extra result, and reserves memory for the
+    /// cursors. If it must wait for memory, it closes the cursors so as not to delay compaction, and calls `open` again
+    /// afterwards.
     pub async fn of_read<T, F: Future<Output = Result<(T, Reads<R>), Refusal>>>(
         handle: &Handle<R>,
         open: impl Fn() -> F,
@@ -83,7 +89,8 @@ impl<R: Runtime> Gathering<R> {
         }
     }
 
-    /// Begins the ranges of a write, which can't be opened again.
+    /// Starts the range reads of an applied write. Their cursors can't be reopened, so they stay open while this waits
+    /// for memory, for at most `WAIT_MAX`.
     pub async fn of_write(
         handle: &Handle<R>,
         reads: Reads<R>,
@@ -102,7 +109,7 @@ impl<R: Runtime> Gathering<R> {
         }
     }
 
-    /// Also returns the memory that the cursors and their places need.
+    /// Creates the `Gathering`, and returns it with the number of bytes that its cursors and their row locators need.
     async fn counted(
         handle: &Handle<R>,
         reads: Reads<R>,
@@ -125,7 +132,8 @@ impl<R: Runtime> Gathering<R> {
         };
         let new = new.run(Self::count).await?;
         let places = new.counted.iter().map(|memory| if form == Form::Stream { 0 } else { memory.places });
-        // The places of one range take less than its keys in the index. A transaction can repeat it many times.
+        // The row locators of one range are smaller than its keys in the index, but a transaction can repeat a range
+        // many times.
         if places.clone().sum::<usize>() > share.max(places.clone().max().unwrap_or(0)) {
             return Err(Limit::Memory.refuse());
         }
@@ -134,7 +142,8 @@ impl<R: Runtime> Gathering<R> {
         Ok((new, bytes))
     }
 
-    /// Reads the ranges to their ends. `charge` gets the key-values that the responses lack.
+    /// Reads all ranges to the end, and returns each response with the slot of its operation. `charge` receives the
+    /// memory reservation and the row locators of the values that are deferred until the response is sent.
     pub async fn finish(
         self: Box<Self>,
         charge: &mut Charge,
@@ -150,7 +159,8 @@ impl<R: Runtime> Gathering<R> {
         Ok(done.found)
     }
 
-    /// Repeats `step` until it returns true; the first time here.
+    /// Repeats `step` until it returns true. The first call runs on the current task, and later calls on the reader
+    /// threads.
     pub async fn run(
         mut self: Box<Self>,
         step: fn(&mut Self) -> Result<bool, mvcc::Error>,
@@ -159,7 +169,7 @@ impl<R: Runtime> Gathering<R> {
         if self.handle.checked(first)? { Ok(self) } else { self.run_apart(step).await }
     }
 
-    /// Repeats `step` on the readers' threads until it returns true.
+    /// Repeats `step` on the thread pool for long reads until it returns true.
     pub async fn run_apart(
         self: Box<Self>,
         step: fn(&mut Self) -> Result<bool, mvcc::Error>,
@@ -185,7 +195,8 @@ impl<R: Runtime> Gathering<R> {
         Ok(self.reads.cursors.is_empty())
     }
 
-    /// Reads a chunk of the first cursor. Returns whether that has ended a short range.
+    /// Reads one chunk from the first cursor. Returns true if the chunk was small and finished its range, so that the
+    /// same step can go on to the next range.
     pub fn read_chunk(&mut self) -> Result<bool, mvcc::Error> {
         let Some((slot, cursor)) = self.reads.cursors.front_mut() else { return Ok(false) };
         cursor.read_values(self.source.is_none());
@@ -197,7 +208,7 @@ impl<R: Runtime> Gathering<R> {
             cursor.keys_only() || self.loaded_bytes <= chunk_bytes.saturating_mul(LOADED_CHUNKS_MAX);
         let chunks_max = if is_cheap { KEPT_CHUNKS_MAX.get() } else { LOADED_CHUNKS_MAX };
         if self.source.is_none() && !self.charge.keep(bytes, chunk_bytes.saturating_mul(chunks_max)) {
-            // All cursors that are left still pin their revisions, so the view has their rows.
+            // All remaining cursors still pin their revisions, so the view has their rows.
             let view = Arc::new(self.reads.state.tables().snapshot()?);
             self.source = Some(self.handle.source(view, self.charge.connection()));
         }
@@ -226,7 +237,8 @@ impl<R: Runtime> Gathering<R> {
 }
 
 impl<R: Runtime> Handle<R> {
-    /// Reads from `view` in the turns of a connection.
+    /// Returns a source that reads a response's deferred values from `view` on the reader threads, scheduled as work of
+    /// `connection`.
     pub(super) fn source(&self, view: Arc<BackendView<R>>, connection: &Connection) -> Arc<dyn Source> {
         Arc::new(ViewSource { handle: self.clone(), view, connection: connection.clone() })
     }

@@ -1,4 +1,6 @@
-//! A running member, as the API's handlers use it.
+//! The methods of [`Handle`] that serve clients and peers. This file implements `api::LocalMember`, the trait through
+//! which the gRPC handlers reach a running member. The submodules add leases, tokens, membership changes, and the
+//! interface for other server modules.
 
 #[cfg(feature = "internals")]
 mod audit;
@@ -46,7 +48,7 @@ use crate::{
 };
 
 impl<R: Runtime> Handle<R> {
-    /// Waits until the cluster has a leader and knows where this member serves clients.
+    /// Waits until the cluster has a leader and the member list shows this member's client URLs.
     pub async fn ready(&self) {
         let mut leader = self.shared.facts.leader.subscribe();
         // The sender lives as long as the member.
@@ -58,7 +60,8 @@ impl<R: Runtime> Handle<R> {
             .await;
     }
 
-    /// Waits until this member has applied what is committed now, however long that takes.
+    /// Waits until this member has applied all entries that are committed at the time of the call. It retries without a
+    /// time limit.
     pub(crate) async fn caught_up(&self) {
         while let Err(error) = self.catch_up().await {
             if error == Refusal::Timeout {
@@ -72,24 +75,25 @@ impl<R: Runtime> Handle<R> {
         }
     }
 
-    /// Commits this member's name and client URLs, and returns whether that succeeded. Once they are published, this is
-    /// an entry that changes nothing and that etcd can apply.
+    /// Proposes this member's name and client URLs, and returns whether the entry was committed. Once they are
+    /// published, this serves as a no-op entry that etcd can also apply.
     pub(crate) async fn announce(&self) -> bool {
         api::LocalMember::propose(self, Who::default(), self.shared.own_attributes()).await.is_ok()
     }
 
-    /// The members, for other members that ask which of them have started.
+    /// Returns the member list to report to peers, which use it to learn which members have started.
     pub fn members_known(&self) -> Vec<membership::Member> {
         self.shared.members_known()
     }
 
-    /// Answers what another member has passed to [`Runtime::call_member`].
+    /// Handles a consistency-check or repair request that another member has sent with [`Runtime::call_member`], and
+    /// returns the encoded response.
     pub async fn answer_member(&self, request: &[u8]) -> Bytes {
         self.shared.integrity.clone().respond(self.clone(), request).await
     }
 
-    /// Called before a stop. A leader transfers its leadership to the voter with the highest priority that has been
-    /// connected the longest, so that the cluster does not have to wait for an election.
+    /// Transfers leadership before a stop, if this member leads, so that the cluster need not wait for an election. The
+    /// transferee is the connected voter with the highest priority, and among those the one connected longest.
     pub async fn hand_over(&self) {
         let shared = &self.shared;
         let me = shared.me;
@@ -109,16 +113,17 @@ impl<R: Runtime> Handle<R> {
         }
     }
 
-    /// Ends all v3 watches for good, and with them the calls that wait for a lock or an election.
+    /// Closes all v3 watches permanently, which also ends the calls that wait for a lock or an election.
     pub(crate) fn end_watches(&self) {
         drop(self.shared.hub.send(HubJob::Stopping));
     }
 
-    /// Called after a stop. Saves what makes the next start quick.
+    /// Saves the key index and flushes the backend, so that the next start is fast. Called after the member has
+    /// stopped.
     pub async fn close(&self) {
         let (done, closed) = oneshot::channel();
         if self.shared.maintenance.send(MaintenanceJob::Close(done)).is_ok() {
-            // The maintenance worker has reported its fault itself, and the member has stopped anyway.
+            // The maintenance worker reports its own errors, and the member has stopped anyway.
             let _ = closed.await;
         }
     }
@@ -127,12 +132,13 @@ impl<R: Runtime> Handle<R> {
         self.shared.runtime.clock().unix_millis() / 1000
     }
 
-    /// Splits the errors of a read: a refusal goes to the client, a fault stops the member.
+    /// Converts the result of a store read for the client. An error response is passed on; a fatal error stops the
+    /// member and yields `Refusal::Stopped`.
     pub(crate) fn checked<T>(&self, result: Result<T, mvcc::Error>) -> Result<T, Refusal> {
         self.shared.exits.check(mvcc::Error::split(result)).ok_or(Refusal::Stopped)?
     }
 
-    /// Runs `look` on the applier, between two runs of entries.
+    /// Runs `look` with the state machine on the apply worker, between two apply batches, and returns its result.
     pub(crate) async fn look<T: Send + 'static>(
         &self,
         look: impl FnOnce(&Machine<R::Backend>) -> T + Send + 'static,
@@ -143,8 +149,9 @@ impl<R: Runtime> Handle<R> {
         receiver.await.map_err(|_| Refusal::Stopped)
     }
 
-    /// Asks the leader, whichever member that is, until `is_final` accepts a response. Its second argument is whether an
-    /// earlier try got no response, and so may have had an effect.
+    /// Sends `question` to the current leader, which may be this member, and retries until `is_final` accepts a
+    /// response. The second argument of `is_final` is whether an earlier attempt got no response, and so may have taken
+    /// effect.
     async fn ask_leader(
         &self,
         question: Question,
@@ -162,7 +169,8 @@ impl<R: Runtime> Handle<R> {
             let answer = if known == self.shared.me {
                 Some(self.answer_as_leader(&question).await)
             } else {
-                // A frozen leader would hold the question for longer than a short lease lasts.
+                // Give up when the leader changes: a frozen leader would block the request for longer than a short
+                // lease lasts.
                 let mut next = leader.clone();
                 tokio::select! {
                     biased;
@@ -181,13 +189,14 @@ impl<R: Runtime> Handle<R> {
         }
     }
 
-    /// None if the request timeout passes first.
+    /// Awaits `wait`, and returns `None` if the request timeout expires first.
     pub(super) async fn timeout<T>(&self, wait: impl Future<Output = T>) -> Option<T> {
         let timeout = Duration::from_millis(self.shared.settings.request_timeout_ms());
         tokio::select! { biased; done = wait => Some(done), () = api::LocalMember::sleep(self, timeout) => None }
     }
 
-    /// Fails `request` when the request timeout has passed.
+    /// Awaits `request` for at most the request timeout. Then it fails with `Timeout`, or with `NoLeader` if there is
+    /// no leader.
     async fn within_timeout<T>(
         &self,
         request: impl Future<Output = Result<T, Refusal>>,
@@ -196,7 +205,8 @@ impl<R: Runtime> Handle<R> {
         self.timeout(request).await.ok_or_else(late)?
     }
 
-    /// Answers a question that only the leader can answer. A client may have asked any member.
+    /// Serves a lease renewal, a lease lookup or a promotion, which only the leader can do. The request may have been
+    /// forwarded by another member.
     pub async fn answer_as_leader(&self, question: &Question) -> Result<PeerAnswer, Refusal> {
         match question {
             Question::RenewLease(id) => {
@@ -236,10 +246,10 @@ impl<R: Runtime> Handle<R> {
     }
 }
 
-/// How long a stop waits for leadership to move.
+/// How long a stopping leader waits for its leadership transfer to complete.
 const LEADER_TRANSFER_MAX: Duration = Duration::from_secs(1);
 
-/// How many milliseconds pass before a question is asked again that the leader did not answer.
+/// The pause before a request that needs the leader is retried, in milliseconds.
 const LEADER_RETRY_MS: u64 = 100;
 
 #[tonic::async_trait]
@@ -474,8 +484,8 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
         let leases =
             self.look(|machine| machine.leases().iter().map(|(id, lease)| (id, lease.left())).collect());
         let mut leases: Vec<(LeaseId, i64)> = leases.await?;
-        // Leases granted since then have no place yet. A follower has no places: it sorts by the remaining time
-        // that the leader reported last.
+        // Leases granted since then are not in the leader's order yet. A follower has no such order: it sorts by the
+        // remaining time that the leader reported last.
         leases.sort_by_cached_key(|(id, left)| (places.get(id).copied().unwrap_or(usize::MAX), *left, *id));
         Ok(leases.into_iter().map(|(id, _)| id).collect())
     }
@@ -542,5 +552,5 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
     }
 }
 
-/// How many pieces of a backup are read ahead of the client.
+/// The number of chunks of a backup that are read ahead of the client.
 const BACKUP_PIECES_MAX: Knob<usize> = Knob::new("handle.backup_pieces_max", 4, 1..=2);

@@ -1,5 +1,6 @@
-//! The identity of a member's history (`node::HistoryId`): the member takes it from its first command, shows it to its
-//! peers, and gives way to peers that have another. `integrity` has the other ways to learn it.
+//! Tracks the member's history id (`node::HistoryId`), which tells apart clusters that were bootstrapped or restored
+//! separately under the same cluster id. The member derives the id from its first command, presents it to its peers,
+//! and stops if it must yield to peers with another id. `integrity` has the other ways to learn the id.
 
 use std::sync::Arc;
 
@@ -17,24 +18,26 @@ use crate::{
     types::NodeId,
 };
 
-/// The voters that a member knows may have been replaced long ago. So before it concludes that they are no quorum, it waits
-/// this many election timeouts for a leader.
+/// The number of election timeouts that a member waits for a leader before it stops because too few of its voters share
+/// its history. It waits because the voters that it knows may have been replaced long ago.
 const CATCH_UP_TIMEOUTS: u64 = 5;
 
-/// The cause with which a member of another history stops.
+/// Formats the error message for a member that stops because its history of committed entries differs from its peers'.
 fn other_history(evidence: &str) -> String {
     format!("this member has another history than its peers: {evidence}")
 }
 
 impl<R: Runtime> Handle<R> {
-    /// What this member's applied state says about `member`.
+    /// Returns this member's history id and applied index, and whether its member list shows that `member` has started.
+    /// Two members compare these to find out whether they share a history.
     pub(crate) fn past_of(&self, member: NodeId) -> Past {
         let shared = &self.shared;
         let published = shared.facts.view().roster.member(member).is_some_and(Member::has_published);
         Past { history: lock(&shared.history).id(), applied: shared.facts.applied().0, published }
     }
 
-    /// Takes `id` as the identity, unless the members are no longer `members`. Returns whether they are.
+    /// Stores `id` as this member's history id, provided that the cluster's members are still exactly `members`.
+    /// Returns whether they are.
     pub(crate) fn adopt_history(&self, id: HistoryId, members: &[NodeId]) -> Result<bool, Fault> {
         let mut known = lock(&self.shared.history);
         let view = self.shared.facts.view();
@@ -45,22 +48,25 @@ impl<R: Runtime> Handle<R> {
         Ok(is_current)
     }
 
-    /// Stops the member, because `evidence` shows that its peers have another history.
+    /// Stops the member because its peers have a different history of committed entries. `evidence` goes into the error
+    /// message.
     pub(crate) fn stop_for_other_history(&self, evidence: &str) {
         self.shared.stop_in(Condition::OtherHistory, other_history(evidence), Advice::KeepHistory);
     }
 }
 
 impl<R: Runtime> Shared<R> {
-    /// The member is about to take part with a log of its own. Until its first command, it shows the revision that it
-    /// begins with. Not earlier: a peer that gave way to it could no longer refuse its admission.
+    /// Presents the store's initial revision to the peers as this member's origin, until its first command gives it a
+    /// history id. Call this only when the member is about to take part in Raft: a peer that exited earlier because of
+    /// that origin could no longer reject the member's admission.
     pub(super) fn show_beginning(&self) {
         if *lock(&self.history) == Known::Pending {
             self.peers.set_origin(Origin::at(self.current.get().store().revision()).0);
         }
     }
 
-    /// The applier is about to apply these committed entries.
+    /// Derives and stores the history id if `entries` contain the cluster's first command. The apply worker calls this
+    /// just before it applies them.
     pub(super) fn note_first_command(&self, entries: &[Entry]) -> Result<(), Fault> {
         let mut known = lock(&self.history);
         let first = entries.iter().find_map(|entry| match &entry.payload {
@@ -74,7 +80,8 @@ impl<R: Runtime> Shared<R> {
         )
     }
 
-    /// The applier is about to install a snapshot in place of entries.
+    /// Records that the member will never see the cluster's first command, if it has not yet, and so must get the
+    /// history id from its peers. The apply worker calls this just before it installs a snapshot.
     pub(super) fn note_skipped_entries(&self) {
         let mut known = lock(&self.history);
         if *known == Known::Pending {
@@ -91,9 +98,10 @@ impl<R: Runtime> Shared<R> {
         Ok(())
     }
 
-    /// Stops the member if it must give way to the `foreign` peers, which have another history. Returns whether it stops.
+    /// Stops the member if it must yield to the `foreign` peers, which come from a different bootstrap or restore of
+    /// the cluster. Returns whether it stops.
     ///
-    /// Of two histories, the one that has removed the other's members goes on, as in etcd.
+    /// If one side has removed the other side's members, it is the side that keeps running, as in etcd.
     pub(super) fn gives_way(self: &Arc<Self>, mut foreign: Vec<NodeId>, leaderless_ticks: u64) -> bool {
         foreign.retain(|peer| !self.is_known_removed(*peer));
         if foreign.is_empty() {

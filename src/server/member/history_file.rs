@@ -1,5 +1,5 @@
-//! `member/kontiki-history`: the identity of the member's history. It lies beside the WAL and the backend, because a repair
-//! needs it when those can't be read.
+//! Reads and writes `member/kontiki-history`, the file with the member's history id (`node::HistoryId`). The id is
+//! stored outside the WAL and the backend, because a repair needs it when those can't be read.
 
 use std::io;
 
@@ -15,18 +15,22 @@ use crate::{
 
 const NAME: &str = "kontiki-history";
 
-/// What a member knows of its history's identity.
+/// Whether a member knows its history id, which identifies one bootstrap or restore of the cluster, and otherwise how
+/// it will learn the id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Known {
     Id(HistoryId),
-    /// The next command that the member applies is the history's first.
+    /// The history id is not known yet. It will be derived from the next command that the member applies, which is the
+    /// cluster's first.
     Pending,
-    /// The member has passed the first command without noting it, and has to ask its peers.
+    /// The member is past the cluster's first command without having derived the history id from it, and must get the
+    /// id from its peers.
     Missed,
 }
 
 impl Known {
-    /// Reads the file, or else the WAL's beginning. Call it before the WAL is locked.
+    /// Reads the history id from `member/kontiki-history`, or else derives it from the first command in the WAL. Must
+    /// be called before the WAL is locked.
     pub fn read(disk: &impl Disk, paths: &Paths, applied: Index) -> Self {
         let of_log = || match wal::first_command(disk, &paths.wal, applied) {
             FirstCommand::Committed(command) => Self::Id(HistoryId::of_first_command(Revision(1), &command)),
@@ -41,13 +45,14 @@ impl Known {
     }
 }
 
-/// One line: the three numbers and the CRC-32C of their text, in hex.
+/// Encodes a history id as one line of hex numbers: origin, forks and branch, and the CRC-32C of their text.
 fn encode(HistoryId { origin: Origin(origin), forks, branch }: HistoryId) -> String {
     let text = format!("{origin:016x} {forks:x} {branch:016x}");
     format!("{text} {:08x}\n", crc32c::crc32c(text.as_bytes()))
 }
 
-/// None if the file is missing or damaged. The member then learns the identity again.
+/// Reads the history id from its file. Returns `None` if the file is missing or damaged, and the member then learns the
+/// id again.
 fn read(disk: &impl Disk, paths: &Paths) -> Option<HistoryId> {
     let bytes = disk.open(&paths.member.join(NAME), OpenMode::Read).and_then(|file| read_all(&file)).ok()?;
     let text = String::from_utf8(bytes).ok()?;
@@ -57,7 +62,7 @@ fn read(disk: &impl Disk, paths: &Paths) -> Option<HistoryId> {
     (encode(id) == text).then_some(id)
 }
 
-/// Makes the file say `id`, or removes it for None. Durable on return.
+/// Writes `id` to the history file, or removes the file if `id` is `None`. The change is durable on return.
 pub(crate) fn store(disk: &impl Disk, paths: &Paths, id: Option<HistoryId>) -> Result<(), Fault> {
     let path = paths.member.join(NAME);
     let stored: io::Result<()> = match id {

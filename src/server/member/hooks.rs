@@ -1,4 +1,5 @@
-//! What a member needs from the features beside it: `integrity` and `backup`. Its workers call these on their own threads.
+//! The traits through which a member calls the `integrity` and `backup` modules, which are layered above it. The
+//! member's workers call these hooks on their own threads.
 
 use std::sync::Arc;
 
@@ -19,52 +20,59 @@ use crate::{
 /// A consistent view of a runtime's backend.
 pub(crate) type BackendView<R> = <<R as Runtime>::Backend as Backend>::View;
 
-/// A consistent view of the backend, and the state that it is of.
+/// A consistent view of the backend for the scrubber to check, together with the `State` that it was taken from.
 pub(crate) struct Moment<R: Runtime> {
     pub view: Arc<BackendView<R>>,
     pub state: Arc<State<R::Backend>>,
-    /// The entry that has asked for the view, if one has.
+    /// The log index and the options of the consistency check entry at which the view was taken. `None` for a view that
+    /// is only checked locally.
     pub check: Option<(Index, Check)>,
 }
 
-/// Checks a member's data, and decides what follows from damage. `M` is the member's handle.
+/// The interface through which a member's workers report to the integrity code, which checks the member's data and
+/// decides how to handle damage. `M` is the member's handle.
 pub(crate) trait IntegrityHooks<R: Runtime, M>: Send + Sync {
-    /// The check with the request id `id` was applied at `index`.
+    /// Called when the consistency check entry with request id `id` was applied at `index`. `moment` has the backend
+    /// view at that index.
     fn check_applied(&self, id: u64, index: Index, moment: Moment<R>);
 
-    /// The state hash was started anew.
+    /// Called when a consistency check entry has restarted the state hash, the running checksum of applied entries.
     fn hash_restarted(&self);
 
-    /// A snapshot has replaced the backend.
+    /// Called when a snapshot at `index` has replaced the backend. `hash_known` is whether the installed state has a
+    /// state hash.
     fn installed(&self, index: Index, hash_known: bool);
 
-    /// A read of the backend has failed, and the member can go on without its result.
+    /// Called when a backend read has failed, and the member can continue without its result.
     fn read_failed(&self, fault: &Fault);
 
-    /// The state hash of `member` at `index` is not a quorum's.
+    /// Called when the state hash of `member` at log index `index` differs from that of a quorum.
     fn outvoted(&self, member: NodeId, index: Index);
 
-    /// What is known of damage to the member's data.
+    /// Returns the member's damage state: whether its data is known to be damaged, and how badly.
     fn condition(&self) -> Condition;
 
-    /// Whether a repair could follow if the member stopped now.
+    /// Returns whether the member could repair itself from its peers if it stopped now.
     fn can_repair(&self, member: &M) -> bool;
 
-    /// The member has `found` itself in a condition in which it must stop. Stores what its next start needs to know.
+    /// Called when the member must stop in the damage state `found`. Stores what the next start needs for a repair, and
+    /// returns the reason to stop with.
     fn withdraw(&self, member: &M, found: Condition, cause: String, advice: Advice) -> StopReason;
 
-    /// Responds to another member's call.
+    /// Handles an encoded consistency-check or repair request from another member, and returns the encoded response.
     fn respond(self: Arc<Self>, member: M, request: &[u8]) -> BoxFuture<'_, Bytes>;
 }
 
-/// Keeps a continuous backup of a member.
+/// The interface through which a member's workers feed its continuous backup. `C` is the runtime's clock.
 pub(crate) trait BackupHooks<C>: Send + Sync {
-    /// Takes those of `entries` that were just applied. It is called before their clients get a response.
+    /// Passes the backup those `entries` that were just applied, as `applied` describes. It is called before their
+    /// clients get a response.
     fn applied(&self, entries: &[Entry], applied: &Applied, clock: &C);
 
-    /// A snapshot has replaced the entries up to `index`.
+    /// Called when an installed snapshot has replaced the log entries up to `index`.
     fn installed(&self, index: Index, clock: &C);
 
-    /// The first entry that the backup may still need, and how many bytes of the WAL may be kept for it.
+    /// Returns the index of the first log entry that the backup may still need, and the maximum number of WAL bytes to
+    /// retain for the backup.
     fn needs_log(&self) -> (Index, u64);
 }

@@ -1,4 +1,5 @@
-//! The jobs of a member's workers, and the channel for a response.
+//! Defines the jobs that are sent to a member's log, apply, maintenance and backup workers, and the [`Waiter`] through
+//! which the node responds to a request.
 
 use std::path::PathBuf;
 
@@ -20,11 +21,12 @@ use crate::{
     types::{Index, NodeId, Term},
 };
 
-/// Sends the node's answer to the task that waits for it.
+/// The sending half of the channel that carries the node's response to the task that made a request.
 #[derive(Debug)]
 pub(crate) struct Waiter {
     answer: Option<oneshot::Sender<Result<Answer, Refusal>>>,
-    /// Set if a task waits for the answer on behalf of a client. It ends when that client leaves.
+    /// Set if a task waits for the response on behalf of a client. The reference becomes dead when that client goes
+    /// away.
     client: Option<std::sync::Weak<()>>,
 }
 
@@ -32,7 +34,8 @@ pub(crate) struct Waiter {
 pub(crate) type PendingAnswer = oneshot::Receiver<Result<Answer, Refusal>>;
 
 impl Waiter {
-    /// For a proposal of the member itself, which is never withdrawn and needs no answer.
+    /// A waiter with no receiver, for a proposal of the member itself. Such a proposal needs no response, and is never
+    /// dropped as abandoned.
     pub const NOBODY: Self = Self { answer: None, client: None };
 
     pub fn new() -> (Self, PendingAnswer) {
@@ -49,7 +52,7 @@ impl Waiter {
             || self.client.as_ref().is_some_and(|client| client.strong_count() == 0)
     }
 
-    /// Does nothing if nobody waits any more.
+    /// Sends the response to the waiting task. Does nothing if the task no longer waits.
     pub fn answer(self, answer: Result<Answer, Refusal>) {
         if matches!(answer, Err(Refusal::TooManyRequests)) {
             Limit::Backlog.reached();
@@ -58,74 +61,81 @@ impl Waiter {
     }
 }
 
-/// Jobs of the WAL worker.
+/// A job for the log worker, which owns the WAL.
 pub(crate) enum LogJob {
-    /// Write this, and report when it is durable.
+    /// Append these entries and this Raft state to the WAL, and report when they are durable.
     Append(Persist),
-    /// The backend is durable up to this snapshot, and so is its file: name it in the log, and release older segments.
+    /// Record this snapshot in the WAL, and release older segments. The backend is already durable up to the snapshot's
+    /// index, and so is its `.snap` file.
     Checkpoint(SnapshotMeta),
-    /// Read at most so many durable bytes from this place on, for the scrubber.
+    /// Read durable WAL bytes for the scrubber. The fields are the start position, the maximum number of bytes, and the
+    /// reply channel.
     Reread(Place, usize, oneshot::Sender<Result<Piece, Fault>>),
-    /// The same for the backup, which looks for the entries from this index on.
+    /// Read durable WAL bytes for the continuous backup. The fields are the first log index that it wants, the start
+    /// position, the maximum number of bytes, and the reply channel.
     ReadFor(Index, Place, usize, oneshot::Sender<Result<Piece, Fault>>),
-    /// Begin a new segment, and reply with its first index.
+    /// Start a new WAL segment, and reply with its first log index.
     Cut(oneshot::Sender<Index>),
-    /// At the next checkpoint that reaches this index, set the earlier segments aside, and reply.
+    /// At the next checkpoint that reaches this log index, rename the earlier (damaged) WAL segments to `*.wal.broken`,
+    /// and reply.
     SetAside(Index, oneshot::Sender<()>),
 }
 
-/// Jobs of the applier.
+/// A job for the apply worker, which owns the state machine.
 pub(crate) enum ApplyJob<R: Runtime> {
-    /// Apply these entries. They follow those of the jobs before.
+    /// Apply these committed entries, which directly follow those of earlier jobs.
     Apply(Vec<Entry>),
-    /// Replace all state by this snapshot. Its body is on the disk already.
+    /// Replace the whole state with this snapshot, whose data is already on disk.
     Install(Snapshot),
-    /// Call this function with the state, between two runs of entries.
+    /// Call this function with the state machine, between two apply batches.
     Look(Look<R>),
-    /// Compare the node's copies with the state, and reply with the number of requests that wait in the node.
+    /// Compare the node's copy of the applied state with the state machine, and reply with the number of requests that
+    /// wait in the node.
     #[cfg(feature = "internals")]
     AuditNode(oneshot::Sender<Option<usize>>),
 }
 
-/// A function that reads the state machine.
+/// A closure that the apply worker calls with read access to the state machine.
 pub(crate) type Look<R> = Box<dyn FnOnce(&Machine<<R as Runtime>::Backend>) + Send>;
 
-/// Jobs of the maintenance worker.
+/// A job for the maintenance worker, which makes checkpoints and handles snapshot files.
 pub(crate) enum MaintenanceJob {
     /// Flush the backend, then record a snapshot of it in the WAL.
     Checkpoint,
-    /// The WAL has recorded the checkpoint at this index: remove these segments, and old snapshot files.
+    /// Delete these obsolete WAL segments and old snapshot files, since the WAL has recorded the checkpoint at this
+    /// index.
     Purge(Surplus, Index),
-    /// A compaction has finished. It may have made the saved index useless.
+    /// A compaction has finished, which may have made the saved key index unusable.
     Compacted,
-    /// The member stops: save the key index and flush, so that the next start is quick.
+    /// Save the key index and flush the backend, then reply. Sent when the member stops, so that the next start is
+    /// fast.
     Close(oneshot::Sender<()>),
-    /// Write a snapshot's body for a peer.
+    /// Write a snapshot of the backend to disk, to be sent to this peer.
     BuildSnapshot(NodeId),
-    /// Check that the body of a received snapshot is complete, and convert it if it is a database of etcd. Only then
-    /// does the node hear of the snapshot.
+    /// Check that the data of a received snapshot is complete, and convert it if it is an etcd database. Only then is
+    /// the snapshot passed to the node.
     Verify {
         from: NodeId,
-        /// The term of the message that brought it.
+        /// The Raft term of the message that carried the snapshot.
         term: Term,
         snapshot: Snapshot,
-        /// The file that came.
+        /// The path of the received snapshot data.
         body: PathBuf,
     },
-    /// Remove the body of a received snapshot that is not needed.
+    /// Delete the data of the received snapshot at this index, which is not needed.
     Discard(Index),
-    /// Remove the bodies that were written for this peer.
+    /// Delete the snapshot files that were written for sending to this peer.
     Sent(NodeId),
 }
 
-/// A backup that is being read.
+/// A backup that is being streamed to a client as an etcd database file.
 pub(crate) type Backup<R> = Sweep<<<R as Runtime>::Backend as Backend>::View>;
 
-/// Jobs of the backups' worker.
+/// A job for the worker that reads the backend for clients' backups (the `Snapshot` RPC).
 pub(crate) enum BackupJob<R: Runtime> {
-    /// Begin a backup of the current state.
+    /// Start a backup of the current backend state, and reply with its stream.
     Begin(oneshot::Sender<Result<Backup<R>, Refusal>>),
-    /// Read the next piece. The reply returns the backup and the piece; None at the end, or if the backup can't be
-    /// read.
+    /// Read the next chunk of a backup. The reply returns the backup and the chunk, which is `None` at the end or after
+    /// a read error.
     Read(Backup<R>, oneshot::Sender<(Backup<R>, Option<Bytes>)>),
 }

@@ -1,4 +1,5 @@
-//! Asks the members of a running cluster until `admission` can decide on a new one.
+//! Joins a new member to a running cluster (`--initial-cluster-state existing`). It fetches the peers' member lists
+//! until `admission` can decide whether the member may join.
 
 use std::time::Duration;
 
@@ -12,14 +13,15 @@ use crate::{
     server::settings::MemberOptions,
 };
 
-/// How long a joining member waits for each answer of the others.
+/// The timeout for a joining member's request for a peer's member list.
 const RESPONSE_MAX: Duration = Duration::from_secs(5);
 
-/// How long it waits for them to agree on the member list, and how often it asks meanwhile.
+/// How long a joining member waits for its peers to agree on the member list, in milliseconds. Meanwhile it polls them
+/// every `PAUSE`.
 const LAG_MAX_MS: u64 = 5_000;
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Finds this member in the lists of the others.
+/// Fetches the peers' member lists, and returns this member's identity in the cluster if it may join.
 pub(super) async fn join<R: Runtime>(runtime: &R, options: &MemberOptions) -> Result<Joined, StopReason> {
     let others = options.cluster.iter().filter(|(name, _)| **name != options.name);
     let others: Vec<_> = others.map(|(_, urls)| sorted(urls)).collect();
@@ -31,7 +33,7 @@ pub(super) async fn join<R: Runtime>(runtime: &R, options: &MemberOptions) -> Re
         let (cluster, heard) = aliases::respell(&options.cluster, answers.clone(), &resolved);
         let (is_last, mut lagging) = (clock.now() >= until, Lagging::new());
         if is_last {
-            // Without this member there may be no leader to catch up from.
+            // Accept lagging peers now: without this member there may be no leader for them to catch up from.
             for ((urls, me), cluster) in admission::doubters(&options.name, &cluster, &heard) {
                 if runtime.fetch_absence(urls.clone(), cluster, me).await == Some(Absence::Unknown) {
                     lagging.insert((urls, me));

@@ -1,6 +1,6 @@
-//! Signed tokens, which no member has to store (`--auth-token jwt,…`). They are JSON web tokens with etcd's claims:
-//! the user, the authorization revision, and the time when they expire. The permission check refuses a token of an
-//! older revision, as it does for simple tokens.
+//! JWT auth tokens (`--auth-token jwt,…`), which are signed and so need not be stored by any member. This module parses
+//! the flag and implements `TokenSigner`. The tokens have etcd's claims: the user, the auth revision, and the expiry
+//! time. The permission check rejects a token with an older auth revision, as it does for simple tokens.
 
 use std::{
     sync::{Arc, Once},
@@ -18,13 +18,13 @@ use crate::{
     },
 };
 
-/// The audience that a token must be for, if it names any and `aud` is not given.
+/// The audience that a JWT with an `aud` claim must name, unless `--auth-token` has an `aud` option.
 const AUDIENCE_DEFAULT: &str = "etcd";
 
-/// How long a token lives if `ttl` is not given.
+/// The lifetime of a JWT if `--auth-token` has no `ttl` option.
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
 
-/// Returns the signer that a value of `--auth-token` asks for; None for simple tokens.
+/// Parses the value of `--auth-token`, and returns the token signer that it selects. Returns `None` for simple tokens.
 pub(crate) fn of_flag(value: &str) -> Result<Option<Arc<dyn TokenSigner>>, Fault> {
     let refused = |why: String| Fault::Refused(format!("--auth-token: {why}"));
     match value.split_once(',').unwrap_or((value, "")) {
@@ -37,7 +37,8 @@ pub(crate) fn of_flag(value: &str) -> Result<Option<Arc<dyn TokenSigner>>, Fault
     }
 }
 
-/// An empty `--auth-token`: nobody gets a token, so only certificates name users.
+/// The token signer for an empty `--auth-token`. It issues and accepts no tokens, so users can authenticate only by
+/// client certificate.
 #[derive(Debug)]
 struct NoTokens;
 
@@ -55,7 +56,7 @@ impl TokenSigner for NoTokens {
     }
 }
 
-/// The options that stand behind the kind of token.
+/// Parses the comma-separated `name=value` options that follow the token type in `--auth-token`.
 fn pairs(options: &str) -> Result<Vec<(&str, &str)>, String> {
     let options = options.split(',').filter(|option| !option.is_empty());
     let pairs = options.map(|option| {
@@ -64,7 +65,7 @@ fn pairs(options: &str) -> Result<Vec<(&str, &str)>, String> {
     pairs.collect()
 }
 
-/// The keys and how they are used.
+/// Signs and verifies JWT auth tokens, with the keys and options from `--auth-token jwt,…`.
 struct Jwt {
     keys: Keys,
     ttl: Duration,
@@ -106,8 +107,8 @@ impl Jwt {
     }
 }
 
-/// Reads a key file. It belongs to the operator and is read once at the start. It is no part of the member's data,
-/// so it does not go through the storage layer.
+/// Reads a JWT key file, once at startup. The file is the operator's and not part of the member's data, so it does not
+/// go through the storage layer.
 #[allow(clippy::disallowed_methods)]
 fn read(path: &str) -> Result<Vec<u8>, String> {
     std::fs::read(path).map_err(|error| format!("{path}: {error}"))
@@ -115,7 +116,8 @@ fn read(path: &str) -> Result<Vec<u8>, String> {
 
 impl TokenSigner for Jwt {
     fn sign(&self, user: &str, revision: u64, unix_seconds: u64) -> Option<String> {
-        // `unix_seconds` is rounded down. So a fraction is rounded up, or such a token would be expired when it is made.
+        // `unix_seconds` is rounded down, so round a fractional TTL up. Otherwise a token could be expired when it is
+        // issued.
         let ttl = self.ttl.as_secs() + u64::from(self.ttl.subsec_nanos() > 0);
         let claims = json!({"exp": unix_seconds.saturating_add(ttl), "revision": revision, "username": user});
         self.keys.sign(claims.to_string().as_bytes())
@@ -125,7 +127,7 @@ impl TokenSigner for Jwt {
         let verified = self.keys.verify(token, &self.audience, unix_seconds);
         let log = |error: &TokenError| {
             match error {
-            // etcd accepts these tokens, so their owner will not expect the refusal.
+            // etcd accepts these tokens, so the rejection would surprise their owner.
             TokenError::Audience(_) if !self.audience_warning.is_completed() => self.audience_warning.call_once(|| {
                 tracing::warn!(%error, "rejected a JWT token; to accept its audience, add aud=NAME to --auth-token");
             }),
@@ -176,10 +178,10 @@ mod tests {
         assert!(of_flag("paper").is_err() && of_flag("simple,x").is_err());
     }
 
-    /// A key of Ed25519 that is used nowhere else.
+    /// An Ed25519 private key that is used only in these tests. `PUBLIC` is its public key.
     const PRIVATE: &str = "MC4CAQAwBQYDK2VwBCIEICxxbMOJO0P/GJOO/gBygG61y68yBY6AvfumKhnBbkN0";
     const PUBLIC: &str = "MCowBQYDK2VwAyEAxTWk+p8cK3OZYXdncctNX6R/nOWIvKNDDO0SL1XcDCA=";
-    /// The public key of another pair.
+    /// An Ed25519 public key that does not match `PRIVATE`.
     const STRANGE: &str = "MCowBQYDK2VwAyEAfZJtDAXDFoc8FXN2CV2cjonw+iVQZrarTnzWVCSb5ik=";
 
     fn with_pair(private: Option<&str>, public: &str) -> Result<Jwt, String> {

@@ -1,7 +1,8 @@
-//! Loads the end of the WAL for Raft, within the log's share of the memory budget.
+//! Loads the tail of the WAL into Raft's in-memory log at startup, within the log's share of the memory budget. `boot`
+//! calls it.
 //!
-//! Of the applied entries a start keeps as many as a running member does. If the backend lacks more committed entries than the share
-//! holds, as after it was lost, the oldest are applied straight from the WAL.
+//! Startup keeps as many already applied entries as a running member does. If the backend lacks more committed entries
+//! than fit into the share, as after the backend was lost, the oldest are applied directly from the WAL.
 
 use super::{history_file::Known, stop_reason::StopReason};
 use crate::{
@@ -14,13 +15,15 @@ use crate::{
     wire,
 };
 
-/// About so many bytes of entries are read for one apply batch.
+/// The approximate size, in bytes, of one batch of entries that startup applies directly from the WAL.
 const BATCH_BYTES: usize = 256 << 10;
 
-/// How many revisions a compaction removes at once.
+/// The number of revisions that one compaction step removes while startup applies entries directly from the WAL.
 const COMPACTION_BATCH: usize = 1_000;
 
-/// Returns the base of Raft's log and the entries after it. The caller must lock the WAL again.
+/// Loads Raft's in-memory log from the WAL, first applying to `machine` the committed entries that exceed
+/// `share_bytes`. Returns the snapshot metadata at which the log starts, and the entries after it. The caller must lock
+/// the WAL again afterwards.
 pub(super) fn load<B: Backend>(
     disk: &impl Disk,
     log: &StoredLog,
@@ -29,7 +32,8 @@ pub(super) fn load<B: Backend>(
     share_bytes: u64,
 ) -> Result<(SnapshotMeta, Vec<Entry>), StopReason> {
     let excess = log.start_of_tail(share_bytes).min(log.summary.hard_state.commit);
-    // Only the apply worker notes the first command of a history.
+    // While the history id is pending, leave all entries to the apply worker, which derives the id from the first
+    // command.
     if excess > machine.applied() && !matches!(history, Known::Pending) {
         tracing::info!(applied = %machine.applied(), until = %excess, "applying WAL entries that exceed the memory budget");
         let (mut batch, mut bytes) = (Vec::new(), 0);
@@ -52,7 +56,7 @@ pub(super) fn load<B: Backend>(
     Ok((SnapshotMeta { last: log.id_at(base), ..log.summary.start.clone() }, entries))
 }
 
-/// Applies entries whose results nobody waits for.
+/// Applies log entries to `machine` during startup. Their results are discarded, because no request waits for them.
 fn apply<B: Backend>(machine: &mut Machine<B>, entries: &[Entry]) -> Result<(), Fault> {
     while entries.last().is_some_and(|last| machine.applied() < last.index) {
         machine.defer_reads();
@@ -61,7 +65,7 @@ fn apply<B: Backend>(machine: &mut Machine<B>, entries: &[Entry]) -> Result<(), 
         machine.publish();
         drop((machine.take_deferred(), machine.take_check(), machine.take_v2_outcomes()));
         machine.state().v2().write().shed_history();
-        // Otherwise the key index would hold all history of the WAL.
+        // Compact as the entries demand, or the key index would hold every revision in the WAL.
         while let Some((batch, lengths)) =
             machine.store().compact_step_with(COMPACTION_BATCH, Hashing::IfCheap)?
         {

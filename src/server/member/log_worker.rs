@@ -1,6 +1,7 @@
-//! The log's worker: writes entries and syncs them. Jobs that arrive during one fsync form the next batch.
+//! The log worker: writes Raft entries to the WAL, syncs them, and reports to the driver when they are durable. Jobs
+//! that arrive during one fsync form the next batch.
 //!
-//! All writes wait for this thread, so it leaves the files of a checkpoint to the maintenance worker.
+//! All writes wait for this thread, so it leaves the file work of a checkpoint to the maintenance worker.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -26,13 +27,14 @@ use crate::{
     types::Index,
 };
 
-/// After so many small batches in a row, zeros are written ahead of them. That makes their syncs faster, and doubles the bytes
-/// that are written. Larger batches share the time of a sync, and need the disk's bandwidth.
+/// The number of consecutive small WAL batches after which the log worker prefills the segment with zeros ahead of its
+/// writes. That speeds up their fsyncs, but doubles the bytes written. Large batches don't get this, since they
+/// amortize the fsync and need the disk's bandwidth.
 const SMALL_BATCHES_MIN: Knob<u32> = Knob::new("log_worker.small_batches_min", 16, 1..=4);
 const SMALL_BATCH_ENTRIES_MAX: usize = 4;
 const SMALL_BATCH_BYTES_MAX: u64 = 64 << 10;
 
-/// Writes the log and the snapshot files beside it.
+/// The state of the log worker, which writes the WAL and the `.snap` files of received snapshots.
 pub(crate) struct LogWorker<R: Runtime> {
     pub wal: Wal<R::Disk>,
     pub end: EndMark<<R::Disk as Disk>::File>,
@@ -43,20 +45,22 @@ pub(crate) struct LogWorker<R: Runtime> {
     pub clock: R::Clock,
     pub stats: Arc<Stats>,
     pub backup: Option<Arc<dyn BackupHooks<R::Clock>>>,
-    /// A [`LogJob::SetAside`] that waits for its checkpoint.
+    /// A pending [`LogJob::SetAside`] for damaged WAL segments: the log index that a checkpoint must reach, and the
+    /// reply channel.
     pub set_aside: Option<(Index, oneshot::Sender<()>)>,
-    /// How many small batches were synced since the last large one.
+    /// The number of small WAL batches that were synced since the last large one.
     pub small_batches: u32,
-    /// Set after a fault. The worker then writes nothing more, because it no longer knows what is durable.
+    /// Whether the log worker has hit a fatal error. It then writes nothing more, because it no longer knows what is
+    /// durable.
     pub failed: bool,
 }
 
-/// The snapshot files beside the log.
+/// The directory of `.snap` files, which hold the metadata of the snapshots that the WAL refers to.
 #[derive(Clone)]
 pub(crate) struct SnapshotFiles<D> {
     pub disk: D,
     pub dir: PathBuf,
-    /// How many files are kept; 0 keeps all.
+    /// The number of `.snap` files to keep. 0 keeps all.
     pub max: usize,
 }
 
@@ -68,14 +72,15 @@ impl<D: Disk> SnapshotFiles<D> {
         })
     }
 
-    /// Removes the oldest files, once the log names the snapshot at `index`.
+    /// Deletes the oldest `.snap` files beyond the retention limit. Called once the WAL has recorded the snapshot at
+    /// `index`.
     pub fn purge(&self, index: Index) -> Result<(), Fault> {
         snapshot_file::purge_up_to(&self.disk, &self.dir, self.max, index)
     }
 }
 
 impl<R: Runtime> LogWorker<R> {
-    /// Does all jobs with one fsync, then reports to the driver.
+    /// Runs a batch of WAL jobs with a single fsync, then reports to the driver.
     pub fn work(&mut self, jobs: Vec<LogJob>) {
         if self.failed {
             return;
@@ -118,14 +123,15 @@ impl<R: Runtime> LogWorker<R> {
             self.checkpoint(&snapshot)?;
         }
         for (from, bytes_max, reply) in rereads {
-            // Sending fails if a newer check has begun.
+            // Sending fails if a newer consistency check has superseded the one that asked.
             let _ = reply.send(self.wal.reread(from, bytes_max));
         }
         self.end.set(before, self.wal.extent())?;
         if entries == 0 { Ok(()) } else { self.prepare_next_batch(entries, self.wal.written() - written) }
     }
 
-    /// Prepares for another batch of so many `entries` and `bytes`.
+    /// Prefills the WAL with zeros for the next batch, if the recent batches were all small. `entries` and `bytes` give
+    /// the size of the batch that was just written.
     fn prepare_next_batch(&mut self, entries: usize, bytes: u64) -> Result<(), Fault> {
         let is_small = entries <= SMALL_BATCH_ENTRIES_MAX && bytes <= SMALL_BATCH_BYTES_MAX;
         self.small_batches = if is_small { self.small_batches.saturating_add(1) } else { 0 };
@@ -135,8 +141,8 @@ impl<R: Runtime> LogWorker<R> {
     fn append(&mut self, persist: Persist) -> Result<(), Fault> {
         let Persist { id: _, snapshot, entries, hard } = persist;
         if let Some(snapshot) = snapshot {
-            // This snapshot came from a peer, and its body is durable already. Its file is written before the log
-            // names it, so that the log never names a missing file.
+            // This snapshot came from a peer, and its data is already durable. Write its `.snap` file before the WAL
+            // record, so that the WAL never refers to a missing file.
             self.files.write(&snapshot, &self.stats, &self.clock)?;
             self.wal.save_snapshot_record(&snapshot.meta, hard)?;
         }

@@ -1,4 +1,5 @@
-//! The maintenance worker: does long work on the backend, so that applying and appending do not wait for it.
+//! The maintenance worker: makes checkpoints, saves the key index, and builds, verifies and deletes snapshots. It does
+//! this slow disk work on its own thread, so that the log and apply workers don't wait for it.
 
 use std::{path::Path, sync::Arc};
 
@@ -23,7 +24,7 @@ use crate::{
     types::{Index, NodeId, Term},
 };
 
-/// Does the maintenance worker's jobs one by one.
+/// The state of the maintenance worker, which runs checkpoint and snapshot jobs one at a time.
 pub(crate) struct MaintenanceWorker<R: Runtime> {
     pub shared: Arc<Shared<R>>,
     pub log: tokio::sync::mpsc::UnboundedSender<LogJob>,
@@ -59,8 +60,8 @@ impl<R: Runtime> MaintenanceWorker<R> {
 
     fn checkpoint(&self) -> Result<(), Fault> {
         let state = self.shared.state();
-        // Described before the flush, so that the flushed backend reaches at least this index. Read from one view,
-        // because entries are applied meanwhile.
+        // Take the snapshot metadata before the flush, so that the flushed backend reaches at least this index. Read it
+        // from one view, because entries are applied meanwhile.
         let snapshot = snapshot_body::describe(&state.tables().snapshot()?)?;
         self.save_index(&state, Occasion::Checkpoint)?;
         self.flush(state.tables())?;
@@ -75,7 +76,7 @@ impl<R: Runtime> MaintenanceWorker<R> {
     fn compacted(&self) -> Result<(), Fault> {
         let state = self.shared.state();
         let had_one = SavedIndexName::load(state.tables())?.is_some();
-        // Only a flush removes the file that was replaced.
+        // The replaced key index file is deleted only after a flush.
         if self.save_index(&state, Occasion::Compaction)? && had_one {
             self.flush(state.tables())?;
         }
@@ -101,8 +102,8 @@ impl<R: Runtime> MaintenanceWorker<R> {
         Ok(())
     }
 
-    /// Saves the key index if enough has changed, and returns whether it did. A failure does not stop the member: its next
-    /// start takes longer.
+    /// Saves the key index to disk if enough has changed, and returns whether it did. A failure does not stop the
+    /// member, and only makes its next start slower.
     fn save_index(&self, state: &State<R::Backend>, occasion: Occasion) -> Result<bool, Fault> {
         let Shared { runtime, paths, .. } = &*self.shared;
         let (store, backend) = (state.store(), state.tables());
@@ -128,7 +129,8 @@ impl<R: Runtime> MaintenanceWorker<R> {
         }
     }
 
-    /// Checks the body of a received snapshot. An incomplete one does not stop the member: the sender tries again.
+    /// Verifies the data of a received snapshot, and reports the result to the driver. An incomplete snapshot does not
+    /// stop the member: it is deleted, and the sender retries.
     fn verify(&self, from: NodeId, term: Term, snapshot: Snapshot, body: &Path) -> Result<(), Fault> {
         match self.try_verify(&snapshot, body) {
             Ok(()) => {
@@ -159,14 +161,14 @@ impl<R: Runtime> MaintenanceWorker<R> {
         self.remove(body)
     }
 
-    /// Writes a snapshot's body for a peer. A failure does not stop the member: the peer stays behind, and the node
-    /// tries again.
+    /// Writes a snapshot to disk for the peer `to`, and reports it to the driver. A failure does not stop the member:
+    /// the peer stays behind, and the node retries.
     fn build(&self, to: NodeId) -> Result<(), Fault> {
         let built = self.try_build(to);
         if let Err(error) = &built {
             tracing::warn!(%to, %error, "failed to create snapshot for a slow follower; will retry");
             self.shared.integrity.read_failed(error);
-            // If this fails, too, the next try removes it.
+            // If this fails, too, the next attempt deletes the partial files.
             let _ = self.remove_outgoing(to);
         }
         let _ = self.shared.driver.send(Event::SnapshotBuilt { to, snapshot: built.ok() });
@@ -203,13 +205,14 @@ impl<R: Runtime> MaintenanceWorker<R> {
         Ok(snapshot)
     }
 
-    /// Makes a body of the backend's own files. None if the backend can't.
+    /// Builds a snapshot for the peer `to` from the backend's own table files. Returns `None` if the backend does not
+    /// support that.
     fn link_files(&self, state: &State<R::Backend>, to: NodeId) -> Result<Option<Snapshot>, Fault> {
         let (disk, paths) = (self.shared.runtime.disk(), &self.shared.paths);
         snapshot_body::check_room(&disk, &paths.backend)?;
-        // The receiver opens the files as a start after a stop does.
+        // The receiver opens the files like a member that restarts after a clean stop.
         self.save_index(state, Occasion::Stop)?;
-        // A failed flush is final, whatever it was for.
+        // A failed flush stops the member, even if it was only for a snapshot.
         self.shared
             .exits
             .check(self.flush(state.tables()))
@@ -226,8 +229,8 @@ impl<R: Runtime> MaintenanceWorker<R> {
         self.remove(&self.shared.paths.received(index))
     }
 
-    /// Removes the bodies of received snapshots that the backend has passed. A crash or a leader change may have
-    /// left them.
+    /// Deletes the data of received snapshots up to index `until`, which the backend has already reached. A crash or a
+    /// leader change may have left them behind.
     fn remove_received(&self, until: Index) -> Result<(), Fault> {
         snapshot_dir::remove_received(&self.shared.runtime.disk(), &self.shared.paths, |at| at <= until)?;
         self.remove_snapshots(|name| Paths::received_index(name).is_some_and(|index| index <= until))

@@ -1,4 +1,5 @@
-//! One running member: it boots, its workers run, and its [`Handle`] answers clients and peers.
+//! The I/O layer of one cluster member. It boots the member from its data directory, runs the workers around the pure
+//! `node` and `state` modules, and serves clients and peers through a [`Handle`].
 //!
 //! ```text
 //!            api, peer port ── Handle ──▶ driver ── node
@@ -9,9 +10,10 @@
 //!                       └ long ones ─▶ blocking_pool
 //! ```
 //!
-//! `context::Shared` is private to this folder. The features beside it use `handle/features.rs`, and are called through `hooks`.
+//! `context::Shared` is private to this module. The sibling modules (such as integrity, backup and relay) call the
+//! member through `handle/features.rs`, and the member calls them through `hooks`.
 //!
-//! Invariant: after a fault, a worker does nothing more, and the member stops.
+//! Invariant: after a fatal error (`Fault`), a worker does nothing more, and the member stops.
 
 mod admission;
 mod aliases;
@@ -62,7 +64,7 @@ mod write_cost;
 mod write_window;
 mod writes;
 
-/// The locks of [`handover`], in whose place its test puts others.
+/// The lock types that [`handover`] uses. Its loom test substitutes loom's locks for this module.
 mod sync {
     pub(super) use crate::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 }

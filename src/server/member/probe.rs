@@ -1,4 +1,6 @@
-//! What a degraded member asks its relay target, to serve a client itself.
+//! The interface through which a degraded member queries its relay target, the healthy peer that it forwards requests
+//! to. The member uses the peer's revision and token information to serve a client itself. `server::relay` implements
+//! the trait.
 
 use std::sync::Arc;
 
@@ -7,14 +9,15 @@ use futures_util::future::BoxFuture;
 use crate::{server::api::TokenUser, types::Revision};
 
 pub(crate) trait Probe: Send + Sync {
-    /// What the peer knows after a read barrier. None if it can't stand in.
+    /// Asks the relay target for its revisions after a read barrier, and for the user of `token`. Returns `None` if the
+    /// peer does not respond in time, or can't act as a relay target.
     fn probe(self: Arc<Self>, token: Option<&str>) -> BoxFuture<'static, Option<Probed>>;
 }
 
 pub(crate) struct Probed {
     pub revision: Revision,
-    /// None while authorization is off.
+    /// The relay target's auth revision, or `None` while auth is disabled.
     pub auth_revision: Option<u64>,
-    /// Of the probe's token, if that is valid.
+    /// The user that the probe's auth token belongs to, if the relay target accepts that token.
     pub user: Option<TokenUser>,
 }

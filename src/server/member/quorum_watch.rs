@@ -1,4 +1,5 @@
-//! Logs who leads in which term. While there is no leader, logs for how long, and which members are not connected.
+//! A background task that logs leader changes with etcd's messages. While there is no leader, it also logs for how
+//! long, and which voters are not connected, so that an operator can diagnose a lost quorum.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -9,10 +10,10 @@ use crate::{
     types::{NodeId, Term},
 };
 
-/// The longest pause between two lines about a missing leader.
+/// The maximum interval between two log warnings about a missing leader.
 const LOG_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// Runs until the member stops.
+/// Logs leader changes and periods without a leader, until the member stops.
 pub(super) async fn run<R: Runtime>(shared: Arc<Shared<R>>) {
     let clock = shared.runtime.clock();
     let mut leader = shared.facts.leader.subscribe();
@@ -54,7 +55,8 @@ pub(super) async fn run<R: Runtime>(shared: Arc<Shared<R>>) {
     }
 }
 
-/// Describes a change of the leader, in the words of etcd's raft.
+/// Returns the log message that etcd's raft library prints for a leader change, or `None` if the leader has not
+/// changed.
 fn changed(me: NodeId, before: Option<NodeId>, now: Option<NodeId>, term: Term) -> Option<String> {
     match (before, now) {
         (None, Some(leader)) => Some(format!("raft.node: {me} elected leader {leader} at term {term}")),
@@ -66,7 +68,7 @@ fn changed(me: NodeId, before: Option<NodeId>, now: Option<NodeId>, term: Term) 
     }
 }
 
-/// Describes why there is no leader. None if this member does not know the others yet.
+/// Returns the log message that explains why there is no leader. Returns `None` if this member knows no voters yet.
 fn leaderless(roster: &Roster, connected: &BTreeSet<NodeId>) -> Option<String> {
     let voters = roster.voters().count();
     let quorum = majority(voters);

@@ -1,4 +1,5 @@
-//! Decides whether a write fits the quota of a prefix. Pure.
+//! The pure rules that decide whether a write fits the quota of a key prefix. `quotas` and `quota_writes` apply them
+//! before a write is proposed.
 
 use std::collections::BTreeMap;
 
@@ -10,18 +11,21 @@ use crate::{
     state::Command,
 };
 
-/// A clean-up may exceed the limit of bytes by so many times that limit.
+/// Clean-up writes, such as Kubernetes' updates of objects that it is deleting, may exceed a prefix's byte limit by up
+/// to this multiple of the limit.
 const CLEAN_UP_TIMES: u64 = 7;
 
-/// The space in the store beside one prefix.
+/// The space that is left in the whole store, in bytes, and how much of it the quotas of other prefixes may still
+/// claim.
 #[derive(Clone, Copy)]
 pub(super) struct Space {
     pub free: u64,
-    /// What the quotas of other prefixes have left.
+    /// The unused bytes in the quotas of all other prefixes.
     pub promised: u64,
 }
 
-/// What the quotas beside `prefix` have left. One that is nested in another counts with that.
+/// Returns the total unused bytes in the quotas that don't overlap `prefix`. A quota that is nested in another is not
+/// counted separately.
 pub(super) fn promised_beside(prefix: &[u8], quotas: &BTreeMap<Bytes, Quota>) -> u64 {
     let others = quotas.iter().filter(|(other, _)| !other.starts_with(prefix) && !prefix.starts_with(other));
     let mut unused: Vec<_> = others
@@ -31,15 +35,16 @@ pub(super) fn promised_beside(prefix: &[u8], quotas: &BTreeMap<Bytes, Quota>) ->
     unused.into_iter().map(|(_, bytes)| bytes).fold(0, u64::saturating_add)
 }
 
-/// The limit that a write would exceed.
+/// The limit of a prefix quota that a write would exceed, in keys or in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Excess {
     Keys(u64),
     Bytes(u64),
 }
 
-/// Returns the limit of bytes that holds for a write, if it fits. That of a clean-up is higher, because Kubernetes updates an object
-/// several times while it deletes it.
+/// Checks a write against a prefix quota. Returns the byte limit that applies to the write, if any, or else the limit
+/// that it exceeds. A clean-up write gets a higher limit, because Kubernetes updates an object several times while it
+/// deletes it.
 pub(super) fn check(
     growth: &Growth,
     is_terminating: impl FnOnce() -> bool,
@@ -55,9 +60,11 @@ pub(super) fn check(
     let (needed, is_update) = (quota.used.bytes + adds.bytes, adds.keys == 0);
     let mut reserve = if is_update { limit / RESERVE_PART } else { 0 };
     if is_update && needed > limit + reserve && adds.bytes <= clean_up_bytes {
-        // An encrypted object does not show that it terminates. So each deleted key also pays for updates.
+        // An encrypted object does not show that it is terminating. So the bytes of deleted keys also count as
+        // allowance for updates.
         let for_clean_up = if is_terminating() { u64::MAX } else { reserve + deleted_bytes };
-        // A clean-up must not raise NOSPACE for others. If more is promised than the store has, no promise can be kept.
+        // A clean-up must not raise NOSPACE for others. If their unused quotas exceed the free space anyway, they are
+        // ignored.
         let Space { free, promised } = space();
         let free_at_limit = free.saturating_add(quota.used.bytes.saturating_sub(limit));
         reserve = for_clean_up
@@ -69,7 +76,8 @@ pub(super) fn check(
 
 /// Whether a write is Kubernetes' update of an object that has a `metadata.deletionTimestamp`.
 pub(super) fn is_terminating(command: &Command) -> bool {
-    /// The numbers of the fields `raw`, `metadata` and `deletionTimestamp`.
+    /// The protobuf field numbers of `raw`, `metadata` and `deletionTimestamp`, the path to that timestamp in a
+    /// Kubernetes object.
     const IN_PROTOBUF: [u64; 3] = [2, 1, 9];
     const IN_JSON: &[u8] = br#""deletionTimestamp":""#;
     let Command::Txn(txn) = command else { return false };
@@ -80,11 +88,12 @@ pub(super) fn is_terminating(command: &Command) -> bool {
     }
 }
 
-/// Whether a write fits into this member's share of what is left of a quota, beside what it has `in_flight`. A write that
-/// `has_turn` may exceed the share if it is alone.
+/// Returns whether a write, together with this member's writes `in_flight`, fits into the member's share of a quota's
+/// remaining capacity. If `has_turn`, the write holds the prefix's exclusive permit, and may exceed the share when
+/// nothing else is in flight.
 ///
-/// A member does not know the other voters' writes in flight, which were admitted when more was left. So each other voter counts
-/// twice. With equal shares, three members that write in turns would exceed the quota by a third.
+/// A member does not know the other voters' writes in flight, which were admitted when more capacity was left. So each
+/// other voter counts twice. With equal shares, three members that write in rotation would exceed the quota by a third.
 pub(super) fn fits_share(
     Growth { quota, adds, .. }: &Growth,
     in_flight: Amount,

@@ -1,4 +1,5 @@
-//! Counts what this member's writes in flight may add under each quota.
+//! Tracks how many keys and bytes this member's in-flight writes may add under each prefix quota. The store counts only
+//! applied writes, so `quotas` reserves capacity here to keep concurrent writes from overshooting a quota.
 
 use std::{
     collections::BTreeMap,
@@ -17,32 +18,33 @@ use crate::{
     sync::{Mutex, lock},
 };
 
-/// This member's writes in flight under the prefixes with quotas.
+/// The quota reservations of this member's in-flight writes, for each key prefix that has a quota.
 pub(super) struct QuotaWrites {
     by_prefix: Mutex<BTreeMap<Bytes, InFlight>>,
     pub released: Notify,
-    /// Whether the WAL had an unapplied change of a quota when this process started.
+    /// Whether the WAL had an unapplied quota change when this process started.
     replays_a_quota: bool,
-    /// Set once this process has applied all that was committed when it started.
+    /// Set once this process has applied all entries that were committed when it started.
     pub caught_up: OnceLock<()>,
 }
 
 #[derive(Default)]
 struct InFlight {
     adds: Amount,
-    /// How many writes of each size there are. A put with `ignore_value` may come to keep the largest.
+    /// The number of in-flight writes of each size in bytes. A put with `ignore_value` is charged the largest size,
+    /// because it may end up keeping that value.
     sizes: BTreeMap<u64, usize>,
-    /// The writes that exceed the member's share wait for this.
+    /// The exclusive permit that writes queue for if they exceed this member's share of the prefix's remaining quota.
     turn: Turn,
 }
 
-/// Lets one write pass at a time, in a fair order among users and connections.
+/// A lock that admits one write at a time, in a fair order among users and connections.
 #[derive(Clone)]
 pub(super) struct Turn(Arc<Pool>);
 
 impl Default for Turn {
     fn default() -> Self {
-        // Too large for a connection's allowance.
+        // So large that a connection's allowance can't supply it, which would bypass the queue.
         Self(Pool::new(Resource::Writes, 1 << 20))
     }
 }
@@ -53,10 +55,11 @@ impl Turn {
     }
 }
 
-/// Counts a write as in flight, until it is dropped.
+/// A guard that counts a write as in flight under its prefix quotas until it is dropped.
 pub(super) struct Reservation {
     writes: Arc<QuotaWrites>,
-    /// For each prefix: what the write may add, and its key in [`InFlight::sizes`].
+    /// For each quota that the write falls under: the prefix, the keys and bytes that the write may add, and the size
+    /// under which [`InFlight::sizes`] counts it.
     parts: Vec<(Bytes, Amount, u64)>,
 }
 
@@ -74,15 +77,16 @@ impl Drop for Reservation {
     }
 }
 
-/// Why a write can't be proposed now.
+/// Why a prefix quota keeps a write from being proposed now.
 pub(super) enum Obstacle {
-    /// It needs its turn under a prefix.
+    /// The write exceeds this member's share of a prefix's remaining quota, and must first acquire this exclusive
+    /// permit.
     Share(Turn),
     Full(Bytes, Box<Growth>, Excess),
 }
 
 impl QuotaWrites {
-    /// For a member that starts with the `restored` log.
+    /// Creates an empty set of reservations, and records whether the `restored` log has an unapplied quota change.
     pub fn new(restored: &Restored) -> Self {
         let changes_a_quota = |entry: &Entry| matches!(&entry.payload, Payload::Command(bytes) if QuotaChange::of(bytes).is_some());
         let replays_a_quota =
@@ -95,12 +99,12 @@ impl QuotaWrites {
         }
     }
 
-    /// Whether the log may have a quota that the store does not know yet.
+    /// Returns whether the log that is being replayed may set a quota that the store does not have yet.
     pub fn awaits_a_quota(&self) -> bool {
         self.replays_a_quota && self.caught_up.get().is_none()
     }
 
-    /// Under how many prefixes a write is counted as in flight, or has its turn.
+    /// Returns the number of prefixes under which a write is reserved or holds the exclusive permit.
     #[cfg(feature = "internals")]
     pub fn reservations(&self) -> usize {
         let is_used = |prefix: &&InFlight| {
@@ -109,7 +113,8 @@ impl QuotaWrites {
         lock(&self.by_prefix).values().filter(is_used).count()
     }
 
-    /// Counts a write as in flight under all its quotas, or under none.
+    /// Reserves capacity for a write under all of its prefix quotas, or under none if one of them blocks it. Returns
+    /// `Ok(None)` if no quota applies to the write.
     pub fn reserve(
         self: &Arc<Self>,
         growths: impl FnOnce() -> BTreeMap<Bytes, Growth>,
@@ -120,7 +125,7 @@ impl QuotaWrites {
         // Locked first, so that each other write is counted as used or as in flight.
         let mut by_prefix = lock(&self.by_prefix);
         if by_prefix.len() > QUOTAS_MAX {
-            // Some of these quotas were removed.
+            // There are more prefixes than quotas can exist, so some belong to removed quotas.
             by_prefix.retain(|_, in_flight| !in_flight.sizes.is_empty());
         }
         let mut parts = Vec::new();

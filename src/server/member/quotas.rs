@@ -1,7 +1,7 @@
-//! Sets quotas by prefix, and checks writes against them before they are proposed.
+//! Sets quotas for key prefixes, and checks writes against them before they are proposed.
 //!
-//! A member keeps its writes in flight within its [share](super::quota_rules::fits_share) of what is left of a quota. Beyond that
-//! it sends one write at a time, after it has caught up with the others.
+//! A member keeps its writes in flight within its [share](super::quota_rules::fits_share) of a quota's remaining
+//! capacity. Beyond that it proposes one write at a time, after it has caught up with the other members.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -24,12 +24,14 @@ use crate::{
     types::NodeId,
 };
 
-/// While a compaction runs, a write that finds too few bytes is checked again so often, after this pause.
+/// How many times a write that exceeds a prefix's byte quota is rechecked, `COMPACTION_PAUSE` apart, while a running
+/// compaction may free space.
 const COMPACTION_CHECKS_MAX: usize = 60;
 const COMPACTION_PAUSE: Duration = Duration::from_millis(50);
 
 impl<R: Runtime> Handle<R> {
-    /// A member that is known to skip the entries of quotas.
+    /// Returns a member that is known to ignore the log entries for prefix quotas, because it runs etcd or an earlier
+    /// release.
     pub(crate) fn member_without_quotas(&self) -> Option<NodeId> {
         self.view().roster.members().map(|member| member.id).find(|id| {
             let peer = self.shared.peers.capabilities(*id);
@@ -37,13 +39,14 @@ impl<R: Runtime> Handle<R> {
         })
     }
 
-    /// Commits a change. It has no effect if it would make too many quotas.
+    /// Commits a change to a prefix quota. The change has no effect if it would exceed the maximum number of quotas.
     pub(crate) async fn change_quota(&self, change: &QuotaChange) -> Result<(), Refusal> {
         let (id, request) = self.announcement();
         self.submit(id, change.append_to(&request)).await.map(drop)
     }
 
-    /// Waits until a write has its slot from `admit` and fits its quotas, unless it would exceed one.
+    /// Waits until a write has both a slot in the write window, which `admit` acquires, and a reservation under its
+    /// prefix quotas. Fails if the write would exceed a quota.
     pub(super) async fn within_quotas<F: Future<Output = Result<Admitted, Refusal>>>(
         &self,
         write: &Request,
@@ -72,10 +75,11 @@ impl<R: Runtime> Handle<R> {
             drop(admitted);
             match obstacle {
                 _ if !has_caught_up => {
-                    // A write through another member may have made room, or taken it.
+                    // A write through another member may have freed or used up capacity.
                     self.catch_up().await?;
                     has_caught_up = true;
-                    // The error names the prefix, and a turn delays others.
+                    // Check permissions first: the error reveals the prefix, and holding the exclusive permit delays
+                    // others.
                     if self.auth_revision().is_some() {
                         let who = Who { user: write.user.clone(), revision: write.auth_revision };
                         self.permits(&who, &needs_of(&write.command)).await?;
@@ -127,7 +131,8 @@ impl<R: Runtime> Handle<R> {
     }
 }
 
-/// The error advises no compaction, which would destroy the history that a refused `ctl undo` still needs.
+/// Formats the error message for a write that exceeds a prefix quota. It does not advise a compaction, which would
+/// destroy the revisions that a rejected `ctl undo` still needs.
 fn explain(prefix: &[u8], Growth { quota, adds, .. }: &Growth, excess: Excess) -> String {
     let (used, limit, adds, unit) = match excess {
         Excess::Keys(limit) => (quota.used.keys, limit, adds.keys, "keys"),

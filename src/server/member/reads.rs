@@ -1,4 +1,5 @@
-//! Ranges, transactions that only read, and hashes.
+//! Serves a member's read requests: ranges, read-only transactions, `Hash` and `HashKV`. Ranges are read within the
+//! memory budget through `gather`, and long reads run on the threads of `blocking_pool`.
 
 use std::collections::VecDeque;
 
@@ -56,7 +57,8 @@ impl<R: Runtime> Handle<R> {
         Ok(Gathering::of_read(self, open, user, charge, form).await?.1)
     }
 
-    /// Reads a range as a stream of chunks. While the client takes one, a compaction may end the stream.
+    /// Reads a range as a stream of chunks. The revision is not pinned while the client receives a chunk, so a
+    /// compaction may then fail the stream.
     pub(super) async fn read_chunks(
         &self,
         request: &RangeRequest,
@@ -64,12 +66,12 @@ impl<R: Runtime> Handle<R> {
         charge: Charge,
     ) -> Result<ChargedChunks, Refusal> {
         let mut reading = self.begin_range(request, user, charge, Form::Stream).await?;
-        // A chunk without keys only gives others their turn, so it is not sent.
+        // A chunk without keys only serves to yield to other jobs, so it is not sent.
         let step = |reading: &mut Gathering<R>| {
             reading.read_chunk()?;
             let is_ready =
                 !reading.found.is_empty() || !reading.current.kvs.is_empty() || reading.source.is_some();
-            // Here, because a client that reads no further may never have the stream polled again.
+            // Unpin the revision here, because a client that stops reading may never have the stream polled again.
             reading.reads.cursors.iter_mut().filter(|_| is_ready).for_each(|(_, cursor)| cursor.rest());
             Ok(is_ready)
         };
@@ -89,7 +91,7 @@ impl<R: Runtime> Handle<R> {
         }))
     }
 
-    /// Runs a transaction that only reads.
+    /// Runs a read-only transaction.
     pub(super) async fn read_ops(
         &self,
         request: &TxnRequest,
@@ -168,7 +170,7 @@ impl<R: Runtime> Handle<R> {
         self.checked(hashed)
     }
 
-    /// Hashes all tables, for etcd's `Hash`.
+    /// Computes a hash of the whole backend, for etcd's `Hash` RPC.
     pub(super) async fn hash_all(&self, connection: Connection) -> Result<u32, Refusal> {
         let shared = self.shared.clone();
         let hash = move || {

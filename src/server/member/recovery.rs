@@ -1,5 +1,5 @@
-//! Decides how a member restarts from its log: where reading begins, which members it knows, and what
-//! `--force-new-cluster` leaves of the cluster. Pure: `boot` reads the disk and passes in what it found.
+//! Decides how a member restarts from its WAL: where reading begins, which members the log contains, and which entries
+//! `--force-new-cluster` writes. This is pure logic: `boot` reads the disk and passes in what it found.
 
 use super::admission::FORCE_SURVIVOR;
 use crate::{
@@ -12,27 +12,28 @@ use crate::{
     wire,
 };
 
-/// Returns where to begin reading the log: at the newest snapshot that the backend includes. `snapshots` are sorted,
-/// the newest first.
+/// Returns the index at which to begin reading the WAL: that of the newest snapshot at or below the backend's `applied`
+/// index. `snapshots` must be sorted newest first.
 pub(super) fn read_from(snapshots: &[LogId], applied: Index) -> Index {
     snapshots.iter().map(|last| last.index).find(|index| *index <= applied).unwrap_or_default()
 }
 
-/// How the backend is brought to the index where the log begins.
+/// How startup brings the backend up to the snapshot index at which the WAL begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BackendRecovery {
-    /// It includes that index already.
+    /// The backend has already applied the index at which the WAL begins.
     Ready,
-    /// A snapshot was received from a peer; the start installs it.
+    /// The backend is behind the WAL's start, and startup installs the snapshot that was received from a peer.
     Install,
-    /// The log is read again from this older snapshot record, because the backend lacks the entries after it.
+    /// The WAL is read again from this older snapshot record, because the backend lacks the entries after it.
     Rebuild(LogId),
-    /// Impossible: entries between the backend and the log are missing.
+    /// The backend can't be recovered: entries between its applied index and the start of the WAL are missing.
     Lost,
 }
 
-/// Decides how the backend reaches `base`, the snapshot record where the log begins. `snapshot_records` are all that the
-/// log has. `received` says whether the body of the snapshot at `base` is on the disk.
+/// Decides how a backend at index `applied` reaches `base`, the snapshot record at which the WAL begins.
+/// `snapshot_records` are all such records in the WAL. `received` is whether the data of the snapshot at `base` is on
+/// disk.
 pub(super) fn backend_recovery(
     applied: Index,
     base: Index,
@@ -45,8 +46,8 @@ pub(super) fn backend_recovery(
     if received {
         return BackendRecovery::Install;
     }
-    // A restored member's log begins with a snapshot of term 1. What that held was never in the log. In a cluster that was
-    // bootstrapped, term 1 has only the initial members' entries.
+    // A restored member's log begins with a snapshot of term 1, whose data was never in the log. In a cluster that was
+    // bootstrapped, term 1 has only the entries that add the initial members.
     let restored = |record: &SnapshotMeta| record.last.term == Term(1) && record.last.index > applied;
     if snapshot_records.iter().any(restored) {
         return BackendRecovery::Lost;
@@ -55,7 +56,8 @@ pub(super) fn backend_recovery(
     older.map_or(BackendRecovery::Lost, BackendRecovery::Rebuild)
 }
 
-/// Whether a log holds only what an initial member writes before it takes part: no vote, and no proposed entry.
+/// Returns whether a log holds only what an initial member writes before it takes part in Raft: the initial membership
+/// changes, and no vote or proposed entry.
 pub(crate) fn is_only_bootstrapped(hard: &HardState, start: &SnapshotMeta, entries: &[Entry]) -> bool {
     let bootstraps = |entry: &Entry| matches!(entry.payload, Payload::Change(_)) && entry.term.0 == 1;
     start.last == LogId::default()
@@ -64,24 +66,25 @@ pub(crate) fn is_only_bootstrapped(hard: &HardState, start: &SnapshotMeta, entri
         && entries.iter().all(bootstraps)
 }
 
-/// The members according to the whole log. Other members may ask for them right after a start, while the backend is
-/// still behind the log.
+/// The cluster's membership according to the log, including entries that the backend has not applied yet. Peers may
+/// request the member list right after a start, while the backend is still behind the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Foreseen {
-    /// The last entry that the list has taken in. Once it is applied, the backend knows at least as much. Later
-    /// entries may never be committed: that may need a member that has yet to learn from its backend that it is one.
+    /// The index of the last log entry that contributed to this member list. Once it is applied, the backend's list is
+    /// at least as current. Later entries are not waited for, because they may not commit until this member's backend
+    /// shows that it is a member.
     pub until: Index,
     pub members: Vec<Member>,
     pub removed: Vec<NodeId>,
 }
 
 impl Foreseen {
-    /// Reads the entries that the backend has not applied yet.
+    /// Computes the membership that results from `roster`, the member list at index `applied`, and the later `entries`.
     ///
-    /// Who is a member is decided by committed changes only: one that joins takes its id from this list, and with the id
-    /// of a change that is never committed nobody would talk to it. That a member has started counts without a commit:
-    /// it is true as soon as the member says so. It also proves that the change which added the member was committed,
-    /// whatever commit index the disk has.
+    /// Only committed changes decide who is a member: a joining member takes its id from this list, and no peer would
+    /// talk to it under an id whose addition is never committed. That a member has started counts without a commit,
+    /// because it is true as soon as the member publishes it. It also proves that the change which added the member was
+    /// committed, whatever commit index the disk has.
     pub fn of(
         roster: &Roster,
         applied: Index,
@@ -95,7 +98,7 @@ impl Foreseen {
             match &entry.payload {
                 Payload::Empty => {}
                 Payload::Change(change) if entry.index > commit => undecided.push(change),
-                // A change that the roster refuses changes nothing.
+                // A change that the roster rejects has no effect.
                 Payload::Change(change) => {
                     drop(roster.apply_change(change, learners_max, &mut unused));
                     until = entry.index;
@@ -115,7 +118,7 @@ impl Foreseen {
                         }
                         let before = roster.member(id).cloned();
                         roster.set_attributes(id, &name, &client_urls, &mut unused);
-                        // Each member publishes its own at each start. Mostly that is nothing new.
+                        // Each member republishes its attributes at each start, usually unchanged.
                         if roster.member(id) != before.as_ref() {
                             until = entry.index;
                         }
@@ -127,14 +130,14 @@ impl Foreseen {
     }
 }
 
-/// Implements etcd's `--force-new-cluster`: returns entries that remove all other members. They count as committed,
-/// and so do all entries before them. `roster` has the members as of the entry `applied`.
+/// Implements etcd's `--force-new-cluster`: appends and returns entries that remove all other members. They count as
+/// committed, and so do all entries before them. `roster` is the member list at index `applied`.
 ///
-/// etcd drops all entries after the commit index on disk. That index may be a tick older than what clients were
-/// told, so Kontiki keeps those entries, and removes the members that they add, too. It drops entries only from an
-/// uncommitted removal of this member on.
+/// etcd drops all entries after the commit index on disk. That index may be a tick older than what was acknowledged to
+/// clients, so Kontiki keeps those entries, and also removes the members that they add. It truncates the log only at an
+/// uncommitted removal of this member.
 ///
-/// A learner is promoted before the removals, so that each configuration in the log has a voter.
+/// If this member is a learner, it is promoted before the removals, so that each configuration in the log has a voter.
 pub(super) fn force_alone(
     entries: &mut Vec<Entry>,
     hard: &mut HardState,
@@ -146,7 +149,7 @@ pub(super) fn force_alone(
     for (at, entry) in entries.iter().enumerate().filter(|(_, entry)| entry.index > applied) {
         let Payload::Change(change) = &entry.payload else { continue };
         let mut next = roster.clone();
-        // A change that the roster refuses changes nothing.
+        // A change that the roster rejects has no effect.
         drop(next.apply_change(change, learners_max, &mut Batch::default()));
         if entry.index > hard.commit && next.is_removed(me) {
             kept = at;
@@ -164,7 +167,7 @@ pub(super) fn force_alone(
     let changes = own.learner.then(|| promotion(0, me)).into_iter().chain(removals);
     let mut payloads: Vec<Payload> = changes.map(Payload::Change).collect();
     if payloads.is_empty() && kept < entries.len() {
-        // The WAL drops entries only where another one takes their place.
+        // The WAL drops entries only by overwriting them with another entry.
         payloads.push(Payload::Empty);
     }
     entries.truncate(kept);
@@ -192,14 +195,16 @@ mod tests {
         state::{self, Request},
     };
 
+    /// Runs the golden script of the recovery decisions, which has these commands:
+    ///
     /// ```text
-    /// start applied=N base=N [snapshots=N,N] [records=N,N] [restored=N] [received]   what a start does with its backend
+    /// start applied=N base=N [snapshots=N,N] [records=N,N] [restored=N] [received]   how startup recovers the backend
     /// bootstrapped [ENTRY]...                                         whether a log has only bootstrap entries
-    /// alone ME voters=N,N [learners=N,N] [applied=N] commit=N [ENTRY]...   --force-new-cluster
+    /// alone ME voters=N,N [learners=N,N] [applied=N] commit=N [ENTRY]...   the log after --force-new-cluster
     /// members commit=N [ENTRY]...                                     the member list that peers get; `N*` has started
     /// ```
-    /// An ENTRY is `TERM.INDEX:WHAT`; what is `put`, `+N`, `-N`, `~N`, `^N` or `*N`: a voter added, a member removed, a
-    /// learner added, a learner promoted, a member that says that it has started.
+    /// An ENTRY is `TERM.INDEX:WHAT`. WHAT is `put`, `+N` (add a voter), `-N` (remove a member), `~N` (add a learner),
+    /// `^N` (promote a learner), or `*N` (a member publishes that it has started).
     struct Runner;
 
     fn ids(text: &str) -> Result<Vec<u64>, std::num::ParseIntError> {

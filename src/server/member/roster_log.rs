@@ -1,11 +1,13 @@
-//! Logs the changes of the members and of the cluster version, with etcd's messages.
+//! Logs changes to the member list and to the cluster version, with etcd's messages. The apply worker calls it whenever
+//! it publishes a new member list.
 
 use crate::{
     membership::Roster,
     types::{ClusterId, NodeId},
 };
 
-/// Logs how the member `me` finds `now` to differ from `before`.
+/// Logs the members that were added, promoted or removed between the member lists `before` and `now`, and the initial
+/// cluster version. `me` is the local member's id.
 pub(super) fn changes(cluster: ClusterId, me: NodeId, before: &Roster, now: &Roster) {
     for member in now.members() {
         match before.member(member.id) {

@@ -1,5 +1,5 @@
-//! A member's users' sessions: the tokens that the member knows, and the workers that hash and compare passwords.
-//! Passwords have their own workers because hashing takes long.
+//! A member's local authentication state: the simple tokens that it knows, and the workers that hash and compare
+//! passwords. Passwords have their own workers because hashing is slow.
 
 use std::sync::Arc;
 
@@ -19,14 +19,15 @@ use crate::{
     types::Instant,
 };
 
-/// How many passwords are hashed or compared at the same time. Like the readers, they take half of the
-/// processors, but at least two. At a lower priority instead, they would starve on a busy machine.
+/// The maximum number of threads that hash or compare passwords. Like the reader threads, they use half of the
+/// processors, but at least two. They are limited in number, not in priority, because at a low priority they would
+/// starve on a busy machine.
 const PASSWORD_WORKERS_MAX: usize = 4;
 
-/// How many passwords may wait. Beyond that, clients that have many waiting passwords are refused.
+/// The queue limit for password hashing jobs. Beyond it, clients that already have many queued jobs are rejected.
 const PASSWORDS_WAITING_MAX: usize = 4_096;
 
-/// How many letters a simple token begins with.
+/// The number of random letters at the start of a simple auth token.
 const NONCE_LETTERS: usize = 16;
 
 pub(crate) struct Sessions {
@@ -34,7 +35,7 @@ pub(crate) struct Sessions {
     passwords: BlockingPool,
     hasher: Arc<dyn PasswordHasher>,
     signer: Option<Arc<dyn TokenSigner>>,
-    /// Limits the log's lines about invalid tokens.
+    /// Rate-limits the log messages about invalid auth tokens.
     pub invalid_tokens: Arc<LogLimit>,
 }
 
@@ -54,8 +55,8 @@ impl Sessions {
         }
     }
 
-    /// Records the tokens that applied entries created or ended. Must be called before readers see the changed
-    /// users: a token that has ended must not be accepted at the newer revision.
+    /// Records the simple tokens that applied entries have created or invalidated. Must be called before readers see
+    /// the changed users, so that an invalidated token is never accepted at the newer auth revision.
     pub fn note(&self, sessions: Vec<Session>, now: Instant) {
         if sessions.is_empty() {
             return;
@@ -67,17 +68,18 @@ impl Sessions {
         }
     }
 
-    /// Forgets all tokens: authorization was turned off, or a snapshot stands for entries that may have ended them.
+    /// Invalidates all simple tokens. Called when auth is disabled, or when a snapshot replaces entries that may have
+    /// invalidated tokens.
     pub fn end_all(&self) {
         lock(&self.tokens).clear();
     }
 
-    /// Signs tokens. None if tokens are simple.
+    /// Returns the signer of auth tokens, or `None` if the member uses simple tokens.
     pub fn signer(&self) -> Option<&dyn TokenSigner> {
         self.signer.as_deref()
     }
 
-    /// The user that a simple token stands for.
+    /// Returns the name of the user that a simple token belongs to, or `None` if the token is unknown or has expired.
     pub fn user_of(&self, token: &str, now: Instant) -> Option<String> {
         lock(&self.tokens).user_of(token, now)
     }
@@ -97,14 +99,14 @@ impl Sessions {
         self.passwords.run(asker, move || Some(hasher.hash(&password, salt))).await
     }
 
-    /// Whether a password is the one that was hashed.
+    /// Returns whether `password` matches the stored `hash`. The comparison runs on a password worker.
     pub async fn matches(&self, password: String, hash: Bytes, asker: Asker) -> Result<bool, Refusal> {
         let hasher = self.hasher.clone();
         self.passwords.run(asker, move || Some(hasher.matches(&password, &hash))).await
     }
 }
 
-/// Returns the random letters that a new token begins with.
+/// Returns the random letters that a new simple token begins with.
 pub(crate) fn new_nonce(entropy: &impl Entropy) -> String {
     const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
     let bytes = std::iter::repeat_with(|| entropy.next_u64().to_le_bytes()).flatten();

@@ -1,19 +1,22 @@
-//! What took too long to apply, for the log (`--warning-apply-duration`).
+//! Decides whether an apply batch was slow enough for the warning "apply request took too long"
+//! (`--warning-apply-duration`), and summarizes the batch for that message. The apply worker uses it.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::state::Applied;
 
-/// What a run of entries may take for each of them. A member that catches up applies thousands at once: that the run as a
-/// whole takes long is normal then.
+/// The time per entry that an apply batch may take without being logged as slow. A member that is catching up applies
+/// thousands of entries at once, so a long batch is normal then.
 const ENTRY_MAX: Duration = Duration::from_millis(1);
 
-/// Whether a run of so many entries that took so long is worth a warning.
+/// Returns whether an apply batch of `entries` entries should be logged as slow: it took longer than `expected`, and
+/// longer than `ENTRY_MAX` per entry.
 pub(super) fn is_slow(took: Duration, entries: usize, expected: Duration) -> bool {
     took > expected && took > ENTRY_MAX * u32::try_from(entries).unwrap_or(u32::MAX)
 }
 
-/// The requests of a run by their commands, without keys and values: `3 Put, 1 Txn, up to index 7`.
+/// Summarizes an apply batch for the log by counting its commands, without keys or values:
+/// `3 Put, 1 Txn, up to index 7`.
 pub(super) fn summary(applied: &Applied) -> String {
     let mut commands: BTreeMap<&str, usize> = BTreeMap::new();
     for replied in &applied.replies {

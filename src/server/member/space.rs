@@ -1,4 +1,5 @@
-//! Disk space: defragmentation, and the log lines for alarms.
+//! Serves the `Defragment` RPC on a running member, and logs the alarms (such as NOSPACE) that the apply worker sees
+//! raised or disarmed.
 
 use tokio::sync::oneshot;
 
@@ -10,7 +11,8 @@ use crate::{
     storage::Backend as _,
 };
 
-/// Defragments the backend while the member serves. If that fails, the member stops.
+/// Defragments the backend while the member keeps serving. If the backend declines to start, the client gets `NoSpace`;
+/// any other failure stops the member.
 pub(super) async fn defragment<R: Runtime>(shared: &Shared<R>) -> Result<(), Refusal> {
     let _under_way = During::of(&shared.stats.defrags);
     let (clock, state) = (shared.runtime.clock(), shared.state());
@@ -29,7 +31,7 @@ pub(super) async fn defragment<R: Runtime>(shared: &Shared<R>) -> Result<(), Ref
     Ok(())
 }
 
-/// Logs the alarms that have come and gone, with etcd's messages.
+/// Logs the alarms that were raised or disarmed between the lists `before` and `now`, with etcd's messages.
 pub(super) fn log_alarms(before: &[Alarm], now: &[Alarm]) {
     for alarm in now.iter().filter(|alarm| !before.contains(alarm)) {
         tracing::warn!(alarm = alarm.kind.name(), from = %alarm.member, advice = alarm.kind.advice(), "alarm raised");

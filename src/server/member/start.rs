@@ -1,4 +1,5 @@
-//! Starts the workers of a member that has booted, and stops them.
+//! Starts and stops a member that `boot` has opened. It creates the member's shared state and channels, and spawns the
+//! driver, the workers and the background tasks.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -50,22 +51,23 @@ use crate::{
     wire,
 };
 
-/// The tasks and workers of a member.
+/// The tasks and workers of a running member. Its owner uses this to wait for the member to stop, or to stop it.
 pub(crate) struct Workers<R: Runtime> {
     pub handle: Handle<R>,
-    /// The tasks that end when the member stops.
+    /// The background tasks, which are aborted when the member stops.
     pub tasks: Vec<Task>,
     exits: mpsc::UnboundedReceiver<StopReason>,
-    /// Set when the member was removed. It then runs only until the others know.
+    /// Whether the member was removed from the cluster. It then keeps running only until its peers have learned of the
+    /// removal.
     leaving: bool,
     stop: oneshot::Sender<()>,
     driver: Task,
 }
 
 impl<R: Runtime> Workers<R> {
-    /// Waits until the member stops by itself. A removed leader leads until others know that it is removed, as they need its
-    /// vote until then. After that it keeps running for a moment, to answer its clients. The caller may drop this future and
-    /// call again.
+    /// Waits until the member stops by itself, and returns the reason. A removed leader keeps leading until its peers
+    /// have learned of the removal, because they need its vote until then. A removed member then runs a moment longer,
+    /// to respond to its clients. This future may be dropped and the method called again.
     pub async fn stopped(&mut self) -> StopReason {
         if !self.leaving {
             match self.exits.recv().await {
@@ -82,26 +84,28 @@ impl<R: Runtime> Workers<R> {
         StopReason::Removed
     }
 
-    /// Stops the member: it accepts nothing new, and writes to the log what is on its way there.
+    /// Stops the member gracefully: it accepts no new requests, and sends the WAL writes that are still pending to the
+    /// log worker.
     pub async fn stop(self) {
         for task in self.tasks {
             task.abort();
         }
         self.handle.shared.v2.end_watches();
         let _ = self.stop.send(());
-        // When the driver ends, the workers' queues close, except for senders that the handle still holds.
+        // When the driver exits, the workers' queues close, except for senders that the handle still holds.
         self.driver.ended().await;
         self.handle.end_watches();
     }
 }
 
-/// How long a removed member keeps running; etcd's value.
+/// How long a member keeps running after its removal from the cluster. etcd uses the same value.
 const LEAVING: Duration = Duration::from_secs(1);
 
-/// How many events from peers may wait for the driver. When the queue is full, the peers' links wait.
+/// The capacity of the queue of peer events for the driver. When it is full, the peer links wait.
 const PEER_EVENTS_MAX: usize = 16 * 1024;
 
-/// How many jobs a worker takes at once.
+/// The maximum number of jobs that the log worker handles in one batch. The constants after it do the same for the
+/// other workers.
 const LOG_BATCH_MAX: usize = 1024;
 const APPLY_BATCH_MAX: Knob<usize> = Knob::new("start.apply_batch_max", 1024, 2..=16);
 const MAINTENANCE_BATCH_MAX: usize = 1;
@@ -197,7 +201,8 @@ fn open_node<R: Runtime>(
         .map_err(|e| Fault::corrupt(format!("{e}: cannot restart from the WAL in {}", paths.wal.display())))
 }
 
-/// Runs the driver. An initial member must be admitted first; until then its node handles no events.
+/// Runs the driver until the member stops. An initial member of a new cluster must first be admitted by its peers, and
+/// until then its node handles no events.
 async fn drive<R: Runtime>(
     driver: Arc<Driver<R>>,
     shared: Arc<Shared<R>>,
@@ -322,7 +327,7 @@ fn node_config(options: &MemberOptions, memory: MemoryBudget, me: NodeId, seed: 
         inflight_bytes_max: tuning.inflight_bytes_max,
         committed_bytes_max: tuning.committed_bytes_max,
         uncommitted_bytes_max: log_bytes,
-        // The links report each snapshot that they send, however long that takes.
+        // The peer transport reports the result of every snapshot transfer, however long it takes.
         snapshot_ticks_max: u64::MAX,
         ..RaftOptions::new(me, seed)
     };
@@ -353,7 +358,8 @@ fn node_config(options: &MemberOptions, memory: MemoryBudget, me: NodeId, seed: 
 mod tests {
     use super::*;
 
-    /// The node has defaults of its own, with which a cluster works, too.
+    /// Checks that the election flags are passed to the node. A cluster also works with the node's own defaults, so a
+    /// missing flag would go unnoticed.
     #[test]
     fn the_flags_for_elections_reach_the_node() {
         let mut options =

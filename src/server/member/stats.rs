@@ -1,7 +1,7 @@
-//! What the workers measure: plain atomic counters, and listeners for durations.
+//! The measurements that a member's workers record for its metrics: plain atomic counters, and listeners for durations.
 //!
-//! The workers measure under every runtime. In production, `feed` reads the counters on demand and listens to the
-//! durations. Without a listener, a duration costs one atomic load.
+//! The workers record them under every runtime. In production, `process::feed` reads the counters on demand and listens
+//! to the durations. Without a listener, a duration costs one atomic load.
 
 use std::{
     sync::{
@@ -20,7 +20,7 @@ use crate::{
     state::{Replied, Reply},
 };
 
-/// A number that is counted up, or set.
+/// An atomic metric value, used as a counter or as a gauge.
 #[derive(Debug, Default)]
 pub(crate) struct Count(AtomicU64);
 
@@ -42,7 +42,7 @@ impl Count {
     }
 }
 
-/// When each check of the stored data last succeeded, in seconds since 1970.
+/// The Unix time, in seconds, at which each kind of integrity check of the stored data last succeeded.
 #[derive(Debug, Default)]
 pub(crate) struct Checked {
     pub tables: Count,
@@ -53,7 +53,7 @@ pub(crate) struct Checked {
     pub compaction: Count,
 }
 
-/// Counts one more while this value lives.
+/// A guard that increments a gauge, and decrements it again when dropped.
 pub(crate) struct During<'a>(&'a Count);
 
 impl<'a> During<'a> {
@@ -69,15 +69,16 @@ impl Drop for During<'_> {
     }
 }
 
-/// Called with each observed value.
+/// A callback that receives each observed value of a metric.
 type Listener<T> = Box<dyn Fn(T) + Send + Sync>;
 
-/// Observations of one kind. Durations are in microseconds.
+/// A metric whose observed values are passed to a listener, such as a histogram, if one is set. Durations are in
+/// microseconds.
 #[derive(Default)]
 pub(crate) struct Observed<T = f64>(OnceLock<Listener<T>>);
 
 impl<T> Observed<T> {
-    /// Sets the listener. Only the first call has an effect.
+    /// Sets the callback that receives each observed value. Only the first call has an effect.
     pub fn listen(&self, listener: impl Fn(T) + Send + Sync + 'static) {
         drop(self.0.set(Box::new(listener)));
     }
@@ -90,7 +91,7 @@ impl<T> Observed<T> {
 }
 
 impl Observed {
-    /// Does `work` and records how long it took, in microseconds.
+    /// Runs `work`, and records how long it took in microseconds.
     pub fn time<T>(&self, clock: &impl Clock, work: impl FnOnce() -> T) -> T {
         let start = clock.micros();
         let done = work();
@@ -100,7 +101,8 @@ impl Observed {
 }
 
 impl Observed<(&'static str, bool, f64, usize)> {
-    /// Records a run of commands. They are applied together, so each gets an equal share of the time.
+    /// Records the apply time of each command in a batch. The commands are applied together, so each is assigned an
+    /// equal share of `took`.
     pub fn observe_run(&self, replies: &[Replied], took: Duration) {
         let share = took.as_micros() as f64 / replies.len().max(1) as f64;
         let kind =
@@ -112,17 +114,19 @@ impl Observed<(&'static str, bool, f64, usize)> {
     }
 }
 
-/// All counters and observations. Those with `_time` in their names are in microseconds.
+/// All metrics that a member's workers record. Fields with `_time` in their names are in microseconds.
 #[derive(Default)]
 pub(crate) struct Stats {
-    /// Requests in the log whose stages somebody wants to know.
+    /// The traced requests that are waiting in the Raft log, so that the apply worker can record the timing of their
+    /// stages.
     pub logged: Logged,
     pub leader_changes: Count,
     pub heartbeat_failures: Count,
-    /// Bytes of the committed entries in memory, and of the events that wait for watchers.
+    /// The bytes of committed Raft entries in memory. `watch_bytes` is the bytes of events that are buffered for
+    /// watchers.
     pub log_bytes: Count,
     pub watch_bytes: Count,
-    /// Writes that were refused for the quota of a prefix.
+    /// The number of writes that were rejected for exceeding a prefix quota.
     pub quota_refusals: Count,
     pub proposals_pending: Count,
     pub proposals_failed: Count,
@@ -130,16 +134,17 @@ pub(crate) struct Stats {
     pub slow_applies: Count,
     pub failed_reads: Count,
     pub promotions: Count,
-    /// Why a promotion failed.
+    /// Receives the error message of each failed learner promotion.
     pub failed_promotions: Observed<String>,
     pub snapshot_applies: Count,
     pub wal_bytes: Count,
     pub wal_write_time: Observed,
     pub wal_fsync_time: Observed,
     pub commit_time: Observed,
-    /// A command's name, whether it succeeded, its microseconds, and how many such commands there were.
+    /// Apply times. Each observation is a command's name, whether it succeeded, the microseconds per command, and the
+    /// number of such commands.
     pub apply_time: Observed<(&'static str, bool, f64, usize)>,
-    /// A request's kind, whether it succeeded, and its microseconds.
+    /// Request durations. Each observation is a request's kind, whether it succeeded, and its duration in microseconds.
     pub request_time: Observed<(&'static str, bool, f64)>,
     pub range_time: Observed,
     pub failed_range_time: Observed,
@@ -154,7 +159,7 @@ pub(crate) struct Stats {
     pub txns: Count,
     pub put_bytes: Count,
     pub keys: Count,
-    /// Bytes in use that do not count against the quota, after an upgrade.
+    /// The bytes in use that are exempt from the backend quota after an upgrade.
     pub quota_allowance: Count,
     pub hash_time: Observed,
     pub hash_kv_time: Observed,
@@ -178,20 +183,21 @@ pub(crate) struct Stats {
     pub leases_expired: Count,
     pub scrubbed_bytes: Count,
     pub checked: Checked,
-    /// In seconds.
+    /// Receives the TTL of each granted lease, in seconds.
     pub lease_ttl: Observed,
 }
 
 impl Stats {
-    /// Counts what a run of commands did to the store, and the events that it made. Keys that are deleted because
-    /// their lease ends count as deletes.
+    /// Updates the operation and key metrics from the replies and events of an apply batch. Keys that are deleted
+    /// because their lease was revoked count as deletes.
     pub fn note_run<'r>(&self, replies: impl Iterator<Item = &'r Reply>, events: &[Event]) {
         let asked: u64 = replies.map(|reply| self.note_reply(reply)).sum();
         let deleted = self.note_events(events);
         self.deletes.add(deleted.saturating_sub(asked));
     }
 
-    /// Counts a command. Returns how many keys it was asked to delete and did delete.
+    /// Updates the operation counters for one applied command. Returns the number of keys that its delete operations
+    /// removed.
     fn note_reply(&self, reply: &Reply) -> u64 {
         match reply {
             Reply::Range(_) => self.ranges.add(1),
@@ -213,8 +219,8 @@ impl Stats {
         0
     }
 
-    /// Counts each operation of a transaction, and the transaction itself if it has more than one. Returns how many
-    /// keys it deleted.
+    /// Updates the operation counters for each operation of a transaction, and counts the transaction itself if it has
+    /// more than one. Returns the number of keys that it deleted.
     pub fn note_txn(&self, done: &TxnResponse) -> u64 {
         let (ops, deleted) = self.note_ops(done);
         self.txns.add(u64::from(ops > 1));
@@ -241,7 +247,7 @@ impl Stats {
         (ops, deleted)
     }
 
-    /// Counts changes of keys. Returns how many were deleted.
+    /// Updates the metrics for the key count and the bytes put from watch events. Returns the number of deleted keys.
     fn note_events(&self, events: &[Event]) -> u64 {
         let mut deleted = 0;
         for event in events {
@@ -256,7 +262,7 @@ impl Stats {
         deleted
     }
 
-    /// Counts changes of leases.
+    /// Updates the metrics for granted and revoked leases.
     pub fn note_leases(&self, changes: &[LeaseChange]) {
         for change in changes {
             match change {

@@ -1,4 +1,5 @@
-//! Why a member stops, or does not start. Whichever part notices the reason reports it here.
+//! The reasons for which a member stops or fails to start. Any worker reports a `StopReason` through `Exits`, and the
+//! member's owner decides from it what follows, such as a repair. [`Exit`] is the public form.
 
 use tokio::sync::mpsc;
 
@@ -7,24 +8,26 @@ use crate::{
     types::NodeId,
 };
 
-/// Ends the text of the fault with which a member stops for a repair.
+/// The last sentence of the error message with which a member stops for a self-repair.
 pub(crate) const AT_NEXT_START: &str = "The member repairs itself from the others when it starts again";
 
-/// Follows the id in the text of a member that was removed while it was down.
+/// The part of the error message that follows the member id, for a damaged member that was removed from the cluster
+/// while it was down.
 pub(crate) const REMOVED_BEFORE_REPAIR: &str = "was removed from the cluster before it could repair itself";
 
 /// Why a member stopped.
 #[derive(Debug)]
 pub enum Exit {
-    /// It was asked to stop.
+    /// The member was asked to stop.
     Stopped,
-    /// It was removed from its cluster.
+    /// The member was removed from its cluster.
     Removed,
     /// A failure that stops the member, such as a disk error.
     Fault(Fault),
 }
 
-/// Why a member stopped, with all that decides what happens next. As an [`Exit`], it is only text for an operator.
+/// Why a member stopped, in enough detail to decide what happens next, such as a repair. Converting it to an [`Exit`]
+/// reduces that detail to a message for the operator.
 #[derive(Debug)]
 #[allow(private_interfaces, missing_docs, reason = "only the feature `internals` exports it")]
 pub enum StopReason {
@@ -32,22 +35,23 @@ pub enum StopReason {
     Stopped,
     /// The member was removed from its cluster.
     Removed,
-    /// The member was removed while it was down, so no peer repairs it.
+    /// The damaged member was removed from the cluster while it was down, so no peer will repair it.
     RemovedBeforeRepair(NodeId),
-    /// The other members did not admit a member without data. The text says why.
+    /// The peers did not admit this member, which has no data, to the cluster. The text gives the reason.
     NotAdmitted(String),
-    /// Discovery has found a cluster that has all of its members.
+    /// Discovery found that the cluster already has all of its members.
     ClusterFull(Fault),
-    /// Stored data is damaged. A repair may take the place of the advice.
+    /// Stored data is damaged. `advice` is shown to the operator unless a self-repair follows.
     Corrupt { cause: String, advice: Advice },
-    /// The member repairs itself when it starts again.
+    /// The member stopped because its data is damaged, and repairs itself when it starts again.
     Repair { cause: String },
-    /// Any other failure. No repair follows.
+    /// A failure that no other variant covers. No self-repair follows.
     Failed(Fault),
 }
 
 impl StopReason {
-    /// The reason for a fault, with `advice` if it is corruption.
+    /// Converts a fatal error to a stop reason. Corruption becomes `Corrupt` with `advice`, and any other error becomes
+    /// `Failed`.
     pub(crate) fn of(fault: Fault, advice: Advice) -> Self {
         match fault {
             Fault::Corrupt(cause) => Self::Corrupt { cause, advice },
@@ -55,22 +59,23 @@ impl StopReason {
         }
     }
 
-    /// The reason for a fault of the backend.
+    /// Converts a fatal backend error to a stop reason. For corruption, the advice is to replace the member.
     pub fn of_backend(fault: Fault) -> Self {
         Self::of(fault, Advice::Replace)
     }
 
-    /// The reason for a fault of a start that has written nothing.
+    /// Converts a fatal error to a stop reason, for a start that failed before it wrote anything to the data directory.
     pub fn unchanged(fault: Fault) -> Self {
         Self::of(fault, Advice::ReplaceUnchanged)
     }
 
-    /// Whether the member stops in good order, so that what it says until then can be trusted.
+    /// Returns whether the member stops cleanly, on request or after its removal, so that its responses until then can
+    /// be trusted.
     pub fn is_orderly(&self) -> bool {
         matches!(self, Self::Stopped | Self::Removed)
     }
 
-    /// The fault for an operator, with advice.
+    /// Converts the stop reason to the error that the operator sees, including advice.
     pub fn into_fault(self) -> Fault {
         match self {
             Self::Stopped => Fault::Refused("the member was stopped".into()),
@@ -85,7 +90,7 @@ impl StopReason {
         }
     }
 
-    /// The fault without advice, for a command that has advice of its own.
+    /// Converts the stop reason to an error without the advice for corruption, for a command that gives its own advice.
     pub fn into_cause(self) -> Fault {
         match self {
             Self::Corrupt { cause, .. } => Fault::Corrupt(cause),
@@ -110,7 +115,8 @@ impl From<StopReason> for Exit {
     }
 }
 
-/// Reports why the member stops. Only the first report counts.
+/// The channel through which any worker reports that the member must stop, and why. Only the first report has an
+/// effect.
 #[derive(Clone, Debug)]
 pub(super) struct Exits(mpsc::UnboundedSender<StopReason>);
 
@@ -125,7 +131,8 @@ impl Exits {
         let _ = self.0.send(reason.into());
     }
 
-    /// Returns the value that the backend gave, or reports its fault and returns None.
+    /// Returns the value of a successful backend operation. On an error, reports it as the reason to stop and returns
+    /// `None`.
     pub fn check<T>(&self, result: Result<T, Fault>) -> Option<T> {
         result.map_err(|fault| self.report(StopReason::of_backend(fault))).ok()
     }

@@ -1,5 +1,5 @@
-//! Reads a member's WAL from where its backend needs it, and checks that the two fit. It changes nothing, so a start and
-//! the offline commands refuse the same directories, and leave them as they are.
+//! Reads a member's WAL from the index that its backend needs, and checks that the two are consistent. Startup and the
+//! offline commands share this code, so they reject the same directories. It modifies nothing.
 
 use super::{
     recovery::{self, BackendRecovery},
@@ -18,10 +18,10 @@ use crate::{
     types::Index,
 };
 
-/// Reads the WAL for a backend that has applied the entry `applied`. `read` reads it from a given snapshot, or
-/// from the latest.
+/// Reads the WAL for a backend whose applied index is `applied`. The callback `read` reads the WAL from a given
+/// snapshot record, or from the latest for `None`.
 ///
-/// The result begins after `applied` only if the body of a received snapshot is there to bridge the gap.
+/// The returned log begins after `applied` only if the data of a received snapshot is on disk to bridge the gap.
 pub(crate) fn read_log<L>(
     disk: &impl Disk,
     paths: &Paths,
@@ -30,7 +30,7 @@ pub(crate) fn read_log<L>(
 ) -> Result<(L, StoredLog), StopReason> {
     let end = wal::check_end(disk, paths);
     let (mut log, mut recovered) = read(None).map_err(StopReason::unchanged)?;
-    // Of damage further in front, the read says more.
+    // Report this only after the read, which gives a better error for damage earlier in the WAL.
     end.map_err(StopReason::unchanged)?;
     let base = recovered.base();
     let received = applied < base && snapshot_body::is_received(disk, paths, base)?;
@@ -54,7 +54,8 @@ pub(crate) fn read_log<L>(
     Ok((log, recovered))
 }
 
-/// The newest members that the backend or a snapshot file has, with their index. Empty if neither can be read.
+/// Returns the newest member list in the backend or in a `.snap` file, with its log index. The list is empty if neither
+/// can be read.
 pub(crate) fn newest_roster(
     disk: &impl Disk,
     paths: &Paths,
@@ -71,13 +72,15 @@ pub(crate) fn newest_roster(
     of_backend.into_iter().chain(of_snapshot).max_by_key(|(at, _)| *at).unwrap_or_default()
 }
 
-/// The newest entry that a member has: in what can be read of its WAL, or applied to its backend. Survivors are ranked by this.
+/// Returns the id of the newest entry that a member has, in the readable part of its WAL or applied to its backend.
+/// After a loss of quorum, the surviving members are ranked by it.
 pub(crate) fn newest_entry(log: &wal::Remains, backend: Option<&impl Tables>) -> LogId {
     let applied = backend.and_then(|tables| state::position(tables).ok()).map(|position| position.last);
     log.last().max(applied.unwrap_or_default())
 }
 
-/// Like [`read_log`], but without a lock. It also checks the body of a received snapshot that the next start would install.
+/// Reads the WAL like [`read_log`], but without locking it. Also validates a received snapshot that the next start
+/// would install.
 pub(crate) fn locate_log(disk: &impl Disk, paths: &Paths, applied: Index) -> Result<StoredLog, Fault> {
     let read = |start| Ok(((), wal::locate(disk, &paths.wal, start)?));
     let ((), log) = read_log(disk, paths, applied, read).map_err(StopReason::into_cause)?;
@@ -87,13 +90,14 @@ pub(crate) fn locate_log(disk: &impl Disk, paths: &Paths, applied: Index) -> Res
     Ok(log)
 }
 
-/// Reads the WAL as a start does, and all rows of the backend. A force removes all other copies, so this must pass before one.
+/// Checks that the WAL can be read as at startup, and that all backend rows are readable. This must pass before a new
+/// cluster is forced from the member, because that removes all other copies of the data.
 pub(crate) fn check_whole(
     disk: &impl Disk,
     paths: &Paths,
     backend: Option<&impl Tables>,
 ) -> Result<(), Fault> {
-    // The takeover checks the backend of etcd.
+    // etcd's backend is checked later, when it is taken over.
     if backend.is_none() && SnapDb::is_etcds(disk, paths) {
         return wal::locate(disk, &paths.wal, None).map(drop);
     }
@@ -104,7 +108,8 @@ pub(crate) fn check_whole(
         .try_for_each(|table| backend.scan(table, b"", None, &mut |_, _| Ok(Scan::Continue)))
 }
 
-/// What a start with this backend would read of the WAL, or why it would refuse. For the simulator.
+/// Returns the WAL contents that startup would load with this backend, or the error with which startup would fail. Used
+/// by the simulator.
 #[doc(hidden)]
 pub fn read_as_a_start(disk: &impl Disk, paths: &Paths, backend: &impl Tables) -> Result<Recovered, Fault> {
     let applied = snapshot_body::applied_index(backend)?;

@@ -1,7 +1,8 @@
-//! What a member keeps beside its v2 store: proposals that wait, watchers and statistics.
+//! A member's local, unreplicated state for the v2 API: waiting proposals, watchers and statistics. `v2_api` serves
+//! requests with it.
 //!
-//! The state machine applies the entries. Their results and events come here from the apply worker, before the node hears
-//! that the entries are applied.
+//! The state machine applies the v2 entries. The apply worker passes their results and events here, before it reports
+//! to the node that the entries are applied.
 
 use std::{
     collections::BTreeMap,
@@ -24,21 +25,22 @@ use crate::{
     table::Tables,
 };
 
-/// How many events may wait for a watcher before it is dropped; etcd's value.
+/// The maximum number of events that may be queued for a v2 watcher before the watcher is dropped. etcd uses the same
+/// value.
 const WATCHER_EVENTS_MAX: usize = 100;
 
-/// A watcher may always have so much queued.
+/// The backlog, in bytes, that a v2 watcher may have even when the memory limit for all watchers' events is exceeded.
 const BACKLOG_BYTES_MIN: usize = 256 << 10;
 
-/// How many watchers a member has.
+/// The maximum number of v2 watchers on one member.
 const WATCHERS_MAX: usize = 100_000;
 
-/// Why a store that is not the same as the others is not served.
+/// The error text for v2 requests to a member whose v2 store differs from the other members'.
 pub(super) const DIVERGED: &str = "this member's v2 store differs from the other members', because a release \
     without the v2 store applied part of its log, or a snapshot from etcd did not show a failed v2 write: remove \
     this member and add it again with an empty data directory";
 
-/// An event that waits for watchers. It counts once in `total`.
+/// A v2 event that is queued for one or more watchers. Its size is counted once in `total`, until it is dropped.
 struct Queued {
     event: Event,
     total: Arc<AtomicUsize>,
@@ -52,12 +54,13 @@ impl Drop for Queued {
 
 struct Sink {
     events: mpsc::Sender<Arc<Queued>>,
-    /// While the events of all watchers take more, a watcher with a backlog takes no large ones.
+    /// The memory limit for the queued events of all v2 watchers, in bytes. Above it, a watcher is dropped if its
+    /// backlog would exceed `BACKLOG_BYTES_MIN`.
     bytes_max: usize,
 }
 
 impl Sink {
-    /// False if the watcher is too far behind.
+    /// Queues an event for the v2 watcher. Returns false if the watcher is too far behind.
     fn send(&self, queued: &Arc<Queued>) -> bool {
         let backlog = (WATCHER_EVENTS_MAX - self.events.capacity()) * queued.event.bytes();
         let fits = backlog <= BACKLOG_BYTES_MIN || queued.total.load(Relaxed) <= self.bytes_max;
@@ -65,24 +68,25 @@ impl Sink {
     }
 }
 
-/// What a member keeps beside the replicated store.
+/// A member's local state for the v2 API, beside the replicated v2 store: waiting proposals, watchers and statistics.
 #[derive(Default)]
 pub(crate) struct V2Member {
-    /// The proposals that wait for their results, by id.
+    /// The reply channels of the v2 proposals that wait for their results, by request id.
     proposals: Mutex<BTreeMap<u64, oneshot::Sender<Result<Event, v2::Error>>>>,
     watchers: Arc<Mutex<Watchers<Sink>>>,
     queued_bytes: Arc<AtomicUsize>,
     stats: Mutex<v2::Stats>,
-    /// A copy of [`Store::bytes`], for the quota check of each write.
+    /// The size of the v2 store in bytes, cached from [`Store::bytes`] for the quota check of each write.
     bytes: AtomicU64,
-    /// Whether a node has a TTL.
+    /// Whether any key or directory in the v2 store has a TTL.
     expiring: watch::Sender<bool>,
-    /// Whether it was logged that the store has diverged.
+    /// Whether the v2 store was last seen to differ from the other members'. It keeps that warning from being logged
+    /// repeatedly.
     diverged: AtomicBool,
 }
 
 impl V2Member {
-    /// Passes the results of entries on to the watchers and the proposers.
+    /// Passes the results of applied v2 entries to the watchers and to the requests that proposed them.
     pub fn deliver(&self, outcomes: Vec<Outcome>) {
         for Outcome { id, action, result, removed } in outcomes {
             lock(&self.stats).count(action, result.is_ok());
@@ -103,7 +107,7 @@ impl V2Member {
         Arc::new(Queued { event, total: self.queued_bytes.clone() })
     }
 
-    /// Takes note of a store that has changed.
+    /// Refreshes the cached size, TTL flag and divergence flag after the v2 store has changed.
     pub fn observe(&self, store: &Store) {
         self.bytes.store(store.bytes(), Relaxed);
         let expiring = store.next_expiration().is_some();
@@ -114,26 +118,30 @@ impl V2Member {
         }
     }
 
-    /// Ends all watches, because the member stops or a snapshot has skipped events. Their clients watch again.
+    /// Closes all v2 watches, because the member is stopping or a snapshot has skipped events. Their clients then watch
+    /// again.
     pub fn end_watches(&self) {
         lock(&self.watchers).clear();
     }
 
-    /// Returns where the result of the proposal `id` will arrive, and a guard that ends the wait.
+    /// Registers for the result of the v2 proposal `id`. Returns the receiver of the result, and a guard that
+    /// unregisters it when dropped.
     pub fn await_result(&self, id: u64) -> (oneshot::Receiver<Result<Event, v2::Error>>, impl Send) {
         let (sender, result) = oneshot::channel();
         lock(&self.proposals).insert(id, sender);
         (result, scopeguard::guard((), move |()| drop(lock(&self.proposals).remove(&id))))
     }
 
-    /// Begins a watch of the `current` store. Returns the store's index, and the events. Dropping them ends the watch.
+    /// Starts a v2 watch on the store that `current` returns. Returns the store's index and the stream of events.
+    /// Dropping the stream cancels the watch.
     pub fn watch<T: Tables>(
         &self,
         current: &dyn Fn() -> Arc<State<T>>,
         request: Request,
         bytes_max: usize,
     ) -> Result<(u64, impl Stream<Item = Event> + Send + use<T>), v2::Error> {
-        // While this is locked, neither an event nor a snapshot passes between the look at the history and the registration.
+        // The lock keeps an event or a snapshot from slipping in between reading the event history and registering the
+        // watcher.
         let mut watchers = lock(&self.watchers);
         if watchers.count() >= WATCHERS_MAX {
             Limit::V2Watchers.reached();
@@ -172,7 +180,7 @@ impl V2Member {
         Ok((start_index, events))
     }
 
-    /// The bytes of the events that wait for watchers.
+    /// Returns the total size of the events that are queued for v2 watchers, in bytes.
     #[cfg(feature = "internals")]
     pub fn queued_bytes(&self) -> usize {
         self.queued_bytes.load(Relaxed)
@@ -187,7 +195,7 @@ impl V2Member {
         v2::Stats { watchers, ..*lock(&self.stats) }
     }
 
-    /// Whether a node has a TTL, and its changes.
+    /// Returns a receiver that tracks whether any key or directory in the v2 store has a TTL.
     pub fn expiring(&self) -> watch::Receiver<bool> {
         self.expiring.subscribe()
     }

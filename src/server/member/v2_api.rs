@@ -1,4 +1,5 @@
-//! Requests of the v2 API to a running member, and the expiration of its keys.
+//! Implements `V2Api` for a running member: it serves the reads, writes and watches of etcd's v2 API for the HTTP
+//! handlers in `server::v2`. It also has the background task that expires v2 keys.
 
 use std::time::Duration;
 
@@ -16,22 +17,23 @@ use crate::{
     v2::{self, Entry, ErrorCode, Event, Method, Request, Standing, Timestamp},
 };
 
-/// How often the leader looks for expired keys while a key has a TTL; etcd's value.
+/// How often the leader checks for expired v2 keys while any key has a TTL. etcd uses the same value.
 const EXPIRE_EVERY: Duration = Duration::from_millis(500);
 
-/// How many nodes a read lists without going to the readers' threads.
+/// The maximum number of v2 keys and directories that a read lists on the request's own task. Larger reads run on the
+/// reader threads.
 const INLINE_NODES_MAX: Knob<usize> = Knob::new("v2_api.inline_nodes_max", 1_000, 1..=4);
 
-/// All clients of v2 have one user's share of the write window.
+/// The user name under which all v2 writes queue for the write window, so that together they get one user's share.
 const V2_USER: &str = "/v2";
 
-/// An error for a request that this member can't serve.
+/// Returns etcd's "Raft Internal Error" for a v2 request that this member can't serve.
 fn unavailable(cause: impl Into<String>) -> V2Error {
     v2::Error::new(ErrorCode::RAFT_INTERNAL, cause, 0).into()
 }
 
 impl<R: Runtime> Handle<R> {
-    /// Whether the store has keys, users or roles.
+    /// Returns whether the v2 store has any keys, users or roles.
     pub(crate) fn has_v2_content(&self) -> bool {
         self.shared.state().v2().read().content().next().is_some()
     }
@@ -41,7 +43,8 @@ impl<R: Runtime> Handle<R> {
         self.shared.state().v2().read().has_keys()
     }
 
-    /// Warns that `backup` lacks the v2 keys, if there are any. Returns whether it has warned.
+    /// Logs a warning that the backup described by `backup` omits the v2 keys, if there are any. Returns whether it
+    /// warned.
     pub(crate) fn warn_of_v2_keys(&self, backup: &str) -> bool {
         let has_keys = self.has_v2_keys();
         if has_keys {
@@ -52,7 +55,7 @@ impl<R: Runtime> Handle<R> {
         has_keys
     }
 
-    /// Deletes all keys, users and roles through the log.
+    /// Deletes all keys, users and roles of the v2 store, by proposing log entries.
     pub(crate) async fn drop_v2_content(&self) -> Result<(), V2Error> {
         let paths: Vec<String> = self.shared.state().v2().read().content().map(Into::into).collect();
         for path in paths {
@@ -74,11 +77,11 @@ impl<R: Runtime> Handle<R> {
             quota::check(self, quota::put(request.path.as_bytes(), request.value.as_bytes())).await?;
         }
         if !self.shared.state().v2().read().is_written() {
-            // The first write tells the other members this one's index, which must be up to date.
+            // The first v2 write carries this member's v2 index to the other members, so that index must be up to date.
             self.read_barrier().await?;
         }
         let result = self.propose_v2(request).await?;
-        // This may have been the entry that showed it.
+        // This entry may have revealed that the store has diverged.
         self.check_standing()?;
         Ok(result.ok_or(Refusal::Stopped)??)
     }
@@ -99,11 +102,12 @@ impl<R: Runtime> Handle<R> {
         Ok(result?)
     }
 
-    /// Proposes a request, and waits until it is applied here. A `Sync` has no result.
+    /// Proposes a v2 request, and waits until this member has applied it. Returns `None` for a `Sync`, which has no
+    /// result.
     async fn propose_v2(&self, request: Request) -> Result<Option<Result<Event, v2::Error>>, V2Error> {
         self.check_members()?;
         let shared = &self.shared;
-        // Read first, so that the store is at least that far.
+        // Read the applied index first, so that the store is at least that far.
         let applied = shared.facts.applied();
         let base = shared.state().v2().read().base(applied.0, self.is_beside_etcd());
         let (id, cost) = (shared.facts.new_request_id(), self.result_bytes(&request));
@@ -130,13 +134,13 @@ impl<R: Runtime> Handle<R> {
         Ok(V2Watch { start_index, events: events.boxed() })
     }
 
-    /// Whether a member is known to run etcd.
+    /// Returns whether any member of the cluster is known to run etcd.
     fn is_beside_etcd(&self) -> bool {
         let view = self.shared.facts.view();
         view.roster.members().any(|member| self.shared.peers.capabilities(member.id).etcd_version.is_some())
     }
 
-    /// Refuses to serve a store that is not the same as the other members'.
+    /// Returns an error if this member's v2 store differs from the other members', and so must not be served.
     fn check_standing(&self) -> Result<(), V2Error> {
         let standing = self.shared.state().v2().read().standing();
         match standing {
@@ -146,7 +150,7 @@ impl<R: Runtime> Handle<R> {
         }
     }
 
-    /// Refuses to propose while a member would skip the entry, or crash on it.
+    /// Returns an error if any member may ignore a v2 log entry or crash on it, so that no v2 write is proposed.
     fn check_members(&self) -> Result<(), V2Error> {
         let (peers, view) = (&self.shared.peers, self.shared.facts.view());
         let cluster = view.roster.version().and_then(Version::of_target);
@@ -196,7 +200,8 @@ impl<R: Runtime> V2Api for Handle<R> {
     }
 }
 
-/// Proposes a `Sync` whenever this member leads and a node has expired. Without TTLs, it sets no timer.
+/// Runs the task that expires v2 keys: it proposes a `Sync` whenever this member leads and a TTL has run out. While no
+/// key has a TTL, it sets no timer.
 pub(super) async fn expire<R: Runtime>(handle: Handle<R>) {
     let shared = &handle.shared;
     let mut expiring = shared.v2.expiring();
@@ -204,7 +209,7 @@ pub(super) async fn expire<R: Runtime>(handle: Handle<R>) {
         handle.sleep(EXPIRE_EVERY).await;
         let due = shared.state().v2().read().next_expiration().is_some_and(|at| at <= handle.now());
         if due && *shared.facts.leader.borrow() == Some(shared.me) {
-            // If this fails, the next one covers it.
+            // If this fails, the next `Sync` covers it.
             let _ = handle.propose_v2(Request::new(Method::Sync, "")).await;
         }
     }

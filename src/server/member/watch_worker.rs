@@ -1,7 +1,8 @@
-//! The watch hub's worker: passes changes to the pure hub, and the hub's frames to the streams.
+//! The watch worker, which runs the watch hub: the pure state machine that matches events to watches. It feeds the hub
+//! the applied events and the clients' requests, and sends the hub's frames (watch responses) to the streams.
 //!
-//! A change of users or roles arrives in log order with the events. So a watch that it forbids is canceled before the hub
-//! knows of any later revision.
+//! A change of users or roles arrives in log order with the events. So a watch that it forbids is canceled before the
+//! hub sees any later revision.
 
 use std::{
     cell::OnceCell,
@@ -33,30 +34,31 @@ use crate::{
     watch::{Chunk, Frame, History, Hub, StreamId, WatchRequest},
 };
 
-/// Jobs of the hub's worker.
+/// A job for the watch worker, which owns the watch hub.
 #[derive(Debug)]
 pub(crate) enum HubJob {
-    /// A client opens a stream.
+    /// Open a watch stream for this client, and reply with the stream.
     Open(Arc<WatchClient>, oneshot::Sender<WatchStream>),
-    /// Input from a stream's handler in the API.
+    /// A watch request, a report of delivered responses, or a close, from the API handler of a watch stream.
     Input(WatchInput),
-    /// These changes were applied and published, up to this revision.
+    /// Deliver these events, which were applied and published up to this revision.
     Events(Vec<Event>, Revision),
-    /// The same without the changes, because too many wait here. Watches read them from history.
+    /// The store has advanced to this revision, but the events were left out because too many are queued for the watch
+    /// worker. Watches read them from the store instead.
     Skipped(Revision),
     /// Revisions older than this one were compacted.
     Compacted(Revision),
-    /// Users or roles have changed to these.
+    /// Users or roles have changed, and this is the new auth state. Watches that it forbids are canceled.
     Users(Arc<AuthStore>),
-    /// A snapshot was installed, and a new store with it. These were the users before it.
+    /// A snapshot was installed, and has replaced the store. The value is the auth state from before the snapshot.
     Restored(Arc<AuthStore>),
-    /// Time has passed.
+    /// A timer tick with the current time, which drives progress notifications and the eviction of stalled clients.
     Tick(Instant),
-    /// The hub has more frames to hand out.
+    /// Poll the watch hub again, because it has more responses to send.
     Poll,
-    /// The member is stopping: all streams end, and no other opens.
+    /// The member is stopping: close all watch streams, and open no more.
     Stopping,
-    /// Somebody wants to read the hub.
+    /// Call this closure with read access to the watch hub.
     Look(Look),
 }
 
@@ -68,21 +70,23 @@ impl std::fmt::Debug for Look {
     }
 }
 
-/// How many milliseconds pass between two counts of the watches. A count visits every watch.
+/// The interval between updates of the watcher count metrics, in milliseconds. An update visits every watch.
 const COUNT_MS: u64 = 2_000;
 
-/// At most so much time counts against a client in one step.
+/// The maximum time, in milliseconds, that one check adds to a watch client's stall timer. It keeps a busy watch worker
+/// from blaming clients for its own delay.
 const STALL_STEP_MS: u64 = 500;
 
-/// Whether any watch stream is open. While none is open, the applier does not wake the hub.
+/// Tracks whether any watch stream is open, and how many bytes of events are queued for the watch hub. While no stream
+/// is open, the apply worker does not wake the hub.
 ///
-/// No event may be lost when the first stream opens. The applier publishes a revision, then reads this flag. The
-/// hub sets this flag, then reads the revision. Both put a fence between their two steps. So either the applier
+/// No event may be lost when the first stream opens. The apply worker publishes a revision, then reads the flag. The
+/// hub sets the flag, then reads the revision. Both put a fence between their two steps. So either the apply worker
 /// sees the flag and sends the event, or the revision that the hub reads includes the event.
 #[derive(Debug, Default)]
 pub(crate) struct Audience {
     is_there: AtomicBool,
-    /// The memory of the events that wait for the hub.
+    /// The size of the events that are queued for the watch hub, in bytes.
     backlog: AtomicUsize,
 }
 
@@ -91,7 +95,7 @@ fn memory_of(events: &[Event]) -> usize {
 }
 
 impl Audience {
-    /// The memory of the events that wait for the hub.
+    /// Returns the size of the events that are queued for the watch hub, in bytes.
     #[cfg(feature = "internals")]
     pub fn backlog(&self) -> usize {
         self.backlog.load(SeqCst)
@@ -107,7 +111,8 @@ impl Audience {
         self.is_there.load(SeqCst)
     }
 
-    /// The job for published events. It lacks them while more than `bytes_max` wait.
+    /// Returns the watch worker's job for newly published `events`. If more than `bytes_max` bytes of events are
+    /// already queued, it returns `Skipped` without the events.
     pub fn job(&self, events: Vec<Event>, revision: Revision, bytes_max: usize) -> HubJob {
         if self.backlog.load(SeqCst) > bytes_max {
             return HubJob::Skipped(revision);
@@ -117,27 +122,29 @@ impl Audience {
     }
 }
 
-/// Frames for streams, in order.
+/// A batch of watch responses (frames) in sending order, each with the channel of its stream.
 pub(crate) type Outgoing = Vec<(mpsc::UnboundedSender<Frame>, Frame)>;
 
-/// Hands frames to the streams' tasks. It is a task itself, because waking a task from a thread outside the runtime
-/// costs a system call. So there is one such call a round, not one a stream.
+/// Forwards batches of watch responses from the watch worker to the streams' tasks. It runs as a task because waking a
+/// task from a thread outside the runtime costs a system call. This way there is one such call per batch, not one per
+/// stream.
 pub(crate) async fn distribute(mut rounds: mpsc::UnboundedReceiver<Outgoing>) {
     while let Some(round) = rounds.recv().await {
         for (stream, frame) in round {
-            // Sending fails if the stream has ended. The hub hears of that separately.
+            // Sending fails if the stream has closed. The hub is notified of that separately.
             let _ = stream.send(frame);
         }
     }
 }
 
-/// The hub's end of a stream.
+/// The watch worker's sending side of one client's watch stream.
 pub(crate) struct Outlet {
     frames: mpsc::UnboundedSender<Frame>,
-    /// The number of events in each frame that the client has not received yet, the oldest first.
+    /// The number of events in each watch response that was sent but that the client has not received yet, oldest
+    /// first.
     pending: VecDeque<u64>,
     client: Arc<WatchClient>,
-    /// For how long the client has taken nothing while others waited for memory.
+    /// Measures how long the client has not read its responses while other streams waited for memory.
     stalled: StallTimer,
 }
 
@@ -147,13 +154,15 @@ impl Outlet {
     }
 }
 
-/// Makes what reads placeholders from a view for a client. None if the member is gone.
+/// Creates the source from which a watch client's deferred previous values are read, given a backend view and the
+/// client's connection. Returns `None` if the member is gone.
 type OpenSource<R> = Box<dyn Fn(Arc<BackendView<R>>, &Connection) -> Option<Arc<dyn Source>> + Send>;
 
-/// The history for one poll of the hub.
+/// Gives the watch hub access to the store's past events and previous values, for the duration of one poll.
 struct Past<'s, R: Runtime> {
     store: &'s Arc<Store<Arc<R::Backend>>>,
-    /// Taken before the first placeholder, so it has all that were not compacted in their turn.
+    /// The backend view from which deferred previous values are read later. It is taken before the first value is
+    /// deferred, so it has every value that was not yet compacted when it was deferred.
     view: OnceCell<Arc<BackendView<R>>>,
 }
 
@@ -184,18 +193,18 @@ impl<R: Runtime> History for Past<'_, R> {
     }
 }
 
-/// The hub and where its frames go.
+/// The state of the watch worker: the watch hub, and the open streams that its responses are sent to.
 pub(crate) struct HubWorker<R: Runtime> {
     pub hub: Hub,
-    /// How many bytes of events may wait for all streams together.
+    /// The maximum total size of the events that are buffered for all watch streams, in bytes.
     pub bytes_max: usize,
-    /// The store that the hub's revisions belong to. [`HubJob::Restored`] replaces it.
+    /// The MVCC store that the watch hub's revisions refer to. [`HubJob::Restored`] replaces it.
     pub store: Arc<Store<Arc<R::Backend>>>,
     pub current: Arc<Current<R::Backend>>,
     pub streams: BTreeMap<StreamId, Outlet>,
     pub clock: R::Clock,
     pub now: Instant,
-    /// When the watches were last counted.
+    /// The time at which the watcher count metrics were last updated.
     pub counted: Instant,
     pub stalls_checked: Instant,
     pub stats: Arc<Stats>,
@@ -217,7 +226,7 @@ impl<R: Runtime> HubWorker<R> {
         });
         let mut jobs = jobs.into_iter().peekable();
         while let Some(job) = jobs.next() {
-            // To skip visits every watch.
+            // Handling `Skipped` visits every watch, so only the last of consecutive ones is handled.
             if !matches!((&job, jobs.peek()), (HubJob::Skipped(_), Some(HubJob::Skipped(_)))) {
                 self.job(job);
             }
@@ -236,7 +245,7 @@ impl<R: Runtime> HubWorker<R> {
             HubJob::Open(client, reply) => {
                 if self.hub.streams() == 0 {
                     self.audience.set(true);
-                    // The hub was not notified of changes while no stream was open. It treats them as history.
+                    // The hub was not notified of changes while no stream was open. Watches read those from the store.
                     self.hub.events(&[], self.store.revision());
                 }
                 let stream = self.hub.open_stream();
@@ -249,7 +258,7 @@ impl<R: Runtime> HubWorker<R> {
                     stream,
                     Outlet { frames, pending: VecDeque::new(), client, stalled: StallTimer::default() },
                 );
-                // If its client has left meanwhile, the stream is dropped, and tells the hub.
+                // If the client has left meanwhile, the stream is dropped, which notifies the hub.
                 drop(reply.send(opened));
             }
             HubJob::Input(WatchInput::Asked { stream, request, taken: _ }) => self.request(stream, request),
@@ -306,21 +315,22 @@ impl<R: Runtime> HubWorker<R> {
         if outlet.client.pace.is_some() {
             self.hub.allow_placeholders(stream);
         }
-        // A revocation may have overtaken the request since the API permitted it.
+        // The permission may have been revoked since the API checked the request.
         let state = self.current.get();
         if !outlet.may_read(state.users(), &range) {
             self.hub.revoke(stream, |range| outlet.may_read(state.users(), range));
         }
     }
 
-    /// Cancels the watches that `users` do not permit.
+    /// Cancels the watches whose clients lack read permission according to `users`.
     fn revoke(&mut self, users: &AuthStore) {
         for (stream, outlet) in self.streams.iter().filter(|_| users.enabled()) {
             self.hub.revoke(*stream, |range| outlet.may_read(users, range));
         }
     }
 
-    /// Ends the streams of users who have another password after a snapshot: they may be other users of the same names.
+    /// Closes the watch streams of users whose password differs after a snapshot was installed, because they may be
+    /// different users with the same names.
     fn close_replaced(&mut self, before: &AuthStore, users: &AuthStore) {
         let is_replaced = |name: &String| {
             let (old, new) = (before.user(name), users.user(name));
@@ -333,7 +343,7 @@ impl<R: Runtime> HubWorker<R> {
         }
     }
 
-    /// Ends the streams whose clients hold the memory that others wait for, and take too little.
+    /// Closes the watch streams whose clients read too slowly while they hold memory that other streams wait for.
     fn evict_stalled(&mut self) {
         // Ticks pile up while this worker is busy, and clients may have waited for it meanwhile.
         let now = self.clock.now();
@@ -360,7 +370,8 @@ impl<R: Runtime> HubWorker<R> {
         self.stats.slow_watchers.set(behind as u64);
     }
 
-    /// Takes the events of a stream's oldest `frames` out of those that are pending.
+    /// Records that the client of `stream` has received its oldest `frames` responses: resets its stall timer, and
+    /// lowers the metric of pending events.
     fn count_received(&mut self, stream: StreamId, frames: usize) {
         if let Some(Outlet { pending, stalled, .. }) = self.streams.get_mut(&stream) {
             stalled.reset();
@@ -377,11 +388,12 @@ impl<R: Runtime> HubWorker<R> {
         }
     }
 
-    /// Hands out one bounded round of frames. The rest follows after the jobs that have arrived meanwhile.
+    /// Polls the watch hub once, and sends the resulting bounded batch of responses to the streams. Any remaining
+    /// responses follow after the jobs that have arrived meanwhile.
     fn hand_out(&mut self) -> Result<(), Fault> {
         let history = Past::<R> { store: &self.store, view: OnceCell::new() };
         let frames = self.hub.poll(&history)?;
-        // A piece of history without events for anybody gives no frames, and there may be more of it.
+        // A chunk of past revisions with no matching events yields no frames, but more chunks may follow.
         if self.hub.has_work()
             && let Some(again) = self.again.upgrade()
         {

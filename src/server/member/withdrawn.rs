@@ -1,4 +1,6 @@
-//! The proposals that followers have withdrawn from this leader. `server/relay/withdraw.rs` says why they do.
+//! Remembers the request ids of proposals that degraded followers have asked this leader to drop. Such a proposal may
+//! still be in transit on the follower's link, and must not be committed after writes that the follower has since
+//! relayed. See `server/relay/withdraw.rs`.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +8,8 @@ use crate::{raft::Payload, types::Instant, wire};
 
 const IDS_MAX: usize = 1 << 17;
 
-/// How long the ids are kept after the last withdrawal. By then Linux has given up a connection that delivers nothing.
+/// How long withdrawn request ids are remembered after the last withdrawal, in milliseconds. By then Linux has timed
+/// out a TCP connection that delivers nothing.
 const KEEP_MS: u64 = 20 * 60 * 1_000;
 
 #[derive(Default)]
@@ -16,7 +19,8 @@ pub(crate) struct WithdrawnProposals {
 }
 
 impl WithdrawnProposals {
-    /// Adds request ids. Returns false, and adds none, if there would be too many.
+    /// Records the request ids of proposals to drop. Returns false, and records none, if the total would exceed
+    /// `IDS_MAX`.
     pub fn add(&mut self, ids: &[u64], now: Instant) -> bool {
         self.expire(now);
         let fits = self.ids.len() + ids.len() <= IDS_MAX;
@@ -27,7 +31,7 @@ impl WithdrawnProposals {
         fits
     }
 
-    /// Removes the withdrawn ones from the proposals of a follower.
+    /// Removes from `proposals`, which a follower has forwarded, those whose request ids were withdrawn.
     pub fn filter(&mut self, proposals: &mut Vec<Payload>, now: impl FnOnce() -> Instant) {
         if self.ids.is_empty() {
             return;

@@ -1,7 +1,9 @@
-//! What a write costs the cluster, in bytes of values.
+//! Estimates the load that a write puts on the cluster. The write window (`write_window`) admits writes by this cost,
+//! whose unit is the cost of one byte of a value.
 //!
-//! A write pays in advance for its entry and for the keys that it will visit, as the key index counts them. If its application takes
-//! longer than that has paid for, its connection owes the difference, and pays it with its next writes.
+//! A write is charged in advance for its entry and for the keys that it will visit, as the key index counts them. If
+//! applying it takes longer than that charge covers, its connection owes the difference, and pays it with its next
+//! writes.
 
 use std::{cell::Cell, collections::BTreeMap, time::Duration};
 
@@ -14,20 +16,23 @@ use crate::{
     types::{KeyRange, NodeId, RangeEnd},
 };
 
-/// What an entry costs besides its bytes.
+/// The fixed write-window cost of a log entry, in bytes, which is added to the entry's size.
 pub(super) const ENTRY_COST: usize = 1_024;
 
-/// What a microsecond of the apply worker costs. It deletes about one key in that time.
+/// The write-window cost, in bytes, of visiting one key, and also of one microsecond of apply time. The apply worker
+/// deletes about one key per microsecond.
 pub(super) const KEY_COST: usize = 64;
 
-/// To put a key, or to read its value, takes longer than to visit it.
+/// The write-window cost of putting one key, in bytes. Like reading a value (`READ_COST`), it takes longer than only
+/// visiting the key.
 const PUT_COST: usize = 4 * KEY_COST;
 const READ_COST: usize = 128 * KEY_COST;
 
-/// What an expensive branch costs that would not run now. It may yet run, so only eight such writes fit into the window.
+/// The write-window cost of a transaction's expensive branch that the compares would not select right now. It may still
+/// run, so the cost lets only eight such writes fit into the window.
 const UNTAKEN_BRANCH_COST: usize = 180 << 10;
 
-/// The price of the keys and stored values that a command would visit now.
+/// Returns the write-window cost of the keys and stored values that `command` would visit if it were applied now.
 pub(super) fn of_visits(store: &Store<impl Tables>, command: &Command) -> usize {
     match command {
         Command::Put(put) => of_put(store, put),
@@ -67,21 +72,24 @@ fn of_txn(store: &Store<impl Tables>, txn: &TxnRequest) -> usize {
         }
 }
 
-/// The price of the time that a write has taken to apply.
+/// Converts the time that a write took to apply into a write-window cost.
 pub(super) fn of_time(took: Duration) -> usize {
     (took.as_micros() as usize).saturating_mul(KEY_COST)
 }
 
-/// A quicker entry is not recorded.
+/// The minimum apply time, in microseconds, for a write's time to be recorded. Faster writes add no debt to their
+/// connection.
 const RECORDED_MICROS_MIN: u64 = 100;
 
-/// So many times are kept that no request has taken, because its client has left.
+/// The maximum number of apply times that are stored. It bounds those that no request collects, because its client has
+/// left.
 const RECORDS_MAX: usize = 4_096;
 
-/// Is added to each measured time. The simulator's clock stands still while an entry is applied.
+/// Extra microseconds that the simulator adds to each measured apply time, because its clock stands still while an
+/// entry is applied. It is 0 in production.
 const ADDED_MICROS: Knob<u64> = Knob::new("write_cost.added_micros", 0, 100..=2_000);
 
-/// How long this member's slow writes have taken to apply, by request id.
+/// The time that each slow write proposed by this member took to apply, by request id.
 #[derive(Default)]
 pub(super) struct ApplyTimes(Mutex<BTreeMap<u64, Duration>>);
 
@@ -90,8 +98,8 @@ impl ApplyTimes {
         lock(&self.0).remove(&id).unwrap_or_default()
     }
 
-    /// Returns a function for the apply worker, which calls it with each request id before it applies that request, and with None at
-    /// the end of the batch.
+    /// Returns a closure that records the apply times of the requests that the member `me` proposed. The apply worker
+    /// calls it with each request id just before it applies that request, and with `None` at the end of the batch.
     pub fn stopwatch(&self, me: NodeId, micros: impl Fn() -> u64) -> impl Fn(Option<u64>) {
         let running = Cell::new(None::<(u64, u64)>);
         move |next| {

@@ -1,8 +1,9 @@
-//! Limits this member's writes between their proposal and their application.
+//! The write window, which limits the total cost of this member's writes that are proposed but not yet applied.
 //!
-//! The log is one queue for all clients, so whatever is in it delays a light client's write. Heavy clients wait here instead, in a
-//! fair order, for a slot of their write's [cost](super::write_cost). The window has a fixed size. A write leaves it when it is
-//! applied, or after a fixed time in which it has only waited for disks or the network. So latency can't shut the window.
+//! The log is one queue for all clients, so everything in it delays a light client's write. Heavy clients wait here
+//! instead, in a fair order, for a slot as large as their write's [cost](super::write_cost). The window has a fixed
+//! size. A write leaves it when it is applied, or after a fixed time in which it has only waited for disks or the
+//! network. So high latency can't block the window.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -22,23 +23,27 @@ use crate::{
 
 const WINDOW_BYTES: Knob<usize> = Knob::new("write_window.bytes_min", 1_536 << 10, 4_096..=65_536);
 
-/// Each write pays this part of its connection's debt.
+/// Each write pays off one `DEBT_PARTS`-th of its connection's debt, the cost by which earlier writes exceeded their
+/// estimates.
 const DEBT_PARTS: usize = 8;
 
 pub(super) struct WriteWindow {
     slots: Arc<Pool>,
-    /// Bounds the writes in flight, with those that have left the window.
+    /// Limits the total cost of the writes in flight, including those that have given up their slot in the window but
+    /// are not applied yet.
     in_flight: Arc<Semaphore>,
     in_flight_max: u32,
     pub apply_times: ApplyTimes,
 }
 
-/// What a write holds until it is applied.
+/// The permits that an admitted write holds until it is applied: its slot in the write window, and its quota
+/// reservations.
 pub(super) struct Admitted {
-    /// The cost without a debt.
+    /// The write's own estimated cost, without the payment towards its connection's debt.
     pub price: usize,
     pub slot: Permit,
-    /// None if the slot is from the connection's allowance.
+    /// The write's permit from the limit on all writes in flight. `None` if its slot came from the connection's own
+    /// small allowance.
     pub in_flight: Option<OwnedSemaphorePermit>,
     pub quotas: Option<Reservation>,
 }
@@ -55,19 +60,21 @@ impl WriteWindow {
         }
     }
 
-    /// The bytes that writes hold, in the window and in flight.
+    /// Returns the bytes that writes currently hold, summed over the window's slots and the in-flight limit.
     #[cfg(feature = "internals")]
     pub fn held_bytes(&self) -> usize {
         self.slots.used() + self.in_flight_max as usize - self.in_flight.available_permits()
     }
 
-    /// Admits a small write from its connection's allowance.
+    /// Admits a small write without queueing, from its connection's own allowance. Returns `None` if the allowance is
+    /// too small.
     pub fn skip_queue(&self, connection: &Connection, price: usize) -> Option<Admitted> {
         let slot = self.slots.take_allowance(connection, price + instalment(connection))?;
         Some(Admitted { price, slot, in_flight: None, quotas: None })
     }
 
-    /// Waits for a slot. The write's price and its connection's debt may change meanwhile.
+    /// Waits for a slot in the write window. The cost is recomputed with `price_now` after the wait, and the write
+    /// queues again if it has more than doubled.
     pub async fn enter(
         &self,
         user: &str,
@@ -97,10 +104,11 @@ fn instalment(connection: &Connection) -> usize {
     connection.write_debt().load(Relaxed) / DEBT_PARTS
 }
 
-/// Settles a write that has paid `price` and an instalment, and `took` so long to apply.
+/// Updates a connection's write debt after a write was applied. It deducts the share that the write paid off, and adds
+/// the cost of the apply time `took` beyond the estimate `price`.
 pub(super) fn settle(connection: &Connection, price: usize, took: Duration) {
     let unpaid = write_cost::of_time(took).saturating_sub(price);
-    // With a greater debt, too, each write would have the window to itself.
+    // At this debt each write already has the window to itself, so more would change nothing.
     let debt_max = DEBT_PARTS * WINDOW_BYTES.get();
     let after = |debt: usize| Some((debt - debt.div_ceil(DEBT_PARTS)).saturating_add(unpaid).min(debt_max));
     let _ = connection.write_debt().fetch_update(Relaxed, Relaxed, after);

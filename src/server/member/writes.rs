@@ -1,4 +1,6 @@
-//! A client's write on the member that responds: its quotas, its turn in the window, its proposal, and its ranges.
+//! The path of a client's write on the member that received it. The write is checked against the prefix quotas, waits
+//! for a slot in the write window, and is proposed. Once it is applied, the ranges and previous values for its response
+//! are read.
 
 use std::{
     pin::pin,
@@ -37,24 +39,28 @@ use crate::{
     wire,
 };
 
-/// A larger entry is not kept while its write waits, but encoded again.
+/// The largest encoded entry, in bytes, that is kept in memory while its write waits for admission. A larger entry is
+/// dropped, and encoded again afterwards.
 const KEPT_ENTRY_BYTES_MAX: usize = 8 << 10;
 
-/// A write leaves the window after this time for each voter, up to so many, since all voters' writes share the log.
+/// How long a write may hold its slot in the write window, per voter, for up to `SLOT_VOTERS_MAX` voters. The time
+/// scales with the voters because their writes all share the log.
 const SLOT_TIME: Duration = Duration::from_millis(30);
 const SLOT_VOTERS_MAX: usize = 3;
 
-/// A write that takes longer to apply keeps its slot for a quarter of its latency more, up to [`PAUSE_MAX`]. A renewal needs the apply
-/// workers of its member and of the leader. It then waits for one such write, and not for one at each step.
+/// A write that takes longer than this to apply, in microseconds, holds its slot in the write window for an extra
+/// quarter of its latency, up to [`PAUSE_MAX`]. A lease renewal needs the apply workers of both its member and the
+/// leader. With this pause it waits for one such write in total, not for one at each worker.
 const LONG_APPLY_MICROS: Knob<u64> = Knob::new("write_window.long_apply_micros", 100_000, 100..=2_000);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Whether a proposal has failed. One that was applied and refused has not.
+/// Returns whether a proposal timed out or was cut off by a stop. A proposal that was applied and returned an error
+/// response does not count as failed.
 fn has_failed(answer: &Result<Answer, Refusal>) -> bool {
     matches!(answer, Err(Refusal::Timeout | Refusal::DeadlineExceeded | Refusal::Stopped))
 }
 
-/// Whether the response to a command may have key-values.
+/// Returns whether the response to a write command may contain key-values, from ranges or as previous values.
 fn may_read(command: &Command) -> bool {
     match command {
         Command::Put(put) => put.prev_kv,
@@ -67,12 +73,13 @@ fn may_read(command: &Command) -> bool {
 }
 
 impl<R: Runtime> Handle<R> {
-    /// Proposes an encoded request, and waits until it is applied here.
+    /// Proposes an encoded request, and waits until this member has applied it.
     pub(crate) async fn submit(&self, id: u64, payload: Bytes) -> Result<Answer, Refusal> {
         self.submit_for(id, payload, None).await
     }
 
-    /// Like [`Self::submit`], but nothing is proposed once the `client` is gone.
+    /// Proposes a request like [`Self::submit`], but the node drops it if the `client` has gone away before it is
+    /// proposed.
     async fn submit_for(&self, id: u64, payload: Bytes, client: Option<Weak<()>>) -> Result<Answer, Refusal> {
         self.await_proposal(self.send_proposal(id, payload, client)).await
     }
@@ -112,7 +119,7 @@ impl<R: Runtime> Handle<R> {
             return Ok(Box::pin(self.repeat(id, &who.user, command, charge)).await?);
         }
         let timer = RequestTimer::request(self, command.name());
-        // Without these a member never gets ready, however small its limit is.
+        // These commands are exempt from the size limit, because a member never becomes ready without them.
         let is_own = matches!(command, Command::SetMemberAttributes { .. } | Command::SetClusterVersion(_));
         let reader = may_read(&command).then(|| who.user.clone());
         let id = self.shared.facts.new_request_id();
@@ -159,7 +166,8 @@ impl<R: Runtime> Handle<R> {
         Ok((reply, Header { revision, ..self.shared.header() }))
     }
 
-    /// The result of a write that another member has proposed. It proposes nothing.
+    /// Returns the result of the write with request id `id`, which a degraded member proposed and has then relayed to
+    /// this member. The write is not proposed again.
     async fn repeat(
         &self,
         id: u64,
@@ -170,7 +178,7 @@ impl<R: Runtime> Handle<R> {
         let find = || lock(&self.shared.receipts).find(id, &command);
         let mut receipt = find();
         if receipt.is_none() {
-            // It may be on its way still.
+            // The write may not be applied here yet.
             self.sleep(Duration::from_millis(self.shared.settings.tick_ms)).await;
             self.read_barrier().await?;
             receipt = find();
@@ -184,7 +192,8 @@ impl<R: Runtime> Handle<R> {
         Ok((reply, Header { revision, ..self.shared.header() }))
     }
 
-    /// Waits for a command's quotas and its slot in the window. Its entry has so many `bytes`.
+    /// Waits until a write has a slot in the write window and fits its prefix quotas. `bytes` is the size of its
+    /// encoded entry.
     async fn admit_command(
         &self,
         request: &RequestContext,
@@ -206,7 +215,8 @@ impl<R: Runtime> Handle<R> {
         Box::pin(self.in_time(self.within_quotas(entry, &request.connection, admit))).await?
     }
 
-    /// Waits for a slot in the window. A small write takes it from its connection's allowance.
+    /// Waits for a slot in the write window. A small write skips the queue, and takes its slot from its connection's
+    /// own allowance.
     pub(super) async fn admit(
         &self,
         user: &str,
@@ -220,13 +230,15 @@ impl<R: Runtime> Handle<R> {
         }
     }
 
-    /// Gives up on a write that could not be proposed within the request timeout.
+    /// Awaits a write's admission (`wait`), and fails if that takes longer than the request timeout.
     async fn in_time<T>(&self, wait: impl Future<Output = T>) -> Result<T, Refusal> {
         let late = || self.known_leader().map_or(Refusal::DeadlineExceeded, |_| Limit::WriteWindow.refuse());
         self.timeout(wait).await.ok_or_else(late)
     }
 
-    /// [`Self::submit_for`], in a task if others wait for what the write holds: a client that leaves takes nothing out of the log.
+    /// Proposes an admitted write like [`Self::submit_for`], and releases its permits once it is applied. Permits that
+    /// other writes wait for are held by a spawned task, because the entry stays in the log even if its client
+    /// disconnects.
     pub(super) async fn submit_admitted(
         &self,
         id: u64,
@@ -266,7 +278,8 @@ impl<R: Runtime> Handle<R> {
         replied.await.map_err(|_| Refusal::Stopped)?
     }
 
-    /// Completes when a write that is proposed now has to leave the window.
+    /// Completes when a write that is proposed now must give up its slot in the write window, even if it is not applied
+    /// yet.
     async fn slot_expiry(&self) {
         let voters = self.view().roster.voters().count().clamp(1, SLOT_VOTERS_MAX);
         self.sleep(SLOT_TIME * voters as u32).await;
@@ -274,7 +287,7 @@ impl<R: Runtime> Handle<R> {
         let _ = self.look(|_| ()).await;
     }
 
-    /// Reads the key-values that a reply lacks.
+    /// Completes the reply to an applied write by reading its deferred ranges and previous values.
     async fn complete(
         &self,
         reply: Reply,
@@ -282,7 +295,7 @@ impl<R: Runtime> Handle<R> {
         user: &str,
         charge: &mut Charge,
     ) -> Result<Reply, Refusal> {
-        // The write is done, so no error may say that it was refused.
+        // The write is already applied, so no error may suggest that it was rejected.
         let found =
             async { Gathering::of_write(self, reads, user, charge.take()).await?.finish(charge).await }
                 .await

@@ -1,4 +1,5 @@
-//! Fetches a snapshot that a majority has from one of the other members.
+//! Downloads the snapshot for a self-repair. It requests one from each other member in turn, and accepts only a
+//! snapshot whose contents a majority has confirmed.
 
 use std::{collections::BTreeSet, io, path::Path, time::Duration};
 
@@ -24,44 +25,49 @@ use crate::{
     types::{Index, NodeId, Term},
 };
 
-/// How long a source may take for rows.
+/// The timeout for one request for backend rows to the member that supplies the snapshot.
 const ROWS_MAX: Duration = Duration::from_secs(60);
 
-/// How long a source may take to compare its contents. They are read at full speed.
+/// How long to wait, in milliseconds, for the member that supplies the snapshot to finish its consistency check. That
+/// check reads the data without a rate limit.
 const OFFER_MAX_MS: u64 = 3_600_000;
 
-/// The first pause between two requests for the offer, and the longest.
+/// The initial and the maximum pause between two polls of a peer for its snapshot offer.
 const POLL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
-/// How often a request that can be repeated is sent before its source is given up.
+/// The number of times that an idempotent request is sent to a peer before the repair gives up on that peer.
 const TRIES_MAX: u32 = 3;
 
-/// A snapshot whose body is durable in [`files::arriving`].
+/// A snapshot that was downloaded for a repair. Its data is durable in the file [`files::arriving`].
 pub(super) struct Fetched {
     pub identity: Identity,
     pub source: NodeId,
-    /// The source's term after it had applied the snapshot's last entry.
+    /// The Raft term of the supplying member after it had applied the snapshot's last entry.
     pub term: Term,
     pub history: Option<HistoryId>,
     pub snapshot: Snapshot,
 }
 
-/// Why there is no snapshot.
+/// Why an attempt to fetch a repair snapshot failed.
 pub(super) enum Failure {
-    /// No member has committed a check. Another attempt costs little.
+    /// No peer has committed a consistency check for the repair, so another attempt is cheap. The text gives the
+    /// reason.
     Later(String),
-    /// All members have read their data for a check, but no snapshot came of it.
+    /// The peers have read all their data for a consistency check, but no snapshot resulted, so another attempt is
+    /// expensive. The text gives the reason.
     Wasted(String),
-    /// This member's disk does not take the snapshot.
+    /// The snapshot could not be written to this member's disk.
     Local(Fault),
-    /// Its id is lost, and no member has its name and peer URLs. Those who responded may lag.
+    /// This member's id is lost, and no peer lists a member with its name and peer URLs. The peers that responded may
+    /// be lagging.
     Unlisted,
-    /// The other voters are not a majority.
+    /// The other voters are too few to form a majority without this member, so a repair is impossible.
     Hopeless,
     Never(StopReason),
 }
 
-/// Asks the other members in turn.
+/// Requests a repair snapshot from each reachable peer in turn, starting at a random one, and downloads the first that
+/// is offered.
 pub(super) async fn snapshot<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
@@ -73,7 +79,7 @@ pub(super) async fn snapshot<R: Runtime>(
     others.rotate_left(first);
     let disk = runtime.disk();
     disk.create_dir_all(&paths.snap).map_err(|error| local(&paths.snap, error))?;
-    // What an earlier attempt has left may be what fills the disk.
+    // A file left by an earlier attempt may be what fills the disk.
     let discard = || drop(disk.remove_file(&files::arriving(paths)));
     discard();
     snapshot_body::check_room(&disk, &paths.snap).map_err(Failure::Local)?;
@@ -94,7 +100,8 @@ pub(super) async fn snapshot<R: Runtime>(
     Err(if is_wasted { Failure::Wasted } else { Failure::Later }(refusals.join("; ")))
 }
 
-/// Asks for the members as they are now. Returns who this member is, and the others that are up.
+/// Fetches the current member lists from the peers. Returns this member's identity, and the other members that
+/// responded.
 async fn find_members<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
@@ -141,7 +148,7 @@ async fn find_members<R: Runtime>(
     if others.is_empty() { Err(silence()) } else { Ok((identity, others)) }
 }
 
-/// A member that is asked for its state.
+/// A peer from which the repair requests a snapshot.
 struct Source<'a, R> {
     runtime: &'a R,
     identity: Identity,
@@ -157,12 +164,13 @@ fn local(path: &Path, error: io::Error) -> Failure {
 }
 
 impl<R: Runtime> Source<'_, R> {
-    /// Fetches the snapshot at the check that the source has just committed.
+    /// Waits for the peer's snapshot at the consistency check that it has just committed, verifies that the snapshot
+    /// continues this member's history, and downloads it.
     async fn fetch(&self, paths: &Paths, damage: &Damage) -> Result<Fetched, Failure> {
         let (term, history, snapshot) = self.offer().await?;
         let (last, roster) = (snapshot.meta.last, Roster::from_snapshot(&snapshot.data).map_err(later)?);
         let published = roster.member(self.identity.node).is_none_or(Member::has_published);
-        // The check is newer than all that the member has applied.
+        // The check entry is newer than any entry that this member has applied, so it is not counted.
         let present = Past { history, applied: last.index.0.saturating_sub(1), published };
         match damage.past.relation_to(&present) {
             Relation::Continues => {}
@@ -201,7 +209,7 @@ impl<R: Runtime> Source<'_, R> {
         Err(later("it takes too long to compare its data"))
     }
 
-    /// Writes the rows as the body of a snapshot. Durable on return.
+    /// Downloads the backend rows of the snapshot at `index` into a snapshot file, which is durable on return.
     async fn download(&self, paths: &Paths, index: Index) -> Result<(), Failure> {
         let (disk, path) = (self.runtime.disk(), files::arriving(paths));
         let mut body = FramesWriter::create(&disk, &path, state::SNAPSHOT_MAGIC).map_err(Failure::Local)?;

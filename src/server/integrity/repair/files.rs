@@ -1,9 +1,10 @@
-//! What a repair keeps in the data directory.
+//! The files that a self-repair keeps in the data directory. They let a repair resume after a crash, and preserve the
+//! damaged data for inspection.
 //!
-//! | path | what it is |
+//! | path | contents |
 //! |---|---|
-//! | `member/repairing.json` | the marker: the condition in which the member has stopped |
-//! | `member/snap/tmp-repair` | the snapshot, while it arrives |
+//! | `member/repairing.json` | the repair marker: the `Condition` in which the member has stopped |
+//! | `member/snap/tmp-repair` | the snapshot, while it is being downloaded |
 //! | `damaged-N/` | a data directory with the files that a repair has replaced, and `cause.txt` |
 
 use std::{
@@ -27,31 +28,36 @@ use crate::{
 const MARKER: &str = "repairing.json";
 const EVIDENCE: &str = "damaged-";
 
-/// How many directories of damaged files are kept.
+/// The maximum number of `damaged-N` directories that are kept. Each holds the files that one repair has replaced.
 const EVIDENCE_MAX: usize = 2;
 
-/// The contents of the marker.
+/// The contents of the repair marker, `member/repairing.json`: why the member has stopped, and how far its repair has
+/// progressed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Damage {
-    /// A marker of 6af470c names none, and may stand for lost entries.
+    /// The damage state in which the member stopped. Markers written by release 0.3 (6af470c) lack this field, and are
+    /// read as `LostEntries` because they may stand for lost log entries.
     #[serde(default = "lost_entries")]
     pub condition: Condition,
     pub cause: String,
-    /// The ids of the member and of its cluster, if they can be read.
+    /// The member id and the cluster id, if they are known.
     ids: Option<(u64, u64)>,
-    /// The peer URLs of each member that may know the cluster.
+    /// The peer URLs of each member that the repair can ask for the cluster's member list.
     pub contacts: Vec<Vec<String>>,
-    /// What a snapshot has to continue.
+    /// The member's history id and applied index before the damage. A repair snapshot must continue this history.
     #[serde(flatten)]
     pub past: Past,
-    /// Whether the process that stopped had `--force-new-cluster`. The flag has had its effect then.
+    /// Whether the process that found the damage was started with `--force-new-cluster`. If so, the flag has already
+    /// taken effect, and the next start ignores it.
     #[serde(default)]
     pub forced: bool,
-    /// Always false. 6af470c needs the field, and with true it would start from the member's own files.
+    /// Always false. Release 0.3 (6af470c) requires this field in the marker, and would start from the damaged files if
+    /// it were true.
     can_run: bool,
-    /// The number of the directory that its files go to, once the first may have moved.
+    /// The number N of the `damaged-N` directory that receives the damaged files. It is set before the first file is
+    /// moved.
     evidence: Option<u64>,
-    /// Whether all have moved. What is in their place then is the beginning of a repaired member.
+    /// Whether all damaged files have been moved aside. If so, any files in their place are from an unfinished repair.
     moved: bool,
 }
 
@@ -77,7 +83,7 @@ pub(crate) fn marker(paths: &Paths) -> PathBuf {
     paths.member.join(MARKER)
 }
 
-/// Whether a repair has begun in this data directory. It may have no WAL then.
+/// Returns whether the data directory has a repair marker file. A directory that has the marker may lack a WAL.
 pub(crate) fn is_marked(disk: &impl Disk, paths: &Paths) -> bool {
     disk.exists(&marker(paths)).unwrap_or(false)
 }
@@ -90,10 +96,11 @@ pub(super) fn unmark(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     }
 }
 
-/// Copies back the notes that are no part of the replicated state: the backup's timeline, and the list of managed membership.
+/// Copies the member-local files back from `evidence`, the directory of the damaged files. They describe the continuous
+/// backup and the managed member list, which a snapshot does not contain.
 pub(super) fn keep_notes(disk: &impl Disk, paths: &Paths, evidence: &Path) {
     for name in ["kontiki-timeline", "kontiki-parent", "kontiki-archive-mount", "kontiki-listed"] {
-        // A member can do without them.
+        // A member can run without these files.
         let _ = placement::copy_file(
             disk,
             &Paths::new(evidence, None).member.join(name),
@@ -102,29 +109,32 @@ pub(super) fn keep_notes(disk: &impl Disk, paths: &Paths, evidence: &Path) {
     }
 }
 
-/// Puts a placeholder at `member/snap/db` if that file has moved to `evidence`.
+/// Writes a placeholder at `member/snap/db` if the repair has moved that file to `evidence`, the directory of the
+/// damaged files.
 pub(super) fn keep_snap_db(disk: &impl Disk, paths: &Paths, evidence: &Path) {
     if SnapDb::of(disk, &Paths::new(evidence, None)).is_ok_and(|moved| moved != SnapDb::Missing) {
-        // If this fails, the start tries again.
+        // If this fails, startup tries again.
         let _ = SnapDb::write_placeholder(disk, paths);
     }
 }
 
-/// Frees the space of the periodic backup in `evidence`. Call it once the member has the majority's data.
+/// Deletes the periodic backup (`member/snap/db`) from `evidence`, the directory of the damaged files, to free its
+/// space. Call this only once the member has the majority's data.
 pub(super) fn remove_old_backup(disk: &impl Disk, evidence: &Path) {
     let kept = Paths::new(evidence, None);
     if matches!(SnapDb::of(disk, &kept), Ok(SnapDb::Backup)) {
-        // If this fails, the file goes with its directory.
+        // If this fails, the file is deleted later with its directory.
         let _ = disk.remove_file(&kept.snap.join(SnapDb::NAME));
     }
 }
 
-/// Where the snapshot's body arrives.
+/// Returns the path of the temporary file into which a repair downloads the snapshot's data.
 pub(super) fn arriving(paths: &Paths) -> PathBuf {
     paths.snap.join("tmp-repair")
 }
 
-/// Makes the synced body that of a received snapshot, which a start installs.
+/// Renames the downloaded and synced snapshot file to the path of a snapshot received at `index`, so that startup
+/// installs it.
 pub(super) fn keep_body(disk: &impl Disk, paths: &Paths, index: Index) -> Result<(), Fault> {
     let kept =
         disk.rename(&arriving(paths), &paths.received(index)).and_then(|()| disk.sync_dir(&paths.snap));
@@ -140,7 +150,7 @@ impl Damage {
         members: impl Iterator<Item = &'m Member>,
     ) -> Self {
         let others = members.filter(|member| identity.is_none_or(|own| own.node != member.id));
-        // Without contacts, 6af470c does not repair a member from another history either.
+        // With no contacts, release 0.3 (6af470c) does not repair a member from another history either.
         let contacts =
             others.filter(|_| condition.needs_snapshot()).map(|member| member.peer_urls.clone()).collect();
         let ids = identity.map(|own| (own.node.0, own.cluster.0));
@@ -159,7 +169,8 @@ impl Damage {
         self.ids = Some((identity.node.0, identity.cluster.0));
     }
 
-    /// Reads the marker, if there is one.
+    /// Reads the repair marker, `member/repairing.json`. Returns `None` if there is none, and an error if it is
+    /// damaged.
     pub fn read(disk: &impl Disk, paths: &Paths) -> Result<Option<Self>, Fault> {
         let path = marker(paths);
         match read(disk, &path) {
@@ -172,7 +183,7 @@ impl Damage {
                     path.display()
                 ))))
             }
-            // The start says better what is wrong with a directory that can't be read.
+            // Startup gives a better error message for a directory that can't be read.
             Err(_) if !is_marked(disk, paths) => Ok(None),
             Err(error) => Err(failed("read", &path)(error)),
         }
@@ -183,8 +194,8 @@ impl Damage {
         write(disk, &paths.member, MARKER, &json)
     }
 
-    /// As [`Self::write`]. If that fails and the condition must not be forgotten, this leaves an empty marker, which a full
-    /// disk still takes, and which no start passes.
+    /// Writes the repair marker like [`Self::write`]. If that fails and forgetting the condition could lose writes,
+    /// this leaves an empty marker file, which fits on a full disk and makes every start fail.
     pub fn write_or_block(&self, disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
         self.write(disk, paths).inspect_err(|_| {
             if self.condition.must_be_stored() {
@@ -194,7 +205,7 @@ impl Damage {
         })
     }
 
-    /// Why the member stays down, and what the operator can do.
+    /// Returns the error with which an unrepaired member exits: why it stays down, and what the operator can do.
     pub fn refusal(&self, paths: &Paths) -> StopReason {
         if let Some(number) = self.evidence {
             return StopReason::Failed(Fault::Refused(format!(
@@ -213,7 +224,8 @@ impl Damage {
         )))
     }
 
-    /// Moves the member's files aside, and returns where to. From now on only a finished repair lets it start.
+    /// Moves the member's files into a `damaged-N` directory, and returns that directory's path. After this, the member
+    /// can't start until a repair finishes.
     pub fn move_aside(&mut self, disk: &impl Disk, paths: &Paths) -> Result<PathBuf, Fault> {
         let names = disk.list(&paths.data).map_err(failed("list", &paths.data))?;
         let mut kept: Vec<u64> =

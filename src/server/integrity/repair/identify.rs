@@ -1,4 +1,5 @@
-//! Finds out who a member is that can't start, and whom it can ask: from whatever of its files can still be read.
+//! Prepares the repair of a member whose data directory is too damaged to start from. It recovers the member's identity
+//! and its peers' URLs from whichever files are still readable.
 
 use super::files::Damage;
 use crate::{
@@ -13,7 +14,8 @@ use crate::{
     types::{Index, NodeId},
 };
 
-/// Describes the damage of a data directory, and changes nothing. None if the member can't be repaired from others.
+/// Builds the repair marker for a data directory that fails to start, without modifying any file. Returns `None` if the
+/// member can't be repaired from other members.
 pub(super) fn of_directory<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
@@ -22,7 +24,7 @@ pub(super) fn of_directory<R: Runtime>(
 ) -> Option<Damage> {
     let disk = runtime.disk();
     if disk.exists(&paths.founding).unwrap_or(true) {
-        // It has never taken part.
+        // The member has never taken part in the cluster.
         return None;
     }
     let (applied, roster) =
@@ -35,7 +37,7 @@ pub(super) fn of_directory<R: Runtime>(
     let members = Foreseen::of(&roster, applied, Index(u64::MAX), &entries, usize::MAX).members;
     let identity = wal::identity(&disk, &paths.wal);
     let is_listed = |me: NodeId| members.iter().any(|member| member.id == me);
-    // The list is the cluster's only if no change can be missing. Otherwise the peers say who the members are.
+    // The local member list is reliable only if no log entry can be missing. Otherwise the peers supply the list.
     if is_whole
         && identity.is_some_and(|own| is_listed(own.node) && !have_quorum_without(own.node, members.iter()))
     {

@@ -1,4 +1,5 @@
-//! Finds a member whose files no longer say who it is in the member lists of the others. Pure.
+//! Recovers the id of a member whose damaged files no longer contain it, by finding the member's name and peer URLs in
+//! its peers' member lists. This is pure logic, which `fetch` calls before it requests a snapshot.
 
 use crate::{
     membership::{Member, majority},
@@ -6,11 +7,12 @@ use crate::{
     storage::wal::Identity,
 };
 
-/// The member with this name and these peer URLs, and whether a majority of the voters list it. Fewer may all lag, and
-/// mean its removed predecessor.
+/// Finds the member with `name` and `peer_urls` in the peers' member lists. Returns its identity, and whether a
+/// majority of the voters list it. A minority is not proof: those peers may all lag, and list a removed predecessor
+/// with the same URLs.
 pub(super) fn find(name: &str, peer_urls: &[String], heard: &Heard) -> Option<(Identity, bool)> {
     let is_me = |member: &&Member| {
-        // One that has just joined is listed without a name.
+        // A member that has just joined is listed without a name.
         (member.name == name || member.name.is_empty()) && sorted(&member.peer_urls) == sorted(peer_urls)
     };
     let named = heard.values().filter_map(|(cluster, members)| {
@@ -27,7 +29,8 @@ mod tests {
     use super::*;
     use crate::types::{ClusterId, NodeId};
 
-    /// The members from 1 on answer, each with this id for the fifth. A member's last digit is its URL.
+    /// Runs `find` for member 5, where peer `i + 1` responds with a list in which that member has the id `fifths[i]`. A
+    /// member's URL is the last digit of its id.
     fn found(fifths: &[u64]) -> Option<(u64, bool)> {
         let urls = |id: u64| vec![format!("http://{}", id % 10)];
         let member = |id| Member { id: NodeId(id), peer_urls: urls(id), ..Member::default() };

@@ -1,7 +1,8 @@
-//! Self-repair: a member whose data are damaged, or are not the majority's, replaces them by another member's.
-//! `node::Condition` has the states, and what a member may do in each.
+//! Self-repair: a member whose data are damaged, or differ from the majority's, replaces them with a snapshot from
+//! another member. `node::Condition` defines the states, and what a member may do in each.
 //!
-//! It repairs itself before it starts, so it serves nobody, and neither votes nor acknowledges meanwhile:
+//! The repair runs before the member starts, so meanwhile the member serves no clients, and neither votes nor
+//! acknowledges entries:
 //!
 //! ```text
 //!   damaged member                         a healthy member
@@ -11,23 +12,26 @@
 //!   moves its WAL and backend aside, and writes a WAL that begins with that snapshot, in that term, with a vote for itself
 //! ```
 //!
-//! **Why no promise is broken.** The member may have forgotten terms, votes and acknowledgements; as in protocol-aware
-//! recovery (Alagappan et al., FAST 2018), it never acts on what is left of them. That paper and TigerBeetle keep copies of
-//! the term and vote, and fetch single entries. Here the check does the work of both. It was created after the member had
-//! stopped, so a quorum Q *without* the member has committed it. Let T be the term of the source afterwards.
+//! **Why Raft's guarantees hold.** The member may have forgotten terms, votes and acknowledgements; as in
+//! protocol-aware recovery (Alagappan et al., FAST 2018), it never acts on what is left of them. That paper and
+//! TigerBeetle keep copies of the term and vote, and fetch single entries. Here the consistency check entry serves both
+//! purposes. It was created after the member had stopped, so a quorum Q *without* the member has committed it. Let T be
+//! the term of the source (the healthy member) afterwards.
 //!
 //! - *Acknowledgements.* Every entry that was committed with the member's help lies before the check, and so is in the
-//!   snapshot. A leader of term T appended the check, or was elected with it, after the member's last acknowledgement. So what
-//!   it has counted for the member ends before the snapshot, and no leader needs to know of the repair. Leaders of earlier
-//!   terms are refused from now on.
-//! - *Votes up to T.* The member begins in T with its vote used, so it gives no second one.
-//! - *Votes after T.* A candidate that got one had asked before the check existed, so its log lacks the check. No member of Q
-//!   had passed T when it acknowledged the check, and none votes for such a log afterwards. Each quorum has a member of Q. So
-//!   that election is lost for good, and a second vote in its term can't make two leaders.
+//!   snapshot. A leader of term T appended the check, or was elected with it, after the member's last acknowledgement.
+//!   So that leader's match index for the member is below the snapshot's index, and no leader needs to know of the
+//!   repair. The repaired member rejects leaders of earlier terms.
+//! - *Votes up to T.* The member begins in T with its vote used, so it casts no second vote.
+//! - *Votes after T.* A candidate that got the member's vote had requested it before the check existed, so its log
+//!   lacks the check. No member of Q had passed T when it acknowledged the check, and none votes for such a log
+//!   afterwards. Each quorum has a member of Q. So that election is lost for good, and a second vote in its term can't
+//!   make two leaders.
 //!
-//! All of this holds within one history, so the snapshot has to continue the member's own past (`node::Past`).
+//! All of this holds only within one history of committed entries, so the snapshot has to continue the member's own
+//! (`node::Past`).
 //!
-//! A crash at any step leaves the marker (`files`), and the next start begins again with a new check.
+//! A crash at any step leaves the marker file (see `files`), and the next start begins again with a new check.
 
 mod fetch;
 mod files;
@@ -65,19 +69,23 @@ use crate::{
     types::Term,
 };
 
-/// The pause between two attempts: the first, and the longest while attempts cost the others nothing.
+/// The initial and the maximum pause between repair attempts, in milliseconds. This maximum applies while the attempts
+/// cause no work for the other members.
 const PAUSE_MS: (u64, u64) = (200, 2_000);
 
-/// After an attempt that cost them a check, the pause grows to this share of the repair window: five minutes.
+/// The repair window divided by this is the maximum pause after a costly failed repair attempt, such as one that made
+/// the other members run a consistency check. By default that is five minutes.
 const PAUSES_PER_WINDOW: u64 = 12;
 
-/// After how long without a snapshot the member's condition gets [`RepairEvent::NoSource`].
+/// How long a repair tries to get a snapshot, in milliseconds, before it applies [`RepairEvent::NoSource`]. That lets a
+/// member which stopped voluntarily start again from its own files.
 const NO_SOURCE_MS: Knob<u64> = Knob::new("repair.no_source_ms", 30_000, 1_000..=10_000);
 
-/// After how long the wait is first logged, and how often then.
+/// The delay before a waiting repair is first logged, and the interval between later log messages, in milliseconds.
 const LOG_AFTER_MS: (u64, u64) = (5_000, 60_000);
 
-/// What the log says of each kind of failed attempt.
+/// The log message for a repair that waits for the other members. The constants after it are the messages for the other
+/// kinds of failed attempt.
 const WAITS: &str = "the repair waits for a majority of the voters that are up without this member, one of which runs \
      Kontiki. Start the other members. If they are up and all run etcd, replace this member.";
 const NO_SNAPSHOT: &str =
@@ -89,7 +97,8 @@ const TOO_OFTEN: &str = "this member has just been repaired several times, so it
 const NO_DISK: &str =
     "the repair cannot write its snapshot to this member's disk. Free up space, or fix the disk.";
 
-/// Boots the member. If it is damaged, it is repaired first, and `repairing` is called before that.
+/// Boots the member. If its data is damaged, this calls `repairing` and then repairs the data from the other members
+/// first.
 pub(crate) async fn boot_repaired<R: Runtime>(
     runtime: &R,
     settings: &Settings,
@@ -141,12 +150,13 @@ pub(crate) async fn boot_repaired<R: Runtime>(
     }
 }
 
-/// Repairs a WAL whose damage lies only in entries that the backend has. Returns whether that was the case.
+/// Repairs the WAL locally if the damage affects only entries that the backend has already applied. Returns whether
+/// such a repair was made.
 fn checkpoint_past_damage<R: Runtime>(runtime: &R, paths: &Paths, cause: &str) -> Result<bool, Fault> {
     let disk = runtime.disk();
     let found = runtime.read_backend(&paths.backend).ok().flatten().and_then(|backend| {
         let snapshot = snapshot_body::describe(&backend.snapshot().ok()?).ok()?;
-        // A snapshot of term 1 is how a start knows a restored member.
+        // Startup would mistake a snapshot of term 1 for that of a restored member.
         let last = Some(snapshot.meta.last).filter(|last| last.term > Term(1))?;
         Some((Suffix::read(&disk, paths, last)?, snapshot))
     });
@@ -160,7 +170,8 @@ fn checkpoint_past_damage<R: Runtime>(runtime: &R, paths: &Paths, cause: &str) -
     ledger.write(&disk, paths).map(|()| true)
 }
 
-/// Tries until the member's condition lets it start.
+/// Retries fetching and installing a snapshot from another member until the member may start: it is repaired, or may
+/// fall back to its own files. Fails if the member must stay down.
 async fn repair<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
@@ -197,7 +208,7 @@ async fn repair<R: Runtime>(
         if damage.condition.takes_part() {
             tracing::warn!(why, "no member can repair this one now; starting it if its WAL is sound");
             let ledger = Ledger::read(&disk, paths);
-            // Without the count, the next attempt only comes sooner.
+            // If the failure count is not saved, the next attempt merely comes sooner.
             let _ = Ledger { failures: ledger.failures.saturating_add(1), ..ledger }.write(&disk, paths);
             return Ok(());
         }
@@ -210,13 +221,13 @@ async fn repair<R: Runtime>(
             tracing::error!(why, seconds = waited / 1_000, "{message}");
         }
         pause = pause.min(pause_max);
-        // Two members under repair must not keep overtaking each other's checks.
+        // The jitter keeps two members under repair from repeatedly superseding each other's consistency checks.
         clock.sleep(Duration::from_millis(pause + runtime.entropy().next_u64() % pause)).await;
         pause *= 2;
     }
 }
 
-/// Moves the member's files aside, and puts a WAL in their place that begins with the fetched snapshot.
+/// Moves the member's damaged files aside, and replaces them with a WAL that begins with the fetched snapshot.
 fn replace<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,

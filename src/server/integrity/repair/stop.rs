@@ -1,4 +1,5 @@
-//! How a running member stops for what it has found, and what it leaves for its next start.
+//! Decides how a running member stops when it finds its data damaged or diverged, and writes the repair marker that its
+//! next start reads. The member calls this through `IntegrityHooks`.
 
 use super::files::Damage;
 use crate::{
@@ -13,8 +14,9 @@ use crate::{
     storage::wal::Identity,
 };
 
-/// Whether repairs are on, the others can be a quorum, and one of them may be the source. Right after a start, no peer has
-/// said yet what it runs.
+/// Returns whether the member could repair itself: `--auto-repair` is on, the other voters can form a quorum, and some
+/// peer may be able to supply a snapshot. A disconnected peer counts, because right after a start no peer has reported
+/// its capabilities yet.
 pub(crate) fn can_repair<R: Runtime>(handle: &Handle<R>) -> bool {
     let (me, members, links) = (handle.id(), handle.members_known(), handle.links());
     let may_be_source = |id| links.capabilities(id).answers_calls || links.active_since(id).is_none();
@@ -23,7 +25,8 @@ pub(crate) fn can_repair<R: Runtime>(handle: &Handle<R>) -> bool {
         && members.iter().any(|member| member.id != me && may_be_source(member.id))
 }
 
-/// Stores the condition that the member has `found` itself in, if the next start needs it. Returns the reason to stop with.
+/// Records that the member is in the damage state `found`, and writes the repair marker if the next start needs it.
+/// Returns the reason with which the caller must stop the member.
 pub(crate) fn withdraw<R: Runtime>(
     handle: &Handle<R>,
     integrity: &Integrity<R>,
@@ -34,7 +37,7 @@ pub(crate) fn withdraw<R: Runtime>(
     let (identity, members) =
         (Identity { node: handle.id(), cluster: handle.cluster() }, handle.members_known());
     let (past, can_repair) = (handle.past_of(handle.id()), can_repair(handle));
-    // The lock keeps a lesser finding from overwriting the marker.
+    // The lock keeps a less severe condition from overwriting the marker.
     let mut findings = integrity.findings();
     let condition = findings.step(RepairEvent::Found(found));
     let repairs = condition.needs_snapshot() && can_repair;

@@ -1,4 +1,5 @@
-//! What a member does about a comparison: it stops for a repair, raises CORRUPT, or withdraws its own alarm.
+//! Acts on the result of comparing a member's data with its peers'. Depending on the scrubber's verdict, the member
+//! stops for a repair, raises a CORRUPT alarm, or disarms its own alarm.
 
 use super::compare::Compared;
 use crate::{
@@ -18,12 +19,13 @@ use crate::{
     types::NodeId,
 };
 
-/// When a member withdraws the alarm that it raises.
+/// When a member may disarm a CORRUPT alarm that it raises for itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Until {
-    /// When a check finds its contents to be the majority's.
+    /// The alarm is disarmed when a consistency check finds that the member's data match the majority's.
     Agreed,
-    /// The same, but only after a repair.
+    /// The alarm is disarmed only after the member has been repaired and a consistency check has then confirmed its
+    /// data.
     Repair,
 }
 
@@ -31,7 +33,8 @@ pub(super) fn corrupt(member: NodeId) -> Alarm {
     Alarm { member, kind: AlarmKind::Corrupt }
 }
 
-/// Tells the members whose state hash a quorum has outvoted. This member may be one of them. It does not wait for a pass.
+/// Runs the task that notifies each member whose state hash differs from a quorum's. If that is this member, it stops
+/// for a repair or raises CORRUPT. The task does not wait for a scrubber pass.
 pub(in super::super) async fn act_on_state_hashes<R: Runtime>(handle: CheckedMember<R>) {
     let integrity = &handle.integrity;
     loop {
@@ -39,10 +42,10 @@ pub(in super::super) async fn act_on_state_hashes<R: Runtime>(handle: CheckedMem
         let outvoted = std::mem::take(&mut integrity.findings().outvoted);
         for (member, index) in outvoted {
             if member != handle.id() {
-                // The node reports it again while the difference lasts.
+                // A failed call is harmless: the node reports the mismatch again while it lasts.
                 let _ = handle.call(member, Call::Outvoted { index: index.0 }, QUICK).await;
             } else if index >= integrity.findings().opened_at {
-                // Equal contents do not show that this difference is gone.
+                // Equal digests would not prove that a state hash mismatch is gone.
                 handle.outvoted(&format!("state hash at index {index}"), Until::Repair).await;
             }
         }
@@ -68,7 +71,8 @@ impl<R: Runtime> CheckedMember<R> {
         }
     }
 
-    /// This member's `what` is not that of a quorum.
+    /// Handles the finding that this member's data differ from a quorum's: stops for a repair if one is possible, and
+    /// otherwise raises CORRUPT. `what` names the compared value for the log.
     async fn outvoted(&self, what: &str, until: Until) {
         if can_repair(self) {
             return self.stop_as_outvoted(what).await;
@@ -87,13 +91,14 @@ impl<R: Runtime> CheckedMember<R> {
         self.stop_for(Condition::Outvoted, cause, Advice::Replace).await;
     }
 
-    /// Stops the member with a fault, which leads to a repair if it can have one.
+    /// Transfers leadership if this member leads, and then stops it in the damage state `found`. A repair follows if
+    /// one is possible.
     pub(super) async fn stop_for(&self, found: Condition, cause: String, advice: Advice) {
         self.hand_over().await;
         self.stop_in(found, cause, advice);
     }
 
-    /// Raises CORRUPT for this member, and logs `why`. Returns whether the alarm is there.
+    /// Raises a CORRUPT alarm for this member, and logs `why`. Returns whether the alarm is active.
     pub(super) async fn raise_own_alarm(&self, why: &str, until: Until) -> bool {
         if self.is_accused() {
             return true;
@@ -105,7 +110,8 @@ impl<R: Runtime> CheckedMember<R> {
         self.set_alarm(AlarmAction::Activate, self.id()).await
     }
 
-    /// Withdraws the alarm for this member if it has raised it, or was repaired since the last one. Others' alarms stay.
+    /// Disarms the CORRUPT alarm for this member if the member raised it itself, or has since been repaired. Alarms
+    /// that others raised stay active.
     async fn withdraw_own_alarm(&self) {
         if self.is_accused()
             && self.condition().is_source()
@@ -113,12 +119,13 @@ impl<R: Runtime> CheckedMember<R> {
             && self.set_alarm(AlarmAction::Deactivate, self.id()).await
         {
             tracing::info!("this member's data is the majority's; disarmed its CORRUPT alarm");
-            // If this fails, the next alarm is withdrawn after the same check.
+            // If this write fails, the next alarm is also disarmed after a successful check.
             let _ = self.set_owns_alarm(false);
         }
     }
 
-    /// As in etcd, the leader raises the alarm for members that do not judge themselves.
+    /// Raises CORRUPT for each member in `differing` that does not check its own data, because it runs etcd or an
+    /// earlier release. As in etcd, only the leader does this.
     async fn accuse_those_without_checks(&self, differing: &[NodeId], what: &str) {
         for &member in differing.iter().filter(|id| !self.links().capabilities(**id).answers_calls) {
             if self.leads() && !self.view().alarms.contains(&corrupt(member)) {

@@ -1,4 +1,5 @@
-//! Proposes checks, and collects the members' digests of one.
+//! Builds the log entry for a consistency check, and collects the other members' digests (data checksums) at that
+//! entry. The scrubber uses the resulting `Verdict` to decide whether this member's data match the majority's.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -22,26 +23,28 @@ use crate::{
     types::{Index, NodeId},
 };
 
-/// The first pause between two requests to a member that has no digest yet, and the longest.
+/// The initial and the maximum pause between two polls of a peer whose digest is not ready yet.
 const POLL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
-/// How long a member is waited for that has not applied the check.
+/// How long to wait, in milliseconds, for the digest of a peer that has not yet applied the consistency check entry.
 const BEHIND_MS: Knob<u64> = Knob::new("compare.behind_ms", 5_000, 500..=5_000);
 
-/// How long one is waited for that reads its tables: this, and this many times as long as this member would take.
+/// The base time, in milliseconds, to wait for a peer that is still computing its digest. `PENDING_FACTOR` times the
+/// time that this member would need is added to it.
 const PENDING_MS: Knob<u64> = Knob::new("compare.pending_ms", 10_000, 1_000..=10_000);
 const PENDING_FACTOR: u64 = 10;
 
-/// The result of comparing the members.
+/// The result of comparing this member's data checksum with those of the other members.
 pub(super) struct Compared {
     pub verdict: Verdict,
-    /// What was compared, for the log.
+    /// A description of the compared value for log messages, such as "data at index 7".
     pub what: String,
-    /// The members whose answer is not this member's.
+    /// The members whose checksum differs from this member's.
     pub differing: Vec<NodeId>,
-    /// Whether all voters have answered.
+    /// Whether all voters have reported a checksum.
     pub is_complete: bool,
-    /// See [`Verdict::is_unopposed`].
+    /// Whether all reported digests are equal, and their members form a quorum together with those too damaged to
+    /// compute a digest. See [`Verdict::is_unopposed`].
     pub is_unopposed: bool,
 }
 
@@ -58,8 +61,9 @@ impl Compared {
     }
 }
 
-/// Compares the `own` digest of the check at `index` with those of the members there. Returns as soon as a quorum decides,
-/// since the next check may supersede this one while a silent member is waited for. The future waits for the others.
+/// Compares this member's digest `own` for the consistency check at `index` with the other members' digests. Returns as
+/// soon as a quorum decides, since waiting for a silent member could let the next check supersede this one. The
+/// returned future waits for the remaining members.
 pub(super) async fn digests<R: Runtime>(
     handle: &CheckedMember<R>,
     moment: &Moment<R>,
@@ -114,13 +118,14 @@ impl<R: Runtime> CheckedMember<R> {
         view.roster.members().filter(|member| member.id != self.id()).cloned().collect()
     }
 
-    /// How long a member's digest is waited for.
+    /// Returns how long to wait for a peer to compute its digest, in milliseconds. The time grows with the size of the
+    /// backend.
     pub(super) fn pending_ms(&self) -> u64 {
         let pace = self.settings().integrity.scrub_bytes_per_second.clamp(1, 32 << 20);
         PENDING_MS.get() + PENDING_FACTOR * (self.db_size() * 1000 / pace)
     }
 
-    /// Whether a member is connected that runs etcd or an earlier release.
+    /// Returns whether any connected peer runs etcd or an earlier release, and so computes no digests.
     pub(super) fn has_peers_without_checks(&self) -> bool {
         let peers = self.links();
         self.others()
@@ -128,13 +133,14 @@ impl<R: Runtime> CheckedMember<R> {
             .any(|peer| peers.active_since(peer.id).is_some() && !peers.capabilities(peer.id).answers_calls)
     }
 
-    /// Whether the members compare their contents at checks in the log.
+    /// Returns whether digests can be compared at consistency check entries: some peer supports them, and no connected
+    /// peer lacks that support.
     pub(super) fn compares_contents(&self) -> bool {
         !self.has_peers_without_checks()
             && self.others().iter().any(|peer| self.links().capabilities(peer.id).answers_calls)
     }
 
-    /// The entry of a check, and its request id.
+    /// Returns the request id and the encoded log entry for a consistency check.
     pub(super) fn check_entry(&self, check: Check) -> (u64, Bytes) {
         let (id, request) = self.announcement();
         (id, check.append_to(&request))

@@ -1,4 +1,5 @@
-//! A check on demand, before this member's contents are passed on as the cluster's.
+//! Runs a consistency check on demand. The continuous backup uses it to confirm that this member's data match the
+//! cluster's before it uploads them as a full snapshot.
 
 use std::time::Duration;
 
@@ -12,18 +13,20 @@ use crate::{
     types::{Index, Revision},
 };
 
-/// After so many checks without a result, the contents are taken as they are.
+/// The number of inconclusive consistency checks after which a backup accepts this member's data unconfirmed.
 const CHECKS_MAX: usize = 3;
 
 impl<R: Runtime> CheckedMember<R> {
-    /// Compares the contents with the other members', after the caller has taken a view of them at `index`, when they were
-    /// `compacted` so far. It also succeeds if too few members respond: a backup that is unchecked is better than none.
+    /// Confirms that a backend view matches the other members' data. The caller has taken the view at `index`, when the
+    /// compaction revision was `compacted`. Also returns `true` if too few members respond, because an unchecked backup
+    /// is better than none.
     ///
-    /// A compaction after the view may have removed a wrong row that the view has. Then a check from before the view must
-    /// have agreed, too. If none has, this returns false, and the caller takes another view, for which this check is one.
+    /// A compaction after the view may have removed a wrong row that the view still has. In that case a check from
+    /// before the view must have agreed, too. If none has, this returns `false`. The caller then takes another view,
+    /// which the check made here covers.
     ///
     /// # Errors
-    /// If they differ, or the member has no quorum.
+    /// Fails if the data differ from another member's, if a snapshot has replaced them, or if the member has no quorum.
     pub async fn confirm_contents(&self, index: Index, compacted: Revision) -> Result<bool, Fault> {
         let refuse = |why: &str| {
             Err(Fault::Refused(format!("this member's data can't stand for the cluster's: {why}")))
@@ -56,13 +59,15 @@ impl<R: Runtime> CheckedMember<R> {
         Ok(true)
     }
 
-    /// Whether a check has found a difference, and none has found this process's contents right.
+    /// Returns whether a check for a backup has found that this member's data differ from a peer's, and no check has
+    /// confirmed the current backend.
     pub fn is_disputed(&self) -> bool {
         let findings = self.integrity.findings();
         findings.is_disputed && findings.agreed_by.is_none()
     }
 
-    /// Whether the check that has just agreed speaks for the view at `index`.
+    /// Returns whether the consistency check that has just agreed also vouches for the backend view at `index`. It does
+    /// if no compaction has followed `compacted`, or a check from before the view agreed, too.
     fn covers(&self, index: Index, compacted: Revision) -> bool {
         let (applied, is_unchanged) = (self.applied(), self.state().store().compacted() == compacted);
         let mut findings = self.integrity.findings();
@@ -70,7 +75,8 @@ impl<R: Runtime> CheckedMember<R> {
         is_unchanged || findings.agreed_by.is_some_and(|agreed| agreed <= index)
     }
 
-    /// The result of a new check, or of one that supersedes it. None if it can't be proposed.
+    /// Proposes an urgent consistency check, and returns its verdict or that of a check that supersedes it. Returns
+    /// `None` if the proposal fails.
     async fn check_now(&self) -> Option<Verdict> {
         let (before, mut verdicts) = (*self.integrity.newest.borrow(), self.integrity.verdict.subscribe());
         let (id, entry) = self.check_entry(Check { restarts_hash: false, urgent: true });

@@ -1,4 +1,5 @@
-//! What a running member does about files that fail their checksums. `node::Remedy` decides.
+//! Handles files that fail their checksums while the member is running. A damaged WAL is made obsolete by a checkpoint.
+//! For a damaged backend, `node::Remedy` decides whether the member stops for a repair, waits, or raises an alarm.
 
 use std::time::Duration;
 
@@ -24,19 +25,20 @@ use crate::{
 const NO_SOURCE: &str =
     "this member's data is damaged, and the other voters are too few to repair it. Nothing was changed.";
 
-/// How often a damaged member says why it is not repaired yet.
+/// The interval, in milliseconds, at which a damaged member logs why it is not repaired yet.
 const LOG_EVERY_MS: u64 = 60_000;
 
-/// How far a member has come with its damage.
+/// A running member's progress in handling damage that was found in its WAL or backend.
 pub(super) struct Treatment {
     started: Instant,
-    /// The first index after the damaged segments of the WAL, until a checkpoint there has set them aside.
+    /// The first log index after the damaged WAL segments. It is reset to `None` once a checkpoint has reached that
+    /// index and the segments are set aside.
     sound_from: Option<Index>,
-    /// Completes when that has happened.
+    /// Completes when a checkpoint has been made and the damaged WAL segments are set aside.
     set_aside: Option<oneshot::Receiver<()>>,
     has_raised_alarm: bool,
     log_at: Instant,
-    /// The remedy that was logged last. Another one is logged at once.
+    /// The decision about the damage that was logged last. A different decision is logged immediately.
     logged: Option<Remedy>,
 }
 
@@ -52,13 +54,13 @@ impl Treatment {
         }
     }
 
-    /// Takes the next step, if there is damage.
+    /// Takes the next step in handling WAL or backend damage, if there is any.
     pub async fn advance<R: Runtime>(&mut self, handle: &CheckedMember<R>) {
         let (condition, cause, is_log_damaged) = {
             let findings = handle.integrity.findings();
             (findings.condition(), findings.cause.clone(), findings.is_log_damaged)
         };
-        // In a segment that is not the last, no start takes the damage for a torn write.
+        // Start a new segment: startup mistakes damage for a torn write only in the last segment.
         if is_log_damaged && self.sound_from.is_none() {
             self.sound_from = handle.cut_log().await;
         }
@@ -70,10 +72,11 @@ impl Treatment {
         }
     }
 
-    /// Has a checkpoint made at `index` or later, which makes the damaged segments needless.
+    /// Works towards a backend checkpoint at `index` or later, which makes the damaged WAL segments obsolete. It is
+    /// called repeatedly until the checkpoint is done.
     async fn checkpoint<R: Runtime>(&mut self, handle: &CheckedMember<R>, index: Index) {
         if handle.applied() < index && handle.known_leader().is_some() {
-            // An idle cluster would not get there. If this fails, the next step tries again.
+            // An idle cluster would never reach `index`, so propose an entry. If this fails, the next step tries again.
             handle.announce().await;
         }
         if handle.applied() >= index && self.set_aside.is_none() {
@@ -90,7 +93,8 @@ impl Treatment {
         }
     }
 
-    /// Stops for a repair, once the others can do without this member and the repair can succeed.
+    /// Stops the damaged member for a repair, once the other voters keep a quorum without it and the repair can
+    /// succeed. Otherwise logs why it waits, or raises CORRUPT.
     async fn withdraw<R: Runtime>(&mut self, handle: &CheckedMember<R>, cause: &str) {
         let remedy = remedy(handle).await;
         let why = match remedy {
@@ -116,7 +120,7 @@ impl Treatment {
         }
     }
 
-    /// Fails if a repair would have to wait, or would not fit on the disk.
+    /// Returns an error if a repair would be delayed by its rate limit or backoff, or would not fit on the disk.
     fn check_ready<R: Runtime>(&self, handle: &CheckedMember<R>) -> Result<(), Fault> {
         let (clock, options, ledger) =
             (handle.runtime().clock(), handle.settings().integrity, handle.integrity.ledger());
@@ -128,7 +132,7 @@ impl Treatment {
         let wait = ledger.wait(clock.unix_millis() / 1000, options.repair_window).max(pause);
         let free = handle.runtime().disk().room(&handle.paths().snap);
         let free = free.map_err(|error| Fault::io("check free disk space", error))?;
-        // The snapshot, and the backend that is made of it.
+        // A repair needs space for the snapshot, and for the backend that is built from it.
         let needed = ROOM_MIN + 2 * handle.db_size();
         if free < needed {
             let data = handle.paths().data.display();
@@ -146,7 +150,7 @@ impl Treatment {
     }
 }
 
-/// Asks a voter for its health. The voter concludes that this member is damaged.
+/// Queries the health of the voter `id`. The voter concludes from the request that this member is damaged.
 pub(super) async fn health_of<R: Runtime>(handle: &CheckedMember<R>, id: NodeId) -> (NodeId, PeerHealth) {
     match handle.links().active_since(id) {
         None => (id, PeerHealth::Unreachable),
@@ -159,7 +163,8 @@ pub(super) async fn health_of<R: Runtime>(handle: &CheckedMember<R>, id: NodeId)
     }
 }
 
-/// Asks the other voters for their health.
+/// Queries the health of the other voters, and decides whether this damaged member stops for a repair, waits, or raises
+/// an alarm.
 async fn remedy<R: Runtime>(handle: &CheckedMember<R>) -> Remedy {
     let health = |id| health_of(handle, id);
     let voters: Vec<_> = handle.view().roster.voters().map(|member| member.id).collect();
@@ -167,7 +172,8 @@ async fn remedy<R: Runtime>(handle: &CheckedMember<R>) -> Remedy {
     Remedy::of(handle.id(), voters.len(), &others, handle.settings().integrity.repair)
 }
 
-/// Whether enough voters store a new entry. In an idle cluster, a frozen disk would not show.
+/// Proposes an entry, and returns whether enough other voters store it for this member to stop safely. Without a write,
+/// a frozen disk would go unnoticed in an idle cluster.
 async fn others_commit<R: Runtime>(handle: &CheckedMember<R>) -> bool {
     handle.announce().await && remedy(handle).await == Remedy::Withdraw
 }

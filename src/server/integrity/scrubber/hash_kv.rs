@@ -1,4 +1,5 @@
-//! etcd's corruption checks, which compare `HashKV`. Members that run etcd or an earlier release take part in them.
+//! etcd's corruption checks (initial, periodic and after compactions), which compare `HashKV` between members. Unlike
+//! the scrubber's digests, they also work with peers that run etcd or an earlier release.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,11 +14,12 @@ use crate::{
     types::{NodeId, Revision},
 };
 
-/// How often a peer is asked that gives no hash, as it may not have reached the revision yet, and the pause in between.
+/// The number of `HashKV` requests to send, `RETRY` apart, to a peer that returns no hash. The peer may not have
+/// reached the revision yet.
 const TRIES_MAX: u32 = 3;
 const RETRY: Duration = Duration::from_millis(300);
 
-/// Compares the members' hashes at this member's revision.
+/// Compares all members' `HashKV` at this member's current revision.
 pub(super) async fn compare_newest<R: Runtime>(handle: &CheckedMember<R>) -> Compared {
     let compared = compare(handle, handle.state().store().revision()).await;
     if compared.verdict == Verdict::Agreed {
@@ -26,8 +28,9 @@ pub(super) async fn compare_newest<R: Runtime>(handle: &CheckedMember<R>) -> Com
     compared
 }
 
-/// Compares the present contents. The revision of a compaction stands for the hash from before that compaction, which only
-/// some members have. So then each hashes its newest revision, which is the same if no write has come in between.
+/// Compares all members' current data by `HashKV`. At the revision of a compaction, `HashKV` returns the hash from
+/// before that compaction, which only some members have. In that case each member hashes its newest revision instead,
+/// which is the same on all unless a write intervenes.
 pub(super) async fn compare_present<R: Runtime>(handle: &CheckedMember<R>) -> Verdict {
     let revision = handle.state().store().revision();
     if revision == handle.state().store().compacted() {
@@ -65,10 +68,11 @@ async fn compare<R: Runtime>(handle: &CheckedMember<R>, revision: Revision) -> C
     Compared::of(handle.id(), &config, &digests, format!("HashKV at revision {revision}"))
 }
 
-/// The feature gate `InitialCorruptCheck`. If this member's data are not the majority's, this never returns.
+/// Runs the check of the feature gate `InitialCorruptCheck`, before the member serves clients. If the member's data
+/// differ from the majority's, this stops the member and never returns.
 pub(crate) async fn before_serving<R: Runtime>(handle: &CheckedMember<R>) {
     tracing::info!("starting initial corruption check");
-    // A member can be ready before its links count as active, and only such peers are asked.
+    // A member can be ready before its peer links are active, and only active peers are queried.
     for _ in 0..TRIES_MAX {
         if handle.others().iter().all(|member| handle.links().active_since(member.id).is_some()) {
             break;
@@ -88,7 +92,8 @@ pub(crate) async fn before_serving<R: Runtime>(handle: &CheckedMember<R>) {
     handle.act_on(&compared).await;
 }
 
-/// The feature gate `CompactHashCheck`: compares the hash that each member has made of what a compaction removed.
+/// Runs the periodic check of the feature gate `CompactHashCheck`, which compares the hashes that the members computed
+/// during their latest compaction.
 pub(in super::super) async fn after_compactions<R: Runtime>(handle: CheckedMember<R>) {
     let (clock, options) = (handle.runtime().clock(), handle.settings().integrity);
     let mut checked = Revision(0);
@@ -106,7 +111,8 @@ pub(in super::super) async fn after_compactions<R: Runtime>(handle: CheckedMembe
             handle.stats().checked.compaction.set(clock.unix_millis() / 1000);
         }
         tracing::info!(%revision, result = ?compared.verdict, "finished compaction hash check");
-        // A member that has restarted has no such hash. The others' are not reason enough for an alarm then.
+        // A member that has restarted has no compaction hash. A split among the remaining members does not justify an
+        // alarm.
         if compared.verdict.is_settled(compared.is_complete, 0) {
             handle.act_on(&compared).await;
         }

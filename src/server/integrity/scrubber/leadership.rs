@@ -1,7 +1,7 @@
-//! Keeps the leadership away from a member whose backend is damaged.
+//! Transfers leadership away from a member whose backend is damaged.
 //!
-//! Such a leader can't make a snapshot. A follower that needs one would stay behind, and the leader's repair would wait for that
-//! follower. This is a task of its own, because a pass of the scrubber may take minutes.
+//! A damaged leader can't make a snapshot. A follower that needs one would stay behind, and the leader's repair would
+//! wait for that follower. This runs as a separate task, because a scrubber pass may take minutes.
 
 use std::time::Duration;
 
@@ -15,10 +15,12 @@ use crate::{
     types::NodeId,
 };
 
-/// Writes wait during a transfer. So the pause after one doubles up to this, in case it fails or the leadership comes back.
+/// The maximum pause between two leadership transfers by a damaged member. Writes wait during a transfer, so the pause
+/// doubles each time, in case a transfer fails or the member is elected again.
 const PAUSE_MAX: Duration = Duration::from_secs(32);
 
-/// Runs until the member stops.
+/// Runs the task that transfers leadership to a healthy voter whenever this member leads with a damaged backend. It
+/// runs until the member stops.
 pub(in super::super) async fn avoid_leading_while_damaged<R: Runtime>(handle: CheckedMember<R>) {
     let clock = handle.runtime().clock();
     loop {
@@ -42,7 +44,8 @@ pub(in super::super) async fn avoid_leading_while_damaged<R: Runtime>(handle: Ch
     }
 }
 
-/// A voter that keeps up with the log and is not known to be damaged, preferably one that checks its data.
+/// Chooses a voter to transfer leadership to: one that keeps up with the log and is not known to be damaged, preferably
+/// one that checks its own data.
 async fn transferee<R: Runtime>(handle: &CheckedMember<R>) -> Option<NodeId> {
     let (view, committed) = (handle.view(), handle.committed());
     // Under load, a voter outside the fastest quorum is always a few entries behind.

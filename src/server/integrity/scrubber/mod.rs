@@ -1,14 +1,18 @@
-//! The scrubber: rereads the tables and the WAL at a bounded pace, and compares the contents with the other members.
+//! The scrubber: a background task that rereads the backend and the WAL at a limited rate to find damage, and compares
+//! a checksum (digest) of the backend's contents with the other members. A consistency check entry in the log fixes the
+//! index at which they compare.
 //!
 //! ```text
-//!   any member ── check entry ──▶ log ──▶ each member: view of the tables ─▶ digest ─▶ asks the others for theirs
+//!   any member ── check entry ──▶ log ──▶ each member: view of the backend ─▶ digest ─▶ fetches the others' digests
 //! ```
 //!
-//! Each member judges itself (`node::Verdict`). One that a quorum outvotes stops for a repair (`repair`). If no data have a
-//! quorum, it raises CORRUPT and changes nothing. `damage` deals with files that fail their checksums.
+//! Each member reaches a verdict about its own data (`node::Verdict`). A member whose digest differs from a quorum's
+//! stops for a repair (`repair`). If no digest has a quorum, the member raises CORRUPT and changes nothing. `damage`
+//! handles files that fail their checksums.
 //!
-//! A member proposes a check when its own last one is old enough, and soon after it has started. So the members need no
-//! schedule in common. One that is alone, or has peers that run etcd or an earlier release, only reads its own files.
+//! A member proposes a check when its own last check is old enough, and soon after it has started. So the members need
+//! no common schedule. A member that is alone, or has peers that run etcd or an earlier release, only reads its own
+//! files.
 
 mod alarm;
 mod compare;
@@ -41,39 +45,44 @@ use crate::{
     types::Instant,
 };
 
-/// How often the scrubber looks whether something is due.
+/// How often the scrubber polls for work that is due.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// The pause after a check without `--corrupt-check-time`: at least this, and this many times as long as the check took.
+/// The minimum pause between consistency checks, in milliseconds, if `--corrupt-check-time` is not set. The pause is
+/// also at least `PAUSE_FACTOR` times the duration of the last check.
 const PAUSE_MIN_MS: Knob<u64> = Knob::new("scrubber.pause_min_ms", 60_000, 2_000..=20_000);
 const PAUSE_FACTOR: u64 = 19;
 
-/// The first pause after a check that could not be compared. It doubles up to the usual one.
+/// The initial pause, in milliseconds, after a consistency check that ended without agreement. It doubles with each
+/// retry, up to the regular pause.
 const RETRY_MS: u64 = 2_000;
 
-/// How long after the start a member with data checks them, and how long it waits for a leader for that.
+/// The delay, in milliseconds, between the start of a member that has data and its first consistency check. That check
+/// waits up to `LEADER_MS` for a leader.
 const FIRST_MS: u64 = 500;
 const LEADER_MS: Knob<u64> = Knob::new("scrubber.leader_ms", 10_000, 2_000..=10_000);
 
-/// How long a member under repair may be silent before its offer is dropped.
+/// How long a peer under repair may send no request, in milliseconds, before the snapshot offered to it is dropped.
 const OFFER_IDLE_MS: Knob<u64> = Knob::new("scrubber.offer_idle_ms", 120_000, 5_000..=20_000);
 
 struct Scrubber<R: Runtime> {
     handle: CheckedMember<R>,
     started: Instant,
-    /// When the last check ended, and how long the pause after it is.
+    /// The time at which the last consistency check ended. The next check is due `pause_ms` later.
     ended: Instant,
     pause_ms: u64,
-    /// When it last proposed a check.
+    /// The time at which this member last proposed a consistency check.
     proposed: Instant,
-    /// How many checks in a row could not be compared, and how many of those found voters that differ.
+    /// The number of consecutive consistency checks that ended without agreement. `splits` counts the consecutive
+    /// checks in which voters differed and no digest had a quorum.
     retries: u32,
     splits: u32,
-    /// Whether a CORRUPT alarm named this member when it last looked.
+    /// Whether a CORRUPT alarm named this member at the scrubber's last poll.
     accused: bool,
 }
 
-/// Runs until the member stops. A member that `is_new` has nothing to check yet.
+/// Runs the scrubber loop until the member stops. If `is_new`, the member has no data to check yet, and skips the early
+/// first check.
 pub(super) async fn run<R: Runtime>(handle: CheckedMember<R>, is_new: bool) {
     let (clock, integrity) = (handle.runtime().clock(), &handle.integrity);
     let now = clock.now();
@@ -121,7 +130,8 @@ impl<R: Runtime> Scrubber<R> {
         }
     }
 
-    /// The moment to check now, if any: that of a check in the log, which this may propose, or else the present one.
+    /// Returns the backend view to check, or `None` if no check is due. This is the view at a consistency check entry,
+    /// which this member may first propose, or else the current view for a local check.
     async fn next_moment(&mut self) -> Option<Moment<R>> {
         let handle = self.handle.clone();
         let due = || handle.integrity.findings().due.take();
@@ -131,7 +141,8 @@ impl<R: Runtime> Scrubber<R> {
             && others.iter().all(|member| handle.links().capabilities(member.id).answers_calls);
         let is_ready = handle.known_leader().is_some()
             && handle.view().roster.member(handle.id()).is_some_and(Member::has_published);
-        // The checks of others restart no hash, so they must not put off its own for ever.
+        // Checks proposed by other members don't restart the state hash, so they must not postpone this member's own
+        // check forever.
         let is_overdue = restarts_hash
             && is_ready
             && self.handle.compares_contents()
@@ -160,7 +171,8 @@ impl<R: Runtime> Scrubber<R> {
         })
     }
 
-    /// Reads the tables at `moment` and the WAL, compares, and acts on the result.
+    /// Runs one consistency check: reads the backend view in `moment` and the WAL, compares the digest with the other
+    /// members, and acts on the result.
     async fn check(&mut self, moment: Moment<R>) {
         let (handle, began) = (self.handle.clone(), self.now());
         let mut pass = Pass::new(&handle, moment.check.is_some_and(|(_, check)| check.urgent));
@@ -181,7 +193,8 @@ impl<R: Runtime> Scrubber<R> {
         self.ended = self.now();
     }
 
-    /// Compares by digests, or by `HashKV` if some members make none. None if there is nothing to compare with.
+    /// Compares this member's data with its peers' and acts on the verdict. It uses digests, or `HashKV` if some peers
+    /// compute no digest. Returns `None` if there is no peer to compare with.
     async fn compare(&mut self, moment: &Moment<R>, digest: Option<u64>) -> Option<Verdict> {
         let handle = self.handle.clone();
         let index = moment.check.map(|(index, _)| index);
@@ -201,7 +214,7 @@ impl<R: Runtime> Scrubber<R> {
                 handle.integrity.findings().note_agreement(index, index);
             }
             handle.integrity.verdict.send_replace((index, verdict.unwrap_or(Verdict::Unknown)));
-            // The rows of an offer must be readable.
+            // A snapshot is offered only if this member could read all of its rows.
             let offered =
                 verdict.map(|of| if of == Verdict::Unknown && is_unopposed { Verdict::Agreed } else { of });
             handle.settle_offers(index, moment, offered.filter(|_| digest.is_some()));
@@ -215,15 +228,16 @@ impl<R: Runtime> Scrubber<R> {
         if compared.verdict.is_settled(compared.is_complete, self.splits) {
             handle.act_on(&compared).await;
         }
-        // This member's next check must not supersede that of a slower one.
+        // Wait, so that this member's next check does not supersede the current check of a slower member.
         if let Some(stragglers) = stragglers {
             stragglers.await;
         }
         verdict
     }
 
-    /// As in etcd, `HashKV` is compared by the leader, and only if a flag asks for it. A member also does it when an alarm
-    /// names it, or a repair waits.
+    /// Returns whether this member should compare `HashKV` with its peers. As in etcd, the leader does so if
+    /// `--corrupt-check-time` is set. Any member also does so if a CORRUPT alarm names it, or a peer waits for a repair
+    /// snapshot from it.
     fn wants_hash_kv(&self) -> bool {
         let handle = &self.handle;
         let is_wanted = |(offer, _): &(Offer<R>, Instant)| matches!(offer, Offer::Wanted(_));

@@ -1,4 +1,5 @@
-//! One pass over a member's own files, at the scrubber's pace.
+//! One scrubber pass: a rate-limited read of the member's own backend rows, backend files and WAL. It computes the
+//! digest for a consistency check, and records any damage that it finds.
 
 use std::time::Duration;
 
@@ -13,14 +14,15 @@ use crate::{
     types::Revision,
 };
 
-/// How much of a file is read at once. The WAL's pieces are read between two of its writes.
+/// The number of bytes that the scrubber reads from a file at once. Each chunk of the WAL is read between two WAL
+/// writes.
 const STEP_BYTES: usize = 256 << 10;
 
 pub(super) struct Pass<'m, R: Runtime> {
     handle: &'m CheckedMember<R>,
-    /// 0 for no limit.
+    /// The limit on the read rate of this scrubber pass. 0 means no limit.
     bytes_per_second: u64,
-    /// The first damage that was found in the part that is being read.
+    /// The message of the first corruption error in the storage that is being read (first the backend, then the WAL).
     damage: Option<String>,
 }
 
@@ -30,7 +32,8 @@ impl<'m, R: Runtime> Pass<'m, R> {
         Self { handle, bytes_per_second, damage: None }
     }
 
-    /// Reads all rows. Returns their digest, unless a read has failed or a newer compaction came first.
+    /// Reads all backend rows in the view of `moment`, and returns their digest. Returns `None` if a read fails, or a
+    /// newer compaction makes the digest incomparable.
     pub async fn read_tables(&mut self, moment: &Moment<R>) -> Option<u64> {
         let (view, state) = (moment.view.clone(), moment.state.clone());
         let begin = move || {
@@ -51,7 +54,8 @@ impl<'m, R: Runtime> Pass<'m, R> {
         digest.result().filter(|_| is_comparable)
     }
 
-    /// Checks the files of the backend beyond their rows, and the WAL. That ends the pass.
+    /// Verifies the backend's files and the WAL, and records any damage in the member's findings. This finishes the
+    /// scrubber pass.
     pub async fn read_files(mut self) {
         let handle = self.handle;
         let seconds = || handle.runtime().clock().unix_millis() / 1000;
@@ -99,7 +103,8 @@ impl<'m, R: Runtime> Pass<'m, R> {
         }
     }
 
-    /// Reads the backend with `work`, on the scrubber's thread.
+    /// Runs the backend read `work` on the scrubber's thread. Returns `None` if it fails, after recording any
+    /// corruption.
     async fn blocking<T: Send + 'static>(
         &mut self,
         work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
@@ -110,7 +115,8 @@ impl<'m, R: Runtime> Pass<'m, R> {
         self.noting(done.inspect_err(|fault| self.handle.integrity.note_failed_read(fault)))
     }
 
-    /// Notes a fault that is damage. Others, such as a lack of file descriptors, say nothing about the data.
+    /// Returns the value of `result`, or records its error as damage if that is corruption. Other errors, such as a
+    /// lack of file descriptors, say nothing about the data and are only logged.
     fn noting<T>(&mut self, result: Result<T, Fault>) -> Option<T> {
         match result {
             Ok(value) => return Some(value),

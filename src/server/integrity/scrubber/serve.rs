@@ -1,4 +1,5 @@
-//! Answers the calls of other members: for digests, and for the state with which one of them repairs itself.
+//! The server side of the protocol in `calls`. It responds to other members' requests for digests, health and history,
+//! and supplies the snapshot from which a peer repairs itself.
 
 use std::sync::Arc;
 
@@ -23,16 +24,17 @@ use crate::{
     types::{Index, NodeId},
 };
 
-/// The least that one response with rows holds, however small the frames of snapshots are.
+/// The lower bound on the size limit of one response with backend rows, in bytes. It applies however small the snapshot
+/// frame size is.
 const ROWS_BYTES_MIN: Knob<usize> = Knob::new("serve.rows_bytes_min", 16 << 10, 256..=4_096);
 
-/// Why a member that is no source refuses.
+/// The error text with which a member rejects a repair or health request when its own data is damaged.
 const DAMAGED: &str = "its data is damaged";
 
-/// A response with its further bytes, or why the call is refused.
+/// A response to a peer's request together with its binary payload, or the reason for rejecting the request.
 type Answered = Result<(Response, Bytes), String>;
 
-/// The tables that are offered, and their index.
+/// A repair snapshot that is offered to a peer: its log index, and the view of the backend at that index.
 type Offered<R> = (Index, Arc<BackendView<R>>);
 
 fn bare(response: Response) -> Answered {
@@ -40,7 +42,7 @@ fn bare(response: Response) -> Answered {
 }
 
 impl<R: Runtime> CheckedMember<R> {
-    /// Responds to another member's call.
+    /// Handles an encoded consistency-check or repair request from another member, and returns the encoded response.
     pub(in super::super) async fn respond(&self, request: &[u8]) -> Bytes {
         let answered = match serde_json::from_slice(request) {
             Ok(request) => self.answer_call(request).await,
@@ -64,7 +66,7 @@ impl<R: Runtime> CheckedMember<R> {
         }
         match call {
             Call::Digest { index } => bare(integrity.digest(Index(index), self.applied())),
-            // Only what the WAL has synced is applied, so a member with a frozen disk does not respond.
+            // Only entries that are synced to the WAL are applied, so a member with a frozen disk does not respond.
             Call::Health => {
                 self.note_damaged_peer(from);
                 self.catch_up().await.map_err(|refusal| refusal.to_string())?;
@@ -92,7 +94,8 @@ impl<R: Runtime> CheckedMember<R> {
         }
     }
 
-    /// Commits a check that `member` has no part in. `repair` says why that makes its state safe for that member.
+    /// Starts the repair of `member` by committing a consistency check entry without that member's help. The `repair`
+    /// module explains why a snapshot at that entry is safe for the member to install.
     async fn begin_repair(&self, member: NodeId) -> Answered {
         let integrity = &self.integrity;
         if self.links().active_since(member).is_some() {
@@ -100,14 +103,15 @@ impl<R: Runtime> CheckedMember<R> {
         }
         let set = |offer| integrity.findings().offers.insert(member, (offer, self.runtime().clock().now()));
         let (id, entry) = self.check_entry(Check { restarts_hash: false, urgent: true });
-        // The wish comes first, so that it is there however soon the check ends.
+        // Register the offer before proposing, so that it exists however soon the check finishes.
         drop(set(Offer::Proposed(id)));
         let proposed = self.submit(id, entry).await;
         proposed.map_err(|refusal| format!("it cannot commit without member {member}: {refusal}"))?;
         bare(Response::Done)
     }
 
-    /// Decides the wishes that the check at `index` has come late enough for.
+    /// Resolves the pending repair offers that wait for the consistency check at `index` or an earlier one. They get
+    /// the view in `moment` if `verdict` is agreement, and are rejected otherwise.
     pub(super) fn settle_offers(&self, index: Index, moment: &Moment<R>, verdict: Option<Verdict>) {
         for (offer, _) in self.integrity.findings().offers.values_mut() {
             if matches!(offer, Offer::Wanted(after) if *after <= index) {
@@ -124,7 +128,8 @@ impl<R: Runtime> CheckedMember<R> {
         }
     }
 
-    /// The state that is offered to `member`. None while there is none yet.
+    /// Returns the repair snapshot that is offered to `member`, `None` while it is not ready, or the reason why there
+    /// will be none.
     fn offered(&self, member: NodeId) -> Result<Option<Offered<R>>, String> {
         let mut findings = self.integrity.findings();
         let (offer, asked) = findings.offers.get_mut(&member).ok_or("it has restarted")?;

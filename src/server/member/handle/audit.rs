@@ -1,4 +1,5 @@
-//! Audits for the simulator: compares what a member holds in memory with its backend, and lists what it holds for requests.
+//! Self-checks that the simulator runs on a member. They compare the member's in-memory state with its backend, and
+//! list the resources that it holds for requests, so that leaks can be detected.
 
 use std::sync::Arc;
 
@@ -18,7 +19,8 @@ use crate::{
 };
 
 impl<R: Runtime> Handle<R> {
-    /// Panics if `machine` differs from a `copy` of its tables, or if readers are shown something else. It runs on the apply worker.
+    /// Panics if the in-memory state of `machine` differs from `copy`, a copy of its backend, or from the state that is
+    /// published to readers. Must run on the apply worker.
     pub(crate) fn audit(&self, machine: &Machine<R::Backend>, copy: impl Tables) -> Result<(), Fault> {
         machine.audit(copy)?;
         let (shown, facts) = (self.shared.state(), &self.shared.facts);
@@ -27,7 +29,7 @@ impl<R: Runtime> Handle<R> {
         assert_eq!(facts.applied(), machine.applied(), "derived/shown");
         assert_eq!(facts.view().alarms, machine.alarms().get(AlarmKind::None), "derived/shown");
         assert_eq!(self.shared.v2.bytes(), machine.state().v2().read().bytes(), "derived/shown");
-        // Until it has applied a change of the members, a new member shows those that it was told of.
+        // Until it has applied a membership change, a new member shows the members that it learned of when it joined.
         if machine.roster().members().next().is_some() {
             assert_eq!(facts.view().roster, *machine.roster(), "derived/shown");
         }
@@ -37,16 +39,16 @@ impl<R: Runtime> Handle<R> {
         Ok(())
     }
 
-    /// Panics if the node differs from the state machine. Returns how many requests wait in the node; None if the node was
-    /// locked, and so not audited.
+    /// Panics if the node's copy of the applied state differs from the state machine. Returns the number of requests
+    /// that wait in the node, or `None` if the node was locked and so not audited.
     pub(crate) async fn audit_node(&self) -> Result<Option<usize>, Refusal> {
         let (done, audited) = oneshot::channel();
         self.shared.applier.send(ApplyJob::AuditNode(done)).map_err(|_| Refusal::Stopped)?;
         audited.await.map_err(|_| Refusal::Stopped)
     }
 
-    /// The name and the amount of each resource that the member holds for requests in flight. None if the member stops, or
-    /// another thread has locked its node.
+    /// Returns the name and the amount of each resource that the member holds for requests in flight. Returns `None` if
+    /// the member is stopping, or another thread has locked its node.
     pub(crate) async fn resources(&self) -> Option<Vec<(&'static str, usize)>> {
         let shared = &self.shared;
         Some(vec![

@@ -1,4 +1,5 @@
-//! What the rest of the server sees of a member, besides the API of its clients.
+//! The crate-internal methods of `Handle`, through which the other server modules (such as integrity, backup and relay)
+//! read a member's state and send jobs to its workers. Client requests use `api::LocalMember` instead.
 
 use std::sync::{Arc, Weak};
 
@@ -31,7 +32,7 @@ use crate::{
     watch::Hub,
 };
 
-/// A handle that does not keep its member alive.
+/// A weak reference to a running member, which does not keep the member alive.
 pub(crate) struct WeakHandle<R: Runtime>(Weak<Shared<R>>);
 
 impl<R: Runtime> WeakHandle<R> {
@@ -40,7 +41,7 @@ impl<R: Runtime> WeakHandle<R> {
     }
 }
 
-/// What the member was started with.
+/// Accessors for the identity, settings and components that the member was started with.
 impl<R: Runtime> Handle<R> {
     pub(crate) fn downgrade(&self) -> WeakHandle<R> {
         WeakHandle(Arc::downgrade(&self.shared))
@@ -70,7 +71,7 @@ impl<R: Runtime> Handle<R> {
         &self.shared.peers
     }
 
-    /// The threads for long reads.
+    /// Returns the thread pools for long reads.
     pub(crate) fn readers(&self) -> &Readers {
         &self.shared.readers
     }
@@ -80,15 +81,16 @@ impl<R: Runtime> Handle<R> {
     }
 }
 
-/// What the member's workers publish.
+/// Accessors for the current state that the member's workers publish.
 impl<R: Runtime> Handle<R> {
-    /// The current state. A caller that reads more than once for one response keeps this value: a snapshot replaces it.
+    /// Returns the currently published state (backend, key index and users). A caller that reads more than once for one
+    /// response must keep this value, because installing a snapshot replaces it.
     #[track_caller]
     pub(crate) fn state(&self) -> Arc<State<R::Backend>> {
         self.shared.state()
     }
 
-    /// The members and the alarms.
+    /// Returns the current member list and active alarms.
     pub(crate) fn view(&self) -> Arc<View> {
         self.shared.facts.view()
     }
@@ -117,7 +119,8 @@ impl<R: Runtime> Handle<R> {
         self.shared.facts.last_index()
     }
 
-    /// The term and index of the log's last entry. They belong together only while the log rests.
+    /// Returns the term and index of the last Raft log entry. The two are read separately, so they are consistent only
+    /// while the log is not changing.
     pub(crate) fn last_entry(&self) -> crate::raft::LogId {
         crate::raft::LogId { term: self.shared.facts.last_term(), index: self.last_index() }
     }
@@ -144,29 +147,31 @@ impl<R: Runtime> Handle<R> {
         self.shared.integrity.condition()
     }
 
-    /// Fails while this member can't get past an entry of the leader.
+    /// Returns an error while this member is blocked on an entry from the leader that this release does not support.
     pub(crate) fn check_progress(&self) -> Result<(), String> {
         self.shared.facts.check_progress()
     }
 }
 
-/// Requests to the member's workers.
+/// Methods that send requests to the member's workers.
 impl<R: Runtime> Handle<R> {
     pub(crate) fn new_request_id(&self) -> u64 {
         self.shared.facts.new_request_id()
     }
 
-    /// The request that [`Self::announce`] proposes, and its id.
+    /// Returns a new request id and the encoded request that [`Self::announce`] proposes, which publishes this member's
+    /// name and client URLs.
     pub(crate) fn announcement(&self) -> (u64, Bytes) {
         self.shared.encode(Who::default(), self.shared.own_attributes())
     }
 
-    /// Keeps this member from transferring its leadership to `peer` by priority, for some seconds.
+    /// Records that `peer` is damaged. For the next few seconds, this member does not transfer leadership to that peer
+    /// because of its leader priority.
     pub(crate) fn note_damaged_peer(&self, peer: NodeId) {
         lock(&self.shared.facts.damaged_peers).insert(peer, self.shared.runtime.clock().now());
     }
 
-    /// Sends a request to the node, and waits for its response.
+    /// Sends a request to the node (the pure core around Raft) through the driver, and waits for the response.
     pub(crate) async fn ask(
         &self,
         request: impl FnOnce(Waiter) -> Request<Waiter>,
@@ -174,12 +179,13 @@ impl<R: Runtime> Handle<R> {
         self.shared.ask(request).await
     }
 
-    /// Waits until all entries that are committed now are applied. The metrics of clients' reads don't count this.
+    /// Waits until this member has applied all entries that are committed now, like a linearizable read. It is not
+    /// counted in the metrics of client reads.
     pub(crate) async fn catch_up(&self) -> Result<(), Refusal> {
         self.ask(|waiter| Request::Read { waiter }).await.map(drop)
     }
 
-    /// Runs `look` on the hub's worker.
+    /// Runs `look` with the watch hub on the watch worker, and returns its result.
     pub(crate) async fn look_at_hub<T: Send + 'static>(
         &self,
         look: impl FnOnce(&Hub) -> T + Send + 'static,
@@ -190,12 +196,14 @@ impl<R: Runtime> Handle<R> {
         receiver.await.map_err(|_| Refusal::Stopped)
     }
 
-    /// Reads at most `bytes_max` durable bytes of the WAL from the device. None if the member stops.
+    /// Rereads at most `bytes_max` durable bytes of the WAL from the storage device, for the scrubber. Returns `None`
+    /// if the member is stopping.
     pub(crate) async fn reread_log(&self, from: Place, bytes_max: usize) -> Option<Result<Piece, Fault>> {
         self.ask_log(|reply| LogJob::Reread(from, bytes_max, reply)).await.ok()
     }
 
-    /// Reads a piece of the WAL for a lookup of the entries from `first` on. None if the member has stopped.
+    /// Reads at most `bytes_max` bytes of the WAL, starting at position `from`, for a caller that looks for the entries
+    /// from index `first` on. Returns `None` if the member has stopped.
     pub(crate) async fn read_log(
         &self,
         first: Index,
@@ -205,17 +213,18 @@ impl<R: Runtime> Handle<R> {
         self.ask_log(|reply| LogJob::ReadFor(first, from, bytes_max, reply)).await.ok()
     }
 
-    /// Keeps the WAL locked and readable beyond the member's stop, until the result is dropped.
+    /// Returns a guard that keeps the WAL locked and readable, even after the member has stopped.
     pub(crate) fn hold_log(&self) -> impl Send + use<R> {
         self.shared.log.upgrade()
     }
 
-    /// Begins a new segment of the WAL, and returns its first index. None if the member stops.
+    /// Starts a new WAL segment, and returns its first log index. Returns `None` if the member is stopping.
     pub(crate) async fn cut_log(&self) -> Option<Index> {
         self.ask_log(LogJob::Cut).await.ok()
     }
 
-    /// Starts a checkpoint that sets the segments before `index` aside. The result completes when that has happened.
+    /// Starts a checkpoint, after which the damaged WAL segments before `index` are set aside as `*.wal.broken`. The
+    /// receiver completes when that is done.
     pub(crate) fn set_log_aside(&self, index: Index) -> oneshot::Receiver<()> {
         let done = self.ask_log(|reply| LogJob::SetAside(index, reply));
         drop(self.shared.maintenance.send(MaintenanceJob::Checkpoint));
@@ -232,12 +241,13 @@ impl<R: Runtime> Handle<R> {
         self.shared.exits.report(reason);
     }
 
-    /// Stops the member, which has `found` itself in that condition. The advice is for the case that no repair follows.
+    /// Stops the member in the damage state `found`, and prepares a self-repair if one is possible. `advice` is shown
+    /// to the operator if no repair follows.
     pub(crate) fn stop_in(&self, found: Condition, cause: String, advice: Advice) {
         self.shared.stop_in(found, cause, advice);
     }
 
-    /// Returns the value that the backend gave, or stops the member for its fault and returns None.
+    /// Returns the value of a successful backend operation. On an error, stops the member and returns `None`.
     pub(crate) fn or_stop<T>(&self, result: Result<T, Fault>) -> Option<T> {
         self.shared.exits.check(result)
     }

@@ -1,4 +1,5 @@
-//! Renewals and reads of leases. Only the leader knows when a lease expires; each member knows its keys.
+//! Serves lease renewals and `LeaseTimeToLive` requests. Only the leader knows when a lease expires, so a follower
+//! forwards that part to the leader. A lease's keys are read locally, because each member has them.
 
 use futures_util::future::try_join_all;
 
@@ -14,7 +15,7 @@ use crate::{
     types::LeaseId,
 };
 
-/// Longer lists of a lease's keys take turns.
+/// Requests that list more than this number of a lease's keys run one at a time, because each blocks the apply worker.
 const KEYS_AT_ONCE_MAX: Knob<usize> = Knob::new("leases.keys_at_once_max", 256, 1..=2);
 
 impl<R: Runtime> Handle<R> {
@@ -22,12 +23,12 @@ impl<R: Runtime> Handle<R> {
         if *self.shared.facts.leader.borrow() == Some(self.shared.me) {
             match self.renew_here(ids.to_vec()).await {
                 Err(Refusal::NotLeader) => {}
-                // Asked one by one below, until those that are over are gone.
+                // Retried one by one below, until the expired leases are revoked.
                 Ok(seconds) if seconds.contains(&Some(0)) => {}
                 renewed => return Ok(renewed?.into_iter().map(|ttl| ttl.unwrap_or(0)).collect()),
             }
         }
-        // A lease with 0 seconds is over, and about to be revoked.
+        // A lease with 0 seconds has expired, and is about to be revoked.
         let is_final = |answer: &_, _| !matches!(answer, Ok(PeerAnswer::Renewed(Some(0))));
         let asked = ids.iter().map(|&id| self.ask_leader(Question::RenewLease(id), None, is_final));
         let answers = self.within_timeout(try_join_all(asked)).await?;
@@ -38,8 +39,8 @@ impl<R: Runtime> Handle<R> {
         seconds.collect()
     }
 
-    /// Renews leases as the leader. Returns the seconds that each has now, None for a lease that does not exist, and 0 for
-    /// one that is over and not revoked yet.
+    /// Renews leases as the leader. Returns each lease's TTL in seconds: `None` for a lease that does not exist, and 0
+    /// for one that has expired but is not revoked yet.
     pub(crate) async fn renew_here(&self, leases: Vec<LeaseId>) -> Result<Vec<Option<i64>>, Refusal> {
         match self.shared.ask(|waiter| Request::RenewLeases { leases, waiter }).await? {
             Answer::Leases(seconds) => {
@@ -51,7 +52,8 @@ impl<R: Runtime> Handle<R> {
         }
     }
 
-    /// Reads a lease for a client of this member; None if the lease does not exist.
+    /// Returns a lease's TTLs, and its keys if `keys` is true, for a client of this member. Returns `None` if the lease
+    /// does not exist.
     pub(super) async fn read_lease(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseInfo>, Refusal> {
         if keys && self.known_leader() == Some(self.shared.me) {
             match self.lease_info_here(id, keys).await {
@@ -79,7 +81,8 @@ impl<R: Runtime> Handle<R> {
         .await
     }
 
-    /// Reads a lease as the leader; None if the lease does not exist.
+    /// Returns a lease's TTLs, and its keys if `keys` is true, as the leader. Returns `None` if the lease does not
+    /// exist.
     pub(crate) async fn lease_info_here(
         &self,
         id: LeaseId,
@@ -94,8 +97,9 @@ impl<R: Runtime> Handle<R> {
         .await
     }
 
-    /// Completes the seconds that `read_ttl` returns. Reads them again if the lease was revoked or granted meanwhile, until
-    /// the request timeout. The turn of a long list of keys may come later than that.
+    /// Combines the remaining TTL from `read_ttl` with the lease's granted TTL and keys from the local state. If the
+    /// lease was revoked or granted in between, this retries until the request timeout. A long key list may wait beyond
+    /// that timeout for other such requests.
     async fn describe_lease<F: Future<Output = Result<Option<i64>, Refusal>>>(
         &self,
         id: LeaseId,

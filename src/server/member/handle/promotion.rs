@@ -1,8 +1,8 @@
-//! Promotes learners. Only the leader knows whether a learner has caught up, so a follower forwards the request to it,
-//! together with the client's token.
+//! Promotes learners. Only the leader knows whether a learner has caught up, so a follower forwards the request to the
+//! leader, together with the client's token.
 //!
-//! A user by certificate has no token. For such a user the follower only asks the leader whether the learner is ready,
-//! and proposes the change itself, as it does any other change of the members.
+//! A user who authenticates by client certificate has no token. For such a user the follower only asks the leader
+//! whether the learner is ready, and proposes the change itself, as it does any other membership change.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -15,12 +15,14 @@ use crate::{
     types::{Index, NodeId},
 };
 
-/// How long a leader waits for a learner's first response: so many pauses.
+/// The number of times that a new leader sleeps for `FIRST_RESPONSE_PAUSE` while it waits for the first response of a
+/// learner that is to be promoted.
 const FIRST_RESPONSE_PAUSES: u32 = 20;
 const FIRST_RESPONSE_PAUSE: Duration = Duration::from_millis(50);
 
 impl<R: Runtime> Handle<R> {
-    /// Promotes a learner for a client that was found to be root, whichever member leads.
+    /// Promotes a learner, whichever member is the leader. The caller has already verified that the client has the root
+    /// role.
     pub(super) async fn promote_learner(
         &self,
         id: NodeId,
@@ -51,8 +53,9 @@ impl<R: Runtime> Handle<R> {
         }
     }
 
-    /// A try without a response may still be committed. A refusal after that would falsely say that nothing was done, so the
-    /// request is repeated until the learner is a voter, or times out.
+    /// Sends a promotion to the leader. An attempt that got no response may still be committed, and an error after that
+    /// would falsely say that nothing was done. So in that case the request is repeated until the learner is a voter,
+    /// or it times out.
     async fn promote_at_leader(&self, id: NodeId, token: Option<&str>) -> Result<Vec<Member>, Refusal> {
         let was_voter = self.shared.facts.view().roster.member(id).is_some_and(|member| !member.learner);
         let mut was_repeated = false;
@@ -74,7 +77,7 @@ impl<R: Runtime> Handle<R> {
         }
     }
 
-    /// Makes a learner a voter, as the leader.
+    /// Promotes a learner to a voter. Fails with `NotLeader` unless this member is the leader.
     pub(crate) async fn promote_here(&self, id: NodeId) -> Result<Vec<Member>, Refusal> {
         let promote = async {
             self.check_promotion_here(id).await?;
@@ -103,7 +106,8 @@ impl<R: Runtime> Handle<R> {
         Ok(())
     }
 
-    /// How far each member's log reaches. A new leader knows that of a connected `learner` only after its first response.
+    /// Returns the leader's match index for each member. A new leader learns that of `learner` only from its first
+    /// response, so this waits briefly if the learner is connected.
     async fn progress_of(&self, learner: NodeId) -> Result<BTreeMap<NodeId, Index>, Refusal> {
         let mut pauses = 0..FIRST_RESPONSE_PAUSES;
         loop {

@@ -1,4 +1,5 @@
-//! Removes this member itself. The others may close their links to it before it has learned that the entry is committed.
+//! Serves a `MemberRemove` request for this member itself. The peers may close their links to the member before it
+//! learns that the removal is committed, so it may have to fetch the resulting member list from them.
 
 use std::time::Duration;
 
@@ -9,7 +10,8 @@ use crate::{
     server::member::{bootstrap, context::Handle},
 };
 
-/// How long the others may take to list the members. A removed member stops after a second.
+/// The timeout for fetching the member list from the peers after this member's own removal. It is short because a
+/// removed member stops after a second.
 const RESPONSE_MAX: Duration = Duration::from_millis(500);
 
 impl<R: Runtime> Handle<R> {
@@ -24,7 +26,8 @@ impl<R: Runtime> Handle<R> {
         tokio::select! { biased; members = self.change(change) => members, members = rejected, if is_member => members }
     }
 
-    /// Asks those that have applied the removal. This member's own list may lack any number of changes before it.
+    /// Fetches the remaining members from the peers that have applied this member's removal. The local member list may
+    /// lack any number of earlier changes.
     async fn members_left(&self) -> Result<Vec<Member>, Refusal> {
         let (shared, view) = (&self.shared, self.shared.facts.view());
         let aware = shared.facts.removed_by.get().into_iter().flatten();

@@ -1,4 +1,5 @@
-//! What the relay sees and sets of a member.
+//! The `Handle` methods for the relay (`server::relay`), which forwards a degraded member's client requests to a
+//! healthy peer, the relay target. They expose the member's health, and store the current target.
 
 use std::sync::{Weak, atomic::Ordering::Relaxed};
 
@@ -15,7 +16,7 @@ use crate::{
 };
 
 impl<R: Runtime> Handle<R> {
-    /// The member to which this one relays its clients' requests.
+    /// Returns the relay target: the peer to which this member forwards its clients' requests while it is degraded.
     pub(crate) fn stand_in(&self) -> Option<NodeId> {
         self.shared.facts.stand_in.borrow().as_ref().map(|(id, _)| *id)
     }
@@ -24,14 +25,15 @@ impl<R: Runtime> Handle<R> {
         self.shared.facts.stand_in.send_replace(peer);
     }
 
-    /// Waits for a stand-in, and asks it for the user of a simple token.
+    /// Waits until this member has a relay target, and then asks that peer which user a simple token belongs to.
     pub(super) async fn token_at_stand_in(&self, token: &str) -> Option<Who> {
         let mut stand_ins = self.shared.facts.stand_in.subscribe();
         let stand_in = stand_ins.wait_for(Option::is_some).await.ok()?.as_ref()?.1.upgrade()?;
         stand_in.probe(Some(token)).await?.user?.at(self.auth_revision())
     }
 
-    /// Has this member drop the forwarded proposals with these request ids, should they still arrive. False if it can't keep so many.
+    /// Makes this member drop forwarded proposals with the given request ids, if they still arrive. Returns false if it
+    /// has no capacity to remember that many ids.
     pub(crate) fn drop_proposals(&self, ids: &[u64]) -> bool {
         lock(&self.shared.facts.withdrawn).add(ids, self.shared.runtime.clock().now())
     }
@@ -40,7 +42,8 @@ impl<R: Runtime> Handle<R> {
         self.shared.facts.is_stalled.store(is_stalled, Relaxed);
     }
 
-    /// False while this member is stalled, or has no leader and too few links to get one.
+    /// Returns whether this member can serve clients. It can't while the relay considers it stalled, or while it has no
+    /// leader and is connected to too few voters to elect one.
     pub(super) fn can_serve(&self) -> bool {
         let (shared, view) = (&self.shared, self.view());
         let connected = view
@@ -52,12 +55,12 @@ impl<R: Runtime> Handle<R> {
         !shared.facts.is_stalled.load(Relaxed) && !is_in_minority
     }
 
-    /// When only its link to the leader last kept this member behind.
+    /// Returns the last time at which this member was behind only because entries from the leader had not arrived yet.
     pub(crate) fn awaited_entries_at(&self) -> Instant {
         Instant(self.shared.facts.awaited_entries_at.load(Relaxed))
     }
 
-    /// When this member last lost a leader.
+    /// Returns the time at which this member last lost a leader.
     pub(crate) fn had_leader_at(&self) -> Instant {
         Instant(self.shared.facts.had_leader_at.load(Relaxed))
     }

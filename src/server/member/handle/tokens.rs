@@ -1,4 +1,5 @@
-//! Checks the tokens that clients send, and issues simple tokens in the form that the other members accept.
+//! Validates the auth tokens that clients send, both JWT and simple tokens. It also issues simple tokens in a form that
+//! the other members accept, including those that run etcd.
 
 use sha2::{Digest as _, Sha256};
 
@@ -10,7 +11,7 @@ use crate::{
 };
 
 impl<R: Runtime> Handle<R> {
-    /// Returns the user of a token. An invalid one is logged.
+    /// Returns the user that an auth token belongs to. An invalid token is logged and rejected.
     pub(super) async fn check_token(&self, token: &str) -> Result<Who, Refusal> {
         let sessions = &self.shared.sessions;
         let who = match sessions.signer() {
@@ -30,7 +31,8 @@ impl<R: Runtime> Handle<R> {
         let applied = self.shared.facts.applied();
         if index <= applied {
             let who = self.look_up_token(token);
-            // A token of etcd names the entry before its own, which may be the next to be applied here.
+            // A token from etcd carries the index of the entry before its own, and its own may be the next to be
+            // applied here.
             if who.is_some() || index < applied {
                 return Ok(who);
             }
@@ -43,7 +45,8 @@ impl<R: Runtime> Handle<R> {
         }
     }
 
-    /// The user of a simple token that this member has.
+    /// Returns the user of a simple token if this member already knows the token. It does not wait for unapplied
+    /// entries.
     pub(crate) fn look_up_token(&self, token: &str) -> Option<Who> {
         let shared = &self.shared;
         // Read the revision first, then the user. If the token is valid now, it was valid at that revision too.
@@ -52,8 +55,8 @@ impl<R: Runtime> Handle<R> {
         Some(Who { user, revision })
     }
 
-    /// Returns a new simple token in the form of etcd 3.5.3 and later if a member runs such a version. Otherwise it keeps
-    /// its form, which is the only one that earlier versions of etcd and Kontiki 0.1.0 accept.
+    /// Converts a newly issued simple token to the form of etcd 3.5.3 and later, if any member runs such a version.
+    /// Otherwise returns it unchanged, because earlier versions of etcd and Kontiki 0.1.0 accept only that form.
     pub(super) fn in_form_of_peers(&self, token: String) -> String {
         let view = self.shared.facts.view();
         let mut versions =
@@ -65,7 +68,7 @@ impl<R: Runtime> Handle<R> {
     }
 }
 
-/// What etcd logs in place of a token: the first 12 hex digits of its SHA-256.
+/// Returns the fingerprint that etcd logs in place of an auth token: the first 12 hex digits of its SHA-256.
 fn fingerprint(token: &str) -> String {
     Sha256::digest(token)[..6].iter().map(|byte| format!("{byte:02x}")).collect()
 }
