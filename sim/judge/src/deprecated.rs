@@ -1,4 +1,5 @@
-//! Old public names in `check` and `history`. Each module here is re-exported with `*` by the module that had the names.
+//! Deprecated aliases that keep earlier public names in `check` and `history` compiling. Each module here is glob
+//! re-exported by the module that originally had its names.
 
 pub mod check {
     pub use crate::check::{

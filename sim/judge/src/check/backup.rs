@@ -1,6 +1,8 @@
-//! A backup is the whole state of one moment, and that moment is not before the backup was asked for.
+//! Checks that a backup holds the complete state of one moment, no earlier than the request for the backup. The
+//! simulator calls these functions on a cluster that it has restored from the backup.
 //!
-//! That what it shows was once the store is for the oracle of keys: to it a backup is one more serializable read.
+//! The linearizability oracle checks that the restored keys were once the store's state: it treats them as one more
+//! serializable read.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +10,8 @@ use kontiki::wire::etcdserverpb as pb;
 
 use super::kv::types::{Kv, show};
 
-/// The member had answered with a revision before the backup was asked for: its writes are in it.
+/// Returns a violation if the backup is older than `seen`, a response header that its member had sent before the backup
+/// was requested. `restored` is a read of the restored cluster.
 pub fn stale(seen: &pb::ResponseHeader, restored: &pb::RangeResponse) -> Option<String> {
     let revision = restored.header.as_ref().map_or(0, |header| header.revision);
     (revision < seen.revision).then(|| {
@@ -17,7 +20,8 @@ pub fn stale(seen: &pb::ResponseHeader, restored: &pb::RangeResponse) -> Option<
     })
 }
 
-/// The leases of a restored cluster, asked for before its keys: each key's lease is there.
+/// Returns a violation if a key of a restored cluster is attached to a lease that the cluster lacks. `leases` must have
+/// been listed before the keys in `restored` were read.
 pub fn leaseless(leases: &pb::LeaseLeasesResponse, restored: &pb::RangeResponse) -> Option<String> {
     let there: BTreeSet<i64> = leases.leases.iter().map(|lease| lease.id).collect();
     let keys = restored.kvs.iter().filter_map(Kv::from_raw);

@@ -1,4 +1,5 @@
-//! The oracle of the bank workload: money only moves between accounts, so each read of all accounts sums to zero.
+//! The oracle of the bank workload, in which clients move money between accounts with transactions. It checks
+//! atomicity: money is never created or destroyed, so each read of all accounts must sum to zero.
 
 use kontiki::wire::etcdserverpb as pb;
 
@@ -8,15 +9,17 @@ use super::{
 };
 use crate::history::{Call, History, Op, Reply};
 
-/// The accounts' keys. A value begins with the balance, and an account without a key has a balance of zero.
+/// The keys of the bank accounts. Each value begins with the balance, and an account whose key is absent has a balance
+/// of zero.
 pub const KEYS: [&str; 3] = ["bank/a", "bank/b", "bank/c"];
 
-/// The request that reads all accounts.
+/// Builds the range request that reads all bank accounts.
 pub fn read_all(serializable: bool) -> pb::RangeRequest {
     pb::RangeRequest { key: "bank/".into(), range_end: "bank0".into(), serializable, ..Default::default() }
 }
 
-/// The mod revision and the balance of each account in a response to [`read_all`]. None if the response is malformed.
+/// Returns the mod revision and the balance of each account in a response to [`read_all`]. `None` if the response is
+/// malformed.
 pub fn accounts(response: &pb::RangeResponse) -> Option<[(i64, i64); KEYS.len()]> {
     let mut accounts = [(0, 0); KEYS.len()];
     for raw in &response.kvs {
@@ -27,7 +30,8 @@ pub fn accounts(response: &pb::RangeResponse) -> Option<[(i64, i64); KEYS.len()]
     Some(accounts)
 }
 
-/// Reports each read of all accounts that shows a part of a transfer.
+/// Returns a violation for each read of all bank accounts whose balances do not sum to zero, which means that it saw
+/// only part of a transfer.
 pub fn check(history: &History) -> Vec<Violation> {
     let judge = |op: &Op| {
         let (Call::Range(request), Some(Reply::Range(response))) = (&op.call, op.outcome.reply()) else {

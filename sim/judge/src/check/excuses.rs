@@ -1,12 +1,14 @@
-//! Where an oracle skips or tolerates something, or a fault is held back. A bug can hide in each of these places.
+//! The list of exemptions ([`Excuse`]): places where an oracle skips or relaxes a check, or where the simulator
+//! withholds a fault. A bug can hide behind each of them, so their uses are counted and reported with each run.
 //!
-//! The counts are per thread: a run has one thread, and its oracles are plain functions that share no other state.
+//! The counts are thread-local, because a run has one thread and its oracles are plain functions that share no other
+//! state.
 
 use std::{cell::RefCell, collections::BTreeMap};
 
 macro_rules! excuses {
     ($($name:ident $($withheld:ident)?: $reason:literal,)*) => {
-        /// A check that is not made in full, or a fault that is not injected.
+        /// An exemption: a case in which an oracle skips or relaxes a check, or the simulator does not inject a fault.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[non_exhaustive]
         pub enum Excuse {
@@ -14,24 +16,24 @@ macro_rules! excuses {
         }
 
         impl Excuse {
-            /// All excuses, by subject.
+            /// All exemptions, grouped by subject.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// The excuse's name among the counts of a run.
+            /// Returns the name under which the exemption appears in a run's counters, such as `excuse: NoLedger`.
             pub const fn key(self) -> &'static str {
                 match self {
                     $(Self::$name => concat!("excuse: ", stringify!($name)),)*
                 }
             }
 
-            /// Whether it holds a fault back. All other excuses relax a check.
+            /// Returns true if the exemption keeps a fault from being injected, and false if it relaxes a check.
             pub fn withholds_fault(self) -> bool {
                 match self {
                     $(Self::$name => stringify!($($withheld)?) == "withholds",)*
                 }
             }
 
-            /// Why the excuse is needed.
+            /// Returns a one-line explanation of why the exemption is needed.
             pub const fn reason(self) -> &'static str {
                 match self {
                     $(Self::$name => $reason,)*
@@ -159,7 +161,7 @@ excuses! {
     UnreachedPeers withholds: "a member that is forced in error begins a second cluster unless it reaches its peers",
     NoFaultsForPods withholds: "pods that have all lost their volumes bootstrap anew unless a peer reaches them",
 
-    // New excuses come last, so that the released ones keep their numbers.
+    // Add exemptions at the end, so that the released ones keep their discriminants.
     RelayedCall: "another member may have served the call, so its own member's state does not judge the response",
     BehindItsRelay: "a member that has lost its relay target may lack what it has acknowledged, or have a write in doubt",
     NotAtRest: "the resources of a member are judged only while it serves and has a leader",
@@ -170,12 +172,12 @@ thread_local! {
 }
 
 impl Excuse {
-    /// Counts one use of the excuse.
+    /// Counts one use of the exemption on this thread.
     pub fn count(self) {
         COUNTS.with_borrow_mut(|counts| *counts.entry(self).or_default() += 1);
     }
 
-    /// Counts one use if `condition` holds, and returns `condition`.
+    /// Counts one use of the exemption if `condition` is true, and returns `condition`.
     pub fn applies(self, condition: bool) -> bool {
         if condition {
             self.count();
@@ -183,12 +185,13 @@ impl Excuse {
         condition
     }
 
-    /// Returns this thread's counts, and resets them.
+    /// Returns how often each exemption was used on this thread, and resets the counts.
     pub fn take_counts() -> BTreeMap<Self, u64> {
         COUNTS.take()
     }
 
-    /// Runs a preliminary check, whose excuses the final check will count.
+    /// Runs `check` without counting the exemptions that it uses. This is for a preliminary check that the final check
+    /// repeats.
     pub fn uncounted<T>(check: impl FnOnce() -> T) -> T {
         let counts = COUNTS.take();
         let result = check();

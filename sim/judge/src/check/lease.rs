@@ -1,21 +1,21 @@
-//! Leases: they never end early, they do end, and what has ended stays so.
+//! The lease oracle. It checks in a recorded history that leases expire, but never early, and do not come back
+//! afterwards.
 //!
-//! A lease lives from its grant on, and each renewal answered with a TTL shows that it lived then and would for that long,
-//! counted from when the renewal was asked for; less the drift of clocks, and what the settings allow besides. It has
-//! ended when a revision deleted its keys that nothing but its end explains, or when the cluster says that it is not
-//! there. Who may have revoked it is excused.
+//! A grant, or a renewal that returns a TTL, guarantees that the lease lives for that TTL from the start of the call,
+//! less the clock drift that the settings allow. A lease is gone once a revision deletes its keys that nothing else
+//! explains, or the cluster reports it as not found. That is not too early if a call may have revoked it.
 //!
 //! ```text
 //! grant 2 s        renew            seen gone
 //! ──●──────────────●────────────────✗──────────┤ not before: start of the renewal + 2 s
 //! ```
 //!
-//! An id may be granted again. Then a revocation excuses only the grants and renewals that it may have followed, and
-//! what has ended stays so until a grant that may have come after that end.
+//! A lease id may be granted again. A revocation then cancels only the guarantees of grants and renewals that it may
+//! have followed, and the lease must stay gone until a grant that may have come later.
 //!
-//! That a revoked lease has no keys is checked in the replay. Left out: what a member says of leases it hears of late
-//! (`LeaseLeases`, and that there is no such lease), but for leases that should have ended long ago. Where the rows of
-//! the members are known, [`super::ledger`] judges these, too.
+//! The replay checks that a revoked lease has no keys. What a lagging member says about leases (in `LeaseLeases`, or
+//! that a lease does not exist) is not checked here, except for leases that should have expired long ago. If the
+//! members' backend rows are known, [`super::ledger`] checks those responses too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,31 +33,32 @@ use super::{
 };
 use crate::history::{Call, Fact, History, Micros, Op, Outcome, Reply};
 
-/// What calls say of one lease.
+/// All recorded calls and revisions that concern one lease id.
 #[derive(Default)]
 struct Life<'a> {
-    /// Grants answered, with their TTLs.
+    /// The successful grants of the lease, each with the granted TTL.
     grants: Vec<(&'a Op, Micros)>,
-    /// Grants that may have been done.
+    /// The grants of the lease whose outcome is unknown.
     open_grants: Vec<&'a Op>,
-    /// Renewals answered with a TTL.
+    /// The renewals of the lease that returned a positive TTL, each with that TTL.
     renewals: Vec<(&'a Op, Micros)>,
-    /// Renewals without an answer.
+    /// The renewals of the lease whose outcome is unknown.
     open_renewals: Vec<&'a Op>,
-    /// Revocations that may have been done.
+    /// The revocations of the lease that succeeded or have an unknown outcome.
     revocations: Vec<&'a Op>,
-    /// Calls whose answer shows that it was not there.
+    /// The calls whose response or error shows that the lease did not exist.
     missed: Vec<&'a Op>,
-    /// Revisions at which it ended.
+    /// The revisions at which the lease's revocation or expiry deleted its keys.
     ends: Vec<i64>,
-    /// Puts on it that were answered, by revision.
+    /// The successful puts that attached a key to the lease, each with its revision.
     puts: Vec<(i64, &'a Op)>,
-    /// Questions for it that were answered.
+    /// The successful `LeaseTimeToLive` calls for the lease.
     questions: Vec<&'a Op>,
 }
 
 impl<'a> Life<'a> {
-    /// The grants that may have made the lease that a call saw, with the TTLs of those that were answered.
+    /// Returns the grants that may have created the lease that `op` saw. Each comes with its granted TTL, or `None` if
+    /// the grant's outcome is unknown.
     fn grants_for(&self, op: &Op) -> Vec<(&'a Op, Option<Micros>)> {
         let answered = self.grants.iter().map(|(grant, ttl)| (*grant, Some(*ttl)));
         let replaced = |grant: &Op| {
@@ -67,7 +68,8 @@ impl<'a> Life<'a> {
         all.filter(|(grant, _)| !precedes(op, grant.start) && !replaced(grant)).collect()
     }
 
-    /// Whether the lease that a call saw may have had a TTL. A member may raise the one that it is asked for.
+    /// Returns true if the lease that `op` saw may have been granted with `ttl`. A member may grant a longer TTL than
+    /// was requested.
     fn may_have(&self, op: &Op, ttl: Micros) -> bool {
         self.grants_for(op).into_iter().any(|(grant, granted)| match (granted, &grant.call) {
             (None, Call::LeaseGrant(request)) => seconds(request.ttl) <= ttl,
@@ -76,12 +78,12 @@ impl<'a> Life<'a> {
     }
 }
 
-/// Whether a call was answered before a moment.
+/// Returns true if `op` ended with a known outcome before the time `at`.
 pub(crate) fn precedes(op: &Op, at: Micros) -> bool {
     !op.outcome.is_unknown() && op.end.is_some_and(|end| end < at)
 }
 
-/// A key that was on a lease, until what took it off.
+/// A key that was attached to a lease until the revision `until`, which overwrote or deleted it.
 struct Attached<'a> {
     key: &'a Bytes,
     until: i64,
@@ -91,8 +93,9 @@ fn leads(fact: &Fact) -> bool {
     matches!(fact, Fact::Heartbeat { .. } | Fact::Append { .. })
 }
 
-/// From when on a leader counts the time of all leases: in the liveness phase, its own election's, if
-/// messages were recorded.
+/// Returns the time from which a stable leader has been counting down all leases in the liveness phase: the later of
+/// the phase's start and the last leader's first message. Without recorded messages, that is the end of the grace
+/// period. `None` if the run has no liveness phase.
 pub(crate) fn led_since(history: &History) -> Option<Micros> {
     let calm = history.settings.calm_from?;
     let leading = history.messages.iter().filter(|message| leads(&message.fact));
@@ -110,17 +113,19 @@ struct Leases<'a> {
     timeline: &'a Timeline,
     lives: BTreeMap<i64, Life<'a>>,
     attached: BTreeMap<i64, Vec<Attached<'a>>>,
-    /// Calls without an answer that may have deleted keys.
+    /// The calls with an unknown outcome that may have deleted keys, each with the ranges that it may delete.
     open_deletions: Vec<(&'a Op, Vec<Span>)>,
-    /// Ends that seem early, each with one of those that excuses it.
+    /// Pairs each apparently early lease expiry with a distinct call from `open_deletions` that may have deleted the
+    /// lease's keys instead.
     excuses: Matching,
-    /// Lists of all leases.
+    /// The successful `LeaseLeases` calls.
     lists: Vec<&'a Op>,
-    /// The last answered read or write to begin.
+    /// The successful range, put or transaction with the latest start time.
     latest: Option<&'a Op>,
-    /// Whether a grant without an answer left its id to the cluster.
+    /// Whether a grant with an unknown outcome let the cluster choose the lease id, so that any id may exist.
     nameless: bool,
-    /// From when on a leader counts their time in the liveness phase.
+    /// The time from which a stable leader has been counting down all leases in the liveness phase, if the run has that
+    /// phase.
     led_since: Option<Micros>,
     found: Vec<Violation>,
 }
@@ -129,7 +134,8 @@ pub(crate) const fn seconds(ttl: i64) -> Micros {
     Micros((if ttl < 0 { 0 } else { ttl as u64 }).saturating_mul(1_000_000))
 }
 
-/// Whether a list of leases comes from a member that had not applied what another had by `then`. Members list their own.
+/// Returns true if `op` is a `LeaseLeases` call to a member that had not yet applied what another member had applied by
+/// the time `then`. Members list leases from their local state.
 fn is_stale_list(history: &History, op: &Op, then: Micros) -> bool {
     let Some(Reply::LeaseLeases(list)) = op.outcome.reply() else { return false };
     let node = list.header.as_ref().map_or(0, |header| header.member_id);
@@ -222,7 +228,8 @@ impl<'a> Leases<'a> {
         }
     }
 
-    /// Calls that are not of one lease.
+    /// Records `op` if it is a deletion with an unknown outcome, a `LeaseTimeToLive`, a `LeaseLeases`, or the latest
+    /// successful key-value call.
     fn take_other(&mut self, op: &'a Op) {
         if op.outcome.is_unknown() {
             let deletes = Writes::of(&op.call).deletes;
@@ -250,15 +257,16 @@ impl<'a> Leases<'a> {
         }
     }
 
-    /// Until when a lease that was granted or renewed by `op` may not end.
+    /// Returns the time before which a lease must not expire, given that `op` granted or renewed it with `ttl`. Allows
+    /// for clock drift.
     fn certain(&self, op: &Op, ttl: Micros) -> Micros {
         let settings = &self.history.settings;
         let drift = ttl.0 / 1_000_000 * settings.clock_drift_ppm;
         Micros((op.start.0 + ttl.0).saturating_sub(drift))
     }
 
-    /// The grant or renewal that shows that the lease, gone at `gone`, should have lived: one that was over when
-    /// `asked` began.
+    /// Returns a grant or renewal, with its TTL, which proves that the lease should still have existed at the time
+    /// `gone`. Only calls that ended before `asked`, and that no revocation may have followed, count.
     fn alive(&self, life: &Life<'a>, asked: Micros, gone: Micros) -> Option<(&'a Op, Micros)> {
         let revoked = |op: &Op| {
             life.revocations.iter().any(|revoke| revoke.start <= gone && !precedes(revoke, op.start))
@@ -272,7 +280,7 @@ impl<'a> Leases<'a> {
     fn never_early(&mut self, lease: i64, life: &Life<'a>) {
         for revision in life.ends.iter().filter(|revision| **revision <= self.timeline.sound_until) {
             let Some(gone) = self.timeline.seen.first(*revision) else { continue };
-            // What was answered between an end and its being seen may be of the next lease with this id.
+            // If the id is reused, a response between the expiry and its observation may belong to the next lease.
             let again = life.grants.len() + life.open_grants.len() > 1;
             let before = if again { self.not_before(*revision) } else { gone };
             if let Some((shown, ttl)) = self.alive(life, before, gone)
@@ -312,7 +320,8 @@ impl<'a> Leases<'a> {
         }
     }
 
-    /// The open calls that may have deleted the lease's keys instead of its end, by their ids.
+    /// Returns the ids of the calls with an unknown outcome that, instead of the lease's expiry, may have deleted its
+    /// keys at `revision`. `gone` is when that revision was first seen.
     fn deletions(&self, lease: i64, revision: i64, gone: Micros) -> Vec<u64> {
         let gone_keys: Vec<&Bytes> = self
             .attached
@@ -328,7 +337,8 @@ impl<'a> Leases<'a> {
         fitting.map(|(op, _)| op.id).collect()
     }
 
-    /// A moment at which a revision was still to come: an answered write of an earlier one began then.
+    /// Returns a time at which `revision` did not exist yet: the start of the newest successful write of an earlier
+    /// revision, or 0.
     fn not_before(&self, revision: i64) -> Micros {
         let mut earlier = (self.history.settings.first_revision..revision).rev();
         let start = |revision| match self.timeline.owner(self.history, revision)? {
@@ -340,7 +350,8 @@ impl<'a> Leases<'a> {
         earlier.find_map(start).unwrap_or_default()
     }
 
-    /// The spans within which the lease certainly ended: its end was seen, or its revocation was answered.
+    /// Returns the (from, to) intervals within which the lease certainly expired or was revoked: the deletion of its
+    /// keys was seen, or a revocation succeeded.
     fn gone(&self, lease: i64, life: &Life<'a>) -> Vec<(Micros, Micros)> {
         let sound = life.ends.iter().filter(|revision| **revision <= self.timeline.sound_until);
         let seen = sound.filter_map(|revision| Some((*revision, self.timeline.seen.first(*revision)?)));
@@ -371,7 +382,7 @@ impl<'a> Leases<'a> {
         }
     }
 
-    /// In the liveness phase, a lease that nobody renews ends.
+    /// Checks that in the liveness phase a lease expires in time once it is no longer renewed.
     fn ends(&mut self, lease: i64, life: &Life<'a>) {
         let settings = &self.history.settings;
         let Some(calm) = self.led_since else { return };
@@ -381,7 +392,7 @@ impl<'a> Leases<'a> {
         }
         let grants = life.grants.iter().map(|(op, _)| *op);
         let renewals = life.renewals.iter().map(|(op, _)| *op).chain(life.open_renewals.iter().copied());
-        // One without an answer may still be under way when its client gives up.
+        // A call without a response may still be in flight when its client gives up.
         let latest = |op: &Op| op.end.map_or(settings.ended, |end| end);
         let Some(last) = grants.chain(renewals).map(latest).max() else { return };
         let drift = Micros(ttl.0 / 1_000_000 * settings.clock_drift_ppm);
@@ -398,12 +409,13 @@ impl<'a> Leases<'a> {
         }
     }
 
-    /// Whether the lease has keys to the end.
+    /// Returns true if `lease` certainly still has keys attached at the end of the history.
     fn holds_keys(&self, lease: i64) -> bool {
         self.timeline.whole && self.timeline.model.leased(lease).is_some()
     }
 
-    /// In the liveness phase, a leader change extends a lease by no more than the time since its checkpoint.
+    /// Checks that in the liveness phase a leader change does not restart a lease's TTL. It may add only about the time
+    /// since the last lease checkpoint.
     fn goes_on(&mut self, lease: i64, life: &Life<'a>) {
         let settings = &self.history.settings;
         let (Some(calm), Some(interval)) = (settings.calm_from, settings.lease_checkpoint) else { return };
@@ -445,7 +457,7 @@ impl<'a> Leases<'a> {
         }
     }
 
-    /// The numbers in answers.
+    /// Checks the lease ids and TTLs in the responses to a lease's grants, renewals and `LeaseTimeToLive` calls.
     fn numbers(&mut self, lease: i64, life: &Life<'a>) {
         let Some((first, ttl)) = life.grants.first().copied() else { return };
         for (grant, ttl) in &life.grants {
@@ -480,13 +492,14 @@ impl<'a> Leases<'a> {
     }
 }
 
-/// How many seconds a new leader may add to what a lease has left: an election's time-out.
+/// The maximum number of seconds that a new leader may add to a lease's remaining TTL: one election timeout.
 pub(crate) const EXTENDED_MAX: i64 = 2;
 
-/// How many seconds a checkpoint may be late, and what it is rounded up by.
+/// The allowance, in seconds, for a lease checkpoint being late and for the rounding up of its TTL.
 const CHECKPOINT_LATE_MAX: i64 = 3;
 
-/// Keys that a question for a lease listed: they were on it, at some moment after its grant.
+/// Checks that each key in a `LeaseTimeToLive` response was attached to that lease at some time, and is listed only
+/// once.
 fn listed(history: &History, leases: &Leases<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     if !leases.timeline.whole {
@@ -511,7 +524,8 @@ fn listed(history: &History, leases: &Leases<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Checks leases.
+/// Checks that the leases in `history` expire, never early, and that responses report their TTLs and keys correctly.
+/// `timeline` is the history's key-value replay.
 pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let mut leases = Leases::of(history, timeline);
     let lives = std::mem::take(&mut leases.lives);
@@ -528,7 +542,7 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     found
 }
 
-/// Checks leases.
+/// Runs the lease oracle on `history`: like [`check_with`], but computes the key-value replay itself.
 pub fn check(history: &History) -> Vec<Violation> {
     check_with(history, &super::kv::linear::timeline(history))
 }

@@ -1,4 +1,5 @@
-//! Once the faults are over and a quorum is healthy, calls are answered in time, and members come to the same state.
+//! The liveness oracle. It checks that once the faults are over and a quorum is healthy, calls get responses in time
+//! and members converge to the same state. It also has single checks that the simulator calls during a run.
 
 use std::collections::BTreeMap;
 
@@ -12,34 +13,41 @@ use crate::{
 };
 use kontiki::error::Refusal;
 
-/// Messages of a run: many times what any has whose members have nothing wrong.
+/// The maximum number of Raft messages in one run. It is many times what any run with correct members needs, so
+/// exceeding it indicates a livelock.
 const MESSAGES_MAX: usize = 2_000_000;
 
-/// So many responses may cross a snapshot on its way.
+/// How many snapshots a member may respond to without installing them in the liveness phase. A few such responses are
+/// normal, because a response may cross a snapshot in flight.
 const SNAPSHOTS_PASSED_MAX: usize = 50;
 
-/// What one has applied so long before the end the others have applied by then.
+/// The time that members have to converge: an entry that one member applied this long before the end of the run must be
+/// applied by all at the end.
 const CONVERGES_WITHIN: Micros = Micros::from_secs(1);
 
-/// Members come to rest: how many messages they have sent so far.
+/// Returns a violation if `messages`, the number of Raft messages sent so far in the run, is so high that the members
+/// must be in a livelock.
 pub fn rest(messages: usize) -> Option<String> {
     (messages > MESSAGES_MAX)
         .then(|| format!("liveness/rest: members have sent {messages} messages and go on"))
 }
 
-/// A member that is counted on answers a write and a read, `since` the last fault.
+/// Returns a violation unless `outcome` is a success. It is the outcome of a probing read or write at `member`, which
+/// should be serving `since` after the last fault.
 pub fn serves(member: u32, outcome: &Outcome, since: Micros) -> Option<String> {
     let seconds = since.0 / 1_000_000;
     (!matches!(outcome, Outcome::Ok(_)))
         .then(|| format!("liveness: {seconds} s after the last fault member {member} answers {outcome:?}"))
 }
 
-/// All faults have ended so long ago, and no write was taken since. What was the last answer?
+/// Returns the text of the violation that no write has succeeded although a quorum has been healthy for the duration
+/// `since`. `last` is the outcome of the last attempt.
 pub fn writes_soon(since: Micros, last: Option<&Outcome>) -> String {
     format!("liveness/soon: a quorum is healthy since {since}, and no write succeeded: {last:?}")
 }
 
-/// Who led, in which term, and who leads now, when nothing went wrong in between.
+/// Returns a violation if the leader changed during a period without faults. `before` and `now` are the (member, term)
+/// of the leader at its start and end; `now` is `None` if there is no leader.
 pub fn leads_on(before: (u32, u64), now: Option<(u32, u64)>) -> Option<String> {
     let (member, term) = before;
     (now != Some(before)).then(|| {
@@ -47,7 +55,8 @@ pub fn leads_on(before: (u32, u64), now: Option<(u32, u64)>) -> Option<String> {
     })
 }
 
-/// How long a short read took beside long ones, and how long one of those takes alone.
+/// Checks that reads are scheduled fairly. Returns a violation if a short read that competed with long reads `took`
+/// more time than `long_read`, the duration of one long read alone.
 pub fn takes_turns(took: Micros, long_read: Micros) -> Option<String> {
     (took > long_read)
         .then(|| format!("liveness/fair: a short read took {took}, and a long one alone takes {long_read}"))
@@ -58,17 +67,17 @@ fn sent_between(history: &History, from: Micros, to: Micros) -> impl Iterator<It
     since.iter().take_while(move |sent| sent.at <= to)
 }
 
-/// Whether a member was sent a snapshot between two moments that may cover an entry proposed in between. As in etcd, it does not
-/// respond to a proposal whose entry it gets that way.
+/// Returns true if `member` was sent a snapshot between `from` and `to` that may cover an entry proposed in that
+/// period. As in etcd, a member does not respond to a proposal whose entry arrives in a snapshot.
 pub fn gets_snapshot(history: &History, member: u32, from: Micros, to: Micros) -> bool {
     let at = |node: u64| history.ups.iter().any(|up| (up.node, up.member) == (node, member));
-    // Such an entry comes after all that any member had applied before.
+    // Such an entry comes after every index that any member had applied before `from`.
     let is_new = |index: u64| history.applied.iter().all(|batch| batch.at >= from || batch.index < index);
     let covers = |sent: &MessageFact| matches!(sent.fact, Fact::Snapshot { last, .. } if is_new(last.index));
     Excuse::EntryInSnapshot.applies(sent_between(history, from, to).any(|sent| covers(sent) && at(sent.to)))
 }
 
-/// Whether a leadership transfer has timed out whose target had to catch up first.
+/// Returns true if `op` is a `MoveLeader` call that timed out while its transferee had to catch up with the log.
 fn has_lagging_target(history: &History, op: &Op) -> bool {
     let (Call::MoveLeader(transfer), Outcome::Unknown(text), Some(end)) = (&op.call, &op.outcome, op.end)
     else {
@@ -98,7 +107,7 @@ fn calls(history: &History) -> Vec<Violation> {
         let lives = settings.calm_members.is_empty() || settings.calm_members.contains(&op.member);
         lives && !op.is_note() && op.start >= from && op.start.after(settings.calm_op_max) <= settings.ended
     };
-    // One member is started again in the liveness phase.
+    // The simulator restarts one member during the liveness phase.
     let ended = |op: &Op| {
         let at = |node: u64| history.ups.iter().any(|up| (up.node, up.member) == (node, op.member));
         let during = |at: Micros| op.start <= at && op.end.is_none_or(|end| at <= end);
@@ -109,7 +118,7 @@ fn calls(history: &History) -> Vec<Violation> {
     for op in history.ops.iter().filter(due) {
         let took = op.end.map(|end| end.since(op.start));
         let text = match took {
-            // What a learner refuses was asked of the wrong one; who goes away early is not answered.
+            // A learner rightly rejects most calls, and a client that gives up early gets no response.
             Some(_) if refused_by_learner(&op.outcome) => continue,
             Some(took)
                 if Excuse::ImpatientClient.applies(gave_up(&op.outcome) && took < settings.calm_op_max) =>
@@ -141,7 +150,7 @@ fn convergence(history: &History) -> Vec<Violation> {
     let mut last: BTreeMap<u64, u64> = BTreeMap::new();
     let mut due: BTreeMap<u64, u64> = BTreeMap::new();
     for applied in &history.applied {
-        // A restart replays; what it has come to counts. Faults after the end take nothing back.
+        // A restart replays entries, so the latest index counts. After `ended`, further faults don't lower it.
         if applied.at <= settings.ended || last.get(&applied.node) < Some(&applied.index) {
             last.insert(applied.node, applied.index);
         }
@@ -153,7 +162,7 @@ fn convergence(history: &History) -> Vec<Violation> {
         return Vec::new();
     }
     let newest = settings.calm_nodes.iter().filter_map(|node| due.get(node)).max().copied().unwrap_or(0);
-    // One of whom no batch was recorded was not watched.
+    // A member without any recorded batch was not being observed.
     let behind = |node: &&u64| last.get(node).is_some_and(|index| index + settings.lag_max < newest);
     let tell = |node: &u64| {
         let index = last.get(node).copied().unwrap_or(0);
@@ -164,10 +173,11 @@ fn convergence(history: &History) -> Vec<Violation> {
     settings.calm_nodes.iter().filter(behind).map(tell).collect()
 }
 
-/// A member that responds to snapshots takes one at last, also if nobody counts on it.
+/// Checks that in the liveness phase a member which keeps responding to snapshots eventually installs one. This also
+/// applies to members outside `calm_nodes`.
 fn catching_up(history: &History) -> Option<Violation> {
     let from = history.settings.calm_from?.after(history.settings.settle_max);
-    // For each member, the index of the snapshot that it has yet to respond to, and how many it has passed over.
+    // For each member, the index of the snapshot that awaits its response, and how many it has not installed.
     let mut sent: BTreeMap<u64, (Option<u64>, usize)> = BTreeMap::new();
     for message in history.messages.iter().filter(|message| message.at >= from) {
         if let Fact::Snapshot { last, .. } = &message.fact {
@@ -187,7 +197,7 @@ fn catching_up(history: &History) -> Option<Violation> {
     None
 }
 
-/// Checks the liveness phase.
+/// Checks the liveness phase of `history`: calls get responses in time, members converge, and snapshots are installed.
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = calls(history);
     violations.extend(convergence(history));

@@ -1,8 +1,9 @@
-//! Locks and elections, as a client library knows them: at most one holds at a time.
+//! The oracle for locks and elections. It checks in a recorded history that each name has at most one holder at a time,
+//! and that holders follow the order of the queue.
 //!
-//! A holder holds from the answer that said so until it begins to let go, and no longer than its lease is certain to
-//! live, than someone revoked it, or than someone else deleted its key. It became the holder only after every older key
-//! under the name was gone.
+//! A client counts as the holder from the response that said so until it begins to release the name. That period ends
+//! earlier if its lease is no longer certain to live, is revoked, or if someone else deletes its key. A client may
+//! become the holder only after every older key under the name is gone.
 
 use std::collections::BTreeMap;
 
@@ -19,18 +20,19 @@ use super::{
 };
 use crate::history::{Call, Held, History, Micros, Op, Outcome, Reply};
 
-/// The keys that wait for a name.
+/// Returns the key range of the wait queue of the lock or election `name`: all keys with the prefix `name/`.
 pub(crate) fn queue(name: &[u8]) -> Span {
     Span::new(&[name, b"/"].concat().into(), &[name, b"0"].concat().into())
 }
 
-/// The key with which a lease waits for a name: its id in hex, as Go prints it.
+/// Returns the key with which `lease` waits for the lock or election `name`: `name/` and the lease id in hex, as Go
+/// prints it.
 pub fn key_of(name: &[u8], lease: i64) -> Bytes {
     let sign = if lease < 0 { "-" } else { "" };
     [name, format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
 }
 
-/// The calls that grant, renew or revoke each lease.
+/// Groups the grant, keep-alive and revoke calls in `history` by lease id.
 fn by_lease(history: &History) -> BTreeMap<i64, Vec<&Op>> {
     let mut calls: BTreeMap<i64, Vec<&Op>> = BTreeMap::new();
     for op in &history.ops {
@@ -46,7 +48,8 @@ fn by_lease(history: &History) -> BTreeMap<i64, Vec<&Op>> {
     calls
 }
 
-/// When a holder's right certainly went on until.
+/// Returns the time until which the holder in `held` certainly still held its lock or leadership. `calls` are the calls
+/// for its lease, and `open` the calls that may have removed its key.
 fn until(
     held: &Held,
     calls: &[&Op],
@@ -57,7 +60,7 @@ fn until(
     let settings = &history.settings;
     let mut until = held.until.unwrap_or(settings.ended);
     let mut lives = Micros(0);
-    // The key was still to be made then. If an id is granted again, what came later may be of another lease.
+    // The holder's key did not exist before `queued`. If the lease id is reused, later calls may concern another lease.
     let queued = match timeline.owner(history, held.created).filter(|_| held.created <= timeline.sound_until)
     {
         Some(Owner::Op(op)) => history.ops[op].start,
@@ -67,7 +70,7 @@ fn until(
     for op in calls {
         let ttl = match (&op.call, &op.outcome) {
             (_, Outcome::Ok(Reply::LeaseGrant(reply))) => reply.ttl,
-            // One that finds no lease shows no life.
+            // A renewal that finds no lease guarantees nothing.
             (_, Outcome::Ok(Reply::LeaseKeepAlive(reply))) if reply.ttl > 0 => reply.ttl,
             (Call::LeaseRevoke(_), Outcome::Ok(_) | Outcome::Unknown(_)) => {
                 if !precedes(op, queued) {
@@ -92,7 +95,7 @@ fn until(
     if held.lease != 0 {
         until = until.min(lives);
     }
-    // Whoever deletes a holder's key takes it away.
+    // A call that deletes the holder's key ends its hold.
     let deleted = timeline.model.versions(held.key.as_bytes()).iter();
     let deleted = deleted.filter(|kv| kv.is_deletion() && kv.mod_revision > held.created);
     for kv in deleted {
@@ -100,7 +103,7 @@ fn until(
             until = until.min(history.ops[op].start);
         }
     }
-    // So does who only may have, or has put it on another lease.
+    // So does a call that may have deleted the key, or has attached it to another lease.
     for (op, spans) in open {
         let was_before = precedes(op, if matches!(op.call, Call::Put(_)) { queued } else { held.from });
         if !was_before && spans.iter().any(|span| span.contains(held.key.as_bytes())) {
@@ -110,13 +113,15 @@ fn until(
     until
 }
 
-/// Calls that may have deleted keys: those without an answer, and those behind what is known of the store. And puts.
+/// Returns the calls that may have removed a holder's key without the replay showing it, each with the affected ranges.
+/// These are deletions with an unknown outcome or beyond the certain part of the replay, and puts that move a holder's
+/// key to another lease.
 fn open_deletions<'a>(history: &'a History, timeline: &Timeline) -> Vec<(&'a Op, Vec<Span>)> {
     let behind = |op: &Op| {
         let header = op.outcome.reply().and_then(Reply::header);
         header.is_some_and(|header| header.revision > timeline.sound_until)
     };
-    // The rows show each deletion, and the timeline has its cause.
+    // With the backend rows, the timeline has every deletion and its cause.
     let is_known = timeline.whole && timeline.seen.written().is_some();
     let open = history.ops.iter().filter(|op| op.outcome.is_unknown() && !is_known || behind(op));
     let puts = history.ops.iter().filter_map(|op| match (&op.call, &op.outcome) {
@@ -130,7 +135,8 @@ fn open_deletions<'a>(history: &'a History, timeline: &Timeline) -> Vec<(&'a Op,
     deletions.chain(puts).collect()
 }
 
-/// The newest revision that may have been when `at` came: behind it all owners had still to start.
+/// Returns the newest revision that may have existed at the time `at`: the call that created the next revision had not
+/// started yet.
 fn newest(history: &History, timeline: &Timeline, at: Micros) -> i64 {
     let first = history.settings.first_revision;
     let started = |owner: &Owner| match owner {
@@ -140,13 +146,13 @@ fn newest(history: &History, timeline: &Timeline, at: Micros) -> i64 {
     match timeline.owners.iter().position(|owner| !started(owner)) {
         Some(behind) => first + behind as i64,
         None if timeline.whole => first + timeline.owners.len() as i64,
-        // There may be more than was found out.
+        // There may be more revisions than the replay found.
         None => i64::MAX,
     }
 }
 
-/// A member's own lock and election services: who is told that it is its turn had a key that was, at some moment of the
-/// call, there and older than all others of its line.
+/// Checks successful `Lock` and `Campaign` calls: at some moment during the call, the returned key must have existed
+/// and been the oldest in its queue.
 fn turns(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let mut violations = Vec::new();
     for op in &history.ops {
@@ -165,7 +171,7 @@ fn turns(history: &History, timeline: &Timeline) -> Vec<Violation> {
         }
         let from = timeline.seen.floor(op.start);
         let line = queue(&key[..slash]);
-        // Each life of the key, with its end.
+        // Each lifetime of the key, as (create revision, delete revision).
         let lives = lives(timeline, key).into_iter();
         let mut lives = lives.filter(|(created, _)| made.is_none_or(|made| made == *created));
         let others: Vec<(i64, i64)> = timeline
@@ -176,7 +182,7 @@ fn turns(history: &History, timeline: &Timeline) -> Vec<Violation> {
             .collect();
         let was_first = lives.any(|(created, ended)| {
             let older = others.iter().filter(|(other, _)| *other < created).map(|(_, end)| *end).max();
-            // From when on nobody is before it.
+            // The revision from which no older key is ahead of it.
             let first = older.unwrap_or(0).max(created);
             first <= to && first < ended && ended > from
         });
@@ -192,7 +198,8 @@ fn turns(history: &History, timeline: &Timeline) -> Vec<Violation> {
     violations
 }
 
-/// The lives of a key: the revisions that made it, with those that deleted it.
+/// Returns each lifetime of `key` as (create revision, delete revision). The latter is `i64::MAX` if the key was never
+/// deleted.
 fn lives(timeline: &Timeline, key: &[u8]) -> Vec<(i64, i64)> {
     let mut lives = Vec::new();
     for kv in timeline.model.versions(key) {
@@ -205,7 +212,7 @@ fn lives(timeline: &Timeline, key: &[u8]) -> Vec<(i64, i64)> {
     lives
 }
 
-/// Who is said to lead an election did, at that revision.
+/// Checks that each `Leader` response returns the oldest key of the election at the response's revision.
 fn leaders(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let mut violations = Vec::new();
     for op in &history.ops {
@@ -228,7 +235,8 @@ fn leaders(history: &History, timeline: &Timeline) -> Vec<Violation> {
     violations
 }
 
-/// Checks who held what.
+/// Checks that each lock and election in `history` had one holder at a time, in queue order. `timeline` is the
+/// history's key-value replay.
 pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let mut violations = turns(history, timeline);
     violations.extend(leaders(history, timeline));
@@ -243,7 +251,7 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     spans.sort_by_key(|(held, _)| held.from);
     for (number, (held, until)) in spans.iter().enumerate() {
         let during = spans[number + 1..].iter().take_while(|(other, _)| other.from < *until);
-        // An answer may come when its key is gone already.
+        // Skip holders whose key may already have been gone when their response arrived.
         for (other, _) in during.filter(|(other, until)| other.from <= *until) {
             if (other.kind, &other.name) == (held.kind, &held.name) && other.key != held.key {
                 let text = format!(
@@ -284,7 +292,7 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     violations
 }
 
-/// Checks who held what.
+/// Runs the lock oracle on `history`: like [`check_with`], but computes the key-value replay itself.
 pub fn check(history: &History) -> Vec<Violation> {
     check_with(history, &super::kv::linear::timeline(history))
 }

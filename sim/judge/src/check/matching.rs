@@ -1,13 +1,16 @@
-//! Bipartite matching: each effect needs a cause of its own, since a call is done once at most.
+//! Incremental bipartite matching of observed effects to the calls that may have caused them. A call takes effect at
+//! most once, so the lease and ledger oracles use this to require a distinct cause for each effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// For each cause that is used up, all causes that would do for the same effect.
+/// An assignment of a distinct cause to each effect. It maps each assigned cause to all the causes that could explain
+/// the same effect.
 #[derive(Default)]
 pub(crate) struct Matching(BTreeMap<u64, Vec<u64>>);
 
 impl Matching {
-    /// Uses up one of `causes`; false if other effects need all of them.
+    /// Adds an effect and assigns one of `causes` to it, reassigning earlier effects if necessary. Returns false if the
+    /// earlier effects need all of these causes.
     pub fn take(&mut self, causes: Vec<u64>) -> bool {
         self.augment(causes, &mut BTreeSet::new())
     }

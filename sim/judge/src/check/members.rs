@@ -1,4 +1,5 @@
-//! Members are what was asked for, and whoever lists them names those by which raft counts.
+//! The membership oracle. It checks in a recorded history that members are added and removed as requested, and that
+//! each member list in a response matches a configuration that Raft has used.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +8,7 @@ use kontiki::wire::etcdserverpb as pb;
 use super::violation::{LISTED_MAX, Violation, violation};
 use crate::history::{Applied, Call, History, Op, Outcome, Reply};
 
-/// The members that an answer lists.
+/// Returns the member list in the response to `op`, if it is a successful call of the cluster service.
 pub(super) fn listed(op: &Op) -> Option<&[pb::Member]> {
     match &op.outcome {
         Outcome::Ok(Reply::MemberAdd(reply)) => Some(&reply.members),
@@ -19,7 +20,7 @@ pub(super) fn listed(op: &Op) -> Option<&[pb::Member]> {
     }
 }
 
-/// Who is added is added as what it was asked for.
+/// Returns a violation if a successful `MemberAdd` added a voter when a learner was requested, or the reverse.
 fn added(op: &Op) -> Option<Violation> {
     let (Call::MemberAdd(asked), Outcome::Ok(Reply::MemberAdd(reply))) = (&op.call, &op.outcome) else {
         return None;
@@ -37,7 +38,7 @@ fn added(op: &Op) -> Option<Violation> {
     })
 }
 
-/// The members whose removal somebody has asked for.
+/// Returns the member id of each `MemberRemove` call in `history`, whatever its outcome.
 pub fn asked_to_leave(history: &History) -> impl Iterator<Item = u64> {
     history.ops.iter().filter_map(|op| match &op.call {
         Call::MemberRemove(asked) => Some(asked.id),
@@ -45,15 +46,17 @@ pub fn asked_to_leave(history: &History) -> impl Iterator<Item = u64> {
     })
 }
 
-/// A member stopped because it was removed, by what it says: somebody has asked for that.
+/// Checks a member that exited because it believes that it was removed. Returns a violation if no call requested the
+/// removal of its `id`.
 pub fn removed(history: &History, member: u32, id: u64) -> Option<String> {
     asked_to_leave(history)
         .all(|asked| asked != id)
         .then(|| format!("member {member} stopped as removed, and nobody had removed it"))
 }
 
-/// Whether the member of a call may have applied nothing since its start. Its first batch is written before it shows.
-/// Only the simulator calls a member that early, and only the simulator records `ups`.
+/// Returns true if the member that served `op` may have applied nothing since its start, and so may list no members.
+/// Its first batch does not count, because a batch is written before it becomes visible. Only the simulator calls a
+/// member that early, and only the simulator records `ups`.
 fn may_know_nobody(history: &History, op: &Op) -> bool {
     let end = op.end.unwrap_or(op.start);
     history.ups.iter().rfind(|up| up.member == op.member && up.at <= end).is_some_and(|up| {
@@ -64,12 +67,14 @@ fn may_know_nobody(history: &History, op: &Op) -> bool {
     })
 }
 
-/// Checks what is said of members.
+/// Checks that `MemberAdd` responses match their requests, and that each member list in `history` matches a Raft
+/// configuration.
 pub fn check(history: &History) -> Vec<Violation> {
     check_knowing(history, false)
 }
 
-/// Like [`check`]. A ledger shows exactly when a member may list nobody, so its oracle judges empty lists.
+/// Runs the membership oracle like [`check`]. With `has_ledger`, empty member lists are left to the ledger oracle,
+/// which knows exactly when they are correct.
 pub(super) fn check_knowing(history: &History, has_ledger: bool) -> Vec<Violation> {
     let ids = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
     let known: BTreeSet<_> =

@@ -1,31 +1,31 @@
-//! The oracles: each reads a [`History`] and says what in it can't be.
+//! The oracles. Each one reads a recorded [`History`] and reports behaviour that a correct cluster can't show.
 //!
-//! An oracle knows one promise of the API or of the algorithm, from etcd's documents and the Raft paper, and nothing of
-//! how Kontiki keeps it. It has to be silent about right histories whatever faults were injected, so it judges what
-//! was seen, and takes the weaker reading where a call's outcome is open.
+//! An oracle checks one guarantee of the API or of Raft, taken from etcd's documentation and the Raft paper, and does
+//! not depend on how Kontiki implements it. It must accept every correct history, whatever faults were injected. So it
+//! checks only what was observed, and allows for either possibility when the outcome of a call is unknown.
 //!
-//! | oracle | promise |
+//! | oracle | guarantee |
 //! |---|---|
-//! | [`raft`] | one leader a term, logs match, what is committed stays, what is acknowledged is durable |
-//! | [`members`] | members are what was asked for, and the list of them is what raft counts by |
-//! | [`state_hash`] | what has applied the same is the same |
-//! | [`kv::linear`] | keys and transactions are linearizable; serializable reads are of some moment; nothing is done twice |
-//! | [`compaction`] | what is gone is refused, what is not gone is served |
-//! | [`watch`] | ordered, unique, atomic, reliable, bookmarkable, true |
-//! | [`lease`] | leases end, not early, and stay ended |
-//! | [`locks`] | one holds at a time, in turn |
-//! | [`authz`] | what is answered was permitted, and what is denied was not |
-//! | [`ledger`] | each change has a cause, and each response fits a state of its time; it reads what members wrote |
-//! | [`revision`] | headers name one cluster, and never go back |
-//! | [`api`] | single answers and streams fit their requests and their member; it is asked while the run goes |
-//! | [`v2`] | the v2 API is linearizable, its watches are complete, and its keys expire; it reads calls of its own |
-//! | [`proxy`] | the gRPC proxy tells its clients what the cluster has told it; it sees the proxy's two sides |
-//! | [`transport`] | links deliver what was sent, once; it follows each message while the run goes |
-//! | [`liveness`] | in the liveness phase, calls are answered and members come to the same state |
+//! | [`raft`] | one leader per term, logs match, committed entries survive, acknowledged entries are durable |
+//! | [`members`] | the member list matches the requested changes and Raft's configuration |
+//! | [`state_hash`] | members have equal state at equal applied indices |
+//! | [`kv::linear`] | KV calls are linearizable; a serializable read shows a past state; no request is applied twice |
+//! | [`compaction`] | compacted revisions are rejected, and all others are served |
+//! | [`watch`] | events are ordered, unique, atomic, reliable, bookmarkable, and match the store |
+//! | [`lease`] | leases expire, never early, and do not come back |
+//! | [`locks`] | a lock has one holder at a time, in queue order |
+//! | [`authz`] | exactly the permitted requests are served |
+//! | [`ledger`] | each change in the backend rows has a cause, and each response fits a state during its call |
+//! | [`revision`] | response headers name one cluster, and never go backwards |
+//! | [`api`] | each response and stream fits its request and its member's state; checked during the run |
+//! | [`v2`] | the v2 API is linearizable, its watches are complete, and its keys expire; uses a separate list of calls |
+//! | [`proxy`] | the gRPC proxy gives its clients what the cluster gave it; observes both sides of the proxy |
+//! | [`transport`] | peer links deliver what was sent, once; tracks each message during the run |
+//! | [`liveness`] | in the liveness phase, calls get responses and members converge |
 //!
-//! What no history tells, such as who was made to differ, is judged while the run goes, by functions beside the oracle
-//! whose rule it is ([`state_hash::blame`], [`liveness::rest`], [`backup`]). In a simulated run, `promises`
-//! judges each message, response and sync at its moment.
+//! Some facts are not in the history, such as which member was corrupted on purpose. The simulator checks those during
+//! the run, with functions next to the related oracle ([`state_hash::blame`], [`liveness::rest`], [`backup`]). In a
+//! simulated run, `promises` also checks each message, response and disk sync at the moment it happens.
 
 pub mod api;
 pub mod auth;
@@ -57,32 +57,34 @@ pub use self::{excuses::Excuse, violation::Violation};
 pub use crate::deprecated::check::*;
 use crate::history::History;
 
-/// What the oracles found.
+/// The result of running the oracles on a recorded history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// What can't be, the likely cause first.
+    /// The violations found, with the likely root cause first.
     pub violations: Vec<Violation>,
-    /// What could not be decided within the search's budget, one sentence each; no violation.
+    /// One sentence for each check that could not be decided within the search budget. These are not violations.
     pub undecided: Vec<String>,
-    /// How many revisions were judged with certainty, and how many there were.
+    /// The number of revisions that the linearizability oracle checked with certainty, and the total number of
+    /// revisions.
     pub judged: (u64, u64),
-    /// How many calls, watch responses and facts were looked at.
+    /// The total number of calls, watch responses, peer messages and apply batches in the checked history.
     pub looked_at: usize,
 }
 
 impl Report {
-    /// Whether nothing is wrong.
+    /// Returns true if no oracle found a violation.
     pub fn is_clean(&self) -> bool {
         self.violations.is_empty()
     }
 }
 
-/// Has every oracle look at `history`.
+/// Runs all oracles that need only the recorded `history`.
 pub fn all(history: &History) -> Report {
     all_knowing(history, None)
 }
 
-/// Like [`all`], for a cluster whose rows are known. They also tell what calls without an answer did to the keys.
+/// Runs the oracles of [`all`] and the ledger oracle. `ledger` has the backend rows that the members wrote, which also
+/// show what calls with an unknown outcome did to the keys.
 pub fn with_ledger(history: &History, ledger: &ledger::Ledger) -> Report {
     let mut exact = Report::default();
     let written = ledger::judge(history, ledger, &mut exact);
@@ -92,7 +94,8 @@ pub fn with_ledger(history: &History, ledger: &ledger::Ledger) -> Report {
     report
 }
 
-/// What happened at each revision. The ledger spares the search for what calls without an answer did.
+/// Reconstructs what happened at each revision. The backend rows in `ledger` show what calls with an unknown outcome
+/// did, which saves searching for it.
 pub fn timeline_with_ledger(history: &History, ledger: &ledger::Ledger) -> kv::claims::Timeline {
     Excuse::uncounted(|| kv::linear::timeline_knowing(history, ledger::written(history, ledger)))
 }
@@ -102,7 +105,7 @@ fn all_knowing(history: &History, written: Option<kv::order::Written>) -> Report
     let looked_at = history.ops.len() + responses + history.messages.len() + history.applied.len();
     let has_ledger = written.is_some();
     let timeline = kv::linear::timeline_knowing(history, written);
-    // What members do wrong shows to clients; not the other way round.
+    // Member-level violations come first: they can cause client-visible ones, but not the reverse.
     let mut violations = raft::check(history);
     violations.extend(members::check_knowing(history, has_ledger));
     violations.extend(state_hash::check(history));
@@ -130,7 +133,7 @@ fn all_knowing(history: &History, written: Option<kv::order::Written>) -> Report
     Report { violations, undecided: timeline.undecided, judged, looked_at }
 }
 
-/// Has every oracle look at a recorded file (`history::jsonl` has the format).
+/// Loads a recorded history from a file in the format of `history::jsonl`, and runs the oracles on it.
 pub fn check_file(path: &Path) -> anyhow::Result<Report> {
     Ok(all(&History::load(path)?))
 }

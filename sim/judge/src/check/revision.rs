@@ -1,5 +1,6 @@
-//! Headers: one cluster, a member that is somebody, and revisions and terms of one member that never go back while it
-//! lives. A restart may bring it behind what it had applied, since it replays.
+//! The oracle for response headers. It checks that all headers name one cluster and a nonzero member id, and that the
+//! revision and term from one member process never go back. A restarted member may be behind its earlier responses,
+//! since it replays its log.
 
 use std::collections::BTreeMap;
 
@@ -9,18 +10,20 @@ use super::{
 };
 use crate::history::{Call, History, Micros, Op};
 
-/// Which start of `node` an answer at `at` came from; none if starts were not recorded, or one fell into the call.
+/// Returns a number that identifies the process of `node` that responded to `op`. `None` if starts were not recorded,
+/// or the member restarted during the call.
 fn incarnation(history: &History, node: u64, op: &Op) -> Option<usize> {
     let end = op.end?;
     let boots = |at: Micros| history.boots.iter().filter(|boot| boot.node == node && boot.at <= at).count();
-    // A start from a damaged WAL may have no record, but the crash before it has.
+    // A start from a damaged WAL may not be recorded, but the crash before it is.
     let crashes =
         |at: Micros| history.crashes.iter().filter(|crash| crash.node == node && crash.at < at).count();
     (boots(op.start) > 0 && boots(op.start) == boots(end)).then(|| boots(end) + crashes(op.start))
 }
 
-/// Answers whose header says less than they know: the cluster service's have no revision, and those of calls that are
-/// forwarded may be another member's. A status has its member's own revision, which is behind the responses that it has relayed.
+/// Returns true if the header of the response to `call` is exempt from the header checks. The cluster service's headers
+/// have no revision, and a forwarded call may have another member's header. `Status` has the member's own revision,
+/// which may be behind responses that it has relayed.
 const fn partial(call: &Call) -> bool {
     matches!(
         call,
@@ -38,7 +41,8 @@ const fn partial(call: &Call) -> bool {
     )
 }
 
-/// Checks headers.
+/// Checks that the response headers in `history` name one cluster, and that each member process's revision and term
+/// never go back.
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut cluster: Option<(u64, &Op)> = None;
@@ -71,13 +75,14 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// The revision and term of an answer.
+/// Returns the revision and Raft term in the header of the response to `op`, or zeros if there is none.
 fn numbers(op: &Op) -> (i64, u64) {
     let header = op.outcome.reply().and_then(|reply| reply.header());
     header.map_or((0, 0), |header| (header.revision, header.raft_term))
 }
 
-/// Calls of one member's life, each against those that ended before it started.
+/// Checks that no response in `ops` has a lower revision or term than one that arrived before its call started. All
+/// `ops` must have been served by one process of `member`.
 fn backwards(member: u64, mut ops: Vec<&Op>) -> Vec<Violation> {
     let mut by_end = ops.clone();
     by_end.sort_by_key(|op| op.end);

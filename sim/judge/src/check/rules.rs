@@ -1,7 +1,8 @@
-//! Rules: the name of what a violation breaks, and what it means to somebody who has never seen it.
+//! Extracts the rule name from the text of a violation, and explains each rule in plain words. The simulator uses these
+//! to group failures and to report them.
 
-/// The rule that a violation's text names: what stands before its time or its colon, without numbers. A panic's rule
-/// is its place, since a member can panic in many.
+/// Returns the name of the rule in a violation's text: the words before its time or first colon, without numbers. For a
+/// panic, the name includes the source location, since a member can panic in many places.
 pub fn of(violation: &str) -> String {
     if let Some(place) = violation.split("panicked at ").nth(1).filter(|_| violation.starts_with("panic")) {
         let place = place.split_whitespace().next().unwrap_or(place);
@@ -12,12 +13,13 @@ pub fn of(violation: &str) -> String {
     words.filter(|word| !word.chars().all(|c| c.is_ascii_digit())).collect::<Vec<_>>().join(" ")
 }
 
-/// Whether some violation breaks this rule.
+/// Returns true if the text of any of `violations` names `rule`.
 pub fn is_broken(rule: &str, violations: &[String]) -> bool {
     violations.iter().any(|violation| of(violation) == rule)
 }
 
-/// What is promised where this rule is kept, in a sentence or two.
+/// Returns a sentence or two that explain the guarantee behind `rule` to a user. An unknown rule gets the text of a
+/// matching prefix, or a generic one.
 pub fn in_plain_words(rule: &str) -> &'static str {
     let known = WORDS.iter().find(|(name, _)| rule == *name);
     known.or_else(|| WORDS.iter().find(|(name, _)| rule.starts_with(name))).map_or(
@@ -26,7 +28,8 @@ pub fn in_plain_words(rule: &str) -> &'static str {
     )
 }
 
-/// Longest names first where one begins another.
+/// The explanation of each rule or rule prefix, as (name, text). The first matching prefix wins, so a name must come
+/// before any shorter name that is a prefix of it.
 const WORDS: &[(&str, &str)] = &[
     (
         "linear/stale",

@@ -1,5 +1,6 @@
-//! Members that have applied the same entries have the same state: equal hashes and revisions at each applied index,
-//! by what their backends took and what their heartbeats said, and equal `HashKV` at equal revisions.
+//! The oracle for state divergence. It checks that members which have applied the same entries have the same state:
+//! equal state hashes and revisions at each applied index, according to their applied batches and heartbeats, and equal
+//! `HashKV` results at equal revisions.
 
 use std::collections::BTreeMap;
 
@@ -85,7 +86,7 @@ fn hash_kv(history: &History) -> Vec<Violation> {
         let (Call::HashKv(request), Some(Reply::HashKv(reply))) = (&op.call, op.outcome.reply()) else {
             continue;
         };
-        // etcd 3.5 does not name the revision that it hashed.
+        // etcd 3.5 does not report the revision that it hashed.
         let at = if reply.hash_revision > 0 { reply.hash_revision } else { request.revision };
         if at <= 0 {
             continue;
@@ -102,8 +103,9 @@ fn hash_kv(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// All hashes but one member's agree, and a quorum has told of it: the ids that the CORRUPT alarm then names, if they are
-/// not this one's alone.
+/// Checks that the cluster blamed the right member when only the member with the id `apart` had diverged. `accused` has
+/// the ids of the members that CORRUPT alarms name, or that repaired themselves. Returns a violation unless that is
+/// exactly `apart`.
 pub fn blame(apart: u64, accused: &[u64]) -> Option<String> {
     (accused != [apart]).then(|| {
         format!(
@@ -112,8 +114,9 @@ pub fn blame(apart: u64, accused: &[u64]) -> Option<String> {
     })
 }
 
-/// A peer has passed on an operation that this version does not know: of each member, whether it still runs. A leader keeps
-/// it out of the log, where it would stop them all.
+/// Returns a violation if any member exited after a peer forwarded an operation that this version does not know. `run`
+/// says for each member whether it is still running. The leader must keep such an operation out of the log, where it
+/// would stop all members.
 pub fn stopped_by_the_unknown(run: &[bool]) -> Option<String> {
     let any = run.iter().any(|runs| !runs);
     any.then(|| {
@@ -122,7 +125,8 @@ pub fn stopped_by_the_unknown(run: &[bool]) -> Option<String> {
     })
 }
 
-/// Checks that members agree.
+/// Checks that the members in `history` agree on the state hash and revision at each applied index, and on `HashKV` at
+/// each revision.
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = states(history);
     violations.extend(revisions(history));

@@ -1,24 +1,24 @@
-//! What the oracles tell.
+//! [`Violation`], the type in which oracles report a broken rule, with the calls and watches involved.
 
 use std::fmt;
 
 use crate::history::{Micros, Op};
 
-/// At most this many violations of one kind are listed: they tend to follow from the first.
+/// The maximum number of violations of one kind that are reported. Later ones tend to follow from the first.
 pub(crate) const LISTED_MAX: usize = 10;
 
-/// A promise that a history breaks.
+/// A violation of an oracle's rule that was found in a recorded history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The rule's name: `oracle/rule`.
+    /// The name of the violated rule in the form `oracle/rule`, such as `linear/stale`.
     pub rule: &'static str,
-    /// One sentence: what was seen, and what should have been.
+    /// One sentence that says what was observed and what was expected.
     pub text: String,
-    /// The ids of the calls involved.
+    /// The ids (`Op::id`) of the calls involved in the violation.
     pub ops: Vec<u64>,
-    /// The ids of the watches involved.
+    /// The ids (`WatchLog::id`) of the watches involved in the violation.
     pub watches: Vec<u64>,
-    /// When it could first be seen.
+    /// The earliest time at which the violation was observable.
     pub at: Micros,
 }
 
@@ -36,7 +36,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// A violation that calls show.
+/// Creates a violation of `rule` that involves the calls `ops`, dated at the end of the last of them.
 pub(crate) fn violation(rule: &'static str, text: String, ops: &[&Op]) -> Violation {
     let at = ops.iter().map(|op| op.end.unwrap_or(op.start)).max().unwrap_or_default();
     Violation { rule, text, ops: ops.iter().map(|op| op.id).collect(), watches: Vec::new(), at }

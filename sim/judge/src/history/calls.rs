@@ -1,4 +1,5 @@
-//! The unary calls of etcd's API with their answers.
+//! The enums [`Call`] and [`Reply`], which wrap the request and response messages of etcd's unary RPCs, so that a
+//! history can store calls of any method. A macro generates both from one list of methods.
 
 use bytes::Bytes;
 use kontiki::wire::{etcdserverpb as pb, v3electionpb as electionpb, v3lockpb as lockpb};
@@ -6,14 +7,14 @@ use prost::{DecodeError, Message};
 
 macro_rules! calls {
     ($($name:ident($request:ty) -> $response:ty;)*) => {
-        /// What was asked of a member.
+        /// The request of a call to etcd's API, with one variant for each RPC method.
         #[derive(Clone, Debug, PartialEq)]
         #[allow(missing_docs)]
         pub enum Call {
             $($name($request),)*
         }
 
-        /// What it answered.
+        /// The successful response to a call to etcd's API, with one variant for each RPC method.
         #[derive(Clone, Debug, PartialEq)]
         #[allow(missing_docs)]
         pub enum Reply {
@@ -21,21 +22,22 @@ macro_rules! calls {
         }
 
         impl Call {
-            /// The method's name.
+            /// Returns the name of the RPC method, such as `Range`.
             pub const fn name(&self) -> &'static str {
                 match self {
                     $(Self::$name(_) => stringify!($name),)*
                 }
             }
 
-            /// The request's bytes.
+            /// Encodes the request as protobuf.
             pub fn encode(&self) -> Vec<u8> {
                 match self {
                     $(Self::$name(request) => request.encode_to_vec(),)*
                 }
             }
 
-            /// Reads [`Call::encode`] back; none if there is no such method.
+            /// Decodes the output of [`Call::encode`] as a request of the method `name`. `None` if there is no such
+            /// method.
             pub fn decode(name: &str, bytes: Bytes) -> Option<Result<Self, DecodeError>> {
                 match name {
                     $(stringify!($name) => Some(<$request>::decode(bytes).map(Self::$name)),)*
@@ -45,28 +47,29 @@ macro_rules! calls {
         }
 
         impl Reply {
-            /// The method's name.
+            /// Returns the name of the RPC method, such as `Range`.
             pub const fn name(&self) -> &'static str {
                 match self {
                     $(Self::$name(_) => stringify!($name),)*
                 }
             }
 
-            /// The header, which each has.
+            /// Returns the response's `header` field, which every response type has.
             pub const fn header(&self) -> Option<&pb::ResponseHeader> {
                 match self {
                     $(Self::$name(response) => response.header.as_ref(),)*
                 }
             }
 
-            /// The response's bytes.
+            /// Encodes the response as protobuf.
             pub fn encode(&self) -> Vec<u8> {
                 match self {
                     $(Self::$name(response) => response.encode_to_vec(),)*
                 }
             }
 
-            /// Reads [`Reply::encode`] back; none if there is no such method.
+            /// Decodes the output of [`Reply::encode`] as a response of the method `name`. `None` if there is no such
+            /// method.
             pub fn decode(name: &str, bytes: Bytes) -> Option<Result<Self, DecodeError>> {
                 match name {
                     $(stringify!($name) => Some(<$response>::decode(bytes).map(Self::$name)),)*

@@ -1,6 +1,8 @@
-//! What was seen of the members themselves, and of locks.
+//! The records in a `History` other than calls and watches: members' Raft messages, apply batches, configurations,
+//! starts and exits, and the locks that clients held. The Raft, membership, state hash and lock oracles read them.
 //!
-//! Here members go by their raft ids. Numbers are bare, as in the files.
+//! Members are identified by their Raft node ids here. Ids, terms and indices are plain integers, as in the history
+//! files.
 
 use std::collections::BTreeSet;
 
@@ -14,64 +16,65 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Micros;
 
-/// What kind of thing is held.
+/// Whether a `Held` record is about a lock or an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HeldKind {
-    /// A lock.
+    /// The client held a lock.
     Lock,
-    /// The leadership of an election.
+    /// The client was the leader of an election.
     Election,
 }
 
-/// A lock or a leadership for as long as its holder, a client library, believed to have it.
+/// A period in which a client believed that it held a lock or led an election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
-    /// Lock or election.
+    /// Whether the client held a lock or led an election.
     pub kind: HeldKind,
-    /// Its name: the prefix of the keys that wait for it.
+    /// The name of the lock or election, which is the prefix of its waiters' keys.
     pub name: String,
-    /// The holder's key.
+    /// The holder's key in the queue of the lock or election.
     pub key: String,
-    /// The revision that made that key.
+    /// The create revision of the holder's key.
     pub created: i64,
-    /// The lease that the key is on.
+    /// The id of the lease that the holder's key is attached to.
     pub lease: i64,
-    /// Who holds it.
+    /// The number of the client that held the lock or led the election.
     pub client: u32,
-    /// When the answer came that said so.
+    /// When the client received the response that made it the holder.
     pub from: Micros,
-    /// When it began to give it up, or saw its session's end; none if it held on to the end of the recording.
+    /// When the holder began to unlock or resign, or saw its session expire. `None` if it was still the holder when the
+    /// recording ended.
     pub until: Option<Micros>,
 }
 
-/// A batch that a member's backend took.
+/// The record of a batch of entries, or a snapshot, that a member applied to its backend.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applied {
-    /// When.
+    /// When the batch was applied.
     pub at: Micros,
-    /// Whose.
+    /// The Raft node id of the member that applied the batch.
     pub node: u64,
-    /// Which start of that member, from 0.
+    /// Which process of the member applied the batch, counting its starts from 0.
     pub incarnation: u32,
-    /// The applied index that it brings the tables to.
+    /// The backend's applied index after the batch.
     pub index: u64,
-    /// The term of the entry there.
+    /// The Raft term of the entry at the applied index.
     pub term: u64,
-    /// The state hash there, if it was read.
+    /// The member's state hash after the batch, if it was recorded.
     pub hash: Option<u64>,
-    /// The store's revision there, if it was read.
+    /// The store's revision after the batch, if it was recorded.
     pub revision: Option<i64>,
-    /// Whether it replaced everything: a snapshot's.
+    /// Whether the batch is an installed snapshot, which replaced the whole backend.
     pub snapshot: bool,
 }
 
-/// The last entry of something.
+/// The term and index that identify a Raft log entry, such as the last entry of a log or snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogFact {
-    /// Its term, which compares first.
+    /// The Raft term of the entry. It is the first field, so the ordering compares it before the index.
     pub term: u64,
-    /// Its index.
+    /// The log index of the entry.
     pub index: u64,
 }
 
@@ -81,14 +84,14 @@ impl From<LogId> for LogFact {
     }
 }
 
-/// An entry: its index follows from its place.
+/// A summary of a log entry in a recorded append message. The entry's index follows from its position in the message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryFact {
-    /// Its term.
+    /// The Raft term of the entry.
     pub term: u64,
-    /// A hash of what it asks for.
+    /// A hash of the entry's payload; 0 for an empty entry.
     pub hash: u64,
-    /// Whether it changes the members.
+    /// Whether the entry is a membership change.
     #[serde(default)]
     pub change: bool,
 }
@@ -104,12 +107,12 @@ impl From<&Entry> for EntryFact {
     }
 }
 
-/// A state hash at an applied index.
+/// A member's state hash (a running checksum over the effects of all entries) at an applied index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateHashFact {
-    /// The applied index.
+    /// The applied index at which the state hash was taken.
     pub index: u64,
-    /// The hash there.
+    /// The state hash after applying the entries up to `index`.
     pub hash: u64,
 }
 
@@ -119,53 +122,55 @@ impl From<StateHash> for StateHashFact {
     }
 }
 
-/// A message between members, as it was sent; it may never have arrived.
+/// The record of a Raft message as it was sent. It may never have arrived.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageFact {
-    /// When it left its sender.
+    /// When the message was sent.
     pub at: Micros,
-    /// Who sent it.
+    /// The Raft node id of the sender.
     pub from: u64,
-    /// To whom.
+    /// The Raft node id of the receiver.
     pub to: u64,
-    /// The sender's term; a pre-vote's is the one it would campaign in.
+    /// The sender's Raft term. For a pre-vote, the term in which the candidate would campaign.
     pub term: u64,
-    /// What it says.
+    /// The type and contents of the message.
     pub fact: Fact,
 }
 
-/// What a message says, as far as an oracle wants to know.
+/// The contents of a Raft message, reduced to what the oracles need.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs)]
 pub enum Fact {
-    /// Entries behind `prev`.
+    /// The leader's request to append `entries` after the entry `prev`, with its commit index.
     Append { prev: LogFact, entries: Vec<EntryFact>, commit: u64 },
-    /// The sender's log is the leader's up to `matched`, durably.
+    /// A follower's acknowledgement that its log durably matches the leader's up to the index `matched`.
     AppendAccepted { matched: u64 },
-    /// The sender's log does not hold `prev`.
+    /// A follower's rejection of an append, because its log has no matching entry at the index `prev`.
     AppendRejected { prev: u64, hint: LogFact },
-    /// Asks for a vote, or (`pre`) whether one would be given.
+    /// A request for a vote, or for a pre-vote if `pre` is set. `last` is the candidate's last entry, and `transfer`
+    /// marks a leadership transfer.
     Vote { pre: bool, last: LogFact, transfer: bool },
-    /// The answer.
+    /// The response to a vote request, or to a pre-vote request if `pre` is set.
     VoteReply { pre: bool, granted: bool },
-    /// A snapshot up to `last`.
+    /// A snapshot that covers the log up to the entry `last`.
     Snapshot {
         last: LogFact,
-        /// The configuration that it names; none if that was not recorded.
+        /// The Raft configuration in the snapshot's metadata; `None` if it was not recorded.
         #[serde(default)]
         config: Option<Configuration>,
     },
-    /// The leader is there.
+    /// The leader's heartbeat, with a commit index and possibly the leader's state hash.
     Heartbeat { commit: u64, state_hash: Option<StateHashFact> },
-    /// The follower is there.
+    /// A follower's response to a heartbeat, possibly with the follower's state hash.
     HeartbeatReply { state_hash: Option<StateHashFact> },
-    /// The index that a follower's reads must wait for.
+    /// The leader's response to a read index request, with the index that the follower's reads must wait for.
     ReadIndexReply { index: u64 },
 }
 
 impl MessageFact {
-    /// What `message`, sent at `at`, says; none for kinds that promise nothing.
+    /// Summarizes the Raft `message` that was sent at time `at`. Returns `None` for the types that assert nothing to
+    /// check: proposals, transfer requests, timeout-now and read index requests.
     pub fn of(at: Micros, message: &Message) -> Option<Self> {
         let fact = match &message.body {
             Body::Append { prev, entries, commit } => Fact::Append {
@@ -202,16 +207,17 @@ impl MessageFact {
     }
 }
 
-/// Who votes and who learns. Its JSON is etcd's, as far as oracles need it.
+/// A Raft configuration: the node ids of the voters and learners. Its JSON form is the part of etcd's that the oracles
+/// need.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Configuration {
-    /// Voters of the incoming half.
+    /// The node ids of the voters. In a joint configuration, those of the incoming half.
     pub voters: Vec<u64>,
-    /// Voters of the outgoing half; empty unless joint.
+    /// The node ids of the voters in the outgoing half of a joint configuration; empty otherwise.
     #[serde(rename = "voters_outgoing")]
     pub outgoing: Vec<u64>,
-    /// Learners.
+    /// The node ids of the learners.
     pub learners: Vec<u64>,
 }
 
@@ -223,58 +229,60 @@ impl From<&membership::Configuration> for Configuration {
     }
 }
 
-/// A configuration that a member took to: from its entry's application on, as etcd does.
+/// The record of a member adopting a Raft configuration. As in etcd, that happens when the member applies the
+/// configuration's entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigFact {
-    /// When.
+    /// When the member adopted the configuration.
     pub at: Micros,
-    /// Who.
+    /// The Raft node id of the member that adopted the configuration.
     pub node: u64,
-    /// The index of its entry; 0 for the first.
+    /// The log index of the configuration's entry; 0 for the initial configuration.
     pub index: u64,
-    /// Which.
+    /// The voters and learners of the adopted configuration.
     pub config: Configuration,
 }
 
-/// Log entries of one term, from `first` to the next run's.
+/// A run of consecutive log entries with the same term, from the index `first` up to the start of the next run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TermRun {
-    /// The first index.
+    /// The index of the first entry in the run.
     pub first: u64,
-    /// The term.
+    /// The Raft term of all entries in the run.
     pub term: u64,
 }
 
-/// A member's start, with what it found on its disk.
+/// The record of a member's process starting, with the state that it recovered from its disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Boot {
-    /// When.
+    /// When the member started.
     pub at: Micros,
-    /// Who.
+    /// The Raft node id of the member that started.
     pub node: u64,
-    /// Which start of that member, from 0.
+    /// How many times the member had started before; 0 for its first start.
     pub incarnation: u32,
-    /// Whether it is known to come back without what it had made durable (a new or wiped disk, rot that was cut out):
-    /// what it promised before does not bind it, and it is another member or has no vote.
+    /// Whether the member is known to start without data that it had made durable, because its disk is new or wiped, or
+    /// a corrupt part was cut out. Its earlier votes and acknowledgements then don't bind it, and it is a different
+    /// member or can't vote.
     pub forgets: bool,
-    /// The recovered hard state: term.
+    /// The Raft term in the recovered hard state.
     pub term: u64,
-    /// The recovered hard state: vote; 0 for none.
+    /// The node id that the member had voted for, according to the recovered hard state; 0 for no vote.
     pub vote: u64,
-    /// The recovered hard state: commit.
+    /// The commit index in the recovered hard state.
     pub commit: u64,
-    /// The base of the recovered log.
+    /// The base of the recovered log: the term and index just before its first entry.
     pub base: LogFact,
-    /// The last entry of the recovered log.
+    /// The last entry of the recovered log; equal to `base` if the log is empty.
     pub last: LogFact,
-    /// The terms of the entries behind the base.
+    /// The terms of the recovered entries after `base`, as runs of equal terms.
     pub log: Vec<TermRun>,
-    /// The applied index of the recovered tables.
+    /// The applied index of the recovered backend.
     pub applied: u64,
 }
 
 impl Boot {
-    /// A start without promises, to be filled in.
+    /// Creates the record of a start with an empty log and hard state. The caller fills in what was recovered.
     pub fn new(at: Micros, node: u64, incarnation: u32) -> Self {
         Self {
             at,
@@ -291,7 +299,7 @@ impl Boot {
         }
     }
 
-    /// Takes in what the log's recovery found.
+    /// Fills in the hard state, log base and entries that the member recovered from its WAL.
     pub fn recovered(mut self, hard: &HardState, base: LogId, entries: &[Entry]) -> Self {
         self.term = hard.term.0;
         self.vote = hard.vote.map_or(0, |vote| vote.0);
@@ -307,12 +315,14 @@ impl Boot {
         self
     }
 
-    /// Whether it comes from a repair: it has forgotten its log, begins with a snapshot, and has used its vote.
+    /// Returns true if this start follows a self-repair: the member has lost its log, starts from a snapshot alone, and
+    /// has used up its vote on itself.
     pub fn is_repaired(&self) -> bool {
         self.forgets && self.vote == self.node && self.base == self.last && self.base.index > 0
     }
 
-    /// The term that the recovered log has at `index`; none if it does not reach there, or has it behind its base.
+    /// Returns the term of the recovered log's entry at `index`. `None` if `index` is before the log's base or after
+    /// its last entry.
     pub fn term_at(&self, index: u64) -> Option<u64> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -324,25 +334,26 @@ impl Boot {
     }
 }
 
-/// A member is up: calls to an address reach it from now on.
+/// The record of a member beginning to serve clients: from this time on, calls to the address `member` reach the Raft
+/// node `node`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Up {
-    /// When.
+    /// When the member began to serve.
     pub at: Micros,
-    /// The address, as calls and watches name it.
+    /// The number of the address, as used in `Op::member` and `WatchLog::member`.
     pub member: u32,
-    /// Who serves there.
+    /// The Raft node id of the member that serves at the address.
     pub node: u64,
 }
 
-/// The end of a member's process, wished or not.
+/// The record of a member's process exiting, whether intentionally or by a crash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Crash {
-    /// When.
+    /// When the process exited.
     pub at: Micros,
-    /// Who.
+    /// The Raft node id of the member whose process exited.
     pub node: u64,
-    /// Which start of that member ended.
+    /// Which process of the member exited, counting its starts from 0.
     pub incarnation: u32,
 }

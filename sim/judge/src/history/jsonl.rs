@@ -1,4 +1,5 @@
-//! Histories as files: one JSON object a line, each with one member that names its kind.
+//! Reads and writes a [`History`] as a JSON Lines file, so that a recorded run can be checked later. Each line is an
+//! object with a single field, whose name is the kind of record.
 //!
 //! ```json
 //! {"settings":{"lease_late_max":10000000,"ended":5000000}}
@@ -12,13 +13,15 @@
 //! {"applied":{…}}  {"message":{…}}  {"config":{…}}  {"boot":{…}}  {"up":{…}}  {"crash":{…}}
 //! ```
 //!
-//! - Times are microseconds of one clock since any start (`Micros`).
-//! - `request`, `ok`, `create` and `bytes` are etcd's protobuf messages in base64 (with padding): the request of the
-//!   method that `call` names (`history::Call` has the names), its response, a `WatchCreateRequest`, a `WatchResponse`.
-//! - An op has one of `ok`, `refused` and `unknown`. One that never ended has no `end`, and is unknown.
+//! - Times are microseconds on one clock, with an arbitrary origin (`Micros`).
+//! - `request`, `ok`, `create` and `bytes` are etcd's protobuf messages in padded base64. They are, in that order, the
+//!   request of the method named by `call` (see `history::Call`), its response, a `WatchCreateRequest` and a
+//!   `WatchResponse`.
+//! - An op has exactly one of `ok`, `refused` and `unknown`. An op that never ended has no `end`, and an unknown
+//!   outcome.
 //! - A watch comes before its responses, which are in order. `watch_end` may be missing.
-//! - Members that are missing have the defaults of the types in [`crate::history`]; unknown ones are errors.
-//! - The order of lines of different kinds is free, so a recorder can write as it goes.
+//! - Missing fields get the defaults of the types in [`crate::history`]; unknown fields are errors.
+//! - Lines of different kinds may be in any order, so a recorder can write them as they happen.
 
 use std::{
     collections::BTreeMap,
@@ -182,11 +185,11 @@ impl WatchLine {
     }
 }
 
-/// Puts lines together.
+/// Builds a `History` from the lines of a history file, one line at a time.
 #[derive(Default)]
 struct Reader {
     history: History,
-    /// Where each watch is.
+    /// Maps each watch id to its index in `History::watches`.
     watches: BTreeMap<u64, usize>,
 }
 
@@ -232,7 +235,7 @@ impl Reader {
     }
 }
 
-/// Reads a history.
+/// Parses a history from JSON Lines.
 pub fn read(from: impl BufRead) -> Result<History> {
     let mut reader = Reader::default();
     for (number, line) in from.lines().enumerate() {
@@ -264,7 +267,7 @@ fn watch_lines(watch: &WatchLog) -> Vec<Line> {
     lines
 }
 
-/// Writes a history.
+/// Writes `history` as JSON Lines.
 pub fn write(history: &History, mut to: impl Write) -> Result<()> {
     let mut line = |line: Line| -> Result<()> {
         serde_json::to_writer(&mut to, &line)?;
@@ -285,13 +288,13 @@ pub fn write(history: &History, mut to: impl Write) -> Result<()> {
 
 #[allow(clippy::disallowed_methods, reason = "a tool's files; no member runs this")]
 impl History {
-    /// Reads a file of lines.
+    /// Loads a history from the JSON Lines file at `path`.
     pub fn load(path: &Path) -> Result<Self> {
         let file = std::fs::File::open(path).with_context(|| path.display().to_string())?;
         read(BufReader::new(file)).with_context(|| path.display().to_string())
     }
 
-    /// Writes a file of lines.
+    /// Saves the history as a JSON Lines file at `path`.
     pub fn save(&self, path: &Path) -> Result<()> {
         let file = std::fs::File::create(path).with_context(|| path.display().to_string())?;
         write(self, BufWriter::new(file)).with_context(|| path.display().to_string())

@@ -1,8 +1,8 @@
-//! What was observed of a run, from outside: clients' calls and watches in etcd's own messages, and what members sent,
+//! The recorded history of a run: clients' calls and watches as etcd's own protobuf messages, and what members sent,
 //! applied and recovered.
 //!
-//! A simulated run and a real cluster under `kill -9` fill the same [`History`]; the oracles in [`crate::check`] read
-//! nothing else. Only `ops` and `watches` are needed; each oracle stays silent about what was not recorded.
+//! A simulated run and a real cluster under `kill -9` record the same [`History`], which is the input of the oracles in
+//! [`crate::check`]. Only `ops` and `watches` are required; an oracle skips the checks whose data was not recorded.
 //!
 //! ```text
 //!  client ── Put ──▶ member        Op { start, call }   … Op { end, outcome }
@@ -12,9 +12,9 @@
 //!  member: crash, boot             Crash, Boot with what the disk still had
 //! ```
 //!
-//! Times are [`Micros`] of one clock that never goes back: the simulator's true time, or the recorder's. An oracle
-//! takes two spans that touch for concurrent. Left out: what a member believed inside; oracles judge what could be seen.
-//! [`jsonl`] has the format of files.
+//! Times are [`Micros`] on one monotonic clock: the simulator's true time, or the recorder's clock. Oracles treat two
+//! intervals that touch as concurrent. A member's internal state is not recorded, because oracles check only observable
+//! behaviour. [`jsonl`] defines the file format.
 
 mod calls;
 mod facts;
@@ -36,28 +36,28 @@ pub use self::{
 
 pub use crate::deprecated::history::*;
 
-/// Microseconds since the recording's start.
+/// A time in microseconds since the start of the recording, or a duration in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Micros(pub u64);
 
 impl Micros {
-    /// From whole milliseconds.
+    /// Converts whole milliseconds to microseconds.
     pub const fn from_millis(ms: u64) -> Self {
         Self(ms * 1_000)
     }
 
-    /// From whole seconds.
+    /// Converts whole seconds to microseconds.
     pub const fn from_secs(s: u64) -> Self {
         Self(s * 1_000_000)
     }
 
-    /// This moment and `span`.
+    /// Returns the time that is `span` later than this one, saturating on overflow.
     pub const fn after(self, span: Self) -> Self {
         Self(self.0.saturating_add(span.0))
     }
 
-    /// The span from `earlier` to this moment; 0 if it is not earlier.
+    /// Returns the duration from `earlier` to this time, or 0 if `earlier` is not earlier.
     pub const fn since(self, earlier: Self) -> Self {
         Self(self.0.saturating_sub(earlier.0))
     }
@@ -69,40 +69,43 @@ impl std::fmt::Display for Micros {
     }
 }
 
-/// A client's call.
+/// One recorded client call: its request, its outcome, and when it started and ended.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Op {
-    /// Unique in the history.
+    /// The id of the call, unique in the recorded history.
     pub id: u64,
-    /// Who called; one client's calls may overlap.
+    /// The number of the client that made the call. One client's calls may overlap.
     pub client: u32,
-    /// Which member was called, by the recorder's number.
+    /// The member that was called, by the number that the recorder gave its address. This is not its Raft node id.
     pub member: u32,
-    /// Who the client was logged in as; none without authentication.
+    /// The user that the client was logged in as; `None` without authentication.
     pub user: Option<String>,
-    /// Not after the request was sent.
+    /// The start time of the call, taken no later than when the request was sent.
     pub start: Micros,
-    /// Not before the answer was there; none if there never was one.
+    /// The end time of the call, taken no earlier than when the response arrived. `None` if the call never ended.
     pub end: Option<Micros>,
-    /// What was asked. A stream of renewals is one call a renewal; a RangeStream is a Range with its parts joined.
+    /// The request. Each renewal on a keep-alive stream is recorded as its own call, and a `RangeStream` as a `Range`
+    /// with its parts joined.
     pub call: Call,
-    /// What came of it.
+    /// The outcome of the call: a response, a definite rejection, or unknown.
     pub outcome: Outcome,
 }
 
 impl Op {
-    /// The client that runs the cluster.
+    /// The client number for calls by the cluster's operator.
     pub const OPERATOR: u32 = u32::MAX;
 
-    /// The client that stands for members, who do some things by themselves.
+    /// The client number for actions that members take on their own, such as automatic compaction.
     pub const NOBODY: u32 = u32::MAX - 1;
 
-    /// Whether it only notes what a member may do for a call of the lock or election service.
+    /// Returns true if this is not a real call, but a record of a transaction that a member may run on behalf of a lock
+    /// or election call.
     pub(crate) fn is_note(&self) -> bool {
         matches!(&self.outcome, Outcome::Unknown(text) if text == Outcome::NOTE)
     }
 
-    /// What a member did at a moment without being asked.
+    /// Creates the record of an action that a member took on its own at time `at`, in the form of a call with an
+    /// unknown outcome.
     pub fn by_a_member(id: u64, at: Micros, call: impl Into<Call>) -> Self {
         let outcome = Outcome::Unknown(Outcome::NO_ANSWER.into());
         let call = call.into();
@@ -110,37 +113,39 @@ impl Op {
     }
 }
 
-/// One watch on one stream, as long as that stream lived.
+/// The record of one watch: its create request, and all that happened to it while its stream was open.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WatchLog {
-    /// Unique among the history's watches.
+    /// The id of the watch, unique in the recorded history. This is not etcd's per-stream `watch_id`.
     pub id: u64,
-    /// Who watched.
+    /// The number of the client that created the watch.
     pub client: u32,
-    /// Which member was asked, by the recorder's number.
+    /// The member that served the watch, by the number that the recorder gave its address.
     pub member: u32,
-    /// Who the client was logged in as when it opened the stream; none without authentication.
+    /// The user that the client was logged in as when it opened the stream; `None` without authentication.
     pub user: Option<String>,
-    /// The stream; several watches may share one.
+    /// The id of the gRPC stream that carried the watch. Several watches may share a stream.
     pub stream: u64,
-    /// What was asked. After a lost stream, with the `start_revision` that the client resumes at.
+    /// The create request. If the watch resumes one whose stream broke, `start_revision` is the revision that it
+    /// resumes at.
     pub create: pb::WatchCreateRequest,
-    /// Not after the request was sent.
+    /// The start time of the watch, taken no later than when the create request was sent.
     pub start: Micros,
-    /// What came, in order. A response to a progress request (watch id -1) goes to each watch of its stream.
+    /// The watch's responses in order, each with its arrival time. A response to a progress request (watch id -1) is
+    /// recorded for every watch of the stream.
     pub responses: Vec<(Micros, pb::WatchResponse)>,
-    /// When the client asked for the progress of the stream, while this watch was one of its.
+    /// The times at which the client sent a progress request on the stream while this watch was active.
     pub asked: Vec<Micros>,
-    /// When the client asked to cancel it.
+    /// When the client sent a cancel request for the watch, if it did.
     pub cancel: Option<Micros>,
-    /// When the stream was seen to end; none if it was still open when the recording ended.
+    /// When the client saw the watch's stream close. `None` if it was still open when the recording ended.
     pub ended: Option<Micros>,
-    /// The watch that this one carries on.
+    /// The id of the earlier watch that this watch resumes, if any.
     pub resumes: Option<u64>,
 }
 
 impl WatchLog {
-    /// One that was just asked for, on a stream of its own, by nobody in particular.
+    /// Creates the record of a watch that has just been requested, on its own stream and without a user.
     pub const fn new(
         id: u64,
         client: u32,
@@ -165,41 +170,45 @@ impl WatchLog {
     }
 }
 
-/// What the oracles must know of the run besides what happened.
+/// The parameters of a run that the oracles need besides the recorded events, such as server limits and time bounds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Settings {
-    /// The revision that the store was at when the recording began: 1 for an empty one. It must have no keys then.
+    /// The store's revision when the recording began: 1 for a fresh store. The store must have had no keys then.
     pub first_revision: i64,
-    /// `--max-txn-ops`.
+    /// The members' `--max-txn-ops`: the maximum number of operations in a transaction.
     pub txn_ops_max: usize,
-    /// What the members' clocks may run apart, in parts per million of the time that passes: a lease may end sooner
-    /// by that much of its TTL.
+    /// The maximum drift between members' clocks, in parts per million of the elapsed time. A lease may expire early by
+    /// that share of its TTL.
     pub clock_drift_ppm: u64,
-    /// How late a lease may end while the cluster is calm.
+    /// How long after its deadline a lease may expire in the liveness phase.
     pub lease_late_max: Micros,
-    /// How often the log is told how long leases still last; none if that is not judged.
+    /// The interval between lease checkpoints, which record the remaining TTLs in the log. `None` disables the checks
+    /// that depend on it.
     pub lease_checkpoint: Option<Micros>,
-    /// How long a token lasts at least, by the fastest clock.
+    /// The minimum lifetime of an auth token, allowing for the member with the fastest clock.
     pub token_life_min: Micros,
-    /// When the faults ended for good and a quorum was healthy; none if that never came.
+    /// The start of the liveness phase, when the faults had stopped for good and a quorum was healthy. `None` if the
+    /// run had no such phase.
     pub calm_from: Option<Micros>,
-    /// From `calm_from` on for this long, nothing is demanded yet.
+    /// The grace period between the start of the liveness phase (`calm_from`) and the first liveness checks.
     pub settle_max: Micros,
-    /// How long a call may take after that.
+    /// The longest that a call may take in the liveness phase, once the grace period (`settle_max`) is over.
     pub calm_op_max: Micros,
-    /// How long a member may lag behind in what it has applied when the recording ends, in entries; only members
-    /// named in `calm_nodes` are judged.
+    /// How many entries a member's applied index may lag behind when the recording ends. Only the members in
+    /// `calm_nodes` are checked.
     pub lag_max: u64,
-    /// The ids of the members that live to the end; the others were given up.
+    /// The Raft node ids of the members that are expected to run until the end of the recording. All others count as
+    /// lost.
     pub calm_nodes: Vec<u64>,
-    /// The same members by the recorder's numbers: only calls to these must be answered in the liveness
-    /// phase; all if empty.
+    /// The members that must respond to calls in the liveness phase, by their numbers in `Op::member`. These are the
+    /// members in `calm_nodes`; an empty list means all members.
     pub calm_members: Vec<u32>,
-    /// In the liveness phase, how long a watch with `progress_notify` may be without any response; none if
-    /// that is not judged.
+    /// The longest that a watch with `progress_notify` may go without a response in the liveness phase. `None` disables
+    /// that check.
     pub progress_max: Option<Micros>,
-    /// How long history is kept at least while nobody asks for a compaction; none if that is not judged.
+    /// The retention period of automatic compaction: the minimum time for which revisions are kept unless a client
+    /// compacts them. `None` disables that check.
     pub retention: Option<Micros>,
     /// When the recording ended.
     pub ended: Micros,
@@ -227,28 +236,29 @@ impl Default for Settings {
     }
 }
 
-/// All that was observed of a run. Each list may be in any order unless it says so.
+/// Everything that was recorded of one run, which is the input of the oracles. Each list may be in any order unless its
+/// field says otherwise.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct History {
-    /// What must be known besides.
+    /// The run's parameters that the oracles need, such as server limits and time bounds.
     pub settings: Settings,
-    /// Calls.
+    /// All client calls, with their outcomes.
     pub ops: Vec<Op>,
-    /// Watches. One over all keys with `prev_kv` that is resumed whenever its stream breaks tells the linearizability
-    /// oracle what calls with an unknown outcome did; without one it has to search.
+    /// All watches. A watch on all keys with `prev_kv`, resumed whenever its stream breaks, shows the linearizability
+    /// oracle what calls with an unknown outcome did. Without such a watch the oracle has to search.
     pub watches: Vec<WatchLog>,
-    /// Locks and leaderships, as their holders believed.
+    /// The periods in which clients believed that they held a lock or led an election.
     pub held: Vec<Held>,
-    /// What the members' backends took, in the order of time.
+    /// The batches of entries and the snapshots that members applied to their backends, in time order.
     pub applied: Vec<Applied>,
-    /// What members sent, in the order of time, also what got lost.
+    /// The Raft messages that members sent, including lost ones, in time order.
     pub messages: Vec<MessageFact>,
-    /// Configurations that members took to, in the order of time.
+    /// The Raft configurations that members adopted, in time order.
     pub configs: Vec<ConfigFact>,
-    /// Starts of members, in the order of time. Each comes after the messages that have its time.
+    /// The starts of member processes, in time order. A start counts as later than any message with the same timestamp.
     pub boots: Vec<Boot>,
-    /// Who began to serve where, in the order of time.
+    /// The records of which Raft node began to serve at which address, in time order.
     pub ups: Vec<Up>,
-    /// Ends of members' processes, in the order of time.
+    /// The exits and crashes of member processes, in time order.
     pub crashes: Vec<Crash>,
 }

@@ -1,37 +1,40 @@
-//! What came of a call, and which failures leave that open.
+//! The outcome of a recorded call. Errors are classified as definite rejections or as unknown outcomes, because the
+//! oracles must allow that a call with an unknown outcome took effect.
 
 use kontiki::error::{Code, Refusal};
 
 use super::Reply;
 
-/// What came of a call.
+/// The outcome of a recorded call: a response, a definite rejection, or unknown.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// It was answered.
+    /// The call succeeded with this response.
     Ok(Reply),
-    /// It was refused, and it is certain that it did nothing.
+    /// The call was rejected with an error that guarantees that it had no effect.
     Refused {
-        /// The gRPC code.
+        /// The gRPC status code of the error.
         code: i32,
-        /// The text.
+        /// The message of the error.
         message: String,
     },
-    /// It failed or was not answered: it may have been done, or may be done later. The text is for the reader.
+    /// The call failed or got no response, and may have taken effect or may still do so. The string describes the
+    /// failure.
     Unknown(String),
 }
 
 impl Outcome {
-    /// The words for a client that went away before it was answered.
+    /// The text of `Outcome::Unknown` for a call whose client gave up before a response arrived.
     pub const NO_ANSWER: &str = "no answer";
 
-    /// The words for a transaction that a member may make for a call of the lock or election service.
+    /// The text of `Outcome::Unknown` that marks a transaction which a member may run on behalf of a lock or election
+    /// call.
     pub const NOTE: &str = "done by the member";
 
-    /// The words for a simulated call that reached no member.
+    /// The text of `Outcome::Unknown` for a simulated call that reached no member.
     pub const UNDELIVERED: &str = "connection refused";
 
-    /// What a failed call's status says. A code that etcd gives for time-outs, lost leaders and lost connections
-    /// leaves it open, and so does a code or text that is not known here.
+    /// Classifies a failed call by its gRPC status, as `Refused` if it certainly had no effect. Timeouts, lost leaders,
+    /// lost connections and unrecognized errors give `Unknown`.
     pub fn from_status(code: i32, message: &str) -> Self {
         const CERTAIN: [Code; 9] = [
             Code::InvalidArgument,
@@ -44,7 +47,7 @@ impl Outcome {
             Code::DataLoss,
             Code::Unauthenticated,
         ];
-        // They have the code of everything that etcd did not think of.
+        // These are definite rejections, although they have etcd's catch-all code `Unknown`.
         const CERTAIN_TEXTS: [Refusal; 2] = [Refusal::TooManyRequests, Refusal::NotEnoughStartedMembers];
         let certain = CERTAIN.iter().any(|known| *known as i32 == code)
             || CERTAIN_TEXTS.iter().any(|known| known.to_string() == message);
@@ -55,12 +58,13 @@ impl Outcome {
         }
     }
 
-    /// As [`Outcome::from_status`], for a member that was called without gRPC between.
+    /// Classifies the error of a member that was called directly, without gRPC, in the same way as
+    /// [`Outcome::from_status`].
     pub fn from_refusal(refusal: Refusal) -> Self {
         Self::from_status(refusal.code() as i32, &refusal.to_string())
     }
 
-    /// The answer, if it was one.
+    /// Returns the response if the call succeeded.
     pub const fn reply(&self) -> Option<&Reply> {
         match self {
             Self::Ok(reply) => Some(reply),
@@ -68,12 +72,12 @@ impl Outcome {
         }
     }
 
-    /// Whether what the call did is not known.
+    /// Returns true if it is not known whether the call took effect.
     pub const fn is_unknown(&self) -> bool {
         matches!(self, Self::Unknown(_))
     }
 
-    /// Whether the outcome is unknown, and the request may have reached a member.
+    /// Returns true if the call's outcome is unknown, and its request may have reached a member.
     pub(crate) fn may_take_effect(&self) -> bool {
         matches!(self, Self::Unknown(text) if text != Self::UNDELIVERED)
     }

@@ -1,51 +1,53 @@
-//! What clients of the v2 API observed. It stands beside a [`History`](super::History), since the v2 store shares no
-//! state with v3.
+//! The recorded calls of etcd's v2 API, which the v2 oracle checks. They are kept apart from the
+//! [`History`](super::History), since the v2 store shares no state with v3.
 
 use kontiki::v2::{Error, Event, KEYS, Method, Request, Timestamp};
 
 use super::Micros;
 
-/// A call of the v2 API.
+/// A recorded call of etcd's v2 API, with its response if there was one.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct V2Op {
-    /// A read, a write, or a watch for one event.
+    /// The v2 request: a read, a write, or a watch.
     pub request: Request,
-    /// When it was sent.
+    /// When the request was sent.
     pub start: Micros,
-    /// The store's response. None after a timeout or a member's error: a write may still take effect.
+    /// The v2 store's response. `None` after a timeout or a member's error, in which case a write may still take
+    /// effect.
     pub response: Option<V2Response>,
-    /// Whether the event was read from a member's backend, and no call was made.
+    /// Whether this record is an event that was read directly from a member's backend, rather than a real call.
     pub(crate) is_stored: bool,
 }
 
-/// A response of the store.
+/// A recorded response of the v2 store, with bounds on the members' wall clocks for checking key expiry.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct V2Response {
-    /// When it arrived.
+    /// When the response arrived.
     pub end: Micros,
-    /// No member's wall clock had passed this time by then.
+    /// An upper bound on all members' wall clocks when the response arrived.
     pub wall_max: Timestamp,
-    /// All members' wall clocks had passed this time. It is known only in the liveness phase.
+    /// A time that all members' wall clocks had passed. It is known only in the liveness phase.
     pub wall_min: Option<Timestamp>,
-    /// The event, or the store's error.
+    /// The event that the v2 store returned, or its error.
     pub result: Result<Event, Error>,
-    /// The store's index when a watch began, if that is known.
+    /// For a watch, the v2 store's index when the watch began, if it is known.
     #[doc(hidden)]
     pub start_index: Option<u64>,
-    /// The events of a stream after its first.
+    /// For a streaming watch, the events that followed the first one, which is in `result`.
     #[doc(hidden)]
     pub further: Vec<Event>,
 }
 
 impl V2Op {
-    /// A call without a response.
+    /// Creates the record of a call that has no response yet.
     pub fn new(request: Request, start: Micros) -> Self {
         Self { request, start, response: None, is_stored: false }
     }
 
-    /// The first event from index `since` on in a member's backend.
+    /// Creates a record of an event that was read directly from a member's backend, where it is the first event at or
+    /// after the index `since`.
     #[doc(hidden)]
     pub fn stored(since: u64, event: V2Response) -> Self {
         let mut request = Request::new(Method::Get, KEYS);
@@ -55,12 +57,13 @@ impl V2Op {
 }
 
 impl V2Response {
-    /// A response outside the liveness phase.
+    /// Creates a response with no lower bound on the wall clocks (`wall_min`), as for one outside the liveness phase.
     pub fn new(end: Micros, wall_max: Timestamp, result: Result<Event, Error>) -> Self {
         Self { end, wall_max, wall_min: None, result, start_index: None, further: Vec::new() }
     }
 
-    /// The store's index at which the request was evaluated; for a write that succeeded, its own.
+    /// Returns the v2 store's index at which the request was evaluated. For a successful write, that is the index which
+    /// the write created.
     pub fn index(&self) -> u64 {
         self.result.as_ref().map_or_else(|error| error.index, |event| event.etcd_index)
     }

@@ -1,4 +1,5 @@
-//! A model of the alarms, for a cluster in which one operator alone changes them.
+//! A model of etcd's NOSPACE and CORRUPT alarms, used to check `Alarm` and `Status` responses and which writes the
+//! alarms block. It assumes that a single operator makes all alarm changes, one at a time.
 
 use std::collections::BTreeSet;
 
@@ -12,18 +13,19 @@ use crate::{
 const CORRUPT: &str = "etcdserver: corrupt cluster";
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
-/// The request that withdraws an alarm.
+/// Builds the request that deactivates the alarm `kind` of the member `member_id`.
 pub fn disarm_request(member_id: u64, kind: AlarmType) -> pb::AlarmRequest {
     pb::AlarmRequest { action: AlarmAction::Deactivate.into(), member_id, alarm: kind.into() }
 }
 
-/// How a status lists an alarm: as Go prints the message.
+/// Formats an alarm as it appears in the `errors` of a `Status` response, which is Go's text form of an `AlarmMember`.
 pub(crate) fn text(member: u64, kind: AlarmType) -> String {
     let member = if member == 0 { String::new() } else { format!("memberID:{member} ") };
     format!("{member}alarm:{} ", kind.as_str_name())
 }
 
-/// An answer lists an alarm that its request is not about, whatever alarms there are.
+/// Returns a violation if an `Alarm` response lists an alarm that `request` does not refer to. This check does not
+/// depend on which alarms are active.
 pub(super) fn unrelated(request: &pb::AlarmRequest, listed: &[pb::AlarmMember]) -> Option<String> {
     let related = |alarm: &pb::AlarmMember| match request.action() {
         _ if alarm.alarm() == AlarmType::None => false,
@@ -35,13 +37,14 @@ pub(super) fn unrelated(request: &pb::AlarmRequest, listed: &[pb::AlarmMember]) 
     listed.iter().find(|alarm| !related(alarm)).map(|alarm| format!("it lists {alarm:?} for {request:?}"))
 }
 
-/// The alarms that are raised: members and kinds.
+/// A model of the cluster's active alarms, as a set of (member id, alarm type).
 #[derive(Clone, Debug, Default)]
 pub struct Alarms(BTreeSet<(u64, AlarmType)>);
 
 impl Alarms {
-    /// Takes the next call, which is known to have been served or refused. Returns what is wrong with its outcome. A
-    /// `Status` must be of a member that has applied all calls before.
+    /// Applies the next call to the alarm model, and returns a violation if `outcome` contradicts the model. The call
+    /// must be known to have been served or rejected. A `Status` call must go to a member that has applied all earlier
+    /// calls.
     pub fn step(&mut self, call: &Call, outcome: &Outcome) -> Option<String> {
         let wrong = match (call, outcome) {
             (Call::Alarm(request), Outcome::Ok(Reply::Alarm(told))) => {
@@ -64,7 +67,8 @@ impl Alarms {
         wrong.then(|| format!("api/alarm: the alarms are {:x?}, and {call:?} ends with {outcome:?}", self.0))
     }
 
-    /// Returns the alarms that the answer lists.
+    /// Applies an `Alarm` request to the model, and returns the (member id, alarm type) pairs that the response must
+    /// list.
     fn act(&mut self, request: &pb::AlarmRequest) -> Vec<(u64, AlarmType)> {
         let (alarm, any) = ((request.member_id, request.alarm()), request.alarm() == AlarmType::None);
         match request.action() {
@@ -78,7 +82,8 @@ impl Alarms {
         }
     }
 
-    /// CORRUPT blocks all changes of keys and leases; NOSPACE blocks those that need room.
+    /// Returns the error message that `call` must get if an active alarm blocks it. CORRUPT blocks all changes to keys
+    /// and leases; NOSPACE blocks puts and lease grants.
     fn blocks(&self, call: &Call) -> Option<&'static str> {
         let writes = Writes::of(call);
         let grows = !writes.puts.is_empty() || matches!(call, Call::LeaseGrant(_));
@@ -90,7 +95,7 @@ impl Alarms {
         (grows && raised(AlarmType::Nospace)).then_some(NO_SPACE)
     }
 
-    /// The requests that take all alarms away.
+    /// Returns one deactivation request for each active alarm.
     pub fn disarming(&self) -> Vec<pb::AlarmRequest> {
         self.0.iter().map(|&(member_id, kind)| disarm_request(member_id, kind)).collect()
     }

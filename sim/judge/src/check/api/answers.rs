@@ -1,5 +1,5 @@
-//! An answer against the state of its member, which is known from just before the request arrived and from just after
-//! the answer left.
+//! Checks one gRPC response against the state of the member that served it. The simulator captures that state just
+//! before the request arrives and just after the response leaves, and passes both in a [`Served`].
 
 use kontiki::{
     error::Refusal,
@@ -23,59 +23,61 @@ use crate::{
     history::{Call, Reply},
 };
 
-/// What a member that has no leader tells a client that wants one.
+/// The error that a member without a leader returns for a request that requires one.
 pub const NO_LEADER: Error = (Code::Unavailable, "etcdserver: no leader");
 
-/// What a read of a compacted revision gets.
+/// The error for a read at a compacted revision.
 pub const COMPACTED: Error = (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
 
 const FUTURE: Error = (Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
 
-/// A member at one moment.
+/// The state of a member at one moment, as far as it is needed to check a response.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct State {
-    /// Its ids, revision and term.
+    /// The member's cluster id, member id, revision and Raft term.
     pub header: Header,
-    /// The leader that it knows.
+    /// The leader according to this member, if it has one.
     pub leader: Option<NodeId>,
-    /// Whether it is a learner.
+    /// Whether the member is a learner.
     pub learner: bool,
-    /// None while authorization is off.
+    /// The member's auth revision. `None` while auth is disabled.
     pub auth_revision: Option<u64>,
-    /// Only needed for a call of `Status`.
+    /// The member's own view of its status. Needed only to check a `Status` call.
     pub status: Option<api::Status>,
-    /// The members that it knows. Only needed for `MemberList`.
+    /// The cluster's members according to this member. Needed only to check a `MemberList` call.
     pub members: Vec<Member>,
-    /// For `Compact`: whether it has removed all that the call compacts away.
+    /// For a `Compact` call: whether the member has physically removed all the revisions that the call compacts.
     pub has_compacted: bool,
 }
 
-/// One request in one process of a member.
+/// The circumstances in which one member process served one request. Its methods check the response against them.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Served {
-    /// The member before the request arrived.
+    /// The member's state just before the request arrived.
     pub before: State,
-    /// The member after the answer left.
+    /// The member's state just after the response left.
     pub after: State,
-    /// Whether its leader changed in between.
+    /// Whether the member saw a leader change while it served the request.
     pub leader_changed: bool,
-    /// Whether it has had a relay target in between.
+    /// Whether the member had a relay target during the request, so that another member may have served it.
     pub may_be_relayed: bool,
-    /// Whether the request had `hasleader: true`.
+    /// Whether the request had the gRPC metadata `hasleader: true`.
     pub wants_leader: bool,
-    /// The newest revision that any member had applied before, if the request [`is_linearizable`]; else 0.
+    /// If the request [`is_linearizable`], the newest revision that any member had applied before it arrived; otherwise
+    /// 0.
     pub committed: i64,
-    /// The newest revision that any member had compacted to afterwards; -1 for none.
+    /// The newest revision that any member had compacted to when the response left; -1 if there was no compaction.
     pub compacted: i64,
-    /// The member's quota.
+    /// The member's backend quota, in bytes.
     pub quota_bytes: u64,
-    /// Its limit for the size of requests.
+    /// The member's request size limit, in bytes.
     pub request_bytes_max: usize,
 }
 
-/// Whether a call is answered from a member's own state, after that has caught up with the cluster.
+/// Returns true if `call` is a linearizable read, which a member serves from its own state after catching up with the
+/// cluster.
 pub fn is_linearizable(call: &Call) -> bool {
     match call {
         Call::Range(range) => !range.serializable,
@@ -86,8 +88,9 @@ pub fn is_linearizable(call: &Call) -> bool {
 }
 
 impl Served {
-    /// Who wants a leader is refused at once without one, and nobody else is refused for that. `status` is none if the
-    /// request was served.
+    /// Checks `hasleader` and returns any violation. A request with that metadata must be rejected at once if the
+    /// member has no leader, and no other request may get the "no leader" error. `status` is `None` if the request
+    /// succeeded.
     pub fn leader(&self, status: Option<&Status>) -> Option<String> {
         const AT_ADMISSION: [Refusal; 3] =
             [Refusal::NotSupportedForLearner, Refusal::InvalidClientApiVersion, Refusal::Stopped];
@@ -107,7 +110,8 @@ impl Served {
             .then(|| "it asked for a leader, and was admitted without one".to_owned())
     }
 
-    /// A user without any role asked for something that needs one.
+    /// Checks a request that needs a role but came from a user without roles. Returns a violation if auth was enabled
+    /// and unchanged throughout, and the request was not denied. `status` is `None` if the request succeeded.
     pub fn forbidden(&self, status: Option<&Status>) -> Option<String> {
         let enforced = !self.may_be_relayed
             && self.before.auth_revision.is_some()
@@ -117,7 +121,8 @@ impl Served {
         })
     }
 
-    /// A stream of a range at `revision`, 0 for the current one, has failed as compacted.
+    /// Checks a `RangeStream` that failed with the "compacted" error, and returns a violation if no member had
+    /// compacted the revision that it read. `revision` is the requested revision, or 0 for the current one.
     pub fn compacted_under(&self, revision: i64) -> Option<String> {
         let (read, compacted) =
             (if revision > 0 { revision } else { self.before.header.revision.0 }, self.compacted);
@@ -125,7 +130,8 @@ impl Served {
             .then(|| format!("it failed as compacted at revision {read}, which is kept from {compacted} on"))
     }
 
-    /// A header names its member, and a revision that the member had while it served the request.
+    /// Returns a violation unless the response header names the serving member and a revision that this member had
+    /// while it served the request.
     pub fn header(&self, header: Option<&pb::ResponseHeader>) -> Option<String> {
         let (before, after) = (self.before.header, self.after.header);
         let Some(header) = header else { return Some("it has no header".to_owned()) };
@@ -144,10 +150,11 @@ impl Served {
         (named != own).then(|| format!("its header names the cluster and member {named:x?}, not {own:x?}"))
     }
 
-    /// The rule that the end of a call breaks, and how.
+    /// Checks the response or error of a unary call against the member's state. Returns the name of the first violated
+    /// rule and a description.
     pub fn call(&self, call: &Call, answer: Result<&Reply, &Status>) -> Option<(&'static str, String)> {
         let rule = |rule, wrong: Option<String>| wrong.map(|wrong| (rule, wrong));
-        // These wait for a leader in any case, and say so if none comes.
+        // These wait for a leader even without `hasleader`, and fail with "no leader" if none is elected.
         let forwarded =
             matches!(call, Call::LeaseKeepAlive(_) | Call::LeaseTimeToLive(_) | Call::MemberPromote(_));
         let leader = (!forwarded || answer.is_ok()).then(|| self.leader(answer.err())).flatten();
@@ -163,7 +170,7 @@ impl Served {
 
     fn header_of(&self, reply: &Reply) -> Option<String> {
         match (reply, reply.header()) {
-            // As in etcd, these have none, and those of the cluster service have no revision.
+            // As in etcd, these have no header, and the headers of the cluster service have no revision.
             (Reply::Defragment(_) | Reply::MoveLeader(_), _) => None,
             (
                 Reply::MemberAdd(_)
@@ -182,7 +189,8 @@ impl Served {
         }
     }
 
-    /// A learner serves its status and serializable ranges, and nothing else.
+    /// Returns a violation unless a learner serves exactly `Status` and serializable `Range` calls. `status` is `None`
+    /// if the call succeeded.
     fn learner(&self, call: &Call, status: Option<&Status>) -> Option<String> {
         let allowed =
             matches!(call, Call::Status(_) | Call::Range(pb::RangeRequest { serializable: true, .. }));
@@ -195,7 +203,8 @@ impl Served {
         wrong.then(|| format!("a learner must {} it", if allowed { "serve" } else { "refuse" }))
     }
 
-    /// The current revision is never compacted, and one that the member has is not in the future.
+    /// Returns a violation if a read wrongly failed as "compacted" or "future revision". The current revision is never
+    /// compacted, and a revision that the member already has is not in the future.
     fn revision(&self, call: &Call, status: &Status) -> Option<String> {
         let asked = match call {
             Call::Range(range) => range.revision,
@@ -234,7 +243,8 @@ impl Served {
         }
     }
 
-    /// A transfer takes one term, and then its target leads.
+    /// Checks a successful `MoveLeader` call. A transfer takes one term, so unless further terms have passed, no member
+    /// but `target` may be the leader.
     fn moved(&self, target: NodeId) -> Option<String> {
         let terms = self.after.header.term.0.saturating_sub(self.before.header.term.0);
         let needed = u64::from(target != self.before.header.member);
@@ -242,7 +252,8 @@ impl Served {
         Some(format!("the leadership was to go to {target}, and {other} has it"))
     }
 
-    /// The members that an answer lists are those that the call has left.
+    /// Returns a violation if the member list in a cluster service response does not reflect the call's change or, for
+    /// `MemberList`, differs from the serving member's own list.
     fn members(&self, call: &Call, reply: &Reply) -> Option<String> {
         let find = |members: &[pb::Member], id: u64| members.iter().find(|member| member.id == id).cloned();
         let has = |member: &pb::Member, urls: &[String]| {
@@ -279,7 +290,8 @@ impl Served {
         (!right).then(|| format!("{call:?} was answered with {reply:?}"))
     }
 
-    /// The first field of a status that can't be.
+    /// Returns the name of the first field of the `Status` response `told` that contradicts the member's status
+    /// `before` and `after` the call.
     fn status(
         &self,
         told: &pb::StatusResponse,

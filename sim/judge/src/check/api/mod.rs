@@ -1,12 +1,13 @@
-//! Single answers and streams, judged when they arrive.
+//! Checks of individual gRPC responses and streams. Unlike the oracles that read a finished history, these are called
+//! by the simulator's clients as each response arrives.
 //!
-//! | file | promise |
+//! | module | guarantee |
 //! |---|---|
-//! | [`refusals`] | a request that can never succeed is refused with etcd's code and text |
-//! | [`answers`] | an answer fits the state of its member between the request's arrival and the answer |
-//! | [`streams`] | the parts of a range or a backup make a whole; a stream that needs a leader ends without one |
-//! | [`observe`] | an observer of an election sees each leader and each of its values |
-//! | [`alarms`] | alarms are a set that all members share, and block the writes that etcd's block |
+//! | [`refusals`] | a request that can never succeed is rejected with etcd's code and message |
+//! | [`answers`] | a response fits the state of its member between the request's arrival and the response |
+//! | [`streams`] | the parts of a range or backup stream fit together; a stream that requires a leader closes without one |
+//! | [`observe`] | an observer of an election sees each leader and each of that leader's values |
+//! | [`alarms`] | all members share one set of alarms, which block the same writes as in etcd |
 
 pub mod alarms;
 pub mod answers;

@@ -1,5 +1,6 @@
-//! `Observe`: the stream has the current leader of an election, then each of its values, then the next leader. It may
-//! skip what was compacted before its member got to it.
+//! Checks an election's `Observe` stream against the replayed key-value history. The stream must send the current
+//! leader, then each of that leader's values, then the next leader. It may skip changes that were compacted before the
+//! serving member read them.
 
 use bytes::Bytes;
 use kontiki::wire::v3electionpb::LeaderResponse;
@@ -15,8 +16,9 @@ use crate::{
     history::Micros,
 };
 
-/// What is wrong with the responses of a stream that was opened at `start`, as far as the timeline is certain.
-/// `compacted` is the newest revision that any member had compacted to when the stream ended.
+/// Returns the first violation in the `responses` of an `Observe` stream for the election `name`, opened at `start`.
+/// Only revisions up to `timeline.sound_until` are checked. `compacted` is the newest revision that any member had
+/// compacted to when the stream closed.
 pub fn wrong(
     timeline: &Timeline,
     name: &[u8],

@@ -1,5 +1,5 @@
-//! Requests that can never succeed, and the error for each. Codes and texts are written out here, so that they are not
-//! the server's own.
+//! Determines which requests can never succeed, and checks that each gets etcd's error. The expected codes and messages
+//! are spelled out here, so that the check does not rely on the server's own definitions.
 
 use kontiki::{
     error::Refusal,
@@ -27,21 +27,21 @@ use crate::{
     history::{Call, Settings},
 };
 
-/// An id that no member has.
+/// A member id that no member has, for requests that must fail because the member is unknown.
 pub const STRANGER: u64 = 0x5eed;
 
-/// An entry has at most so many bytes beside its request: an id, a user's name and an auth revision.
+/// The maximum number of bytes that a log entry adds to its request: a request id, a user name and an auth revision.
 const ENTRY_HEADER_BYTES_MAX: usize = 100;
 
 const LEASE_TTL_MAX: i64 = 9_000_000_000;
 
-/// bcrypt's limit.
+/// The longest password that bcrypt accepts, in bytes.
 const PASSWORD_BYTES_MAX: usize = 72;
 
-/// A gRPC code, and what the text begins with.
+/// An expected error: the gRPC code, and the prefix of the message.
 pub type Error = (Code, &'static str);
 
-/// A write would exceed the quota of a prefix.
+/// The error for a write that would exceed the quota of a key prefix.
 pub const OVER_QUOTA: Error = (Code::ResourceExhausted, "etcdserver: quota of prefix");
 
 const TOO_LARGE: Error = (Code::InvalidArgument, "etcdserver: request is too large");
@@ -51,13 +51,13 @@ const NO_MEMBER: Error = (Code::NotFound, "etcdserver: member not found");
 const NO_LEADER_KEY: Error = (Code::Unknown, "\"leader\" field must be provided");
 const NO_KEY: Error = (Code::Unknown, "etcdserver: key is not provided");
 
-/// Whether a status is this error.
+/// Returns true if `status` has the gRPC code `code` and its message starts with `text`.
 pub fn is(status: &Status, (code, text): Error) -> bool {
     status.code() == code && status.message().starts_with(text)
 }
 
-/// Whether a call failed for a reason outside its request: the connection, the cluster's health, load, or the caller's
-/// rights. Other oracles judge those.
+/// Returns true if a call failed for a reason unrelated to the request's contents: the connection, the cluster's
+/// health, load, or the caller's permissions. Other oracles check such failures.
 pub fn is_circumstantial(status: &Status) -> bool {
     use Refusal::*;
     const REFUSALS: [Refusal; 12] = [
@@ -88,7 +88,7 @@ fn has_unknown_sort(range: &pb::RangeRequest) -> bool {
     SortOrder::try_from(range.sort_order).is_err() || SortTarget::try_from(range.sort_target).is_err()
 }
 
-/// Whether any range of a transaction, at any depth, is such a one.
+/// Returns true if any range operation in `txn` or its nested transactions satisfies the predicate `such`.
 pub(super) fn any_range(txn: &pb::TxnRequest, such: fn(&pb::RangeRequest) -> bool) -> bool {
     txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
         Some(Request::RequestRange(range)) => such(range),
@@ -97,7 +97,8 @@ pub(super) fn any_range(txn: &pb::TxnRequest, such: fn(&pb::RangeRequest) -> boo
     })
 }
 
-/// Members of Kontiki keep their cluster at 3.5, and don't go below.
+/// Returns the error that a `Downgrade` request must get. All such requests fail, because Kontiki keeps the cluster
+/// version at 3.5 and does not go below it.
 fn of_downgrade(request: &pb::DowngradeRequest) -> Error {
     let numbers: Result<Vec<u8>, _> = request.version.split('.').map(str::parse).collect();
     match (DowngradeAction::try_from(request.action), numbers.as_deref()) {
@@ -113,7 +114,8 @@ fn of_downgrade(request: &pb::DowngradeRequest) -> Error {
     }
 }
 
-/// The error that a call must get. What [`validity`] finds wrong is left to the oracle of keys.
+/// Returns the error that `call` must get, or `None` if this module requires none. Malformed requests that [`validity`]
+/// detects are left to the linearizability oracle.
 pub fn required(call: &Call, request_bytes_max: usize) -> Option<Error> {
     let validity = || validity(call, Settings::default().txn_ops_max);
     let formed = || !matches!(validity(), Validity::Wrong(_));
@@ -173,7 +175,7 @@ pub fn required(call: &Call, request_bytes_max: usize) -> Option<Error> {
     })
 }
 
-/// The error that a `RangeStream` must get.
+/// Returns the error that a `RangeStream` request must get, or `None` if the request is valid.
 pub fn required_of_stream(range: &pb::RangeRequest) -> Option<Error> {
     let filters = [
         range.min_mod_revision,
@@ -193,7 +195,8 @@ pub fn required_of_stream(range: &pb::RangeRequest) -> Option<Error> {
     }
 }
 
-/// A request that must get `required` was served, or failed with `status`.
+/// Returns a violation if a request that must fail with `required` succeeded (`status` is `None`) or got another error.
+/// Errors due to load, health or permissions are tolerated.
 pub fn unmet(required: Error, status: Option<&Status>) -> Option<String> {
     let met = status.is_some_and(|status| {
         is(status, required) || Excuse::OtherRefusal.applies(is_circumstantial(status))
@@ -202,7 +205,8 @@ pub fn unmet(required: Error, status: Option<&Status>) -> Option<String> {
     (!met).then(|| format!("it must be refused with {required:?}, and its error is {got:?}"))
 }
 
-/// What is wrong with the end of a call, by its request alone. `status` is none if it was served.
+/// Checks the outcome of a call against its request alone. Returns a violation if an invalid request did not get its
+/// error, or a valid one was rejected as invalid. `status` is `None` if the call succeeded.
 pub fn wrong(call: &Call, request_bytes_max: usize, status: Option<&Status>) -> Option<String> {
     if let Some(required) = required(call, request_bytes_max) {
         return unmet(required, status);

@@ -1,18 +1,20 @@
-//! The parts of streams, and when streams end.
+//! Checks of streaming responses, called by the simulator's clients. The parts of a `RangeStream` or `Snapshot` stream
+//! must be framed as in etcd, and a stream with `hasleader: true` must close at the right time when its member loses
+//! the leader.
 
 use kontiki::wire::etcdserverpb as pb;
 use sha2::{Digest as _, Sha256};
 
 use crate::history::Micros;
 
-/// The size of each blob of a backup but the last, as in etcd.
+/// The size of each blob of a `Snapshot` stream except the last, as in etcd.
 const BLOB_BYTES: usize = 32 * 1024;
 
-/// Joins the parts of a `RangeStream` that has ended without an error. The last part alone has the header, `more` and
-/// `count`; the others have keys; a part ends with the key that reaches one of the limits.
+/// Joins the parts of a successful `RangeStream` into one response.
 ///
 /// # Errors
-/// If the parts are not so.
+/// If the parts are framed wrongly. Only the last part may have the header, `more` and `count`, all others must have
+/// keys, and a part must end at the key that reaches `keys_max` or `bytes_max`.
 pub fn join_range(
     parts: Vec<pb::RangeStreamResponse>,
     keys_max: usize,
@@ -42,11 +44,10 @@ pub fn join_range(
         .ok_or_else(|| format!("it ends after {count} parts without a header"))
 }
 
-/// Joins the parts of a `Snapshot` that has ended without an error. Each says how much is left, and the SHA-256 of all
-/// comes last.
+/// Joins the parts of a successful `Snapshot` stream into the backup file.
 ///
 /// # Errors
-/// If the parts are not so.
+/// If a part has the wrong size or `remaining_bytes`, or the last part is not the SHA-256 of the file.
 pub fn join_backup(parts: &[pb::SnapshotResponse]) -> Result<Vec<u8>, String> {
     let (checksum, blobs) = parts.split_last().ok_or("it has no parts")?;
     let file = blobs.iter().map(|part| &part.blob[..]).collect::<Vec<_>>().concat();
@@ -65,9 +66,11 @@ pub fn join_backup(parts: &[pb::SnapshotResponse]) -> Result<Vec<u8>, String> {
     summed.then_some(file).ok_or_else(|| "it does not end with its SHA-256".to_owned())
 }
 
-/// A stream with `hasleader: true` ends when its member has been without a leader for `leaderless_max` at a stretch.
-/// `outages` are those stretches while the stream was open, and `ended` is when it ended for want of a leader, all by
-/// the member's clock. The member may notice each change up to `slack` late.
+/// Returns a violation unless a stream with `hasleader: true` closed exactly when its member had been without a leader
+/// for `leaderless_max` in a row.
+///
+/// `outages` are the (start, end) times of the leaderless periods while the stream was open, and `ended` is when it
+/// closed with "no leader", all by the member's clock. The member may notice each leader change up to `slack` late.
 pub fn cut(
     outages: &[(Micros, Micros)],
     ended: Option<Micros>,
@@ -88,7 +91,8 @@ pub fn cut(
     })
 }
 
-/// Whether such a stream has ended before any outage had lasted for `leaderless_max`. The arguments are those of [`cut`].
+/// Returns true if a stream with `hasleader: true` closed (at `ended`) before any of the leaderless periods in
+/// `outages` had lasted for `leaderless_max`. The arguments are the same as for [`cut`].
 #[doc(hidden)]
 pub fn is_early(
     outages: &[(Micros, Micros)],
@@ -96,7 +100,7 @@ pub fn is_early(
     leaderless_max: Micros,
     slack: Micros,
 ) -> bool {
-    /// Timers round to milliseconds.
+    /// The tolerance for timers, which round to milliseconds.
     const ROUNDING: Micros = Micros::from_millis(2);
     let mut merged: Vec<(Micros, Micros)> = Vec::new();
     for &(from, to) in outages {

@@ -1,19 +1,20 @@
-//! Authorization: what is answered was permitted, and what is denied was not, at some moment of the call.
+//! The authorization oracle. It checks in a recorded history that each served request was permitted, and each denied
+//! request was not, at some moment during the call.
 //!
-//! Users, roles and permissions are facts, each a register that calls write. What a register may have held while a call
-//! ran follows from the spans of the calls that wrote it, and calls that were not answered may have been done at any
-//! time from their start on. The authorization revision, which each change moves by one, tells more: who was told
-//! one knows how many of the open changes had been made.
+//! Each user, role and permission is modelled as a register that auth calls write. The values that a register may have
+//! held during a call follow from the start and end times of those writes; a write without a response may take effect
+//! at any time after its start. The auth revision, which each change increments, narrows this down: a response that
+//! reports it shows how many of the uncertain changes had been applied.
 //!
 //! ```text
 //! permit r1 k ──OK         u1 put k ──OK ✓    may have been permitted
 //!        u1 put k ──denied ✓      forbid r1 k ──OK     u1 put k ──OK ✗
 //! ```
 //!
-//! What goes through the log, or reads behind a barrier, is judged by the moments of its own span. What a member decides
-//! by what it has applied may be as old as the token that it was shown. Denials of an old authorization revision are
-//! always believed: a member that lags gives them. Who shows a certificate is a user without ever having been given a
-//! token.
+//! A request that goes through the log or waits for a read index is checked against the state between its own start and
+//! end. A request that a member authorizes by its applied state may see a state as old as the caller's token. The error
+//! for an old auth revision is accepted once anything may have changed, because a lagging member returns it. A client
+//! with a certificate is a user without ever having received a token.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,21 +38,22 @@ use crate::{
     history::{Applied, Call, Fact, History, Micros, Op, Outcome, Reply, WatchLog},
 };
 
-/// A token: the call that gave it.
+/// An auth token, represented by the `Authenticate` call that returned it.
 #[derive(Clone, Copy, Debug)]
 struct Token<'a> {
     op: &'a Op,
-    /// The index of the entry that gave it, by which each member that knows it has come so far; none for a signed one.
+    /// The index of the log entry that issued a simple token; a member that knows the token has applied at least that
+    /// far. `None` for a signed token.
     index: Option<u64>,
 }
 
-/// The index in a simple token: letters, a dot, the index.
+/// Returns the log index in a simple token, which has the form `<16 letters>.<index>`. `None` for any other token.
 pub(crate) fn index_of(token: &str) -> Option<u64> {
     let (letters, index) = token.split_once('.')?;
     (letters.len() == 16 && letters.bytes().all(|b| b.is_ascii_alphabetic())).then(|| index.parse().ok())?
 }
 
-/// A key on a lease: from one revision until another.
+/// A key that was attached to a lease from revision `from` up to, but not including, revision `until`.
 struct Attached<'a> {
     key: &'a Bytes,
     from: i64,
@@ -62,31 +64,35 @@ struct Judge<'a> {
     history: &'a History,
     timeline: &'a Timeline,
     facts: Facts,
-    /// Those that each client was given, by user, in order of their ends.
+    /// The tokens issued to each (client, user name), ordered by the end time of the `Authenticate` call.
     tokens: BTreeMap<(u32, &'a str), Vec<Token<'a>>>,
     attached: BTreeMap<i64, Vec<Attached<'a>>>,
-    /// Leases that a call without an answer may have attached a key to.
+    /// The ids of the leases to which a call with an unknown outcome may have attached a key.
     open_leases: BTreeSet<i64>,
-    /// Who was at each address: those who said so, and those who are known to have been.
+    /// The Raft node ids that served under each member number (`Op::member`), according to response headers and
+    /// recorded starts.
     nodes: BTreeMap<u32, BTreeSet<u64>>,
-    /// The latest start of the owners of revisions up to each.
+    /// For each revision after the first, the latest start time of the calls that created this revision or an earlier
+    /// one.
     started: Vec<Micros>,
-    /// How far anybody had applied, from when on.
+    /// The highest index that any member had applied, over time.
     newest_applied: Progress,
-    /// How far each had, by node; 0 from a start on.
+    /// The applied index of each member over time, by Raft node id. It drops to 0 at each restart.
     applied: BTreeMap<u64, Progress>,
     found: Vec<Violation>,
 }
 
-/// Up to which index somebody had applied, from when on.
+/// An applied index over time, as (time, index from that time on), sorted by time.
 type Progress = Vec<(Micros, u64)>;
 
-/// The batches that members have applied. An installed snapshot is left out: it serves requests only some time later.
+/// Returns the batches that members applied. Installed snapshots are left out, because a member starts serving from a
+/// snapshot only some time later.
 fn batches(history: &History) -> impl Iterator<Item = &Applied> {
     history.applied.iter().filter(|applied| !applied.snapshot)
 }
 
-/// How far anybody, and how far each node, had applied at what time.
+/// Returns the highest applied index of any member over time, and the applied index of each member over time, by Raft
+/// node id.
 fn progress(history: &History) -> (Progress, BTreeMap<u64, Progress>) {
     let mut applied: BTreeMap<u64, Progress> = BTreeMap::new();
     let mut newest = Progress::new();
@@ -170,13 +176,14 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// The token that a client showed: the last that it had been given as that user.
+    /// Returns the token that `client` would present at time `at`: the last one that it had received for `user`.
     fn token(&self, client: u32, user: Option<&str>, at: Micros) -> Option<Token<'a>> {
         let tokens = self.tokens.get(&(client, user?))?;
         tokens.iter().rev().find(|token| token.op.end.is_some_and(|end| end < at)).copied()
     }
 
-    /// All that a call may have come with: those that were given in the very moment, too.
+    /// Returns every token that `op` may have carried: the client's last earlier token, and any received at the very
+    /// instant that the call started.
     fn may_come_with(&self, op: &'a Op) -> impl Iterator<Item = Token<'a>> + use<'_, 'a> {
         let user = op.user.as_deref();
         let all = user.and_then(|user| self.tokens.get(&(op.client, user))).into_iter().flatten().copied();
@@ -184,15 +191,17 @@ impl<'a> Judge<'a> {
         now.chain(self.token(op.client, user, op.start))
     }
 
-    /// From when on the state may be that a member without a barrier decided by.
+    /// Returns the time of the oldest auth state that a member may use for a request with `token` if it does not wait
+    /// for a read index. That is when a simple token was requested, and 0 for a signed token or none.
     fn oldest(&self, token: Option<Token<'_>>) -> Micros {
         token.filter(|token| token.index.is_some()).map_or(Micros(0), |token| token.op.start)
     }
 
-    /// From when on the state was that a member had at a moment, by what it had applied: it may not know yet that
-    /// authorization is on, and then takes any token. Of one that was started since, up to `until`, nothing is known.
+    /// Returns the time of the oldest cluster state that `member` may have had at time `at`, judging by its applied
+    /// index. A lagging member may not know yet that auth is enabled, and then accepts any token. Returns 0 if nothing
+    /// is known, such as when the member restarted between its last batch and `until`.
     fn known_from(&self, member: u32, at: Micros, until: Micros) -> Micros {
-        // Where nobody recorded what members applied, it is not told apart.
+        // If the history has no record of applied batches, assume that the member is up to date.
         if self.applied.is_empty() {
             return at;
         }
@@ -201,7 +210,7 @@ impl<'a> Judge<'a> {
             return Micros(0);
         };
         let Some(applied) = self.applied.get(node) else { return Micros(0) };
-        // What was applied last may not be shown yet; what was before a start may be gone.
+        // The last batch may not be visible to requests yet, and a restart may lose what was applied before it.
         let known = &applied[..applied.partition_point(|(then, _)| *then <= at)];
         let [.., (_, before), (then, last)] = known else { return Micros(0) };
         let mut boots = self.history.boots.iter().filter(|boot| boot.node == *node);
@@ -213,14 +222,14 @@ impl<'a> Judge<'a> {
         self.newest_applied.get(first).map_or(at, |(then, _)| (*then).min(at))
     }
 
-    /// The moments that a call is judged by.
+    /// Returns the (from, to) interval in which the auth state that permitted or denied `op` must lie.
     fn moments(&self, op: &Op, by: By) -> (Micros, Micros) {
         let end = op.end.unwrap_or(op.start);
         if by == By::Newest {
             return (op.start, end);
         }
         let mut from = self.oldest(self.token(op.client, op.user.as_deref(), op.start)).min(op.start);
-        // What a read shows was there when its member looked at who may see it.
+        // The member checked permissions no earlier than the revision that the read returned.
         if let (Call::Range(_) | Call::Txn(_), Some(header)) =
             (&op.call, op.outcome.reply().and_then(Reply::header))
             && let Some(Owner::Op(owner)) = self.timeline.owner(self.history, header.revision)
@@ -231,13 +240,14 @@ impl<'a> Judge<'a> {
         (from, end)
     }
 
-    /// The newest revision that may have been at a moment.
+    /// Returns the newest revision that may have existed at time `at`.
     fn newest(&self, at: Micros) -> i64 {
         self.history.settings.first_revision + self.started.partition_point(|start| *start <= at) as i64
     }
 
-    /// The keys that were on a lease from a moment on, which a member may have decided by, to a call's end, or to the end
-    /// of the lease.
+    /// Returns the keys that were certainly attached to `lease` when `op` was authorized: attached from the time
+    /// `since` until the call ended or, for a `LeaseRevoke`, until the lease was revoked. Empty if the replay is
+    /// uncertain for that period.
     fn kept(&self, lease: i64, op: &Op, since: Micros) -> Vec<&'a Bytes> {
         let from = self.timeline.seen.floor(since.min(op.start));
         let to = self.newest(op.end.unwrap_or(op.start));
@@ -248,7 +258,7 @@ impl<'a> Judge<'a> {
             until > to || self.timeline.owner(self.history, until) == Some(Owner::LeaseEnd(lease))
         };
         let all = self.attached.get(&lease).into_iter().flatten();
-        // The end of a lease by itself may be before the call, and so may that of an earlier one with this id.
+        // The lease may have expired before the call, and so may an earlier lease with the same id.
         let grants = |other: &&Op| matches!(&other.call, Call::LeaseGrant(grant) if grant.id == lease);
         let revoked =
             matches!(op.call, Call::LeaseRevoke(_)) && self.history.ops.iter().filter(grants).count() <= 1;
@@ -258,7 +268,8 @@ impl<'a> Judge<'a> {
         all.filter(stays).map(|a| a.key).collect()
     }
 
-    /// Why an answer should not have been given.
+    /// Describes a permission in `needs` that the caller of the successful call `op` certainly lacked. `None` if the
+    /// call may have been permitted.
     fn not_permitted(&self, op: &Op, by: By, needs: &[Need]) -> Option<String> {
         let (from, to) = self.moments(op, by);
         let user = op.user.as_deref();
@@ -289,10 +300,10 @@ impl<'a> Judge<'a> {
         None
     }
 
-    /// Whether a denial may have been right.
+    /// Returns true if a "permission denied" error for `op` may have been correct.
     fn may_be_denied(&self, op: &Op, by: By, needs: &[Need]) -> bool {
         let (from, to) = self.moments(op, by);
-        // Some ask before the log as well, as far as their member has come.
+        // These calls are also authorized before they are proposed, by the member's applied state.
         let from = match &op.call {
             Call::UserAdd(_) | Call::UserChangePassword(_) => {
                 self.oldest(self.token(op.client, op.user.as_deref(), op.start)).min(from)
@@ -321,7 +332,8 @@ impl<'a> Judge<'a> {
         })
     }
 
-    /// Whether a member may have forgotten a token, or never known it.
+    /// Returns true if the member that served `op` may have forgotten `token` or never known it, which justifies an
+    /// "invalid auth token" error.
     fn may_be_unknown(&self, token: Token<'_>, op: &Op) -> bool {
         let (given, end) = (token.op.start, op.end.unwrap_or(op.start));
         let Some(_) = token.index else { return true };
@@ -331,11 +343,11 @@ impl<'a> Judge<'a> {
             return true;
         }
         let Some(nodes) = self.nodes.get(&op.member) else { return true };
-        // If users have changed, a relaying member's word for the token does not count, and its relay target decides.
+        // If users have changed, the relay target validates the token instead of the relaying member.
         let may_decide = |node: &u64| nodes.contains(node) || self.facts.may_change(given, end);
-        // A restart forgets it, and so does a snapshot that has its entry in it.
+        // A member forgets the token when it restarts, and never learns it if its entry arrives in a snapshot.
         let restarted = self.history.boots.iter().any(|boot| boot.at >= given && may_decide(&boot.node));
-        // So does another member that takes its place.
+        // A replacement member at the same address does not know the token either.
         let ups = self.history.ups.iter().filter(|up| up.member == op.member);
         let restarted = restarted || ups.map(|up| up.at).any(|at| at >= given && at <= end);
         let messages = self.history.messages.iter();
@@ -345,7 +357,8 @@ impl<'a> Judge<'a> {
         restarted || replaced || self.history.applied.is_empty()
     }
 
-    /// Whether a member is known to have come as far as a token's entry before a call.
+    /// Returns true if the member that served `op` had certainly applied the entry that issued `token` before the call
+    /// started.
     fn has_come(&self, token: Token<'_>, op: &Op) -> bool {
         let (Some(index), Some(nodes)) = (token.index, self.nodes.get(&op.member)) else { return false };
         if nodes.len() != 1 {
@@ -357,7 +370,7 @@ impl<'a> Judge<'a> {
         let boots = self.history.boots.iter();
         let boots = boots.filter(|b| nodes.contains(&b.node) && b.at < op.start).map(|b| (b.at, b.applied));
         let last = applied.chain(boots).max_by_key(|(at, _)| *at);
-        // A start in the middle of the call may be from before.
+        // A restart during the call may take the member back to an earlier index.
         let restarted = self
             .history
             .boots
@@ -393,11 +406,11 @@ impl<'a> Judge<'a> {
         if is(Refusal::UserEmpty) && !is_about_names(&op.call) {
             let wrong = match (op.user.is_some(), token) {
                 (false, _) => !self.facts.may_be_on(Micros(0), end),
-                // Who was off when the token was given was on since.
+                // Wrong if the member had applied the token's entry, and auth has been enabled ever since.
                 (true, Some(token)) => {
                     self.has_come(token, op) && !self.facts.may_be_off(token.op.start, end)
                 }
-                // A certificate's name is always there, unless the member did not look, because authorization was off.
+                // A certificate always names a user, unless the member ignored it because auth was disabled.
                 (true, None) => {
                     let since = self.known_from(op.member, op.start, end);
                     self.may_come_with(op).next().is_none() && !self.facts.may_be_off(since, end)
@@ -425,7 +438,8 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// A watch is permitted when it is made.
+    /// Checks that a watch was accepted or denied according to the user's permissions when it was created. `opened` is
+    /// when the watch's stream was opened.
     fn watch(&mut self, log: &WatchLog, opened: Micros) {
         let Some((at, created)) = log.responses.iter().find(|(_, response)| response.created) else { return };
         let user = log.user.as_deref();
@@ -482,19 +496,22 @@ impl<'a> Judge<'a> {
     }
 }
 
-/// Calls that name a user, which is refused with the same words if it is empty.
+/// Returns true for a `UserAdd` with an empty name, which gets the same "user name is empty" error as an
+/// unauthenticated call.
 fn is_about_names(call: &Call) -> bool {
     matches!(call, Call::UserAdd(request) if request.name.is_empty())
 }
 
-/// A token lasts while it is used, and ends when it is not: how a call ended whose token was `idle` for too long, or not.
+/// Checks that a token stays valid while it is in use, and expires when it is not. `idle` says whether the token had
+/// been unused for longer than its TTL. Returns a violation if the call's `outcome` does not match that.
 pub fn token_life(idle: bool, outcome: &Outcome) -> Option<String> {
     let ended = matches!(outcome, Outcome::Refused { message, .. } if *message == Refusal::InvalidAuthToken.to_string());
     let what = if idle { "was idle for longer than it lasts" } else { "was used all the time" };
     (ended != idle).then(|| format!("authz/token-life: a token {what}, and the answer is {outcome:?}"))
 }
 
-/// Checks who was let in.
+/// Checks that exactly the permitted calls and watches in `history` were served, and that responses about users and
+/// roles are correct. `timeline` is the history's key-value replay.
 pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     if !history.ops.iter().any(|op| matches!(op.call, Call::AuthEnable(_))) {
         return Vec::new();
@@ -518,7 +535,7 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     found
 }
 
-/// Checks who was let in.
+/// Runs the authorization oracle on `history`: like [`check_with`], but computes the key-value replay itself.
 pub fn check(history: &History) -> Vec<Violation> {
     check_with(history, &crate::check::kv::linear::timeline(history))
 }

@@ -1,13 +1,14 @@
-//! Whether ranges together hold another.
+//! Decides whether a set of key ranges covers another range. The authorization oracles use it to check whether a user's
+//! permissions add up to the range of a request.
 
 use bytes::Bytes;
 
 use crate::check::kv::types::Span;
 
-/// From the first key to before the second; none for no end.
+/// A key range as (inclusive start, exclusive end). The end is `None` if the range is unbounded.
 pub(crate) type Bounds = (Bytes, Option<Bytes>);
 
-/// Of a span.
+/// Converts a `Span`, which uses etcd's `key` and `range_end` convention, to an inclusive start and an exclusive end.
 pub(crate) fn bounds(span: &Span) -> Bounds {
     let end = match span.end.as_ref() {
         [] => Some([&span.key[..], &[0]].concat().into()),
@@ -17,7 +18,8 @@ pub(crate) fn bounds(span: &Span) -> Bounds {
     (span.key.clone(), end)
 }
 
-/// Whether ranges together hold all of another. One that holds nothing is not judged: it counts as held.
+/// Returns true if the union of `ranges` contains the whole range from `key` to `end`. An empty range always counts as
+/// covered.
 pub(crate) fn cover(mut ranges: Vec<Bounds>, (key, end): Bounds) -> bool {
     if end.as_ref().is_some_and(|end| *end <= key) {
         return true;

@@ -1,4 +1,5 @@
-//! What each call needs, and by which state its member decides whether that is permitted.
+//! Maps each API call to the permissions that it needs, and to the auth state (the newest, or the member's applied one)
+//! that a member checks them against. The `authz` and `ledger` oracles use this mapping.
 
 use bytes::Bytes;
 use kontiki::wire::etcdserverpb::{self as pb, request_op::Request};
@@ -9,12 +10,12 @@ use crate::{
     history::Call,
 };
 
-/// By which state it is decided whether a call is permitted.
+/// The auth state against which a member checks the permissions of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum By {
-    /// The newest: it goes through the log, or reads behind a barrier.
+    /// The cluster's newest auth state: the call goes through the log, or waits for a read index.
     Newest,
-    /// What its member has applied.
+    /// The auth state that the serving member has applied, which may be stale.
     Applied,
 }
 
@@ -41,7 +42,8 @@ fn delete(request: &pb::DeleteRangeRequest) -> Vec<Need> {
     needs
 }
 
-/// Both branches count, whichever is taken.
+/// Returns the permissions that a transaction needs: those of its compares and of both branches, whichever branch is
+/// taken.
 fn txn(request: &pb::TxnRequest) -> Vec<Need> {
     let compares = request.compare.iter().map(|compare| read(&compare.key, &compare.range_end));
     let mut needs: Vec<Need> = compares.collect();
@@ -61,7 +63,8 @@ const fn unless_serializable(serializable: bool) -> By {
     if serializable { By::Applied } else { By::Newest }
 }
 
-/// What a call needs, and by which state that is decided; none for calls that are not judged.
+/// Returns the auth state that `call` is checked against, and the permissions that it needs. `None` for calls whose
+/// permissions this mapping does not cover, such as those of locks and elections.
 pub(crate) fn judged_by(call: &Call) -> Option<(By, Vec<Need>)> {
     Some(match call {
         Call::Range(range) => {

@@ -1,8 +1,9 @@
-//! What users and roles may have been at any time, from the calls that changed them.
+//! Works out which users, roles and permissions may have existed at any time, from the recorded calls that changed
+//! them. The `authz` oracle checks responses against these possibilities.
 //!
-//! Each fact is a register. Of a call that was answered it is known that it wrote between its start and its end; of
-//! one that was not, that it wrote after its start, if ever. A value may be there in a span if its write may have come
-//! before the span's end, and was not certainly replaced before the span's start.
+//! Each fact is modelled as a register. A successful call wrote it between its start and its end; a call with an
+//! unknown outcome wrote it at some time after its start, or never. A value is possible in an interval if its write may
+//! have happened before the interval's end, and was not certainly overwritten before the interval's start.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,32 +25,33 @@ use crate::{
     history::{Call, History, Micros, Op, Outcome, Reply},
 };
 
-/// The user, and the role, that may do everything.
+/// The name of the user, and of the role, that has all permissions.
 pub(crate) const ROOT: &str = "root";
 
 const NEVER: Micros = Micros(u64::MAX);
 
-/// What whoever calls must be allowed to do.
+/// A permission that the caller of a request must have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
-    /// To be a user.
+    /// The caller must be authenticated as some user.
     User,
-    /// To have the role root.
+    /// The caller must have the role `root`.
     Root,
-    /// To be this user, or to have the role root.
+    /// The caller must be the named user, or have the role `root`.
     SameUser(String),
-    /// To have this role, or the role root.
+    /// The caller must have the named role, or the role `root`.
     OwnRole(String),
     Read(Span),
     Write(Span),
-    /// To read the keys of a lease, of all leases, and to write them.
+    /// The caller must be allowed to read all keys attached to the lease with this id. `ReadAllLeased` requires that
+    /// for all leases, and `WriteLeased` requires write access instead.
     ReadLeased(i64),
     ReadAllLeased,
     WriteLeased(i64),
 }
 
 impl Need {
-    /// The lease whose keys are written.
+    /// Returns the lease id of a `WriteLeased` requirement, and `None` for any other.
     pub(crate) fn lease_to_write(&self) -> Option<i64> {
         match self {
             Self::WriteLeased(lease) => Some(*lease),
@@ -86,18 +88,18 @@ impl fmt::Display for Need {
     }
 }
 
-/// Something that is so, or not.
+/// One item of the auth state, modelled as a register that auth calls write.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fact {
-    /// Authorization is on.
+    /// Whether auth is enabled.
     On,
     User(String),
-    /// A user's password.
+    /// The password of the named user.
     Password(String),
-    /// A user has a role.
+    /// Whether a user (first field) has a role (second field).
     Has(String, String),
     Role(String),
-    /// A role may do something with keys, from the first to before the second.
+    /// The access that a role has to a key range, as (role, key, range end).
     May(String, Bytes, Bytes),
 }
 
@@ -105,16 +107,16 @@ enum Fact {
 enum Value {
     Is(bool),
     Word(String),
-    /// 0 to read, 1 to write, 2 for both.
+    /// The type of a permission: 0 for read, 1 for write, 2 for both. `None` if the permission is not granted.
     Access(Option<i32>),
 }
 
-/// A call that changed something, or may have.
+/// A call that changed the auth state, or may have, with the interval in which it took effect.
 #[derive(Clone, Debug)]
 struct Change {
     from: Micros,
     until: Micros,
-    /// By how much the authorization revision goes up if it is done, at least and at most.
+    /// The minimum and maximum amount by which the change increases the auth revision, if it takes effect.
     moves: (u64, u64),
     writes: Vec<(Fact, Value)>,
     ends_tokens: Option<Option<String>>,
@@ -127,10 +129,11 @@ struct Write {
     value: Value,
 }
 
-/// All facts.
+/// The possible values of the auth state (users, roles, passwords, permissions) over time, derived from a recorded
+/// history.
 pub(crate) struct Facts {
     registers: BTreeMap<Fact, Vec<Write>>,
-    /// The ranges that each role was ever given.
+    /// Every (key, range end) for which a permission was ever requested, by role name.
     ranges: BTreeMap<String, BTreeSet<(Bytes, Bytes)>>,
     users: BTreeSet<String>,
     roles: BTreeSet<String>,
@@ -138,7 +141,7 @@ pub(crate) struct Facts {
     found: Vec<Violation>,
 }
 
-/// The names that calls use.
+/// All user names, role names and permission ranges that the calls of a history try to create.
 #[derive(Default)]
 struct Names {
     users: BTreeSet<String>,
@@ -166,7 +169,8 @@ impl Names {
         names
     }
 
-    /// What becomes of a role that is made or taken away.
+    /// Returns the register writes for creating `role` (`there` is true) or deleting it. Both clear its permissions,
+    /// and a deletion also revokes the role from all users.
     fn role(&self, role: &str, there: bool) -> Vec<(Fact, Value)> {
         let mut writes = vec![(Fact::Role(role.to_owned()), Value::Is(there))];
         for (key, end) in self.ranges.get(role).into_iter().flatten() {
@@ -180,7 +184,8 @@ impl Names {
         writes
     }
 
-    /// What becomes of a user who is made, with a password, or taken away.
+    /// Returns the register writes for creating `user` with `password`, or for deleting the user if `password` is
+    /// `None`. Both clear the user's roles.
     fn user(&self, user: &str, password: Option<&str>) -> Vec<(Fact, Value)> {
         let mut writes = vec![(Fact::User(user.to_owned()), Value::Is(password.is_some()))];
         let word = Value::Word(password.unwrap_or_default().to_owned());
@@ -190,11 +195,12 @@ impl Names {
         writes
     }
 
-    /// What a call does if it is done; none if it changes nothing.
+    /// Returns the change that `op` makes to the auth state if it takes effect. `None` if it is not an auth change, or
+    /// was rejected.
     fn change(&self, op: &Op) -> Option<Change> {
         let mut ends_tokens = None;
         let (moves, writes) = match &op.call {
-            // etcd counts neither what is on already nor, in most versions, the turning on.
+            // etcd does not bump the auth revision if auth is already enabled nor, in most versions, when enabling it.
             Call::AuthEnable(_) => ((0, 1), vec![(Fact::On, Value::Is(true))]),
             Call::AuthDisable(_) => {
                 ends_tokens = Some(None);
@@ -241,7 +247,7 @@ impl Names {
 }
 
 impl Facts {
-    /// What the calls of a history made so.
+    /// Derives the possible auth states over time from the calls in `history`.
     pub fn of(history: &History) -> Self {
         let names = Names::of(history);
         let changes = history.ops.iter().filter_map(|op| names.change(op)).collect();
@@ -266,7 +272,8 @@ impl Facts {
         facts
     }
 
-    /// Learns from those who were told the authorization revision how many open changes had been made.
+    /// Checks the auth revision in each `AuthStatus` response against the changes that may have been applied, and uses
+    /// it to narrow down when those changes took effect.
     fn count(&mut self, history: &History) {
         let told = history.ops.iter().filter_map(|op| match op.outcome.reply() {
             Some(Reply::AuthStatus(reply)) => Some((op, reply.auth_revision)),
@@ -292,7 +299,7 @@ impl Facts {
                 );
                 self.found.push(violation("authz/revision", text, &[op]));
             }
-            // Whether authorization was turned on does not show in the revision.
+            // The auth revision does not show whether auth was enabled or disabled.
             let counted = |change: &&mut Change| change.writes.iter().all(|(fact, _)| *fact != Fact::On);
             for change in self.changes.iter_mut().filter(counted) {
                 if revision == least && change.until >= start {
@@ -305,7 +312,7 @@ impl Facts {
         }
     }
 
-    /// What a fact may have been at some moment of a span.
+    /// Returns all values that `fact` may have had at some moment between `from` and `to`.
     fn values(&self, fact: &Fact, from: Micros, to: Micros) -> BTreeSet<Value> {
         let none = match fact {
             Fact::Password(_) => Value::Word(String::new()),
@@ -313,7 +320,8 @@ impl Facts {
             Fact::On | Fact::User(_) | Fact::Has(..) | Fact::Role(_) => Value::Is(false),
         };
         let Some(writes) = self.registers.get(fact) else { return BTreeSet::from([none]) };
-        // Two ranges from one key on: etcd may keep a permission beside the one that was to replace it.
+        // If two of a role's ranges start at the same key, etcd may keep a permission beside the one meant to replace
+        // it.
         let beside = match fact {
             Fact::May(role, key, _) => self
                 .ranges
@@ -322,7 +330,7 @@ impl Facts {
             _ => false,
         };
         let replaces = |write: &&Write| write.until < from && !(beside && write.value != none);
-        // Whatever was certainly written before this was replaced.
+        // Any write that certainly completed before this time has been overwritten.
         let replaced = writes.iter().filter(replaces).map(|write| write.from).max();
         let there = writes
             .iter()
@@ -334,42 +342,44 @@ impl Facts {
         self.values(fact, from, to).contains(&Value::Is(is))
     }
 
-    /// Whether authorization may have been on.
+    /// Returns true if auth may have been enabled at some moment between `from` and `to`.
     pub fn may_be_on(&self, from: Micros, to: Micros) -> bool {
         self.may_be(&Fact::On, true, from, to)
     }
 
-    /// Whether it may have been off.
+    /// Returns true if auth may have been disabled at some moment between `from` and `to`.
     pub fn may_be_off(&self, from: Micros, to: Micros) -> bool {
         self.may_be(&Fact::On, false, from, to)
     }
 
-    /// Whether this may have been a user's password.
+    /// Returns true if `user` may have existed with the password `word` at some moment between `from` and `to`.
     pub fn may_be_password(&self, user: &str, word: &str, from: Micros, to: Micros) -> bool {
         self.may_be(&Fact::User(user.to_owned()), true, from, to)
             && self.values(&Fact::Password(user.to_owned()), from, to).contains(&Value::Word(word.to_owned()))
     }
 
-    /// Whether it may not have been.
+    /// Returns true if, at some moment between `from` and `to`, `user` may have been absent or had a password other
+    /// than `word`.
     pub fn may_not_be_password(&self, user: &str, word: &str, from: Micros, to: Micros) -> bool {
         let words = self.values(&Fact::Password(user.to_owned()), from, to);
         self.may_be(&Fact::User(user.to_owned()), false, from, to)
             || words.iter().any(|value| *value != Value::Word(word.to_owned()))
     }
 
-    /// Whether a user's tokens may have ended after `from`.
+    /// Returns true if a change between `from` and `to` may have invalidated the tokens of `user`: disabling auth,
+    /// deleting the user, or changing its password.
     pub fn may_end_tokens(&self, user: &str, from: Micros, to: Micros) -> bool {
         let within = self.changes.iter().filter(|change| change.from <= to && change.until >= from);
         let mut ends = within.filter_map(|change| change.ends_tokens.as_ref());
         ends.any(|whose| whose.as_ref().is_none_or(|whose| whose == user))
     }
 
-    /// Whether anything may have changed within a span.
+    /// Returns true if the auth state may have changed between `from` and `to`.
     pub(super) fn may_change(&self, from: Micros, to: Micros) -> bool {
         self.changes.iter().any(|change| change.from <= to && change.until >= from)
     }
 
-    /// Whether anything may have changed before a moment.
+    /// Returns true if the auth state may have changed at or before the time `to`.
     pub fn may_have_changed(&self, to: Micros) -> bool {
         self.changes.iter().any(|change| change.from <= to)
     }
@@ -378,7 +388,9 @@ impl Facts {
         self.may_be(&Fact::Has(user.to_owned(), role.to_owned()), is, from, to)
     }
 
-    /// What a user's roles may add up to, or (`surely`) add up to at every moment of a span.
+    /// Returns true if the roles of `user` may have granted one of the `wanted` permission types on all of `span`
+    /// within the (from, to) interval `moments`. With `surely`, they must certainly have done so throughout the
+    /// interval.
     fn covers(
         &self,
         user: &str,
@@ -407,7 +419,8 @@ impl Facts {
         cover(ranges, bounds(span))
     }
 
-    /// Whether a user may have been permitted something.
+    /// Returns true if `user` may have had the permission `need` at some moment between `from` and `to`. An
+    /// unauthenticated caller (`None`) never has.
     pub fn may_permit(&self, user: Option<&str>, need: &Need, from: Micros, to: Micros) -> bool {
         let Some(user) = user else { return false };
         let root = || self.has(user, ROOT, true, from, to);
@@ -421,7 +434,8 @@ impl Facts {
         }
     }
 
-    /// Whether a user may have been denied something.
+    /// Returns true if `user` may have lacked the permission `need` at some moment between `from` and `to`. An
+    /// unauthenticated caller (`None`) always does.
     pub fn may_deny(&self, user: Option<&str>, need: &Need, from: Micros, to: Micros) -> bool {
         let Some(user) = user else { return true };
         let not_root = || self.has(user, ROOT, false, from, to);
@@ -436,7 +450,7 @@ impl Facts {
         }
     }
 
-    /// What was said about users and roles, and can't have been so.
+    /// Returns a violation for each response or error of the auth service that contradicts every possible auth state.
     pub fn answers(&mut self, history: &History) -> Vec<Violation> {
         let mut found = std::mem::take(&mut self.found);
         for op in &history.ops {
@@ -452,7 +466,8 @@ impl Facts {
         found
     }
 
-    /// What an answer says that can't have been so.
+    /// Describes how `reply`, the successful response to an auth call, contradicts every auth state that was possible
+    /// during the call. `None` if it fits one.
     fn wrong_answer(&self, op: &Op, reply: &Reply) -> Option<String> {
         let moments = (op.start, op.end.unwrap_or(op.start));
         let is = |fact: Fact, is: bool| self.may_be(&fact, is, moments.0, moments.1);
@@ -510,7 +525,8 @@ impl Facts {
         }
     }
 
-    /// What a list has that can't be, or lacks.
+    /// Checks a response that lists user or role names. Returns a violation if `listed` has a name whose `fact` was
+    /// certainly false between `from` and `to`, or lacks a name from `all` whose `fact` was certainly true.
     fn list(
         &self,
         all: &BTreeSet<String>,
@@ -526,7 +542,8 @@ impl Facts {
         Some(format!("does not list {missing}"))
     }
 
-    /// Why a refusal can't be right.
+    /// Returns a violation if the error `message` of an auth call, such as "user name not found", contradicts every
+    /// auth state that was possible during the call.
     fn wrong_refusal(&self, op: &Op, message: &str) -> Option<String> {
         let (from, to) = (op.start, op.end.unwrap_or(op.start));
         let is = |fact: Fact, is: bool| self.may_be(&fact, is, from, to);

@@ -1,4 +1,5 @@
-//! The order that a history claims: where each answered call says that it stands, and who made each revision.
+//! Extracts the order of calls that a history's responses claim: the revision at which each successful call says that
+//! it read or wrote. Also defines [`Timeline`], the result of replaying that order, which most other oracles build on.
 
 use std::collections::BTreeMap;
 
@@ -13,52 +14,54 @@ use crate::{
     history::{Call, History, Op, Reply},
 };
 
-/// Who made a revision.
+/// The cause of a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Owner {
-    /// A call, by its place in the history.
+    /// A call created the revision. The field is its index in `History::ops`.
     Op(usize),
-    /// The end of a lease, revoked or expired.
+    /// The lease with this id was revoked or expired, and the deletion of its keys created the revision.
     LeaseEnd(i64),
-    /// Nobody that is known.
+    /// No known call or lease explains the revision.
     Unexplained,
 }
 
-/// The order that the history claims, replayed.
+/// The result of replaying a history's key-value calls through the model in revision order: the store's contents and
+/// the cause of each revision.
 #[derive(Clone, Debug)]
 pub struct Timeline {
-    /// The store at all revisions.
+    /// The replayed key-value store, which can be read at any revision.
     pub model: Model,
-    /// Who made each revision after the first.
+    /// The cause of each revision, starting at `Settings::first_revision + 1`.
     pub owners: Vec<Owner>,
-    /// What had been seen when.
+    /// The newest revision that any client had seen at each time.
     pub seen: Seen,
-    /// What can't be.
+    /// The linearizability violations found.
     pub violations: Vec<Violation>,
-    /// What the search gave up on.
+    /// One sentence for each case in which the search for the causes of revisions gave up.
     pub undecided: Vec<String>,
-    /// Up to here the model is what the store was; behind, it is a guess, or ends where a search was given up.
+    /// The last revision up to which the model is certain to match the real store. Beyond it the model is a guess, or
+    /// stops where a search gave up.
     pub sound_until: i64,
-    /// It is so to the end.
+    /// Whether the model is certain to match the real store up to the end of the history.
     pub whole: bool,
 }
 
 impl Timeline {
-    /// Who made `revision`.
+    /// Returns the cause of `revision`, or `None` if the replay does not cover it.
     pub fn owner(&self, history: &History, revision: i64) -> Option<Owner> {
         let at = usize::try_from(revision - history.settings.first_revision - 1).ok()?;
         self.owners.get(at).copied()
     }
 }
 
-/// Where an answered call claims to stand.
+/// The position that a successful call claims in the order of revisions, according to its response header.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Claim {
     pub op: usize,
     pub revision: i64,
-    /// It made the revision; else it saw the store at it.
+    /// True if the call created `revision`; false if it only read the store at `revision`.
     pub wrote: bool,
-    /// It may have been answered from an old state.
+    /// Whether the call may have been served from a stale state.
     pub serializable: bool,
 }
 
@@ -76,13 +79,15 @@ pub(crate) fn claim(at: usize, op: &Op) -> Option<Claim> {
     Some(Claim { op: at, revision, wrote, serializable })
 }
 
-/// What the history claims, checked against real time.
+/// The key-value calls of a history, sorted into successful writes, successful reads, and possible writes with an
+/// unknown outcome.
 pub(crate) struct Claims {
-    /// The write that owns each revision that has one.
+    /// The successful writes, by the revision that each one created.
     pub writes: BTreeMap<i64, Claim>,
-    /// Reads by revision.
+    /// The successful reads, sorted by the revision that they saw.
     pub reads: Vec<Claim>,
-    /// Calls that may have written: their outcome is unknown.
+    /// The calls with an unknown outcome that may have written, as (index in `History::ops`, possible writes), sorted
+    /// by start time.
     pub open: Vec<(usize, Writes)>,
 }
 
@@ -118,14 +123,15 @@ impl Claims {
     }
 }
 
-/// Revocations that were answered, of leases that were granted once: at the revision that they name, no key is on them.
+/// Returns a read claim for each successful `LeaseRevoke` of a lease id that was granted only once. At the revision in
+/// its response, no key may be attached to the lease.
 fn revocations(history: &History) -> Vec<Claim> {
     let mut grants: BTreeMap<i64, usize> = BTreeMap::new();
     let mut claims = Vec::new();
     for (at, op) in history.ops.iter().enumerate() {
         match (&op.call, op.outcome.reply()) {
             (_, Some(Reply::LeaseGrant(reply))) => *grants.entry(reply.id).or_default() += 1,
-            // Ids that the cluster draws don't come twice.
+            // Ids that the cluster generates are never reused.
             (Call::LeaseGrant(request), None) => *grants.entry(request.id).or_default() += 1,
             (Call::LeaseRevoke(request), Some(reply)) => {
                 let revision = reply.header().map_or(0, |header| header.revision);
@@ -137,7 +143,7 @@ fn revocations(history: &History) -> Vec<Claim> {
     claims.into_iter().filter(|(lease, _)| grants.get(lease) == Some(&1)).map(|(_, claim)| claim).collect()
 }
 
-/// The keys that an answer depends on.
+/// Returns the key ranges that the response to `call` depends on: those of its reads and of its possible writes.
 pub(crate) fn footprint(call: &Call) -> Vec<Span> {
     match call {
         Call::Range(request) => vec![Span::new(&request.key, &request.range_end)],
@@ -161,7 +167,7 @@ fn ranges(request: &kontiki::wire::etcdserverpb::TxnRequest, spans: &mut Vec<Spa
     }
 }
 
-/// The keys of key-values, as spans.
+/// Returns a single-key `Span` for each key-value in `kvs`.
 pub(crate) fn keys_of<'a>(kvs: impl IntoIterator<Item = &'a Kv>) -> Vec<Span> {
     kvs.into_iter().map(|kv| Span::one(&kv.key)).collect()
 }

@@ -1,7 +1,8 @@
-//! Compaction: what is gone is refused, what is not gone is served, and no revision is compacted twice or in advance.
+//! The compaction oracle. It checks in a recorded history that reads of compacted revisions are rejected, that reads of
+//! other revisions are served, and that no revision is compacted twice or before it exists.
 //!
-//! A compaction to C was done by the end of its call, if that was answered with OK; one without an answer may have been
-//! done at any time from its start on. Serializable reads may be answered by a member that has not come that far.
+//! A successful compaction has taken effect by the end of its call. One with an unknown outcome may take effect at any
+//! time after its start. A serializable read may be served by a member that has not applied the compaction yet.
 
 use kontiki::{
     error::Refusal,
@@ -18,9 +19,9 @@ use crate::{
 };
 
 struct Compactions<'a> {
-    /// Answered with OK.
+    /// The successful `Compact` calls, each with its target revision.
     done: Vec<(i64, &'a Op)>,
-    /// Those, and the ones that may have been done.
+    /// The `Compact` calls that succeeded or have an unknown outcome, each with its target revision.
     possible: Vec<(i64, &'a Op)>,
 }
 
@@ -41,14 +42,14 @@ impl<'a> Compactions<'a> {
         Self { done, possible }
     }
 
-    /// A compaction that certainly was done when `op` started, and to behind `revision`.
+    /// Returns a successful compaction to a revision above `revision` that ended before `op` started, if there is one.
     fn certain(&self, op: &Op, revision: i64) -> Option<&'a Op> {
         let before =
             |(to, other): &&(i64, &Op)| *to > revision && other.end.is_some_and(|end| end < op.start);
         self.done.iter().find(before).map(|(_, op)| *op)
     }
 
-    /// Whether a compaction to `revision` or behind may have been done before `op` ended.
+    /// Returns true if a call other than `op` may have compacted to `revision` or higher before `op` ended.
     fn may_be(&self, op: &Op, revision: i64) -> bool {
         self.possible.iter().any(|(to, other)| {
             *to >= revision && other.id != op.id && op.end.is_none_or(|end| other.start <= end)
@@ -56,7 +57,7 @@ impl<'a> Compactions<'a> {
     }
 }
 
-/// The old revisions that a call asks for, and whether it may be answered from an old state.
+/// Returns the explicit revisions that `call` reads at, and whether the call may be served from a stale state.
 fn asked(call: &Call) -> (Vec<i64>, bool) {
     match call {
         Call::Range(request) => {
@@ -75,7 +76,7 @@ fn asked(call: &Call) -> (Vec<i64>, bool) {
 fn txn(request: &pb::TxnRequest, revisions: &mut Vec<i64>) {
     for op in request.success.iter().chain(&request.failure) {
         match &op.request {
-            // In a transaction etcd takes a negative revision as it is, and not for the newest.
+            // Inside a transaction, etcd takes a negative revision literally, not as the current revision.
             Some(Request::RequestRange(range)) if range.revision != 0 => revisions.push(range.revision),
             Some(Request::RequestTxn(nested)) => txn(nested, revisions),
             Some(Request::RequestRange(_) | Request::RequestPut(_) | Request::RequestDeleteRange(_))
@@ -89,7 +90,7 @@ fn reads(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Option<
     let (oldest, newest) = (*revisions.iter().min()?, *revisions.iter().max()?);
 
     match &op.outcome {
-        // A transaction is answered if the branch that it took asks for nothing that is gone.
+        // Only ranges are checked: a transaction succeeds if the branch that it took reads no compacted revision.
         Outcome::Ok(_) if !serializable && matches!(op.call, Call::Range(_)) => {
             let gone = compactions.certain(op, oldest)?;
             let text = format!(
@@ -101,7 +102,7 @@ fn reads(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Option<
         }
         Outcome::Refused { message, .. } if *message == Refusal::Compacted.to_string() => {
             let text = format!("{} was refused as compacted, and nobody had asked for that", describe(op));
-            // etcd 3.5.1 also refuses to hash at the revision compacted to.
+            // etcd 3.5.1 also rejects `HashKV` at exactly the compaction revision.
             let kept = if matches!(op.call, Call::HashKv(_)) { oldest } else { oldest + 1 };
             // A new store counts as compacted to -1.
             (oldest >= -1 && !compactions.may_be(op, kept))
@@ -148,12 +149,13 @@ fn compact(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Optio
     }
 }
 
-/// What a member compacts by itself is older than history is to be kept: whatever was written since stays.
+/// Returns a violation if an automatic compaction reached a revision that was written less than the retention period
+/// (`Settings::retention`) earlier.
 fn young(history: &History) -> Option<Violation> {
     let settings = &history.settings;
     let kept = settings.retention?.0;
     let kept = Micros(kept - kept * settings.clock_drift_ppm.min(1_000_000) / 1_000_000);
-    // It was a client's if one asked for the same. One that was refused has compacted nothing.
+    // A compaction is not automatic if a client requested the same revision and was not rejected.
     let asked = |to: i64| {
         let same = |op: &&Op| matches!(&op.call, Call::Compact(asked) if asked.revision == to);
         let clients = history.ops.iter().filter(|op| op.client != Op::NOBODY);
@@ -177,14 +179,15 @@ fn young(history: &History) -> Option<Violation> {
         })
 }
 
-/// Checks compactions, and reads of the past.
+/// Checks the `Compact` calls in `history`, and its reads at past revisions. `timeline` is the history's key-value
+/// replay.
 pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let compactions = Compactions::of(history);
     let one = |op: &Op| reads(op, timeline, &compactions).or_else(|| compact(op, timeline, &compactions));
     young(history).into_iter().chain(history.ops.iter().filter_map(one)).take(LISTED_MAX).collect()
 }
 
-/// Checks compactions, and reads of the past.
+/// Runs the compaction oracle on `history`: like [`check_with`], but computes the key-value replay itself.
 pub fn check(history: &History) -> Vec<Violation> {
     check_with(history, &super::linear::timeline(history))
 }

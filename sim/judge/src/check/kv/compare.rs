@@ -1,4 +1,5 @@
-//! Comparisons: of a transaction's guards, of sorted key-values, and of an answer with the model's.
+//! Comparisons for the key-value model and its replay: evaluating a transaction's compares, sorting the result of a
+//! range, and describing how an actual response differs from the model's.
 
 use std::cmp::Ordering;
 
@@ -21,12 +22,13 @@ fn numbers(result: i32, ordering: Ordering) -> bool {
         Ok(CompareResult::NotEqual) => ordering != Ordering::Equal,
         Ok(CompareResult::Greater) => ordering == Ordering::Greater,
         Ok(CompareResult::Less) => ordering == Ordering::Less,
-        // etcd takes a comparison that it does not know for one that holds.
+        // etcd treats an unknown comparison operator as true.
         Err(_) => true,
     }
 }
 
-/// Whether a guard holds for a key-value. An operand of another kind than the target counts as 0 or empty.
+/// Returns true if a transaction's `compare` holds for `kv`. An operand whose type does not match the compare target
+/// counts as 0 or empty.
 pub fn holds(compare: &pb::Compare, kv: &Kv) -> bool {
     let union = compare.target_union.as_ref();
     let ordering = match CompareTarget::try_from(compare.target) {
@@ -52,7 +54,8 @@ pub fn holds(compare: &pb::Compare, kv: &Kv) -> bool {
     numbers(compare.result, ordering)
 }
 
-/// Whether a guard holds for a key that is not there: its numbers are 0, and no comparison of its value holds.
+/// Returns true if a transaction's `compare` holds for an absent key. The key's version, revisions and lease count as
+/// 0, and any comparison of its value fails.
 pub fn holds_for_absent(compare: &pb::Compare) -> bool {
     if compare.target == CompareTarget::Value as i32 {
         return false;
@@ -60,7 +63,8 @@ pub fn holds_for_absent(compare: &pb::Compare) -> bool {
     holds(compare, &Kv::default())
 }
 
-/// How two key-values compare for a range's sort target; none for as they are stored, by key.
+/// Returns the sort target of a range request, and whether the order is descending. `None` if the result stays in
+/// ascending key order.
 fn sorting(request: &pb::RangeRequest) -> Option<(SortTarget, bool)> {
     let order = SortOrder::try_from(request.sort_order).unwrap_or(SortOrder::None);
     let target = SortTarget::try_from(request.sort_target).ok()?;
@@ -81,7 +85,7 @@ fn by(target: SortTarget, a: &Kv, b: &Kv) -> Ordering {
     }
 }
 
-/// Sorts as the request wants; ties stay by key.
+/// Sorts `kvs`, which must be in key order, by the request's sort target and order. Ties stay in key order.
 pub fn sort(kvs: &mut [&Kv], request: &pb::RangeRequest) {
     if let Some((target, descend)) = sorting(request) {
         kvs.sort_by(|a, b| if descend { by(target, b, a) } else { by(target, a, b) });
@@ -102,7 +106,7 @@ fn decoded(kvs: &[RawKeyValue]) -> Option<Vec<Kv>> {
     kvs.iter().map(Kv::from_raw).collect()
 }
 
-/// How two lists of key-values differ; none if they hold the same.
+/// Describes how the key-values `seen` differ from `expected`, calling the list `what`. `None` if they are equal.
 fn lists(what: &str, expected: &[RawKeyValue], seen: &[RawKeyValue]) -> Option<String> {
     if expected == seen || decoded(expected) == decoded(seen) {
         return None;
@@ -112,8 +116,8 @@ fn lists(what: &str, expected: &[RawKeyValue], seen: &[RawKeyValue]) -> Option<S
     Some(format!("{what}{place} is {}, not {}", list(&seen[at..]), list(&expected[at..])))
 }
 
-/// Whether `seen` is sorted as wanted, with the same multiset but for what a limit cuts off among equals: etcd leaves
-/// the order of equals open.
+/// Returns true if `seen` equals `expected` except for the order of key-values with equal sort values, which etcd
+/// leaves unspecified. If a limit cut the result (`more`), the key-values that tie with the last one may differ too.
 fn same_but_for_ties(
     request: &pb::RangeRequest,
     expected: &[RawKeyValue],
@@ -125,7 +129,7 @@ fn same_but_for_ties(
     else {
         return false;
     };
-    // Without its value a key-value does not show where it stands among values.
+    // With `keys_only`, the response lacks the values, so a sort by value can't be verified.
     let hidden = request.keys_only && target == SortTarget::Value;
     let equal = |a: &Kv, b: &Kv| by(target, a, b) == Ordering::Equal;
     if expected.len() != seen.len() || (!hidden && !expected.iter().zip(&seen).all(|(a, b)| equal(a, b))) {
@@ -141,8 +145,8 @@ fn same_but_for_ties(
     cut(&expected) == cut(&seen)
 }
 
-/// How a range's answer differs from the one expected, but for the header. With `exact`, ties must be in the order of their
-/// keys, as Kontiki has them.
+/// Describes how the range response `seen` differs from `expected`, ignoring the header; `None` if they match. With
+/// `exact`, sort ties must be in key order, as Kontiki returns them.
 pub fn range(
     request: &pb::RangeRequest,
     expected: &pb::RangeResponse,
@@ -161,13 +165,13 @@ pub fn range(
     lists("what it found", &expected.kvs, &seen.kvs)
 }
 
-/// How a put's answer differs.
+/// Describes how the `prev_kv` of the put response `seen` differs from that of `expected`. `None` if they match.
 pub fn put(expected: &pb::PutResponse, seen: &pb::PutResponse) -> Option<String> {
     let one = |kv: &Option<RawKeyValue>| kv.iter().cloned().collect::<Vec<_>>();
     lists("what was there before", &one(&expected.prev_kv), &one(&seen.prev_kv))
 }
 
-/// How a deletion's answer differs.
+/// Describes how the delete response `seen` differs from `expected`, ignoring the header. `None` if they match.
 pub fn delete(expected: &pb::DeleteRangeResponse, seen: &pb::DeleteRangeResponse) -> Option<String> {
     if expected.deleted != seen.deleted {
         return Some(format!("it deleted {} keys, not {}", seen.deleted, expected.deleted));
@@ -179,7 +183,8 @@ fn revision(header: Option<&pb::ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
-/// How a transaction's answer differs; the revisions of its operations count, its own does not.
+/// Describes how the transaction response `seen` differs from `expected`; `None` if they match. The header revisions of
+/// its operations are compared, but its own header is not. With `exact`, sort ties must be in key order.
 pub fn txn(
     request: &pb::TxnRequest,
     expected: &pb::TxnResponse,

@@ -1,7 +1,8 @@
-//! What others saw of revisions that no answered call owns.
+//! Collects what is known about revisions that no successful call claims. The replay uses this evidence to find out
+//! which call with an unknown outcome, or which lease, created such a revision.
 //!
-//! A call whose outcome is unknown may own one of them. A watch that covers such a revision tells exactly what it
-//! changed within its range; a range's answer, and what a write found before itself, tell a key-value that it made.
+//! A watch that covers the revision shows exactly what it changed in the watched range. A range response, or the
+//! previous value in a write's response, shows a key-value that it created.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,33 +19,35 @@ use super::{
 };
 use crate::history::{Call, History, Outcome, Reply, WatchLog};
 
-/// The number of the witness that the members' rows are.
+/// The watch id of the `Witness` that stands for the backend rows that the members wrote, rather than for a real watch.
 const ROWS: u64 = u64::MAX;
 
-/// What a watch without filters can testify to.
+/// The events of one unfiltered watch, which are complete for its key range between two revisions.
 #[derive(Clone, Debug)]
 struct Witness {
     watch: u64,
     span: Span,
-    /// It has told all within these revisions.
+    /// The first revision for which the watch has delivered all events. `to` is the last.
     from: i64,
     to: i64,
-    /// What it saw at the revisions in question.
+    /// The key-values and tombstones that the watch delivered for the revisions whose cause is sought, by revision.
     events: BTreeMap<i64, Vec<Kv>>,
 }
 
-/// What is known of the revisions in question.
+/// What responses, watches and backend rows show about the changes of the revisions that no successful call claims.
 #[derive(Clone, Debug, Default)]
 pub struct Evidence {
     puts: BTreeMap<i64, BTreeMap<Bytes, Kv>>,
     deletions: BTreeMap<i64, BTreeSet<Bytes>>,
     witnesses: Vec<Witness>,
     watches: BTreeMap<i64, BTreeSet<u64>>,
-    /// Revisions that may have been compacted to: whoever comes late sees only the last change of each key there.
+    /// The revisions that a compaction may have targeted. A watch that reads such a revision after the compaction sees
+    /// only the last change of each key in it.
     compacted: BTreeSet<i64>,
 }
 
-/// The revisions that a watch has told all of: from its first one to the last that it is done with.
+/// Returns the inclusive range of revisions for which `watch` has delivered all its events. `None` if the watch was not
+/// created, or has a negative start revision.
 pub fn covered(watch: &WatchLog) -> Option<(i64, i64)> {
     let created = watch.responses.iter().find(|(_, response)| response.created)?;
     let start = watch.create.start_revision;
@@ -68,7 +71,7 @@ pub fn covered(watch: &WatchLog) -> Option<(i64, i64)> {
 }
 
 impl Evidence {
-    /// Of `revisions`, which are sorted.
+    /// Collects what the responses and watch events in `history` show about `revisions`, which must be sorted.
     pub fn collect(history: &History, revisions: &[i64]) -> Self {
         let mut evidence = Self::default();
         if revisions.is_empty() {
@@ -88,7 +91,8 @@ impl Evidence {
         evidence
     }
 
-    /// Adds what the members wrote at `revisions`, if that is known. It tells what a watch over all keys would.
+    /// Adds the changes that the members wrote at `revisions`, if `written` has them. They count like the events of a
+    /// watch on all keys.
     pub fn and_rows(mut self, written: Option<&Model>, revisions: &[i64]) -> Self {
         let Some(written) = written else { return self };
         let mut events: BTreeMap<i64, Vec<Kv>> = BTreeMap::new();
@@ -102,7 +106,8 @@ impl Evidence {
         self
     }
 
-    /// Notes a change that was seen, among the `events` of its witness.
+    /// Records an observed put or deletion of `kv` in the evidence, and in `events`, the events of the witness that saw
+    /// it.
     fn changed(&mut self, deleted: bool, kv: Kv, events: &mut BTreeMap<i64, Vec<Kv>>) {
         let revision = kv.mod_revision;
         if deleted {
@@ -111,7 +116,7 @@ impl Evidence {
             self.puts.entry(revision).or_default().insert(kv.key.clone(), kv.clone());
         }
         let at = events.entry(revision).or_default();
-        // One that came twice is for the watches' oracle.
+        // Duplicate events are left to the watch oracle.
         if !at.contains(&kv) {
             at.push(kv);
         }
@@ -125,7 +130,7 @@ impl Evidence {
     }
 
     fn range(&mut self, request: &pb::RangeRequest, response: &pb::RangeResponse, revisions: &[i64]) {
-        // A key without its value would pass for one with an empty value.
+        // A key-value from a `keys_only` read would be mistaken for one with an empty value.
         if !request.keys_only {
             response.kvs.iter().for_each(|kv| self.key_value(kv, revisions));
         }
@@ -183,35 +188,35 @@ impl Evidence {
         }
     }
 
-    /// Some key-value that the revision made, if one is known.
+    /// Returns one of the key-values that `revision` is known to have put, if there is any.
     pub fn a_put(&self, revision: i64) -> Option<&Kv> {
         self.puts.get(&revision)?.values().next()
     }
 
-    /// All key-values that the revision is known to have made.
+    /// Returns all key-values that `revision` is known to have put.
     pub fn puts(&self, revision: i64) -> impl Iterator<Item = &Kv> {
         self.puts.get(&revision).into_iter().flat_map(BTreeMap::values)
     }
 
-    /// Some key that the revision deleted, if one is known.
+    /// Returns one of the keys that `revision` is known to have deleted, if there is any.
     pub fn a_deletion(&self, revision: i64) -> Option<&Bytes> {
         self.deletions.get(&revision)?.first()
     }
 
-    /// All that is known to have changed: puts, and deletions as tombstones.
+    /// Returns all known changes of `revision`: its puts, then its deletions as tombstones.
     pub fn known(&self, revision: i64) -> Vec<Kv> {
         let deleted = self.deletions.get(&revision).into_iter().flatten();
         let gone = deleted.map(|key| Kv { key: key.clone(), mod_revision: revision, ..Kv::default() });
-        // A transaction that does both to a key puts it first.
+        // A transaction that both puts and deletes a key puts it first.
         self.puts(revision).cloned().chain(gone).collect()
     }
 
-    /// Watches that saw events of the revision.
+    /// Returns the ids of the watches that received events of `revision`.
     pub fn watches(&self, revision: i64) -> Vec<u64> {
         self.watches.get(&revision).into_iter().flatten().copied().collect()
     }
 
-    /// What contradicts that the revision changed just this; none if nothing does.
+    /// Describes an observation that contradicts `revision` having made exactly `changes`. `None` if all evidence fits.
     pub fn against(&self, revision: i64, changes: &[Change]) -> Option<String> {
         let made = |wanted: &Kv| changes.iter().any(|change| change.kv == *wanted);
         for kv in self.known(revision) {
@@ -220,7 +225,8 @@ impl Evidence {
             }
         }
         for witness in self.witnesses.iter().filter(|w| (w.from..=w.to).contains(&revision)) {
-            // A key that is deleted, put and deleted has two changes that look alike; what was seen has them once.
+            // A key that is deleted, put and deleted again has two identical changes, which the evidence holds only
+            // once.
             let mut within: Vec<&Kv> = Vec::new();
             for kv in changes.iter().map(|change| &change.kv).filter(|kv| witness.span.contains(&kv.key)) {
                 if !within.contains(&kv) {
@@ -233,7 +239,8 @@ impl Evidence {
             if thinned && seen.iter().all(|kv| within.contains(kv)) {
                 continue;
             }
-            // Two calls may change the same keys in different orders. The order that a watch saw is for its own oracle.
+            // Two calls may change the same keys in different orders. The order of a watch's events is left to the
+            // watch oracle.
             if witness.watch == ROWS && within != seen {
                 return Some("the members wrote other rows, or in another order".into());
             }

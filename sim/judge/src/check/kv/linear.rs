@@ -1,15 +1,17 @@
-//! Linearizability of keys and transactions, with the revisions as witness.
+//! The linearizability oracle for keys and transactions. It takes the order of calls from the revisions in their
+//! responses, instead of searching all orders.
 //!
-//! An answered write names its revision, and an answered read the one that it saw, so the order that the store claims
-//! is known. Three things are left to check:
+//! A successful write reports the revision that it created, and a successful read the revision that it saw. That leaves
+//! three things to check:
 //!
-//! 1. the claim agrees with real time: what starts after a revision was seen is not before it (a write is behind it);
-//! 2. replayed in that order through the [`super::model::Model`], each call has just the answer that it got;
-//! 3. every revision up to the newest seen has an owner: an answered write, a call whose outcome is unknown, or the
-//!    end of a lease ([`super::replay`] searches).
+//! 1. the order agrees with real time: a call that starts after a revision was seen reads at least that revision, or
+//!    writes a later one;
+//! 2. replayed in that order through the [`super::model::Model`], each call produces exactly the response that it got;
+//! 3. every revision up to the newest one seen has a cause: a successful write, a call whose outcome is unknown, or the
+//!    revocation or expiry of a lease ([`super::replay`] searches for these).
 //!
-//! Then the order is a linearization: reads sit behind the revision that they saw. Serializable reads are free of the
-//! first rule, but what they saw must have been the whole store at some revision that existed.
+//! The order is then a linearization, with each read placed after the revision that it saw. Serializable reads are
+//! exempt from the first rule, but must match the store at some revision that existed.
 //!
 //! ```text
 //! put a=1 ──OK@2    put a=2 ──(no answer)        get a ──2@3
@@ -33,7 +35,8 @@ use crate::{
     history::{Call, History, Outcome, Reply},
 };
 
-/// The first rule: what starts after a revision was seen is not before it.
+/// Checks the real-time order: a linearizable call that starts after a revision was seen must read at least that
+/// revision, or write a later one.
 fn real_time(history: &History, seen: &Seen) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (at, op) in history.ops.iter().enumerate() {
@@ -83,7 +86,8 @@ const MALFORMED_TEXTS: [kontiki::error::Refusal; 5] = [
     kontiki::error::Refusal::DuplicateKey,
 ];
 
-/// Whether a malformed request got another error than that of its first flaw. An unknown sort option may be first.
+/// Returns true if a malformed request got an error (`code`, `message`) other than `refusal`, the error for its first
+/// flaw. An invalid sort option may be reported first, and so may errors due to load, health or permissions.
 fn is_other_than(refusal: kontiki::error::Refusal, code: i32, message: &str) -> bool {
     let status = Status::new(code.into(), message);
     let right = status.code() == Code::InvalidArgument
@@ -91,7 +95,8 @@ fn is_other_than(refusal: kontiki::error::Refusal, code: i32, message: &str) -> 
     !right && !Excuse::OtherRefusal.applies(is_circumstantial(&status))
 }
 
-/// Requests that are wrong in themselves are refused, and others are not refused for that.
+/// Checks that malformed key-value requests are rejected with the right error, and that no valid request is rejected as
+/// malformed.
 fn well_formed(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
     for op in &history.ops {
@@ -124,7 +129,8 @@ fn well_formed(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// A put that keeps the old value or lease is refused only if its key may have been absent while it ran.
+/// Checks that a put with `ignore_value` or `ignore_lease` fails with "key not found" only if its key may have been
+/// absent during the call.
 fn absent_keys(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let mut violations = Vec::new();
     for op in &history.ops {
@@ -138,7 +144,7 @@ fn absent_keys(history: &History, timeline: &Timeline) -> Vec<Violation> {
         let versions = timeline.model.versions(&request.key);
         let ended = op.end.unwrap_or(op.start);
         let present = timeline.model.get(&request.key, first).is_some();
-        // It was not deleted at any revision that could have been while the call ran.
+        // Whether the key was deleted at a revision that may have been created during the call.
         let deleted = versions.iter().any(|kv| {
             kv.is_deletion()
                 && kv.mod_revision > first
@@ -156,7 +162,8 @@ fn absent_keys(history: &History, timeline: &Timeline) -> Vec<Violation> {
     violations
 }
 
-/// Whether the call that made `revision` had started at `at`; leases may end at any time.
+/// Returns true if the call that created `revision` had started by the time `at`. Also true if no call created it,
+/// since a lease may expire at any time.
 fn started_before(history: &History, timeline: &Timeline, revision: i64, at: crate::history::Micros) -> bool {
     match timeline.owner(history, revision) {
         Some(Owner::Op(op)) => history.ops[op].start <= at,
@@ -164,7 +171,8 @@ fn started_before(history: &History, timeline: &Timeline, revision: i64, at: cra
     }
 }
 
-/// The members wrote what the calls did, also where no client has looked.
+/// Returns a violation for the first revision at which the backend rows that the members wrote differ from the replay's
+/// changes. This also catches wrong writes that no client read.
 fn other_rows(timeline: &Timeline) -> Option<Violation> {
     let written = timeline.seen.written()?;
     let mut sound = written.revisions.iter().take_while(|(revision, _)| *revision <= timeline.sound_until);
@@ -176,12 +184,14 @@ fn other_rows(timeline: &Timeline) -> Option<Violation> {
     })
 }
 
-/// Replays the history.
+/// Replays the key-value calls of `history` through the model, and returns the result with any linearizability
+/// violations.
 pub fn timeline(history: &History) -> Timeline {
     timeline_knowing(history, None)
 }
 
-/// Replays the history. `written` is what the members wrote at each revision, if that is known.
+/// Replays the key-value calls of `history` through the model, and returns the result with any violations. `written`
+/// has the changes that the members wrote at each revision, if they are known.
 pub(crate) fn timeline_knowing(history: &History, written: Option<Written>) -> Timeline {
     let seen = Seen::of(history).knowing(written);
     let (claims, mut violations) = Claims::of(history);
@@ -196,7 +206,7 @@ pub(crate) fn timeline_knowing(history: &History, written: Option<Written>) -> T
     timeline
 }
 
-/// Checks keys and transactions.
+/// Checks that the key-value calls and transactions in `history` are linearizable.
 pub fn check(history: &History) -> Vec<Violation> {
     timeline(history).violations
 }

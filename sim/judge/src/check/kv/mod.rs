@@ -1,7 +1,7 @@
-//! Keys and transactions: a model of the store, the order that a history claims, and what contradicts it.
+//! The oracles for keys and transactions, built on a reference model of etcd's key-value store.
 //!
-//! [`linear`] replays the history's revisions through the [`model`]; the oracles for watches, leases, locks, compaction
-//! and authorization judge by that replay, as far as it is certain.
+//! [`linear`] replays the recorded calls through the [`model`] in revision order. The oracles for watches, leases,
+//! locks, compaction and authorization check against that replay, up to the revision where it stops being certain.
 
 pub mod claims;
 pub mod compaction;

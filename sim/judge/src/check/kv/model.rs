@@ -1,7 +1,8 @@
-//! etcd's store, as simple as it can be said: every key with all that ever happened to it.
+//! A minimal reference model of etcd's MVCC store, which keeps every version of every key. The linearizability oracle
+//! replays recorded calls through it.
 //!
-//! It is written from etcd's documents, and shares no code with the store under test. Nothing is ever forgotten, so it
-//! can answer for any revision, and be taken back to one. Leases are what keys say of them.
+//! It is written from etcd's documentation, and shares no code with the store under test. Nothing is discarded, so it
+//! can be read at any revision, and rolled back to one. A lease exists in it only as the lease id of keys.
 //!
 //! ```text
 //! keys:    a ─ [put@2 v1] [put@5 v2] [deleted@7]        get(a, at 6) = put@5
@@ -9,10 +10,10 @@
 //! changes: 2 [a]   5 [a, b]   7 [a]                     in the order of each request's operations
 //! ```
 //!
-//! A transaction may put a key in one nested transaction and delete it in a later one: then one revision changes the key
-//! twice, and what was there before is what was there before the revision.
+//! A transaction may put a key in one nested transaction and delete it in a later one. One revision then changes the
+//! key twice, and the previous value of both changes is the one from before that revision.
 //!
-//! Left out: compaction and lease time, which change nothing that is stored here; both have oracles of their own.
+//! Compaction and lease TTLs are not modelled. They change nothing that is stored here, and have their own oracles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -25,36 +26,36 @@ use super::{
     types::{Kv, Span},
 };
 
-/// Why a request can't be done in the state as it is.
+/// The reason why the model rejects a request in its current state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// `ignore_value` or `ignore_lease` of a key that is not there.
+    /// A put has `ignore_value` or `ignore_lease`, but its key does not exist.
     KeyNotFound,
-    /// A range within it asks for a revision that is not yet.
+    /// A range in the transaction asks for a revision that does not exist yet.
     FutureRevision,
-    /// An operation of a transaction without a request.
+    /// An operation of a transaction contains no request.
     NoRequest,
 }
 
 /// A change of one key by one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The key-value that it made, or the deletion.
+    /// The key-value that the change wrote, or a tombstone for a deletion.
     pub kv: Kv,
-    /// What was there before.
+    /// The key-value before the change's revision; `None` if the key did not exist.
     pub prev: Option<Kv>,
 }
 
-/// The store.
+/// A reference model of etcd's key-value store, which keeps all versions of all keys.
 #[derive(Clone, Debug)]
 pub struct Model {
     first: i64,
     revision: i64,
     keys: BTreeMap<Bytes, Vec<Kv>>,
-    /// What each revision after `first` changed: keys, with the place of the change in the key's history.
+    /// The changes of each revision after `first`, as (key, index among that key's versions in `keys`).
     changes: Vec<Vec<(Bytes, usize)>>,
     leased: BTreeMap<i64, BTreeSet<Bytes>>,
-    /// What the request under way has changed.
+    /// The changes of the request being executed, as (key, index among that key's versions in `keys`).
     open: Vec<(Bytes, usize)>,
 }
 
@@ -63,18 +64,18 @@ fn header(revision: i64) -> Option<pb::ResponseHeader> {
 }
 
 impl Model {
-    /// An empty store at revision `first`.
+    /// Creates an empty store at revision `first`.
     pub fn new(first: i64) -> Self {
         let (keys, changes, leased, open) = Default::default();
         Self { first, revision: first, keys, changes, leased, open }
     }
 
-    /// The current revision.
+    /// Returns the store's current revision.
     pub const fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// What a key was at a revision.
+    /// Returns the key-value of `key` at revision `at`, or `None` if the key did not exist then.
     pub fn get(&self, key: &[u8], at: i64) -> Option<&Kv> {
         Self::visible(self.keys.get(key)?, at)
     }
@@ -84,7 +85,7 @@ impl Model {
         versions[..end].last().filter(|kv| !kv.is_deletion())
     }
 
-    /// All key-values of a range at a revision, by key.
+    /// Returns the key-values in `span` at revision `at`, in key order.
     pub fn scan<'a>(&'a self, span: &'a Span, at: i64) -> impl Iterator<Item = &'a Kv> {
         let backwards = !span.is_open() && !span.is_one() && span.end < span.key;
         let last = match span.end.as_ref() {
@@ -93,12 +94,12 @@ impl Model {
             _ if backwards => Bound::Excluded(&span.key),
             _ => Bound::Excluded(&span.end),
         };
-        // An excluded bound that is equal to an included one is legal; both excluded would not be.
+        // `BTreeMap::range` allows equal bounds if one is included; it would panic if both were excluded.
         let keys = self.keys.range::<Bytes, _>((Bound::Included(&span.key), last));
         keys.filter_map(move |(_, versions)| Self::visible(versions, at))
     }
 
-    /// What a revision changed, in the order of the request's operations.
+    /// Returns the changes that `revision` made, in the order of the request's operations.
     pub fn changes(&self, revision: i64) -> Vec<Change> {
         let changed = self.changes.get((revision - self.first - 1) as usize).into_iter().flatten();
         let change = |(key, at): &(Bytes, usize)| {
@@ -108,14 +109,16 @@ impl Model {
         changed.map(change).collect()
     }
 
-    /// A change, and what was there before its revision.
+    /// Returns the version `versions[at]` of a key, and the key-value that the key had before that version's revision,
+    /// if any.
     fn pair(versions: &[Kv], at: usize) -> (&Kv, Option<&Kv>) {
         let kv = &versions[at];
         let before = versions[..at].iter().rev().find(|before| before.mod_revision < kv.mod_revision);
         (kv, before.filter(|before| !before.is_deletion()))
     }
 
-    /// What the revisions from `from` to `to` changed within `span`: the key-value or deletion, and what was before.
+    /// Returns the changes to keys in `span` in the revisions `from..=to`, as (new key-value or tombstone, previous
+    /// key-value).
     pub fn within<'a>(
         &'a self,
         span: &'a Span,
@@ -136,22 +139,22 @@ impl Model {
         }))
     }
 
-    /// All keys with all that happened to them.
+    /// Returns each key with all its versions, oldest first and including tombstones.
     pub fn histories(&self) -> impl Iterator<Item = (&Bytes, &[Kv])> {
         self.keys.iter().map(|(key, versions)| (key, versions.as_slice()))
     }
 
-    /// How often a key has been changed.
+    /// Returns all versions of `key`, oldest first and including tombstones.
     pub fn versions(&self, key: &[u8]) -> &[Kv] {
         self.keys.get(key).map_or(&[], Vec::as_slice)
     }
 
-    /// The keys that a lease has now.
+    /// Returns the keys attached to `lease` at the current revision, or `None` if it has none.
     pub fn leased(&self, lease: i64) -> Option<&BTreeSet<Bytes>> {
         self.leased.get(&lease)
     }
 
-    /// The leases that have keys now.
+    /// Returns the ids of the leases that have keys attached at the current revision.
     pub fn leases(&self) -> impl Iterator<Item = i64> {
         self.leased.keys().copied()
     }
@@ -187,7 +190,8 @@ impl Model {
         }
     }
 
-    /// Ends the request under way: whatever it changed is the next revision. Whether it changed anything.
+    /// Finishes the request being executed. If it changed anything, its changes become the next revision, and the
+    /// result is true.
     fn close(&mut self) -> bool {
         let effective = !self.open.is_empty();
         if effective {
@@ -197,13 +201,14 @@ impl Model {
         effective
     }
 
-    /// A revision that changes nothing known, for a history that has one nobody can explain.
+    /// Adds a revision without changes. It stands for a revision of the history whose cause and changes are unknown.
     pub fn skip(&mut self) {
         self.revision += 1;
         self.changes.push(Vec::new());
     }
 
-    /// A revision with these changes, for a history that shows them and nobody can explain them.
+    /// Adds a revision with the changes `kvs`. It stands for a revision of the history whose changes were observed, but
+    /// which no call explains.
     pub fn force(&mut self, kvs: impl IntoIterator<Item = Kv>) {
         for kv in kvs {
             self.push(kv);
@@ -213,7 +218,7 @@ impl Model {
         }
     }
 
-    /// Takes back all after `revision`.
+    /// Rolls the store back to `revision`, discarding all later changes.
     pub fn undo_to(&mut self, revision: i64) {
         while self.revision > revision {
             self.revision -= 1;
@@ -223,19 +228,20 @@ impl Model {
         }
     }
 
-    /// The revision that the request under way sees: the next one from its first change on.
+    /// Returns the revision that the request being executed sees: the current one until its first change, and the next
+    /// one after that.
     fn seen(&self) -> i64 {
         if self.open.is_empty() { self.revision } else { self.revision + 1 }
     }
 
-    /// Whether a put that keeps a value or a lease has one to keep.
+    /// Fails with `KeyNotFound` if the put has `ignore_value` or `ignore_lease` and its key does not exist.
     fn keeps(&self, request: &pb::PutRequest) -> Result<(), Refused> {
         let keeps = request.ignore_value || request.ignore_lease;
         if keeps && self.get(&request.key, i64::MAX).is_none() { Err(Refused::KeyNotFound) } else { Ok(()) }
     }
 
-    /// Looks at all puts on the way through a transaction before any of it is done: what an operation before then
-    /// deletes is kept as nothing.
+    /// Checks `ignore_value` and `ignore_lease` for all puts in the branches `taken`, before any operation of the
+    /// transaction runs. So such a put does not fail if an earlier operation deletes its key; it has nothing to keep.
     fn all_keep(
         &self,
         request: &pb::TxnRequest,
@@ -289,7 +295,7 @@ impl Model {
         pb::DeleteRangeResponse { header: header(self.seen()), deleted, prev_kvs }
     }
 
-    /// A range at the revision that it asks for, or at the newest.
+    /// Executes a transaction's range operation at the revision that it requests, or else on the newest state.
     fn do_range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Refused> {
         if request.revision > self.revision {
             return Err(Refused::FutureRevision);
@@ -298,7 +304,7 @@ impl Model {
         Ok(pb::RangeResponse { header: header(self.seen()), ..self.range(request, at) })
     }
 
-    /// What a range gives at revision `at`, without a header.
+    /// Returns the response to a range request at revision `at`, without a header.
     pub fn range(&self, request: &pb::RangeRequest, at: i64) -> pb::RangeResponse {
         let span = Span::new(&request.key, &request.range_end);
         if request.count_only {
@@ -321,7 +327,8 @@ impl Model {
             request.max_create_revision,
         ];
         if request.sort_order == pb::range_request::SortOrder::None as i32 && bounds == [0; 4] {
-            // As etcd has it: without an order the limit comes first, and what it took is sorted by the target.
+            // As in etcd, without a sort order the limit is applied first, and only then is the result sorted by the
+            // target.
             kvs.truncate(limit.saturating_add(1));
         }
         compare::sort(&mut kvs, request);
@@ -333,7 +340,7 @@ impl Model {
         pb::RangeResponse { header: None, kvs: kvs.iter().map(raw).collect(), more, count }
     }
 
-    /// Whether a guard holds at revision `at`.
+    /// Returns true if a transaction's `compare` holds for all keys in its range at revision `at`.
     pub(crate) fn holds(&self, compare: &pb::Compare, at: i64) -> bool {
         let span = Span::new(&compare.key, &compare.range_end);
         let mut kvs = self.scan(&span, at).peekable();
@@ -343,8 +350,8 @@ impl Model {
         kvs.all(|kv| compare::holds(compare, kv))
     }
 
-    /// Which branch each transaction takes, all decided before anything is changed: this one's, then those of the
-    /// nested ones in the branch, in order.
+    /// Evaluates all compares before anything is changed, and appends to `taken` whether each transaction succeeds:
+    /// first `request` itself, then the nested transactions of the chosen branch, in order.
     fn decide(&self, request: &pb::TxnRequest, taken: &mut Vec<bool>) {
         let succeeded = request.compare.iter().all(|compare| self.holds(compare, i64::MAX));
         taken.push(succeeded);
@@ -381,14 +388,14 @@ impl Model {
         Ok(pb::TxnResponse { header: header(self.seen()), succeeded, responses })
     }
 
-    /// Takes back what the request under way has changed.
+    /// Rolls back the changes of the request being executed.
     fn abandon(&mut self) {
         for (key, _) in std::mem::take(&mut self.open).iter().rev() {
             self.pop(key);
         }
     }
 
-    /// Puts; the next revision.
+    /// Executes a put, which creates the next revision.
     pub fn put(&mut self, request: &pb::PutRequest) -> Result<pb::PutResponse, Refused> {
         self.keeps(request)?;
         let done = self.do_put(request)?;
@@ -396,14 +403,14 @@ impl Model {
         Ok(done)
     }
 
-    /// Deletes; the next revision if anything was there.
+    /// Executes a range deletion, which creates the next revision if it deletes any key.
     pub fn delete(&mut self, request: &pb::DeleteRangeRequest) -> pb::DeleteRangeResponse {
         let done = self.do_delete(request);
         self.close();
         done
     }
 
-    /// Runs a transaction; the next revision if it changed anything.
+    /// Executes a transaction, which creates the next revision if it changes anything.
     pub fn txn(&mut self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, Refused> {
         let mut taken = Vec::new();
         self.decide(request, &mut taken);
@@ -420,7 +427,8 @@ impl Model {
         }
     }
 
-    /// Deletes a lease's keys, sorted; the next revision if it has any.
+    /// Deletes the keys attached to `lease` in key order, as its revocation or expiry does. Returns true if it had
+    /// keys, in which case the next revision is created.
     pub fn end_lease(&mut self, lease: i64) -> bool {
         let keys = self.leased.get(&lease).cloned().unwrap_or_default();
         for key in keys {

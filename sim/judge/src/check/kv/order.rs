@@ -1,42 +1,43 @@
-//! Real time against revisions: what had been seen when.
+//! Relates revisions to real time, by tracking the newest revision that any client had seen at each moment. The oracles
+//! use it as the lower bound for what a later call may see.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::model::Model;
 use crate::history::{History, Micros, Op};
 
-/// What the ledger of a simulated cluster says of its keys.
+/// The key-value changes that the members of a simulated cluster wrote to their backends, as extracted from the ledger.
 #[derive(Debug)]
 pub(crate) struct Written {
     pub keys: Model,
-    /// Each revision, and when the first member wrote it.
+    /// Each revision, with the time when the first member wrote it.
     pub revisions: Vec<(i64, Micros)>,
-    /// The same for compactions.
+    /// The target revision of each compaction, with the time when the first member wrote it.
     pub compactions: Vec<(i64, Micros)>,
-    /// The lease whose end made a revision, by revision.
+    /// Maps each revision that was created by a lease's revocation or expiry to the id of that lease.
     pub lease_ends: BTreeMap<i64, i64>,
 }
 
-/// The newest revision that anyone had seen at each time. A revision that someone saw is committed, so nothing that
-/// starts later may be before it.
+/// The newest revision that any client had seen at each time. A revision that was seen is committed, so no linearizable
+/// call that starts later may see an older one.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
-    /// By time, each with a higher revision than those before, and the call or watch that saw it.
+    /// Each increase of the newest revision seen, as (time, revision, call or watch that saw it), in time order.
     steps: Vec<(Micros, i64, By)>,
     written: Option<Arc<Written>>,
 }
 
-/// Who saw a revision.
+/// The call or watch that saw a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum By {
-    /// A call, by its id.
+    /// The call with this `Op::id` saw the revision.
     Op(u64),
-    /// A watch, by its id.
+    /// The watch with this `WatchLog::id` saw the revision.
     Watch(u64),
 }
 
 impl Seen {
-    /// From all answers and all watches' responses.
+    /// Collects the revisions in the headers of all call responses and watch responses in `history`.
     pub fn of(history: &History) -> Self {
         let mut all: Vec<(Micros, i64, By)> = Vec::with_capacity(history.ops.len());
         for op in &history.ops {
@@ -61,7 +62,7 @@ impl Seen {
         Self { steps, written: None }
     }
 
-    /// Adds what the members wrote, if that is known.
+    /// Attaches the key-value changes that the members wrote to their backends, if they are known.
     pub(super) fn knowing(self, written: Option<Written>) -> Self {
         Self { written: written.map(Arc::new), ..self }
     }
@@ -70,13 +71,15 @@ impl Seen {
         self.written.as_deref()
     }
 
-    /// The newest revision that anyone saw before `at`, and who did; none if nobody had seen any.
+    /// Returns the newest revision that any client saw before the time `at`, and the call or watch that saw it. `None`
+    /// if no revision had been seen.
     pub fn before(&self, at: Micros) -> Option<(i64, By)> {
         let end = self.steps.partition_point(|step| step.0 < at);
         self.steps[..end].last().map(|(_, revision, by)| (*revision, *by))
     }
 
-    /// The newest revision that anyone saw, or is known to have written, before `at`; or 0.
+    /// Returns the newest revision that any client saw, or any member is known to have written, before the time `at`; 0
+    /// if there is none.
     pub fn floor(&self, at: Micros) -> i64 {
         let all = self.written().map_or(&[] as &[_], |written| &written.revisions);
         let written =
@@ -84,19 +87,19 @@ impl Seen {
         self.before(at).map_or(0, |(revision, _)| revision).max(written)
     }
 
-    /// When `revision`, or one after it, was first seen; none if it never was.
+    /// Returns when a client first saw `revision` or a later one, or `None` if that never happened.
     pub fn first(&self, revision: i64) -> Option<Micros> {
         let at = self.steps.partition_point(|step| step.1 < revision);
         self.steps.get(at).map(|step| step.0)
     }
 
-    /// The newest revision that anyone ever saw, or 0.
+    /// Returns the newest revision that any client saw in the whole history, or 0 if there is none.
     pub fn last(&self) -> i64 {
         self.steps.last().map_or(0, |step| step.1)
     }
 }
 
-/// The revision in an answer's header; none for answers without one.
+/// Returns the revision in the header of the response to `op`. `None` if there is no response, or it has no revision.
 pub fn revision_of(op: &Op) -> Option<i64> {
     let header = op.outcome.reply()?.header()?;
     (header.revision > 0).then_some(header.revision)

@@ -1,14 +1,14 @@
-//! Replays the claimed order, and searches where it is open.
+//! The core of the linearizability oracle: replays the key-value calls through the model in revision order, and searches for the cause of
+//! each revision that no successful write claims.
 //!
-//! A revision without an answered write is a gap. Its causes are tried in turn: calls whose outcome is unknown and
-//! that had started before the revision was seen, and ends of leases. Each has to agree with what watches and reads
-//! saw of the revision ([`super::evidence`]), which as a rule leaves one. Where several are left, the first is taken, and
-//! a later answer that does not fit sends the search back to the newest gap that could have to do with it: one whose
-//! causes touch the same keys, directly or through other gaps (Wing and Gong's search, with the partition by keys
-//! found where it is needed).
+//! Such a revision is a *gap*. Its possible causes are tried in turn: calls with an unknown outcome that had started before the revision
+//! was seen, and leases that were revoked or expired. A cause must agree with what watches and reads saw of the revision
+//! ([`super::evidence`]), which usually leaves one. If several remain, the first is chosen. A later response that does not fit makes the
+//! search backtrack to the newest gap that could affect it: one whose causes touch the same keys, directly or through other gaps. This is
+//! Wing and Gong's search, with the partition by keys computed on demand.
 //!
-//! An answer that does not fit and that no gap can have to do with is a violation; the replay goes on with what the
-//! model says. When a search has failed, the state is anyone's guess, and the replay ends.
+//! A response that does not fit, and that no gap can affect, is a violation; the replay then continues from the model's state. After a
+//! failed search the state is unknown, and the replay stops.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,50 +28,50 @@ use crate::{
     history::{Call, History, Micros, Op, Outcome, Reply},
 };
 
-/// How many revisions and reads a search may do over before it gives up.
+/// The budget of the backtracking search: how many revisions and reads it may replay again before it gives up.
 const REDONE_MAX: usize = 400_000;
 
-/// How many causes of one gap are tried.
+/// The maximum number of possible causes that are tried for one revision that no successful write claims.
 const CAUSES_MAX: usize = 4_096;
 
-/// With more causes left, a gap counts as ambiguous without a look at each.
+/// The maximum number of a revision's alternative causes that are compared. With more, it counts as ambiguous unchecked.
 const COMPARED_MAX: usize = 64;
 
-/// How many revisions one note of rewrites is expected to explain at most.
+/// The maximum number of revisions attributed to one `is_rewrite` record, which lets members put a lock's key again repeatedly.
 const REWRITES_MAX: usize = 1_000;
 
-/// Ranges of keys, each once: a search meets the same ones again and again.
+/// A set of key ranges. It is a set because the search encounters the same ranges many times.
 type Spans = BTreeSet<Span>;
 
-/// Something that does not fit, and the keys that it has to do with.
+/// A response or revision that does not fit the model, with the key ranges involved. It is reported unless backtracking resolves it.
 struct Mismatch {
     violation: Violation,
     keys: Vec<Span>,
 }
 
-/// A gap with the cause taken for it.
+/// A decision of the search: the cause chosen for a revision that no successful write claims, and the alternatives left to try.
 struct Choice {
     revision: i64,
     taken: Owner,
     left: Vec<Owner>,
-    /// The keys that its causes touch.
+    /// The key ranges that any of the revision's possible causes touches.
     spans: Spans,
-    /// The keys of what failed behind it.
+    /// The key ranges of the later mismatches that made the search backtrack to this choice.
     failed: Spans,
-    /// Whether another cause agrees with what was seen as well, and would have changed something else.
+    /// Whether another cause also fits the evidence, and would have made different changes.
     ambiguous: bool,
 }
 
-/// The replay of one history.
+/// The state of replaying one history's key-value calls through the model, including the backtracking search.
 pub(crate) struct Replay<'a> {
     history: &'a History,
     seen: Seen,
     claims: Claims,
     evidence: Evidence,
-    /// Of the calls in `claims.open`: those that put a key, and those that delete.
+    /// For each key, the indices in `claims.open` of the unknown-outcome calls that may put it. `deleters` has those that may delete.
     putters: BTreeMap<Bytes, Vec<usize>>,
     deleters: Vec<usize>,
-    /// Calls that alone can have made what was seen of a gap.
+    /// Maps a call with an unknown outcome (an index into `claims.open`) to a revision whose observed put only that call can have made.
     reserved: BTreeMap<usize, i64>,
     used: BTreeSet<usize>,
     choices: Vec<Choice>,
@@ -102,7 +102,7 @@ impl<'a> Replay<'a> {
         let leases = history.ops.iter().filter(|op| matches!(op.call, Call::LeaseGrant(_))).count();
         let rewrites = REWRITES_MAX * history.ops.iter().filter(|op| is_rewrite(op)).count();
         let possible = first + (answered + claims.open.len() + leases + rewrites) as i64;
-        // Behind what is possible at all, one gap is as good as many.
+        // Stop at the first revision that the calls can't account for; further ones would add nothing.
         let last = seen.last().max(written.map_or(0, Model::revision)).min(possible + 1);
         let gaps: Vec<i64> =
             (first + 1..=last).filter(|revision| !claims.writes.contains_key(revision)).collect();
@@ -144,7 +144,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// A call that alone can have written what was seen of one gap is no cause of another.
+    /// Reserves a call for one of the revisions `gaps` if it alone can have made the put seen there. Other revisions try it last.
     fn reserve(&mut self, gaps: &[i64]) {
         for gap in gaps {
             let Some(kv) = self.evidence.a_put(*gap) else { continue };
@@ -163,7 +163,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Whether the rows of the members are known.
+    /// Returns true if the backend rows that the members wrote are known, as they are in a simulated run.
     fn is_exact(&self) -> bool {
         self.seen.written().is_some()
     }
@@ -172,7 +172,7 @@ impl<'a> Replay<'a> {
         &self.history.ops[claim.op]
     }
 
-    /// Replays all of it.
+    /// Replays all revisions and reads in order, and returns the resulting `Timeline`.
     pub fn run(mut self) -> Timeline {
         let mut reads = 0;
         let mut revision = self.history.settings.first_revision;
@@ -213,7 +213,7 @@ impl<'a> Replay<'a> {
             revision += 1;
         }
         let Self { model, owners, seen, violations, undecided, sound_until, choices, last, .. } = self;
-        // What was chosen need not be what was.
+        // From the first ambiguous choice on, the model may differ from the real store.
         let chosen =
             choices.iter().find(|choice| choice.ambiguous).map_or(i64::MAX, |choice| choice.revision - 1);
         let sound_until = sound_until.min(model.revision()).min(chosen);
@@ -221,7 +221,7 @@ impl<'a> Replay<'a> {
         Timeline { model, owners, seen, violations, undecided, sound_until, whole }
     }
 
-    /// What to do about something that does not fit.
+    /// Backtracks if another cause of an earlier revision could resolve `mismatch`, and otherwise reports it as a violation.
     fn settle(&mut self, revision: i64, mismatch: Mismatch) -> Settled {
         let mut keys: Spans = mismatch.keys.iter().cloned().collect();
         if self.is_open(&keys) {
@@ -246,8 +246,8 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Whether another cause of some gap could change what became of `keys`, or would have, had it not been given up for
-    /// something else that does not fit.
+    /// Returns true if backtracking could change the state of `keys`: an earlier choice that affects them has causes left to try, or has
+    /// discarded one because of another mismatch.
     fn is_open(&self, keys: &Spans) -> bool {
         let mut keys = keys.clone();
         for choice in self.choices.iter().rev() {
@@ -261,7 +261,7 @@ impl<'a> Replay<'a> {
         false
     }
 
-    /// Goes back to the newest gap that could have to do with `keys` and takes its next cause.
+    /// Backtracks to the newest choice that could affect `keys`, and tries its next cause. Gives up if none or no budget is left.
     fn back(&mut self, keys: &mut Spans) -> Settled {
         while let Some(mut choice) = self.choices.pop() {
             self.release(choice.taken);
@@ -306,7 +306,7 @@ impl<'a> Replay<'a> {
         self.owners.truncate((revision - self.history.settings.first_revision) as usize);
     }
 
-    /// Makes the next revision.
+    /// Creates `revision` in the model, by replaying the successful write that claims it or else by searching for its cause.
     fn make(&mut self, revision: i64) -> Result<(), Mismatch> {
         match self.claims.writes.get(&revision).copied() {
             Some(claim) => {
@@ -317,7 +317,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Runs a call on the model. What its answer should be, or why there should be none.
+    /// Executes a put, delete or transaction on the model, and returns the response or error that it must get. `None` for any other call.
     fn execute(&mut self, call: &Call) -> Option<Result<Reply, Refused>> {
         Some(match call {
             Call::Put(request) => self.model.put(request).map(Reply::Put),
@@ -353,7 +353,7 @@ impl<'a> Replay<'a> {
         Mismatch { violation: violation(rule, text, &[op]), keys: footprint(&op.call) }
     }
 
-    /// What is wrong with a call that saw the store as it now is.
+    /// Checks a call that read without writing against the model's current state, and returns the mismatch if its response differs.
     fn read(&mut self, claim: &Claim) -> Option<Mismatch> {
         let op = self.op(claim);
         let now = self.model.revision();
@@ -384,8 +384,8 @@ impl<'a> Replay<'a> {
         text.map(|text| self.mismatch(op, claim.revision, rule, &text))
     }
 
-    /// What is wrong with a revocation that was answered here: the lease has keys still, or they went at another
-    /// revision. Who watches on from the answer's revision would miss what lies between.
+    /// Checks a successful `LeaseRevoke` whose response has the model's current revision. Returns a mismatch if the lease still has keys,
+    /// or if they were deleted at another revision. A client that watches from the response's revision would otherwise miss events.
     fn revoked(&self, op: &Op, lease: i64) -> Option<Mismatch> {
         let now = self.model.revision();
         let left = self.model.leased(lease).into_iter().flatten();
@@ -405,7 +405,7 @@ impl<'a> Replay<'a> {
         Some(Mismatch { violation: violation("lease/revoked", text, &[op]), keys })
     }
 
-    /// Finds a cause for a revision that no answered write owns.
+    /// Applies a cause for a revision that no successful write claims. If none fits, applies the observed changes and fails.
     fn gap(&mut self, revision: i64) -> Result<(), Mismatch> {
         let causes = self.causes(revision);
         let spans: Spans = causes.iter().flat_map(|cause| self.touches(*cause)).collect();
@@ -413,7 +413,7 @@ impl<'a> Replay<'a> {
             return Ok(());
         }
         let mut mismatch = self.unexplained(revision);
-        // A cause may not fit because of another key that it touches, to which an earlier choice has done something.
+        // A cause may have failed because an earlier choice changed another key that it touches.
         mismatch.keys.extend(spans);
         let known = self.evidence.known(revision);
         self.model.force(known);
@@ -429,7 +429,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Takes the first of `causes` that agrees with what was seen.
+    /// Applies the first of `causes` that fits the evidence for `revision`, and records the choice. Returns false if none fits.
     fn take(&mut self, revision: i64, causes: Vec<Owner>, spans: &Spans, failed: &Spans) -> bool {
         let mut causes = causes.into_iter();
         while let Some(cause) = causes.next() {
@@ -452,7 +452,7 @@ impl<'a> Replay<'a> {
         false
     }
 
-    /// Runs a cause; whether it made the revision, and agrees with what was seen of it.
+    /// Applies `cause` to the model. Returns true if it creates `revision` with changes that fit the evidence; otherwise rolls it back.
     fn try_cause(&mut self, revision: i64, cause: Owner) -> bool {
         let moved = match cause {
             Owner::Op(op) => {
@@ -470,7 +470,7 @@ impl<'a> Replay<'a> {
         agrees
     }
 
-    /// Whether one of `others` would do for the revision, and change something else.
+    /// Returns true if one of the causes `others` also fits `revision`, but makes different changes than the chosen cause `taken`.
     fn is_ambiguous(&mut self, revision: i64, taken: Owner, others: &[Owner]) -> bool {
         if others.len() > COMPARED_MAX {
             return true;
@@ -487,7 +487,7 @@ impl<'a> Replay<'a> {
         other
     }
 
-    /// What could have made a revision, the likeliest first.
+    /// Returns the calls with an unknown outcome and the leases that could have created `revision`, most likely first.
     fn causes(&self, revision: i64) -> Vec<Owner> {
         let written = self.seen.written();
         if let Some(lease) = written.and_then(|written| written.lease_ends.get(&revision)) {
@@ -502,7 +502,7 @@ impl<'a> Replay<'a> {
         if let Some(kv) = self.evidence.a_put(revision) {
             let mut numbers: Vec<usize> = self.putters.get(&kv.key).into_iter().flatten().copied().collect();
             numbers.retain(open);
-            // A rewrite is never used up, so no later gap can miss it.
+            // Rewrites come first: they can be used any number of times, so no later gap loses its cause.
             let is_single = |number: &usize| !is_rewrite(&self.history.ops[self.claims.open[*number].0]);
             numbers.sort_by_key(|number| (is_single(number), elsewhere(number)));
             return numbers.into_iter().map(owner).collect();
@@ -523,7 +523,7 @@ impl<'a> Replay<'a> {
         numbers.into_iter().map(owner).chain(ends).take(CAUSES_MAX).collect()
     }
 
-    /// A revision that nobody asked for, as well as it can be told.
+    /// Builds the mismatch for a revision that no call or lease explains, naming any call that wrote the observed value.
     fn unexplained(&self, revision: i64) -> Mismatch {
         let known = self.evidence.known(revision);
         let mut keys = keys_of(&known);
@@ -576,17 +576,17 @@ impl<'a> Replay<'a> {
     }
 }
 
-/// What is to be done after something did not fit.
+/// How the replay continues after a mismatch between the history and the model.
 enum Settled {
-    /// It is a violation, and the replay goes on.
+    /// The mismatch was reported as a violation, and the replay continues.
     Told,
-    /// Another cause was taken for this revision's gap; the replay goes on behind it.
+    /// The search chose another cause for this revision, and the replay resumes from there.
     Resume(i64),
-    /// The state is not known any more.
+    /// The search failed or gave up, so the store's state is unknown and the replay stops.
     Lost,
 }
 
-/// How an answer differs from the one expected.
+/// Describes how the response to `op` differs from the model's `expected`, if it does. `exact` requires sort ties in key order.
 fn differs(op: &Op, expected: &Reply, exact: bool) -> Option<String> {
     match (&op.call, expected, op.outcome.reply()) {
         (_, Reply::Put(a), Some(Reply::Put(b))) => compare::put(a, b),

@@ -1,4 +1,5 @@
-//! What can be said of a request by itself: what it may write, whether it is one at all, how to name it.
+//! Analyses key-value requests without reference to the store's state: whether a request is well formed, which keys it
+//! may write, and how to describe it in a violation. Most oracles use these helpers.
 
 use std::collections::BTreeSet;
 
@@ -17,14 +18,15 @@ use kontiki::{
 use super::types::{Span, show};
 use crate::history::{Call, Op};
 
-/// Whether a request is well formed.
+/// Whether a key-value request is well formed by etcd's rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Validity {
-    /// It is.
+    /// The request is well formed.
     Fine,
-    /// It has to be refused, with this among other possible texts.
+    /// The request is malformed and must be rejected. The field is the error for its first flaw; other errors are
+    /// possible.
     Wrong(Refusal),
-    /// etcd's versions differ, or the rules are not written down.
+    /// The oracle can't tell whether the request is well formed: etcd's versions differ, or the rules are undocumented.
     Open,
 }
 
@@ -69,7 +71,8 @@ fn operations(request: &pb::TxnRequest, left: usize) -> Vec<Validity> {
     all
 }
 
-/// What a branch writes, with its nested branches; none if it may write a key twice.
+/// Returns the keys that a transaction branch may put and the ranges that it may delete, including nested transactions.
+/// `None` if it may write a key twice, which etcd rejects.
 fn written(ops: &[pb::RequestOp]) -> Option<(BTreeSet<Bytes>, Vec<Span>)> {
     let (mut puts, mut deletes) = (BTreeSet::new(), Vec::new());
     for op in ops {
@@ -97,7 +100,8 @@ fn written(ops: &[pb::RequestOp]) -> Option<(BTreeSet<Bytes>, Vec<Span>)> {
     Some((puts, deletes))
 }
 
-/// Deletions whose range is open or upside down are not judged among puts.
+/// Returns true if the transaction has a deletion with an unbounded or inverted range. Such transactions are not
+/// checked for duplicate keys.
 fn odd_deletes(request: &pb::TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).any(|op| match &op.request {
         Some(Request::RequestDeleteRange(request)) => {
@@ -122,7 +126,8 @@ fn txn(request: &pb::TxnRequest, ops_max: usize) -> Validity {
     Validity::Fine
 }
 
-/// Whether a call is well formed, whatever is stored. Calls of other services than KV are open.
+/// Decides whether `call` is well formed, regardless of the store's contents. Returns `Validity::Open` for anything but
+/// a range, put, delete or transaction.
 pub fn validity(call: &Call, txn_ops_max: usize) -> Validity {
     match call {
         Call::Range(request) => range(request),
@@ -133,20 +138,21 @@ pub fn validity(call: &Call, txn_ops_max: usize) -> Validity {
     }
 }
 
-/// What a call may write, whichever branches it takes: the keys that it may put with their literal values, and the
-/// ranges that it may delete.
+/// The keys that a call may put and the ranges that it may delete, taking both branches of any transaction into
+/// account.
 #[derive(Clone, Debug, Default)]
 pub struct Writes {
-    /// Key, and value unless the old one is kept.
+    /// The possible puts, as (key, value). The value is `None` for a put with `ignore_value`.
     pub puts: Vec<(Bytes, Option<Bytes>)>,
-    /// Ranges.
+    /// The key ranges that the call may delete.
     pub deletes: Vec<Span>,
-    /// What it looks at to decide.
+    /// The key ranges that the call's transaction compares read.
     pub guards: Vec<Span>,
 }
 
 impl Writes {
-    /// Of a call; empty for calls that write no keys.
+    /// Collects the possible writes of `call`. The result is empty for calls outside the KV service, and for plain
+    /// reads.
     pub fn of(call: &Call) -> Self {
         let mut writes = Self::default();
         match call {
@@ -176,24 +182,25 @@ impl Writes {
         }
     }
 
-    /// Whether it can write at all.
+    /// Returns true if the call can neither put nor delete any key.
     pub fn is_empty(&self) -> bool {
         self.puts.is_empty() && self.deletes.is_empty()
     }
 
-    /// All that it touches.
+    /// Returns all key ranges that the call may put, delete or compare.
     pub fn spans(&self) -> Vec<Span> {
         let puts = self.puts.iter().map(|(key, _)| Span::one(key));
         puts.chain(self.deletes.iter().cloned()).chain(self.guards.iter().cloned()).collect()
     }
 }
 
-/// Whether `op` notes that members may put a key of a queue again, unchanged, any number of times.
+/// Returns true if `op` is not a real call, but a record that members may put a lock's or election's queue key again,
+/// with the same value, any number of times.
 pub(crate) fn is_rewrite(op: &Op) -> bool {
     op.is_note() && matches!(Writes::of(&op.call).puts[..], [(_, None)])
 }
 
-/// Whether an answered transaction changed anything.
+/// Returns true if a transaction's response shows that it put or deleted at least one key.
 pub fn txn_wrote(response: &pb::TxnResponse) -> bool {
     response.responses.iter().any(|op| match &op.response {
         Some(Response::ResponsePut(_)) => true,
@@ -203,7 +210,8 @@ pub fn txn_wrote(response: &pb::TxnResponse) -> bool {
     })
 }
 
-/// Whether a transaction may be answered from a member's own state: it holds nothing but serializable ranges.
+/// Returns true if all operations of a transaction are serializable ranges, so that a member may serve it from its
+/// local state.
 pub fn txn_is_serializable(request: &pb::TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(|op| match &op.request {
         Some(Request::RequestRange(range)) => range.serializable,
@@ -221,7 +229,7 @@ fn span(key: &Bytes, range_end: &Bytes) -> String {
     }
 }
 
-/// At most three of many, in words.
+/// Formats the first three items of `all` with `words`, joined by `between`, and adds how many more there are.
 fn some<T>(all: &[T], between: &str, words: impl Fn(&T) -> String) -> String {
     const SOME_MAX: usize = 3;
     let mut text: Vec<String> = all.iter().take(SOME_MAX).map(words).collect();
@@ -271,7 +279,7 @@ fn transaction(request: &pb::TxnRequest) -> String {
     format!("transaction [if {guards}: {then}; else: {}]", branch(&request.failure))
 }
 
-/// A call in a few words.
+/// Describes a call for the text of a violation: its client, request, id and member.
 pub fn describe(op: &Op) -> String {
     let what = match &op.call {
         Call::Range(request) => {

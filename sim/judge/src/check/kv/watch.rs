@@ -1,15 +1,17 @@
-//! Watches: ordered, unique, atomic, reliable, resumable, bookmarkable, and true to the store.
+//! The watch oracle. It checks etcd's watch guarantees in a recorded history: events are ordered, unique, atomic,
+//! reliable, resumable and bookmarkable, and match the store.
 //!
-//! A watch claims to tell every change of its range from its first revision on. The oracle walks along with it: behind
-//! each revision that it tells, and each progress notice, nothing that it has passed over may be left.
+//! A watch must deliver every change in its range from its start revision on. The oracle steps through each watch's
+//! responses, and checks at each event and progress notification that no earlier change was skipped.
 //!
 //! ```text
 //! created@5   events 6, 8   progress@9   events 9 ✗ told after its bookmark
 //!             └ 7 changed nothing in the range, or it is missing ✗
 //! ```
 //!
-//! Until the replayed order is no longer sound, events are compared with the model's; order, uniqueness and atomicity
-//! are judged from the watch alone. Left out: whether a start that the client chose to resume at was a good one.
+//! Events are compared with the replayed model up to the revision where the replay stops being certain. Order,
+//! uniqueness and atomicity are checked from the watch alone. The oracle does not check that a client resumed its watch
+//! at the right revision.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +30,7 @@ use crate::{
     history::{Call, History, Micros, Outcome, Settings, WatchLog},
 };
 
-/// An event as it came.
+/// A watch event as the client received it, with its key-values decoded.
 struct Event {
     kv: Kv,
     deletes: bool,
@@ -42,7 +44,7 @@ fn event(event: &kontiki::wire::mvccpb::Event) -> Option<Event> {
     Some(Event { kv, deletes, prev })
 }
 
-/// Compactions that may have been done: revision and earliest time.
+/// Returns the compactions that may have taken effect, as (target revision, earliest possible time).
 fn compactions(history: &History, seen: &Seen) -> Vec<(i64, Micros)> {
     if let Some(written) = seen.written() {
         return written.compactions.clone();
@@ -53,25 +55,26 @@ fn compactions(history: &History, seen: &Seen) -> Vec<(i64, Micros)> {
         .collect()
 }
 
-/// One watch on its way.
+/// The state of the watch oracle as it steps through the responses of one watch.
 struct Walk<'a> {
     log: &'a WatchLog,
     timeline: &'a Timeline,
     compactions: &'a [(i64, Micros)],
     span: Span,
-    /// The next revision that it has to tell of; none before it was created.
+    /// The first revision for which the watch has not yet delivered its events. `None` until the watch is created.
     next: Option<i64>,
-    /// The last revision that came, and its events so far.
+    /// The revision of the latest event received. `events` holds that revision's events so far.
     revision: i64,
     events: Vec<Event>,
-    /// Whether it is taken to be complete.
+    /// Whether the events of `revision` are considered complete and have been checked.
     closed: bool,
-    /// Whether more of the last response is to come.
+    /// Whether the last response was a fragment, so that the rest of it is still to come.
     fragment: bool,
-    /// The newest bookmark.
+    /// The highest revision in any progress notification that the watch has received.
     bookmark: i64,
     canceled: bool,
-    /// Whether a compaction or a revocation did that, and its client's cancel is still to be confirmed.
+    /// Whether the member canceled the watch for a compaction or a revoked permission. The watch then keeps its id, so
+    /// the client's own cancel request may still get a response.
     keeps_id: bool,
     at: Micros,
     violations: Vec<Violation>,
@@ -91,7 +94,7 @@ impl Walk<'_> {
 
     fn response(&mut self, response: &pb::WatchResponse) {
         if self.canceled {
-            // Its member and its client may both have ended it.
+            // Both the member and the client may have canceled the watch, which gives two responses.
             if response.canceled && self.log.cancel.is_some() && std::mem::take(&mut self.keeps_id) {
                 return;
             }
@@ -126,7 +129,7 @@ impl Walk<'_> {
         let start = self.log.create.start_revision;
         self.next = Some(match start {
             0 => revision + 1,
-            // It has nothing to tell, ever.
+            // A watch with a negative start revision never gets events.
             i64::MIN..0 => i64::MAX,
             _ => start,
         });
@@ -146,7 +149,7 @@ impl Walk<'_> {
         }
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if revision < next {
-            // All that it says is that nothing is due.
+            // The notification covers no revision that is still due, so there is nothing to check.
             self.bookmark = self.bookmark.max(revision);
             return;
         }
@@ -155,7 +158,8 @@ impl Walk<'_> {
         self.next = Some(revision + 1);
     }
 
-    /// Nothing that it should have been told lies between.
+    /// Reports a violation if the revisions `from..=to`, which the watch skipped, have a change that it should have
+    /// delivered. `said` starts the violation's text.
     fn nothing_between(&mut self, from: i64, to: i64, said: &str) {
         let to_sound = to.min(self.timeline.sound_until);
         let due = |kv: &Kv| wanted(&self.log.create, kv) && !self.may_be_gone(kv);
@@ -166,8 +170,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Whether a compaction may have dropped a change that the watch has not heard of: of the revision compacted to
-    /// only the last change of each key stays.
+    /// Returns true if a compaction may have removed `change` before the watch delivered it. At the compaction
+    /// revision, only the last change of each key is kept.
     fn may_be_gone(&self, change: &Kv) -> bool {
         let revision = change.mod_revision;
         let versions = self.timeline.model.versions(&change.key).iter();
@@ -196,15 +200,16 @@ impl Walk<'_> {
         }
     }
 
-    /// An event. `fresh`: it begins a response that does not carry on another.
+    /// Checks one watch event for order, uniqueness and atomicity. `fresh` is true if it is the first event of a
+    /// response that does not continue a fragment.
     fn one(&mut self, event: Event, fresh: bool) {
         let revision = event.kv.mod_revision;
         if revision <= self.bookmark && revision > self.revision {
             let text = format!("got {} after its bookmark {}", show_kv(&event.kv), self.bookmark);
             self.tell("watch/bookmark", text);
         }
-        // A transaction may delete, put and delete a key: it comes as often as that. Where nobody knows what it did, each
-        // time undoes the one before.
+        // A transaction may delete, put and delete a key, which gives one event each time. If the revision's changes
+        // are unknown, puts and deletions of a key must alternate.
         let same = |kv: &Kv, deletes| (&kv.key, deletes) == (&event.kv.key, event.deletes);
         let again = |events: &[Event]| {
             if revision > self.timeline.sound_until {
@@ -235,14 +240,15 @@ impl Walk<'_> {
         (self.revision, self.events, self.closed) = (revision, vec![event], false);
     }
 
-    /// The revision under way is complete: it is what the store did.
+    /// Marks the events of the current revision as complete. Checks that the watch skipped no earlier change, and that
+    /// the events match the model's changes.
     fn close(&mut self) {
         let (Some(next), revision) = (self.next, self.revision) else { return };
         if std::mem::replace(&mut self.closed, true) {
             return;
         }
         if revision < next {
-            // One behind a bookmark has been told already.
+            // An event at or below a progress notification has already been reported.
             if revision > self.bookmark {
                 self.tell("watch/start", format!("got revision {revision}, and begins at {next}"));
             }
@@ -266,7 +272,7 @@ impl Walk<'_> {
             .collect();
         let seen = &self.events;
         let compacted = self.compactions.iter().any(|(to, start)| *to >= revision && *start <= self.at);
-        // What was dropped need not be seen.
+        // Changes that a compaction may have removed need not be delivered.
         let mut told: Vec<&(Kv, Option<Kv>)> = Vec::new();
         for change in &expected {
             let (kv, next) = (&change.0, seen.get(told.len()));
@@ -292,7 +298,7 @@ impl Walk<'_> {
         let told: Vec<(Kv, Option<Kv>)> = told.into_iter().cloned().collect();
         for (number, (kv, prev)) in told.iter().enumerate() {
             let seen = self.events[number].prev.clone();
-            // Its own transaction may have deleted the key first: then this put created it.
+            // The same transaction may have deleted the key first, in which case this put created it.
             let is_new = !kv.is_deletion() && kv.create_revision == kv.mod_revision;
             let due = if create.prev_kv && !is_new { prev.clone() } else { None };
             if seen != due && !Excuse::CompactedEvent.applies(seen.is_none() && compacted) {
@@ -329,7 +335,8 @@ impl Walk<'_> {
         }
     }
 
-    /// A progress or cancel request that got no response in the liveness phase.
+    /// Reports a progress or cancel request of the watch that got no response in the liveness phase, whose checks begin
+    /// at `calm`. `ahead` has the ids of the streams that are exempt from the progress check.
     fn unanswered(&mut self, settings: &Settings, calm: Micros, ahead: &BTreeSet<u64>) {
         let due = |asked: Micros| asked.max(calm).after(settings.calm_op_max) < settings.ended;
         self.at = settings.ended;
@@ -344,7 +351,7 @@ impl Walk<'_> {
             .rev()
             .find(|(_, response)| response.events.is_empty() && !response.created && !response.canceled);
         let last = last.map_or(self.log.start, |(at, _)| *at);
-        // An earlier one may have been passed over for another watch of the stream that was behind.
+        // A request from before `calm` may have been dropped because another watch of the stream was behind.
         let asked = self.log.asked.iter().find(|asked| **asked >= calm && **asked > last && due(**asked));
         if let Some(asked) = asked
             && !Excuse::WatchAhead.applies(ahead.contains(&self.log.stream))
@@ -354,7 +361,8 @@ impl Walk<'_> {
         }
     }
 
-    /// What a watch that is open to the end must have received. `ahead`: the streams with watches that have not begun.
+    /// Checks that a watch which is open at the end of the liveness phase has received all due events, progress
+    /// notifications and responses. `ahead` has the ids of the streams with a watch that waits for a future revision.
     fn late(&mut self, history: &History, ahead: &BTreeSet<u64>) {
         let settings = &history.settings;
         let (Some(calm), Some(next)) = (settings.calm_from, self.next) else { return };
@@ -362,7 +370,7 @@ impl Walk<'_> {
             self.log.responses.iter().find_map(|(_, response)| response.header.as_ref()).map(|h| h.member_id);
         let lives =
             settings.calm_nodes.is_empty() || member.is_some_and(|id| settings.calm_nodes.contains(&id));
-        // The history goes on after `ended`, with new faults. Liveness is judged as of that moment.
+        // The recording may continue after `ended` with more faults, so liveness is checked as of `ended`.
         let is_open = self.log.responses.first().is_none_or(|(created, _)| *created <= settings.ended)
             && self.log.ended.is_none_or(|closed| closed > settings.ended);
         if self.canceled || !is_open || !lives {
@@ -388,7 +396,7 @@ impl Walk<'_> {
             return;
         };
         if self.log.create.start_revision > self.timeline.seen.floor(settings.ended) {
-            // A watch that has not begun yet has no progress.
+            // A watch that waits for a future revision gets no progress notifications.
             return;
         }
         let calm = calm.after(settings.settle_max).max(self.log.start);
@@ -400,26 +408,28 @@ impl Walk<'_> {
     }
 }
 
-/// The streams with a watch that waits for a revision which has not come.
+/// Returns the ids of the streams that have a watch whose start revision is negative, or had not been reached when the
+/// recording ended.
 fn ahead(history: &History, seen: &Seen) -> BTreeSet<u64> {
     let newest = seen.floor(history.settings.ended);
     let waits = |log: &&WatchLog| log.create.start_revision < 0 || log.create.start_revision > newest;
     history.watches.iter().filter(waits).map(|log| log.stream).collect()
 }
 
-/// The newest revision that had been seen `span` before the end.
+/// Returns the newest revision that was known to exist `span` before the time `ended`. `None` if the recording is not
+/// longer than `span`.
 fn due(seen: &Seen, ended: Micros, span: Micros) -> Option<i64> {
     (ended.0 > span.0).then(|| seen.floor(ended.since(span)))
 }
 
-/// Whether the watch's filters let it through.
+/// Returns true if the change `kv` passes the `NOPUT` and `NODELETE` filters of the watch.
 fn wanted(create: &pb::WatchCreateRequest, kv: &Kv) -> bool {
     use pb::watch_create_request::FilterType;
     let dropped = if kv.is_deletion() { FilterType::Nodelete } else { FilterType::Noput };
     !create.filters.contains(&(dropped as i32))
 }
 
-/// Checks all watches.
+/// Checks all watches in `history` against etcd's watch guarantees. `timeline` is the history's key-value replay.
 pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let (compactions, ahead) = (compactions(history, &timeline.seen), ahead(history, &timeline.seen));
     let mut violations = super::watch_frames::check(history);
@@ -450,7 +460,7 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     violations
 }
 
-/// Checks all watches.
+/// Runs the watch oracle on `history`: like [`check_with`], but computes the key-value replay itself.
 pub fn check(history: &History) -> Vec<Violation> {
     check_with(history, &super::linear::timeline(history))
 }

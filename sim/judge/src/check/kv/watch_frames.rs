@@ -1,4 +1,5 @@
-//! What a watch's responses say besides events: ids, refusals and their reasons, and fields that must be empty.
+//! The part of the watch oracle that checks everything in watch responses except the events: watch ids, rejections and
+//! their reasons, and fields that must be empty.
 
 use std::collections::BTreeMap;
 
@@ -10,27 +11,28 @@ use crate::{
     history::{History, Micros, WatchLog},
 };
 
-/// etcd's reasons to refuse a watch.
+/// etcd's `cancel_reason` for a create request whose watch id is already in use on the stream.
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 
-/// A rule, and how a watch breaks it.
+/// A violation by a watch, as (rule name, description).
 type Wrong = (&'static str, String);
 
-/// Whether a response cancels an open watch for lack of permission.
+/// Returns true if `response` cancels an existing watch because its user no longer has permission.
 pub(in crate::check) fn is_revocation(response: &pb::WatchResponse) -> bool {
     response.canceled
         && !response.created
         && response.cancel_reason.contains(&Refusal::PermissionDenied.to_string())
 }
 
-/// The id that a watch got, if it was created.
+/// Returns the `watch_id` that the member assigned to the watch, or `None` if the watch was not created.
 fn id_of(log: &WatchLog) -> Option<i64> {
     let (_, created) = log.responses.iter().find(|(_, response)| response.created)?;
     (!created.canceled).then_some(created.watch_id)
 }
 
-/// What is wrong with the answer to a request for a watch. `earlier` are the watches of its stream before it.
+/// Checks the `response` to a watch's create request, received at `at`: a created watch needs an unused id and a
+/// non-empty range, and a rejection needs a true reason. `earlier` are the previous watches of the same stream.
 fn created(log: &WatchLog, earlier: &[&WatchLog], at: Micros, response: &pb::WatchResponse) -> Option<Wrong> {
     let empty = Span::of_watch(&log.create.key, &log.create.range_end).is_empty();
     let with = |id: i64| earlier.iter().filter(move |other| id_of(other) == Some(id));
@@ -46,7 +48,8 @@ fn created(log: &WatchLog, earlier: &[&WatchLog], at: Micros, response: &pb::Wat
         return empty.then(|| ("watch/refused", "was created for a range that can hold no key".to_owned()));
     }
     let right = match response.cancel_reason.as_str() {
-        // A stream's requests are handled in order. After a compaction, too, an id is taken until it is canceled.
+        // A stream's requests are handled in order. An id stays in use until the client cancels it, even after a
+        // compaction.
         DUPLICATE_ID => {
             let id = log.create.watch_id;
             id != 0 && with(id).any(|other| other.cancel.is_none_or(|cancel| cancel >= log.start))
@@ -57,7 +60,8 @@ fn created(log: &WatchLog, earlier: &[&WatchLog], at: Micros, response: &pb::Wat
     (!right).then(|| ("watch/refused", format!("was refused ({}), which is not so", response.cancel_reason)))
 }
 
-/// What is wrong with the fields of a response.
+/// Returns a violation if the fields of a watch response contradict each other, or if it is a cancellation or progress
+/// notification that the client did not request.
 fn fields(log: &WatchLog, at: Micros, response: &pb::WatchResponse) -> Option<Wrong> {
     let pb::WatchResponse { created, canceled, compact_revision, fragment, .. } = *response;
     let (events, reason) = (!response.events.is_empty(), !response.cancel_reason.is_empty());
@@ -70,7 +74,7 @@ fn fields(log: &WatchLog, at: Micros, response: &pb::WatchResponse) -> Option<Wr
             format!("got a response whose fields contradict each other: {response:?}"),
         ));
     }
-    // The ledger's oracle judges revocations.
+    // The ledger oracle checks cancellations for a revoked permission.
     let needs_request = canceled && !created && compact_revision == 0 && reason && !is_revocation(response);
     if needs_request && log.cancel.is_none_or(|asked| asked > at) {
         return Some(("watch/canceled", format!("was canceled ({}) unasked", response.cancel_reason)));

@@ -1,8 +1,9 @@
-//! A request is served if and only if the state that decides it permits it, and never for a token that is void there.
+//! The ledger oracle's authorization checks. A request must be served if and only if the auth state that decides it
+//! permits it, and never with a token that is invalid in that state.
 //!
-//! A write is decided by the state just before its revision, and a read by one at the revision that it shows. A member
-//! looks tokens up in what it has applied. Access to keys also needs the newest auth revision, so for that a token must
-//! be valid in the deciding state itself.
+//! A write is decided by the state just before its revision, and a read by a state at the revision that it returns. A
+//! member looks up tokens in its applied state. Access to keys also requires the newest auth revision, so there the
+//! token must be valid in the deciding state itself.
 
 use std::collections::BTreeMap;
 
@@ -35,16 +36,18 @@ use crate::{
     history::{Call, Micros, Op, Reply, WatchLog},
 };
 
-/// A token, as far as users and roles decide how long it is valid.
+/// An issued auth token, with the auth change that invalidates it. Expiry by TTL is not modelled.
 #[derive(Clone, Copy, Debug)]
 struct Token {
     given: Micros,
-    /// The first value of users and roles in which it is void, by its number. A signed token is void only for keys.
+    /// The index in `States::stores` of the first auth state in which the token is invalid. A signed token becomes
+    /// invalid only for access to keys.
     void_from: usize,
     signed: bool,
 }
 
-/// A user or nobody, with the tokens that it may have shown; none for a certificate.
+/// The identity behind a call: its user, if any, and the tokens that it may have carried. A client with a certificate
+/// has no tokens.
 struct Caller<'a> {
     user: Option<&'a str>,
     tokens: Vec<Token>,
@@ -52,12 +55,13 @@ struct Caller<'a> {
 
 struct Judge<'a> {
     states: &'a States<'a>,
-    /// What each client was given as each user, in order.
+    /// The tokens issued to each (client, user name), in the order in which they were received.
     tokens: BTreeMap<(u32, &'a str), Vec<Token>>,
     found: Vec<Violation>,
 }
 
-/// What a call of the lock or election service needs. All but the last step may wait, so each state of the call counts.
+/// Returns the permissions that a lock or election call needs, or `None` for any other call. Such a call has several
+/// steps and may wait between them, so any auth state during the call may decide it.
 fn queue_needs(call: &Call) -> Option<Vec<Need>> {
     let guarded = |key: &Bytes| vec![Need::Read(Span::one(key)), Need::Write(Span::one(key))];
     let leased = |lease: i64| if lease == 0 { Need::User } else { Need::WriteLeased(lease) };
@@ -89,13 +93,13 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// A token is given only where its password is right: a simple one at its own index in the log, and a signed one at
-    /// the auth revision that it names.
+    /// Records the `token` that an `Authenticate` call returned, or reports a violation if the password was wrong. A
+    /// simple token is checked at its own log index, and a signed one at the auth revision that it names.
     fn login(&mut self, op: &'a Op, request: &'a pb::AuthenticateRequest, token: &str) {
         let (states, window, index) = (self.states, self.states.window(op), index_of(token));
         let numbers = states.all[*window.start()].store..=states.all[*window.end()].store;
         let at_index = |index| states.stores.partition_point(|(state, _)| states.all[*state].index < index);
-        // The simulator's signed tokens are plain: the user, the revision, the end.
+        // The simulator's signed tokens are plain text: the user, the auth revision, the expiry.
         let revision = token.rsplit(' ').nth(1).and_then(|revision| revision.parse::<u64>().ok());
         let fits = |number: &usize| {
             revision.is_none_or(|revision| states.stores[*number].1.revision == revision)
@@ -108,7 +112,7 @@ impl<'a> Judge<'a> {
         };
         let then = &states.stores[issued].1;
         let voids = |(_, store): &(usize, Store)| match index {
-            // Each password has a salt of its own, so the same one set again has another hash.
+            // Each hash has its own salt, so setting the same password again also changes the hash.
             Some(_) => {
                 let hash = |store: &Store| store.users.get(&request.name).map(|user| user.hash.clone());
                 !store.enabled || hash(store) != hash(then)
@@ -136,7 +140,8 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// A client shows the last token that it was given. One that came in that very moment may be the last, too.
+    /// Returns the identity of `client` for a call that starts at `at`. The call carries the last token received before
+    /// then, or one received at that very instant.
     fn caller(&self, client: u32, user: Option<&'a str>, at: Micros) -> Caller<'a> {
         let all = user.and_then(|user| self.tokens.get(&(client, user))).map_or(&[] as &[_], Vec::as_slice);
         let last = all.iter().map(|token| token.given).rfind(|given| *given < at).unwrap_or(at);
@@ -146,14 +151,16 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Whether a member that is in a state takes the caller for its user, or does not ask.
+    /// Returns true if a member in `state` accepts the caller's credentials, or has auth disabled. With `for_keys`, a
+    /// signed token must also have the current auth revision.
     fn knows(&self, caller: &Caller<'_>, state: usize, for_keys: bool) -> bool {
         let valid =
             |token: &Token| token.signed && !for_keys || self.states.all[state].store < token.void_from;
         !self.states.store(state).enabled || caller.tokens.is_empty() || caller.tokens.iter().any(valid)
     }
 
-    /// Whether the users and roles of `state` permit something, with the leases' keys of the state `leases`.
+    /// Returns true if the users and roles in `state` grant `need` to `user`. The keys attached to leases are taken
+    /// from the state with the number `leases`.
     fn permits(&self, user: Option<&str>, need: &Need, state: usize, leases: usize) -> bool {
         let (states, store) = (self.states, self.states.store(state));
         let each = |lease: i64, need: fn(Span) -> Need| {
@@ -168,7 +175,8 @@ impl<'a> Judge<'a> {
             }
     }
 
-    /// Whether a caller may have been served. `shown` are its member's states, and one of `deciding` decides.
+    /// Returns true if a request of `caller` that has these `needs` may rightly have been served. Its token must be
+    /// accepted in one of the member's own states `shown`, and one of the states `deciding` must grant the permissions.
     fn may_serve(&self, caller: &Caller<'_>, needs: &[Need], shown: &Window, deciding: &[usize]) -> bool {
         let admits = |state: usize| {
             self.knows(caller, state, false)
@@ -184,7 +192,8 @@ impl<'a> Judge<'a> {
         shown.clone().rev().any(admits) && deciding.iter().rev().any(permits)
     }
 
-    /// Whether a caller may have lacked a permission. The keys of a lease may be those that the leader has.
+    /// Returns true if `user` may have lacked one of `needs` in some state of `window`. A lease's keys may be those of
+    /// any state in the window, since the leader may have supplied them.
     fn may_deny(&self, user: Option<&str>, needs: &[Need], window: &Window) -> bool {
         let (first, last) = (self.states.all[*window.start()].store, self.states.all[*window.end()].store);
         let mut stores = self.states.stores[first..=last].iter().filter(|(_, store)| store.enabled);
@@ -199,7 +208,7 @@ impl<'a> Judge<'a> {
         })
     }
 
-    /// The states that may have decided a call that was served.
+    /// Returns the numbers of the states in which the successful call `op` may have been authorized.
     fn deciding(&self, op: &Op, window: &Window) -> Vec<usize> {
         let states = self.states;
         match (claim(0, op), &op.call) {
@@ -233,7 +242,7 @@ impl<'a> Judge<'a> {
                 needs.extend(reply.keys.iter().map(|key| Need::Read(Span::one(key))));
                 needs.retain(|need| !matches!(need, Need::ReadLeased(_)));
             }
-            // An answer that fits no state at all is for the other oracles.
+            // A response that fits no state at all is left to the other checks.
             let deciding = self.deciding(op, &window);
             if !deciding.is_empty() && !self.may_serve(&caller, &needs, &shown, &deciding) {
                 let text =
@@ -257,9 +266,9 @@ impl<'a> Judge<'a> {
                 self.found.push(violation("authz/denied", text, &[op]));
             }
         } else if failed_with(op, Refusal::PermissionDenied) {
-            // These are checked before they go to the log, too.
+            // These calls are also authorized before they are proposed, by the member's applied state.
             let twice = matches!(op.call, Call::UserAdd(_) | Call::UserChangePassword(_));
-            // The key of a lease that the member granted is not known.
+            // If the member granted the lease itself, the call's key is unknown, so require the whole queue.
             needs.extend(
                 queued_for(&op.call)
                     .filter(|(_, lease)| *lease == 0)
@@ -275,14 +284,16 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Whether a call may have been denied to watch the key before its own, which its member decides by what it has.
+    /// Returns true if `op` is a lock or campaign call that may have been denied while it waited. It watches the key
+    /// ahead of its own, which its member authorizes by its applied state.
     fn waited(&self, op: &Op, caller: &Caller<'_>) -> bool {
         let shown = self.states.shown(op.member, op.start, end_of(op));
         queued_for(&op.call)
             .is_some_and(|(name, _)| self.may_deny(caller.user, &[Need::Read(queue(name))], &shown))
     }
 
-    /// A watch is permitted when it is created, with the token that its stream was `opened` with.
+    /// Checks that a watch was accepted or denied according to its user's permissions when it was created. It uses the
+    /// token that the client had at `opened`, when the stream was opened.
     fn watch(&mut self, log: &'a WatchLog, opened: Micros) {
         let Some((at, created)) = log.responses.iter().find(|(_, response)| response.created) else { return };
         let caller = self.caller(log.client, log.user.as_deref(), opened);
@@ -308,8 +319,9 @@ impl<'a> Judge<'a> {
         });
     }
 
-    /// A watch is canceled for lack of permission only if its user lacked it. It gets an event only if its user may read
-    /// the range at that event or later: a user who may read now may read the history, too.
+    /// Checks that a watch is canceled for lack of permission only if its user lacked it, and gets an event only if its
+    /// user could read the range at that revision or later. A user who may read a range may also read its past
+    /// revisions.
     fn revocation(&mut self, log: &WatchLog) {
         let (states, user) = (self.states, log.user.as_deref());
         let needs = [Need::Read(Span::of_watch(&log.create.key, &log.create.range_end))];
@@ -350,7 +362,7 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
             _ => {}
         }
     }
-    // While there never was a user, all is permitted, and only a denial can be wrong.
+    // If the auth state never changed, everything is permitted, and only a denial can be wrong.
     let any = states.stores.len() > 1;
     history.ops.iter().filter(|op| any || op.outcome.reply().is_none()).for_each(|op| judge.call(op));
     let mut opened: BTreeMap<u64, Micros> = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! Members change, history is compacted and a NOSPACE alarm ends only on request.
+//! The part of the ledger oracle that checks that each membership change, compaction and clearing of a NOSPACE alarm in
+//! the backend rows was requested by a recorded call.
 
 use kontiki::wire::etcdserverpb::{self as pb, AlarmType};
 
@@ -8,7 +9,8 @@ use crate::{
     history::Call,
 };
 
-/// Whether `call` asks for this change of one member.
+/// Returns true if `call` requests the change of a member from `old` to `new`, where `None` means that the member is
+/// absent.
 fn asks_for(call: &Call, old: Option<&pb::Member>, new: Option<&pb::Member>) -> bool {
     match (call, old, new) {
         (Call::MemberAdd(add), None, Some(new)) => {
@@ -25,11 +27,12 @@ fn asks_for(call: &Call, old: Option<&pb::Member>, new: Option<&pb::Member>) -> 
     }
 }
 
-/// The rule that the change to `state` breaks, and the change.
+/// Checks the change that led to the state numbered `state`. If it is a compaction, cleared NOSPACE alarm or membership
+/// change that no call requested, returns the violated rule and a description of the change.
 fn unrequested(states: &States<'_>, state: usize) -> Option<(&'static str, String)> {
     let mut calls = states.history.ops.iter().filter(|op| states.may_make(op, state)).map(|op| &op.call);
     let (previous, compacted) = (states.all[state - 1], states.all[state].compacted);
-    // With a retention, members compact by themselves: see `compaction/young`.
+    // With a retention period, members compact automatically; the rule `compaction/young` checks that.
     if compacted != previous.compacted && states.history.settings.retention.is_none() {
         let is_asked = calls.any(|call| matches!(call, Call::Compact(asked) if asked.revision == compacted));
         return (!is_asked).then(|| ("compaction/cause", format!("the compaction to {compacted}")));

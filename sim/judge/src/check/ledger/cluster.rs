@@ -1,4 +1,5 @@
-//! Members and alarms as a value, read from their rows.
+//! The cluster's members and active alarms at one point in the log, decoded from backend rows. The ledger oracle
+//! compares member lists, alarms and errors with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,11 +15,11 @@ use super::rows::Row;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cluster {
     pub members: BTreeMap<u64, pb::Member>,
-    /// The member and the kind of each alarm.
+    /// The active alarms, as (member id, alarm type).
     pub alarms: BTreeSet<(u64, AlarmType)>,
 }
 
-/// A member in etcd's JSON.
+/// A backend row of the members table, in etcd's JSON format.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct MemberRow {
@@ -31,7 +32,8 @@ struct MemberRow {
 }
 
 impl Cluster {
-    /// The value after a row of a member or an alarm; `None` if the row does not decode.
+    /// Returns the members and alarms after applying `row`, a backend row of a member or an alarm. `None` if the row
+    /// does not decode.
     pub fn after(&self, row: &Row) -> Option<Self> {
         let mut next = self.clone();
         if row.table == Table::Alarm {
@@ -55,7 +57,7 @@ impl Cluster {
         self.alarms.iter().any(|(_, kind)| *kind == wanted)
     }
 
-    /// Whether a member other than `except` has one of these peer URLs.
+    /// Returns true if a member whose id is not `except` has one of the peer URLs in `urls`.
     pub fn has_url(&self, urls: &[String], except: u64) -> bool {
         let others = self.members.values().filter(|member| member.id != except);
         others.flat_map(|member| &member.peer_ur_ls).any(|url| urls.contains(url))

@@ -1,5 +1,8 @@
-//! Each generation of a lease's id was granted by a call of its own, lasts as long as it was promised to unless a call
-//! of its own revokes it, and then ends. Each answer about a lease describes a state that its call may have seen.
+//! The ledger oracle's lease checks. A *generation* is one lifetime of a lease id, from a grant to the next revocation
+//! or expiry.
+//!
+//! Each generation must have its own grant call, last as long as clients were told unless its own call revokes it, and
+//! then expire. Each response about a lease must describe a state that the call may have seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,13 +20,14 @@ use crate::{
     history::{Call, Micros, Op, Outcome, Reply},
 };
 
-/// A remaining TTL is rounded down, and counted from the leader's last tick.
+/// How far a reported remaining TTL may fall short of the true one, because it is rounded down to seconds and counted
+/// from the leader's last tick.
 const ROUNDED_MAX: Micros = Micros::from_millis(1_250);
 
-/// A call that was told that a lease lasts until then.
+/// A guarantee to a client: the time until which a lease must last, and the grant or renewal that was told so.
 type Promise<'a> = (Micros, &'a Op);
 
-/// The calls that grant, revoke and renew one id, and were not refused.
+/// The grant, revoke and keep-alive calls for one lease id, except those that were rejected.
 #[derive(Default)]
 struct Calls<'a> {
     grants: Vec<&'a Op>,
@@ -33,14 +37,14 @@ struct Calls<'a> {
 
 struct Judge<'a> {
     states: &'a States<'a>,
-    /// Under id 0, the calls that may have had the member choose an id, and did not learn it.
+    /// The calls for each lease id. Id 0 has the calls that let the member choose an id, and may not have learned it.
     calls: BTreeMap<i64, Calls<'a>>,
-    /// What was promised of each generation, by the state that it began with.
+    /// The lifetimes guaranteed to clients for each lease, by the number of the state in which it was granted.
     promises: BTreeMap<usize, Vec<Promise<'a>>>,
     found: Vec<Violation>,
 }
 
-/// Whether the member grants a lease for this call.
+/// Returns true if `call` is a lock or election call without a lease, for which the member grants one itself.
 fn gets_a_session(call: &Call) -> bool {
     match call {
         Call::Lock(request) => request.lease == 0,
@@ -73,13 +77,15 @@ impl<'a> Judge<'a> {
         self.found.push(violation(rule, format!("{} {text}", describe(op)), &[op]));
     }
 
-    /// So many seconds after a moment, by the fastest clock.
+    /// Returns the earliest true time at which `ttl` seconds have passed since `at` on any member's clock, allowing for
+    /// drift.
     fn after(&self, at: Micros, ttl: i64) -> Micros {
         let drift = ttl.max(0) as u64 * self.states.history.settings.clock_drift_ppm;
         at.after(seconds(ttl)).since(Micros(drift))
     }
 
-    /// Whether a call may have made a state, at the revision that its answer names.
+    /// Returns true if `op` may have caused the change that led to `state`, and its response, if any, has that state's
+    /// revision.
     fn made(&self, op: &Op, state: usize) -> bool {
         self.states.may_make(op, state)
             && revision_of(op).is_none_or(|at| at == self.states.all[state].revision)
@@ -94,7 +100,7 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// The calls that may have revoked a generation.
+    /// Returns the ids of the `LeaseRevoke` calls that may have ended this `generation` of the lease `id`.
     fn revocations(&self, id: i64, generation: &Generation) -> Vec<u64> {
         let calls = self.calls.get(&id).into_iter().flat_map(|calls| &calls.revocations);
         calls
@@ -103,7 +109,8 @@ impl<'a> Judge<'a> {
             .collect()
     }
 
-    /// The generations of an id that a window has.
+    /// Returns the generations (lifetimes from grant to end) of the lease `id` that exist in at least one state of
+    /// `window`.
     fn present(&self, id: i64, window: &Window) -> Vec<&'a Generation> {
         self.states
             .generations(id)
@@ -116,7 +123,8 @@ impl<'a> Judge<'a> {
         self.states.generations(id).iter().all(|generation| generation.within(window) != *window)
     }
 
-    /// Each generation has a grant of its own.
+    /// Checks that each lease in the backend rows was granted by a distinct call, and records the lifetime that the
+    /// grant guarantees.
     fn births(&mut self) {
         let mut used = Matching::default();
         for (id, generations) in &self.states.leases {
@@ -126,7 +134,7 @@ impl<'a> Judge<'a> {
                 let mut calls: Vec<&Op> = calls.filter(|op| self.grants(op, generation)).collect();
                 let names_it =
                     |op: &&Op| op.outcome.reply().is_some() && matches!(op.call, Call::LeaseGrant(_));
-                // An answer that fits this generation alone rules the calls without one out.
+                // If a successful grant can only mean this generation, calls without a response did not create it.
                 if generations.len() == 1 && calls.iter().any(names_it) {
                     calls.retain(names_it);
                 }
@@ -142,7 +150,7 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Each answered grant and revocation has a change of its own.
+    /// Checks that each successful `LeaseGrant` and `LeaseRevoke` corresponds to a distinct change in the backend rows.
     fn changes(&mut self) {
         let mut used = Matching::default();
         for op in &self.states.history.ops {
@@ -191,7 +199,8 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// The longest promise among the answers that came before a moment.
+    /// Returns the longest lifetime guaranteed for `generation` by its grant, or by a renewal that ended before the
+    /// time `before`.
     fn promised(&self, generation: &Generation, before: Micros) -> Option<Promise<'a>> {
         let all = self.promises.get(&generation.granted).into_iter().flatten().copied();
         let binds = |op: &Op| !matches!(op.call, Call::LeaseKeepAlive(_)) || end_of(op) < before;
@@ -239,7 +248,8 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// A member lists the leases that it has applied, at the revision of its header or later.
+    /// Checks a `LeaseLeases` response. It must list exactly the leases of a state that its member had applied, at the
+    /// header's revision or later.
     fn list(&mut self, op: &Op, reply: &pb::LeaseLeasesResponse) {
         let listed: BTreeSet<i64> = reply.leases.iter().map(|lease| lease.id).collect();
         let fits = |state: usize| {
@@ -274,7 +284,7 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// A generation ends before its time only by a revocation of its own.
+    /// Checks that each lease which ended before its guaranteed time was revoked by a distinct `LeaseRevoke` call.
     fn ends(&mut self) {
         let mut used = Matching::default();
         for (id, generations) in &self.states.leases {
@@ -290,7 +300,8 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Whoever leads next goes by the last checkpoint. So that never says less than a client has been told.
+    /// Checks that no lease checkpoint of `generation` leaves it less time than a client was told while that checkpoint
+    /// was the newest. A new leader would go by the checkpoint, and expire the lease early.
     fn checkpoints(&mut self, id: i64, generation: &Generation) {
         for (number, &(state, left)) in
             generation.checkpoints.iter().enumerate().filter(|(_, (_, left))| *left > 0)
@@ -308,12 +319,13 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// In the liveness phase, a generation that nobody renews ends.
+    /// Checks that in the liveness phase a lease expires in time once it is no longer renewed. `led_since` is the time
+    /// from which a stable leader has been counting down leases.
     fn expires(&mut self, id: i64, generation: &Generation, led_since: Micros) {
         let (states, settings) = (self.states, &self.states.history.settings);
         let ended = generation.ended.map_or(settings.ended, |ended| states.all[ended].at.min(settings.ended));
         let renewals = self.calls.get(&id).into_iter().flat_map(|calls| &calls.renewals);
-        // The member renews the lease that it has granted for a call, while that waits.
+        // While a lock or election call waits, the member renews the lease that it granted for that call.
         let sessions = self.calls.get(&0).into_iter().flat_map(|calls| &calls.grants);
         let renewals = renewals.chain(sessions.filter(|op| gets_a_session(&op.call)));
         let last = renewals.filter(|op| op.start <= ended).map(|op| end_of(op)).max().unwrap_or_default();

@@ -1,24 +1,26 @@
-//! Responses, judged by the order in which the cluster changed its rows.
+//! The ledger oracle, which checks responses against the sequence of states that the cluster really went through.
 //!
-//! A history leaves open what calls without an answer did, and when a lease without keys expired. A simulator sees
-//! each row that members write, and notes it in a [`Ledger`]. That is a witness, as revisions are for keys: each change
-//! in it needs a cause, and each answer must be true of one of the states that there were while its call ran.
+//! A recorded history does not show what calls with an unknown outcome did, or when a lease without keys expired. The
+//! simulator sees each backend row that members write, and records it in a [`Ledger`]. That fixes the order of all
+//! changes, as revisions do for keys. Each change must have a cause, and each response must fit one of the states that
+//! existed during its call.
 //!
 //! ```text
 //!   states:   ─ 7 granted (5 s) ─ put a on 7 ─ 7 ended ─ 7 granted (2 s) ─
 //!   calls:              ├── TimeToLive 7: 5 s, [a] ✓ ──┤      ├── renewal of 7: 5 s ✗ ──┤
 //! ```
 //!
-//! So the answers stay exact when clients use an id again, repeat a request, or use what they no longer hold.
+//! So the checks stay exact when clients reuse an id, repeat a request, or use a lease, lock or token that they no
+//! longer hold.
 //!
-//! | file | promise |
+//! | file | guarantee |
 //! |---|---|
-//! | `responses.rs` | headers, refusals, members and alarms are those of one state between a call and its return |
-//! | `causes.rs` | members change, history is compacted and NOSPACE ends only on request |
-//! | `leases.rs` | each generation of an id was granted, lasts as promised and then ends; answers describe it |
-//! | `queues.rs` | locks and elections go to the oldest key; a call changes no place but its own |
-//! | `users.rs` | users and roles change as requested, and answers describe them |
-//! | `access.rs` | a request is served if and only if the state that decides it permits it; void tokens are rejected |
+//! | `responses.rs` | headers, errors, members and alarms fit one state between a call and its return |
+//! | `causes.rs` | membership changes, compactions and the clearing of NOSPACE happen only on request |
+//! | `leases.rs` | each lease was granted, lasts for its TTL and then expires; responses describe it |
+//! | `queues.rs` | locks and elections go to the oldest key; a call changes no queue key but its own |
+//! | `users.rs` | users and roles change as requested, and responses describe them |
+//! | `access.rs` | a request is served if and only if the deciding auth state permits it; invalid tokens are rejected |
 
 mod access;
 mod causes;
@@ -40,13 +42,14 @@ use super::{
 };
 use crate::{check::Excuse, history::History};
 
-/// Checks a history against the rows that its cluster wrote, and adds what it finds to `report`. Returns the keys at all
-/// revisions, unless the rows are incomplete or contradict each other.
+/// Checks `history` against the backend rows in `ledger`, and adds the findings to `report`. Returns the key-value
+/// store at all revisions, or `None` if the rows are incomplete or contradict each other.
 pub fn check(history: &History, ledger: &Ledger, report: &mut Report) -> Option<Model> {
     judge(history, ledger, report).map(|written| written.keys)
 }
 
-/// Like [`check`]; also returns when and why the revisions were written.
+/// Runs the ledger oracle like [`check`], but also returns when each revision and compaction was written, and which
+/// revisions came from leases.
 pub(super) fn judge(history: &History, ledger: &Ledger, report: &mut Report) -> Option<Written> {
     report.violations.extend(ledger.conflict.clone());
     if let Some(why) = &ledger.gap {
@@ -62,7 +65,8 @@ pub(super) fn judge(history: &History, ledger: &Ledger, report: &mut Report) -> 
     Some(states.into_written())
 }
 
-/// What [`judge`] returns, without a judgment of the history.
+/// Extracts the key-value changes from `ledger`, as [`judge`] does, but without checking the history. `None` if the
+/// rows are incomplete or contradict each other.
 pub(super) fn written(history: &History, ledger: &Ledger) -> Option<Written> {
     ledger.gap.is_none().then(|| States::of(history, ledger).ok())?.map(States::into_written)
 }

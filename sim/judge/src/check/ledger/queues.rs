@@ -1,4 +1,5 @@
-//! The lock and election services: a turn goes to the oldest key of a queue, and a call changes no place but its own.
+//! The ledger oracle's checks of the lock and election services. Each name has a queue of keys, one for each waiting
+//! lease. The oldest key must win, and a call must not remove any key but its own.
 
 use std::collections::BTreeSet;
 
@@ -22,10 +23,11 @@ use crate::{
     history::{Call, Micros, Op, Reply},
 };
 
-/// How long a waiter has to claim a key that another call has released: the members' two seconds, on a fast clock.
+/// The minimum time that a waiting lock call has to claim a shared key after another call has released it. It is the
+/// members' timeout of two seconds, as measured by a fast clock.
 const CLAIM_WITHIN: Micros = Micros(1_600_000);
 
-/// The name and the lease that a call waits with.
+/// Returns the lock or election name and the lease id of a `Lock` or `Campaign` call; `None` for any other call.
 pub(super) const fn claim(call: &Call) -> Option<(&Bytes, i64)> {
     match call {
         Call::Lock(request) => Some((&request.name, request.lease)),
@@ -34,7 +36,8 @@ pub(super) const fn claim(call: &Call) -> Option<(&Bytes, i64)> {
     }
 }
 
-/// Whether `key` may be the one that a call waits with. Without a lease it gets one from the member.
+/// Returns true if `key` may be the queue key of a `Lock` or `Campaign` call. If the call names no lease, the member
+/// grants one, so any key of the queue may be the call's.
 fn is_key_of(call: &Call, key: &[u8]) -> bool {
     claim(call).is_some_and(|(name, lease)| match lease {
         0 => queue(name).contains(key),
@@ -42,7 +45,7 @@ fn is_key_of(call: &Call, key: &[u8]) -> bool {
     })
 }
 
-/// One call, and the revisions that it may have seen.
+/// Checks the outcome of one lock or election call against the `revisions` that existed during the call.
 struct Judge<'a> {
     states: &'a States<'a>,
     op: &'a Op,
@@ -54,7 +57,7 @@ impl Judge<'_> {
         self.states.keys.scan(&queue(name), revision).min_by_key(|kv| kv.create_revision).cloned()
     }
 
-    /// The revision that created a key; 0 while there is none.
+    /// Returns the create revision of `key` as of `revision`, or 0 if the key did not exist then.
     fn created(&self, key: &[u8], revision: i64) -> i64 {
         self.states.keys.get(key, revision).map_or(0, |kv| kv.create_revision)
     }
@@ -63,7 +66,8 @@ impl Judge<'_> {
         self.revisions.clone().rev().any(holds)
     }
 
-    /// The header is of the transaction that took the place, or found it.
+    /// Returns true if `leader`, from a `Campaign` response, matches the request and was the oldest key of the election
+    /// during the call. `taken` is the header's revision: that of the transaction that created or found the key.
     fn is_elected(&self, request: &CampaignRequest, leader: &LeaderKey, taken: i64) -> bool {
         let value = |at| self.states.keys.get(&leader.key, at).is_some_and(|kv| kv.value == request.value);
         leader.name == request.name
@@ -77,7 +81,8 @@ impl Judge<'_> {
             })
     }
 
-    /// The rule that an answer breaks, if any.
+    /// Checks the successful response to a lock or election call, and returns the name of the rule that it violates, if
+    /// any.
     fn answer(&self, reply: &Reply) -> Option<&'static str> {
         let at = reply.header().map_or(0, |header| header.revision);
         let (rule, right) = match (&self.op.call, reply) {
@@ -113,7 +118,7 @@ impl Judge<'_> {
         (!right || !self.revisions.contains(&at)).then_some(rule)
     }
 
-    /// The rule that a failure breaks, if any.
+    /// Checks the error of a failed lock or election call, and returns the name of the rule that it violates, if any.
     fn failure(&self) -> Option<&'static str> {
         let said = |refusal| failed_with(self.op, refusal);
         let (rule, right) = match &self.op.call {
@@ -139,12 +144,12 @@ impl Judge<'_> {
     }
 }
 
-/// The first state at `revision`.
+/// Returns the number of the first cluster state whose revision is at least `revision`.
 fn state_at(states: &States<'_>, revision: i64) -> usize {
     states.all.partition_point(|state| state.revision < revision)
 }
 
-/// Whether a call may have deleted `kv`, with the change to `state`.
+/// Returns true if `op` may have deleted the queue key `kv` in the change that led to `state`.
 fn may_delete(states: &States<'_>, op: &Op, kv: &Kv, state: usize) -> bool {
     let (key, created) = (&kv.key, kv.create_revision);
     if !states.may_make(op, state) || revision_of(op).is_some_and(|at| at != states.all[state].revision) {
@@ -155,7 +160,7 @@ fn may_delete(states: &States<'_>, op: &Op, kv: &Kv, state: usize) -> bool {
         Call::Resign(request) => {
             request.leader.as_ref().is_some_and(|leader| leader.key == key && leader.rev == created)
         }
-        // A call that does not get its turn deletes its key only if it was the last to write it.
+        // An abandoned call deletes its key only if it was the last to write it.
         call @ (Call::Lock(_) | Call::Campaign(_)) => {
             let written = state_at(states, kv.mod_revision);
             op.outcome.is_unknown() && is_key_of(call, key) && states.may_make(op, written)
@@ -164,7 +169,8 @@ fn may_delete(states: &States<'_>, op: &Op, kv: &Kv, state: usize) -> bool {
     }
 }
 
-/// Whether `op` had its turn with `kv`, or was waiting with it when the change to `state` deleted it.
+/// Returns true if the lock or campaign call `op` acquired its name with the key `kv`, or was waiting with that key
+/// when the change that led to `state` deleted it.
 fn relies_on(states: &States<'_>, op: &Op, kv: &Kv, state: usize) -> bool {
     if claim(&op.call).is_none_or(|(name, lease)| key_of(name, lease) != kv.key) {
         return false;
@@ -176,14 +182,14 @@ fn relies_on(states: &States<'_>, op: &Op, kv: &Kv, state: usize) -> bool {
     let window = states.window(op);
     let deletions = states.keys.versions(&kv.key).iter().filter(|kv| kv.is_deletion());
     let deletions = deletions.map(|kv| state_at(states, kv.mod_revision)).filter(|at| window.contains(at));
-    // The call that created the key and the one that released it have both written it before.
+    // Above version 2, both the call that created the key and the one that released it have written it.
     let written = states.all[state_at(states, kv.mod_revision)].at;
     let unclaimed = kv.version > 2 && written.after(CLAIM_WITHIN) <= states.all[state].at;
     lost && deletions.eq([state]) && !Excuse::LockUnclaimed.applies(unclaimed)
 }
 
-/// A key leaves its queue only with its lease, or by a call that may delete it. An abandoned call takes no key from
-/// another call.
+/// Checks that a key leaves a lock's or election's queue only with its lease, or through a call that may delete it. An
+/// abandoned call must not delete a key that another call relies on.
 fn departures(states: &States<'_>, found: &mut Vec<Violation>) {
     let ops = &states.history.ops;
     let queues: BTreeSet<Span> =

@@ -1,8 +1,9 @@
-//! A linearizable response is that of one state between its call and its return. Any other response is that of a state
-//! which its member may have had meanwhile.
+//! The part of the ledger oracle that checks headers, errors, member lists and alarms in responses. A linearizable
+//! response must fit one cluster state between its call and its return. Any other response must fit a state that its
+//! member may have had during the call.
 //!
-//! This file compares headers, refusals, members and alarms. The replay compares keys at the header's revision; leases,
-//! queues and users have files of their own.
+//! Keys are compared by the key-value replay, at the header's revision. Leases, lock queues and users are checked in
+//! their own files.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +27,7 @@ use crate::{
     history::{Call, Op, Reply},
 };
 
-/// The refusals that follow from the state.
+/// The errors that depend on the replicated state, and can therefore be checked against the ledger.
 const REFUSALS: [Refusal; 8] = [
     Refusal::Compacted,
     Refusal::FutureRevision,
@@ -38,14 +39,14 @@ const REFUSALS: [Refusal; 8] = [
     Refusal::PeerUrlExists,
 ];
 
-/// Whether the member responds from what it has applied, however old that is.
+/// Returns true if the member serves `op` from its own applied state, however stale that is.
 fn is_local(op: &Op) -> bool {
     match &op.call {
         Call::Range(range) => range.serializable,
         Call::Txn(txn) => txn_is_serializable(txn),
         Call::MemberList(list) => !list.linearizable,
         Call::Status(_) | Call::Hash(_) | Call::HashKv(_) | Call::LeaseLeases(_) => true,
-        // Only the header is local; `leases.rs` judges the rest.
+        // Only the header is local; `leases.rs` checks the rest.
         Call::LeaseKeepAlive(_) | Call::LeaseTimeToLive(_) => true,
         _ => false,
     }
@@ -56,16 +57,17 @@ fn removes_itself(op: &Op) -> bool {
     matches!(op.call, Call::MemberRemove(remove) if Some(remove.id) == responder)
 }
 
-/// One state in which a call may have taken effect.
+/// One cluster state in which a call may have taken effect, against which its response is checked.
 struct Point<'a> {
     states: &'a States<'a>,
     state: usize,
-    /// All such states.
+    /// All the states in which the call may have taken effect.
     window: &'a Window,
 }
 
 impl Point<'_> {
-    /// Whether the state gives `call` this refusal. `None` for the calls that other files judge.
+    /// Returns whether `call` gets the error `refusal` in this state. `None` for lock, election, keep-alive and promote
+    /// calls, whose errors are not checked here.
     fn refuses(&self, call: &Call, refusal: Refusal) -> Option<bool> {
         let (now, cluster) = (self.states.all[self.state], self.states.cluster(self.state));
         let grows = || matches!(call, Call::LeaseGrant(_)) || !Writes::of(call).puts.is_empty();
@@ -131,7 +133,8 @@ impl Point<'_> {
         }
     }
 
-    /// Only the branches that the transaction takes count.
+    /// Returns true if `txn` gets the error `refusal` in this state. Only the branches that the transaction takes
+    /// count.
     fn refuses_txn(&self, txn: &pb::TxnRequest, refusal: Refusal) -> bool {
         let revision = self.states.all[self.state].revision;
         let succeeds = txn.compare.iter().all(|guard| self.states.keys.holds(guard, revision));
@@ -146,11 +149,11 @@ impl Point<'_> {
         })
     }
 
-    /// Whether `call` may fail here with `refusal`.
+    /// Returns true if this state justifies `call` failing with the error `refusal`.
     fn explains(&self, call: &Call, refusal: Refusal) -> bool {
         let all = &self.states.all;
         match (call, refusal) {
-            // A compaction may overtake a stream of the revision that was current.
+            // A `RangeStream` of the current revision may be overtaken by a compaction.
             (Call::Range(range), Refusal::Compacted) if range.revision <= 0 => {
                 all[*self.window.start()].revision < all[self.state].compacted
             }
@@ -160,7 +163,8 @@ impl Point<'_> {
         }
     }
 
-    /// Whether the state has these members, except for names and client URLs that are not published yet.
+    /// Returns true if `listed` equals this state's members, except for names and client URLs that the state does not
+    /// have yet.
     fn lacks_only_starts(&self, listed: &[pb::Member]) -> bool {
         let members = &self.states.cluster(self.state).members;
         let fits = |(own, told): (&pb::Member, &pb::Member)| {
@@ -170,7 +174,8 @@ impl Point<'_> {
         members.len() == listed.len() && members.values().zip(listed).all(fits)
     }
 
-    /// Whether `op` gets `reply` here. A call that changes something leads to the next state.
+    /// Returns true if `op`, executed in this state, gets the response `reply`. If the call changes something, its
+    /// effect must be the next state.
     fn gives(&self, op: &Op, reply: &Reply) -> bool {
         let (states, state) = (self.states, self.state);
         let next = (state + 1).min(*self.window.end());
@@ -194,7 +199,8 @@ impl Point<'_> {
         fits && REFUSALS.into_iter().all(|refusal| self.refuses(&op.call, refusal) != Some(true))
     }
 
-    /// As in etcd, a member remembers the hashes from just before its compactions.
+    /// Returns true if a `HashKV` response may be a hash that the member stored during an earlier compaction. As in
+    /// etcd, members keep the hashes from just before their compactions.
     fn may_remember(&self, hash: &pb::HashKvResponse) -> bool {
         let past = &self.states.all[..=self.state];
         let was_compacted = |revision| past.binary_search_by_key(revision, |state| state.compacted).is_ok();
@@ -226,11 +232,11 @@ impl Point<'_> {
     }
 }
 
-/// The rule that `op` breaks if it took effect in `window`.
+/// Returns the name of the violated rule if the response or error of `op` fits none of the states in `window`.
 fn broken(states: &States<'_>, op: &Op, window: &Window) -> Option<&'static str> {
     let mut points = window.clone().rev().map(|state| Point { states, state, window });
     if let Some(reply) = op.outcome.reply() {
-        // The cluster service names no revision.
+        // The headers of the cluster service have no revision.
         let header = reply.header().filter(|_| listed(op).is_none());
         if header.is_some_and(|header| states.at_revision(window, header.revision).is_empty()) {
             return Some("ledger/header");

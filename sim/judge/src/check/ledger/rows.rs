@@ -1,4 +1,5 @@
-//! The rows of the replicated state that a cluster wrote, each once, in the order of the log.
+//! Defines the [`Ledger`], in which the simulator records the backend rows of the replicated state that a cluster
+//! writes. Each row is stored once, in log order, and the other members' writes are compared with it.
 
 use std::collections::BTreeMap;
 
@@ -10,37 +11,40 @@ use crate::{
     history::Micros,
 };
 
-/// A row that was put or deleted.
+/// One put or deletion of a backend row (a key-value record in a backend table).
 #[derive(Clone, Debug)]
 pub(super) struct Row {
     pub table: Table,
     pub key: Bytes,
-    /// None for a deletion.
+    /// The value that was put in the row; `None` for a deletion.
     pub value: Option<Bytes>,
-    /// When the first member wrote it. No client has heard of it before.
+    /// When the first member wrote the row. No client can have seen its effect earlier.
     pub at: Micros,
-    /// The last index of that member's batch.
+    /// The last log index of the apply batch in which the first member wrote the row.
     pub index: u64,
 }
 
-/// What the members of one cluster wrote, from its first entry on.
+/// The backend rows that the members of one simulated cluster wrote, in log order from the first entry on. They show
+/// the oracles what really happened, even for calls without a response.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     pub(super) rows: Vec<Row>,
-    /// How many rows there are up to each index at which a batch has ended. Members cut the log into batches differently.
+    /// The number of rows written up to each log index at which an apply batch ended. Members split the log into
+    /// batches differently.
     counts: BTreeMap<u64, usize>,
-    /// For each member, when it wrote a batch, and how many rows it had before.
+    /// The apply batches of each member, as (time of the write, number of rows before the batch).
     pub(super) batches: BTreeMap<u32, Vec<(Micros, usize)>>,
-    /// The password of each hash, as far as it is known.
+    /// Maps each password hash to its plain password, where that is known.
     pub(super) passwords: BTreeMap<Bytes, String>,
-    /// Why rows are missing, if so.
+    /// The reason why rows are missing from the ledger; `None` if it is complete.
     pub(super) gap: Option<String>,
-    /// The first batch whose rows are not those that another member wrote for the same entries.
+    /// The violation for the first batch whose rows differ from those that another member wrote for the same entries.
     pub(super) conflict: Option<Violation>,
 }
 
 impl Ledger {
-    /// Notes that `member` wrote a batch, which took it from the index `before` to `index`.
+    /// Records an apply batch of `member`, which advanced its applied index from `before` to `index`. Rows that another
+    /// member has already written are compared with the recorded ones.
     pub fn take(&mut self, member: u32, at: Micros, (before, index): (u64, u64), writes: &[Write]) {
         let known = if before == 0 { Some(0) } else { self.counts.get(&before).copied() };
         let Some(first) = known else {
@@ -83,13 +87,14 @@ impl Ledger {
         });
     }
 
-    /// Notes the password that a hash was made of.
+    /// Records that `hash` is the hash of `password`, so that the oracle can check logins.
     pub fn hashed(&mut self, hash: &str, password: &str) {
         self.passwords.insert(Bytes::copy_from_slice(hash.as_bytes()), password.to_owned());
     }
 }
 
-/// The row of a write, unless no oracle reads it, or a compaction deletes it.
+/// Returns the table, key and value (`None` for a deletion) of a backend write that belongs in the ledger. Skips the
+/// rows that no oracle reads, and the deletions that compactions make.
 fn kept(write: &Write) -> Option<(Table, &Bytes, Option<&Bytes>)> {
     let wanted = |table| !matches!(table, Table::Rev | Table::Meta | Table::Cluster | Table::MembersRemoved);
     match write {

@@ -1,4 +1,5 @@
-//! The states that a cluster went through, read from its ledger, and which of them each call may have seen.
+//! Reconstructs the sequence of states that a cluster went through from its [`Ledger`], and works out which of them
+//! each call may have seen. All checks of the ledger oracle build on this.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,50 +31,51 @@ use crate::{
     history::{Call, History, Micros, Op, Outcome, Reply},
 };
 
-/// States by their numbers. State 0 is the empty cluster's.
+/// A range of cluster states, as indices into `States::all`. State 0 is the empty cluster.
 pub(super) type Window = RangeInclusive<usize>;
 
-/// The cluster after one change.
+/// A summary of the cluster's replicated state after one change.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct State {
-    /// When the first member came to it.
+    /// When the first member reached this state.
     pub at: Micros,
-    /// How many rows were written up to it.
+    /// The number of ledger rows written up to and including this state.
     rows: usize,
-    /// The last index of the batch that it came with. A change of users or roles has a batch of its own.
+    /// The last log index of the apply batch that produced this state. A change of users or roles always has its own
+    /// batch.
     pub index: u64,
     pub revision: i64,
-    /// Its users and roles, by their place in [`States::stores`].
+    /// The users and roles in this state, as an index into [`States::stores`].
     pub store: usize,
-    /// How many leases it has.
+    /// The number of leases that exist in this state.
     pub leases: usize,
-    /// The revision that it is compacted to; -1 before the first compaction.
+    /// The compaction revision in this state; -1 before the first compaction.
     pub compacted: i64,
-    /// Its members and alarms, by their place in [`States::clusters`].
+    /// The members and alarms in this state, as an index into [`States::clusters`].
     pub cluster: usize,
 }
 
-/// A lease from one grant of its id to the next end.
+/// One lifetime of a lease id, from a grant to the next revocation or expiry. An id that is granted again has several.
 #[derive(Clone, Debug)]
 pub(super) struct Generation {
     pub ttl: i64,
-    /// The first state with it.
+    /// The number of the first cluster state in which the lease exists.
     pub granted: usize,
-    /// The first state without it.
+    /// The number of the first cluster state in which the lease no longer exists; `None` if it never ends.
     pub ended: Option<usize>,
-    /// The states that came with a checkpoint of it, and the seconds left; 0 for all.
+    /// The lease's checkpoints, as (state number, remaining seconds). A value of 0 means the full TTL.
     pub checkpoints: Vec<(usize, i64)>,
 }
 
 impl Generation {
-    /// The states of a window that have it.
+    /// Returns the part of `window` in which this lease exists, which may be empty.
     pub fn within(&self, window: &Window) -> Window {
         self.granted.max(*window.start())
             ..=self.ended.map_or(usize::MAX, |ended| ended - 1).min(*window.end())
     }
 }
 
-/// `leasepb.Lease`.
+/// The TTL fields of etcd's `leasepb.Lease`, the value of a row in the lease table.
 #[derive(Clone, PartialEq, Message)]
 struct LeaseRow {
     #[prost(int64, tag = "2")]
@@ -82,7 +84,7 @@ struct LeaseRow {
     remaining: i64,
 }
 
-/// Whether a write gives a lease a checkpoint.
+/// Returns true if `write` stores a lease with a checkpoint of its remaining TTL.
 pub fn is_checkpoint(write: &Write) -> bool {
     matches!(write, Write::Put(Table::Lease, _, row) if LeaseRow::decode(&row[..]).is_ok_and(|row| row.remaining > 0))
 }
@@ -91,20 +93,21 @@ pub(super) struct States<'a> {
     pub history: &'a History,
     pub ledger: &'a Ledger,
     pub all: Vec<State>,
-    /// The keys at all revisions.
+    /// The key-value store, readable at every revision.
     pub keys: Model,
     pub leases: BTreeMap<i64, Vec<Generation>>,
-    /// Each value that users and roles had, and the first state with it.
+    /// Each version of the users and roles, preceded by the number of the first state that has it.
     pub stores: Vec<(usize, Store)>,
-    /// Each value that members and alarms had.
+    /// Each version of the cluster's members and alarms, in order.
     clusters: Vec<Cluster>,
-    /// The keys that were ever on each lease.
+    /// All keys that were ever attached to each lease id.
     leased: BTreeMap<i64, BTreeSet<Bytes>>,
-    /// For each member, the answers that show how far it had come: their ends, their starts and the states, by their ends.
+    /// For each member, the calls that prove how far it had applied, as (end time, start time, state reached), sorted
+    /// by end time.
     barriers: BTreeMap<u32, Vec<(Micros, Micros, usize)>>,
 }
 
-/// A rule that the rows break, and how.
+/// A violation in the backend rows, as (rule name, description).
 type Wrong = (&'static str, String);
 
 fn unreadable(row: &Row) -> Wrong {
@@ -119,7 +122,8 @@ fn decoded<M: Message + Default>(row: &Row) -> Result<Option<M>, Wrong> {
     row.value.clone().map(M::decode).transpose().map_err(|_| unreadable(row))
 }
 
-/// Whether a member answers a call only when it has applied all that was committed before.
+/// Returns true if `op` succeeded and is a call to which a member responds only after applying everything that was
+/// committed before the call.
 fn is_barrier(op: &Op) -> bool {
     claim(0, op).is_some_and(|claim| !claim.serializable)
         || is_change(&op.call) && op.outcome.reply().is_some()
@@ -128,7 +132,8 @@ fn is_barrier(op: &Op) -> bool {
 }
 
 impl<'a> States<'a> {
-    /// Reads a ledger. Fails if its rows contradict each other.
+    /// Reconstructs the cluster's states from the rows in `ledger`. Returns a violation if the rows do not decode or
+    /// contradict each other.
     pub fn of(history: &'a History, ledger: &'a Ledger) -> Result<Self, Violation> {
         let revision = history.settings.first_revision;
         let first = State {
@@ -167,11 +172,12 @@ impl<'a> States<'a> {
         Ok(states)
     }
 
-    /// A state that a member has come to when it answers a call that is a barrier.
+    /// Returns the number of a state that the member had certainly reached when it responded to `op`, a call for which
+    /// `is_barrier` holds.
     fn passed(&self, op: &Op) -> usize {
         let before = self.before(op.start);
         let shown = self.all.partition_point(|state| Some(state.revision) < revision_of(op));
-        // The others are answered, too, if all is as they ask already.
+        // The excluded calls also succeed without a change, if the state is already as requested.
         let changes = is_change(&op.call)
             && !matches!(op.call, Call::AuthEnable(_) | Call::AuthDisable(_) | Call::UserGrantRole(_));
         let next = self.stores.get(self.all[before].store + 1).filter(|_| changes);
@@ -232,7 +238,8 @@ impl<'a> States<'a> {
         Ok(())
     }
 
-    /// A change ends with the new auth revision, or with turning authorization on, which has none.
+    /// Reads the ledger rows of one change of users or roles, and advances `state`. Such a change ends with the row of
+    /// the new auth revision, or with the row that enables auth, which does not bump the revision.
     fn read_store(&mut self, state: &mut State) -> Result<(), Wrong> {
         let mut store = self.stores[state.store].1.clone();
         for row in &self.ledger.rows[state.rows..] {
@@ -272,7 +279,7 @@ impl<'a> States<'a> {
         Ok(())
     }
 
-    /// Reads a compaction, or a change of one member or alarm.
+    /// Reads the ledger row of a compaction, or of a change to one member or alarm, and advances `state`.
     fn read_cluster(&mut self, state: &mut State) -> Result<(), Wrong> {
         let row = &self.ledger.rows[state.rows];
         state.rows += 1;
@@ -285,7 +292,8 @@ impl<'a> States<'a> {
         Ok(())
     }
 
-    /// What the oracles of keys and watches need.
+    /// Extracts what the key-value and watch oracles need: all keys, the times of revisions and compactions, and the
+    /// revisions that leases caused.
     pub fn into_written(self) -> Written {
         let steps = |of: fn(&State) -> i64| {
             let changes = self.all.windows(2).filter(|pair| of(&pair[0]) != of(&pair[1]));
@@ -313,7 +321,7 @@ impl<'a> States<'a> {
         self.leases.get(&lease).map_or(&[], Vec::as_slice)
     }
 
-    /// The keys of a lease in a state.
+    /// Returns the keys attached to `lease` in the state numbered `state`.
     pub fn keys_of(&self, lease: i64, state: usize) -> impl Iterator<Item = &Bytes> {
         let revision = self.all[state].revision;
         let all = self.leased.get(&lease).into_iter().flatten();
@@ -324,39 +332,41 @@ impl<'a> States<'a> {
         &self.stores[self.all[state].store].1
     }
 
-    /// The values that users and roles had in a window.
+    /// Returns each version of the users and roles that existed in the states of `window`.
     pub fn stores_in(&self, window: &Window) -> impl Iterator<Item = &Store> {
         let (first, last) = (self.all[*window.start()].store, self.all[*window.end()].store);
         self.stores[first..=last].iter().map(|(_, store)| store)
     }
 
-    /// The newest state that some member had come to before a moment.
+    /// Returns the number of the newest state that any member had reached before the time `at`.
     fn before(&self, at: Micros) -> usize {
         self.all.partition_point(|state| state.at < at).saturating_sub(1)
     }
 
-    /// The states that a linearizable call may have seen or made.
+    /// Returns the states that existed during `op`, which a linearizable call may have seen or created.
     pub fn window(&self, op: &Op) -> Window {
         self.before(op.start)..=self.before(end_of(op).after(Micros(1)))
     }
 
-    /// When a member last started before `to`. A start may take it back to its last flush.
+    /// Returns when `member` last started, up to the time `to`; 0 if no start is recorded. A restart may take the
+    /// member's backend back to its last flush.
     fn last_up(&self, member: u32, to: Micros) -> Micros {
         let ups = self.history.ups.iter().filter(|up| up.member == member && up.at <= to);
         ups.map(|up| up.at).max().unwrap_or_default()
     }
 
-    /// The states that a member's own backend may have had between two moments.
+    /// Returns the states that the backend of `member` may have been in between the times `from` and `to`.
     pub fn held(&self, member: u32, from: Micros, to: Micros) -> Window {
         let up = self.last_up(member, to);
         let batches = self.ledger.batches.get(&member).map_or(&[] as &[_], Vec::as_slice);
-        // Its last batch may not be published yet.
+        // The member's last batch may not be visible to readers yet.
         let batch = batches[..batches.partition_point(|(at, _)| *at < from)].last();
         let rows = batch.filter(|(at, _)| *at > up).map_or(0, |(_, rows)| *rows);
         self.all.partition_point(|state| state.rows <= rows) - 1..=self.before(to.after(Micros(1)))
     }
 
-    /// The states that a member may have shown between two moments. None is behind what it has acknowledged, even by its relay.
+    /// Returns the states from which `member` may have served a request between the times `from` and `to`. None is
+    /// older than what the member had already acknowledged, even through its relay target.
     pub fn shown(&self, member: u32, from: Micros, to: Micros) -> Window {
         let (up, held) = (self.last_up(member, to), self.held(member, from, to));
         let barriers = self.barriers.get(&member).map_or(&[] as &[_], Vec::as_slice);
@@ -365,15 +375,16 @@ impl<'a> States<'a> {
         passed.max(*held.start())..=*held.end()
     }
 
-    /// Like [`Self::shown`], for the permission check of a lease renewal. A member that lags checks a renewal against the keys that it
-    /// knows to be attached to the lease, as in etcd. Only its users and roles must be as new as what it has acknowledged.
+    /// Returns the states against which `member` may have authorized a lease renewal between `from` and `to`. As in
+    /// etcd, a lagging member uses the keys that it knows to be attached to the lease. So unlike in [`Self::shown`],
+    /// only its users and roles must be as new as what it has acknowledged.
     pub fn shown_to_renewal(&self, member: u32, from: Micros, to: Micros) -> Window {
         let shown = self.shown(member, from, to);
         let (same_users_from, _) = self.stores[self.all[*shown.start()].store];
         same_users_from.max(*self.held(member, from, to).start())..=*shown.end()
     }
 
-    /// The states of a window that are at a revision.
+    /// Returns the part of `window` whose states have the given `revision`, which may be empty.
     pub fn at_revision(&self, window: &Window, revision: i64) -> Window {
         let first = self.all.partition_point(|state| state.revision < revision);
         match self.all.partition_point(|state| state.revision <= revision).checked_sub(1) {
@@ -382,7 +393,8 @@ impl<'a> States<'a> {
         }
     }
 
-    /// Whether a call may have made the change that led to a state.
+    /// Returns true if, judging by its timing and outcome, `op` may have caused the change that led to the state
+    /// numbered `state`.
     pub fn may_make(&self, op: &Op, state: usize) -> bool {
         let at = self.all[state].at;
         match op.outcome {
@@ -392,24 +404,26 @@ impl<'a> States<'a> {
         }
     }
 
-    /// A violation that the change to a state shows.
+    /// Creates a violation of `rule` that involves `ops`, dated when the first member reached the state numbered
+    /// `state`.
     pub fn violation(&self, rule: &'static str, state: usize, text: String, ops: &[&Op]) -> Violation {
         let ops = ops.iter().map(|op| op.id).collect();
         Violation { rule, text, ops, watches: Vec::new(), at: self.all[state].at }
     }
 }
 
-/// When a call ended; never, if the recording ended first.
+/// Returns the end time of `op`, or the maximum time if the call was still in flight when the recording ended.
 pub(super) fn end_of(op: &Op) -> Micros {
     op.end.unwrap_or(Micros(u64::MAX))
 }
 
-/// The revision in the header of a call's answer; none without an answer.
+/// Returns the revision in the header of the response to `op`, or `None` if the call did not succeed.
 pub(super) fn revision_of(op: &Op) -> Option<i64> {
     op.outcome.reply().map(|reply| reply.header().map_or(0, |header| header.revision))
 }
 
-/// Whether a call failed with this text. Locks and elections give their errors no code.
+/// Returns true if `op` failed with the message of `refusal`. Unknown outcomes count too, because lock and election
+/// errors have no specific gRPC code.
 pub(super) fn failed_with(op: &Op, refusal: kontiki::error::Refusal) -> bool {
     match &op.outcome {
         Outcome::Refused { message, .. } | Outcome::Unknown(message) => *message == refusal.to_string(),

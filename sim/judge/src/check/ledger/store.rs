@@ -1,4 +1,5 @@
-//! Users and roles as a value, and what each request of the auth service does to them, by etcd's rules.
+//! A model of etcd's auth store: its users and roles, the effect of each auth request on them, and their permissions.
+//! The ledger oracle compares the auth state in the backend rows with this model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +24,7 @@ pub(super) struct User {
     pub roles: BTreeSet<String>,
 }
 
-/// All users and roles.
+/// One version of the auth state: whether auth is enabled, the auth revision, and all users and roles.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Store {
     pub enabled: bool,
@@ -38,7 +39,7 @@ impl Default for Store {
     }
 }
 
-/// Whether a call asks for a change of users or roles.
+/// Returns true if `call` requests a change of users, roles or permissions, or enables or disables auth.
 pub(super) const fn is_change(call: &Call) -> bool {
     matches!(
         call,
@@ -61,7 +62,8 @@ fn unless(wrong: bool, refusal: Refusal) -> Result<(), Refusal> {
 }
 
 impl Store {
-    /// What a call makes of it. A password that it sets gets `hash`.
+    /// Returns the auth state after `call`, or the error with which etcd rejects the call. If the call sets a password,
+    /// `hash` is stored as its hash.
     pub fn after(&self, call: &Call, hash: &Bytes) -> Result<Self, Refusal> {
         let mut next = self.clone();
         let counts = match call {
@@ -82,7 +84,7 @@ impl Store {
         self.users.get_mut(name).ok_or(Refusal::UserNotFound)
     }
 
-    /// Returns whether the call changed a user.
+    /// Applies `call` if it is a request to change a user, and returns whether it changed one.
     fn change_user(&mut self, call: &Call, hash: &Bytes) -> Result<bool, Refusal> {
         let stored = |no_password| if no_password { Bytes::new() } else { hash.clone() };
         match call {
@@ -116,7 +118,7 @@ impl Store {
         Ok(true)
     }
 
-    /// Returns whether the call changed a role.
+    /// Applies `call` if it is a request to change a role, and returns whether it changed one.
     fn change_role(&mut self, call: &Call) -> Result<bool, Refusal> {
         match call {
             Call::RoleAdd(request) => {
@@ -154,7 +156,8 @@ impl Store {
         self.users.get(user).is_some_and(|user| user.roles.contains(role))
     }
 
-    /// Whether a user, or nobody, is permitted something. The caller replaces needs of leases by those of their keys.
+    /// Returns true if `user` (`None` if unauthenticated) has the permission `need`, or auth is disabled. Any user
+    /// passes a requirement on a lease here, so the caller must check the lease's keys itself.
     pub fn permits(&self, user: Option<&str>, need: &Need) -> bool {
         let Some(user) = user.filter(|_| self.enabled) else { return !self.enabled };
         let covers = |span: &Span, wanted: [i32; 2]| {
@@ -175,7 +178,7 @@ impl Store {
     }
 }
 
-/// Whether no key can be in a range.
+/// Returns true if `span` can contain no key, because its end is not above its start.
 pub(super) fn is_empty(span: &Span) -> bool {
     !span.is_one() && !span.is_open() && span.end <= span.key
 }

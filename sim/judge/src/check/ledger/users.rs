@@ -1,5 +1,5 @@
-//! The auth service: each change of users and roles is what a call of its own asked for, and each answer describes a
-//! state that its call may have seen.
+//! The ledger oracle's checks of the auth service. Each change of users or roles must have been requested by a
+//! distinct, permitted call, and each response must describe an auth state that the call may have seen.
 
 use bytes::Bytes;
 use kontiki::error::Refusal;
@@ -18,7 +18,7 @@ use crate::{
     history::{Call, Op, Reply},
 };
 
-/// The refusals that follow from users and roles alone.
+/// The errors of the auth service that depend only on the request and the existing users and roles.
 const REFUSALS: [Refusal; 11] = [
     Refusal::RootUserMissing,
     Refusal::RootRoleMissing,
@@ -33,12 +33,12 @@ const REFUSALS: [Refusal; 11] = [
     Refusal::InvalidAuthManagement,
 ];
 
-/// Whether a hash is that of a password; none if the ledger does not know what was hashed.
+/// Returns whether `hash` is the hash of `password`. `None` if the ledger has no record of which password was hashed.
 pub(super) fn is_hash_of(states: &States<'_>, hash: &Bytes, password: &str) -> Option<bool> {
     states.ledger.passwords.get(hash).map(|known| known == password)
 }
 
-/// Whether a call may have made the value `number` of users and roles out of the one before.
+/// Returns true if `op` may have turned the auth state `states.stores[number - 1]` into `states.stores[number]`.
 pub(super) fn makes(states: &States<'_>, op: &Op, number: usize) -> bool {
     let ((_, before), (state, after)) = (&states.stores[number - 1], &states.stores[number]);
     if !states.may_make(op, *state) || !before.permits(op.user.as_deref(), &Need::Root) {
@@ -51,13 +51,14 @@ pub(super) fn makes(states: &States<'_>, op: &Op, number: usize) -> bool {
     };
     let hash =
         set.and_then(|(name, _)| after.users.get(name)).map(|user| user.hash.clone()).unwrap_or_default();
-    // Without a password, a request may bring a hash.
+    // A request without a plain password may carry a hash instead.
     let plain = set.map(|(_, password)| password).filter(|password| !password.is_empty());
     plain.is_none_or(|password| is_hash_of(states, &hash, password) != Some(false))
         && before.after(&op.call, &hash).is_ok_and(|made| made == *after)
 }
 
-/// Whether a store gives this answer; none for answers that don't describe it.
+/// Returns whether `reply`, the response to a read of users, roles or the auth status, matches the auth state `store`.
+/// `None` for any other response.
 fn describes(store: &Store, call: &Call, reply: &Reply) -> Option<bool> {
     Some(match (call, reply) {
         (_, Reply::AuthStatus(reply)) => {
@@ -75,7 +76,7 @@ fn describes(store: &Store, call: &Call, reply: &Reply) -> Option<bool> {
     })
 }
 
-/// Why a store refuses a call, if it does.
+/// Returns the error that the auth call `call` gets in the auth state `store`, if any.
 fn refusal(store: &Store, call: &Call) -> Option<Refusal> {
     match call {
         Call::UserGet(request) => (!store.users.contains_key(&request.name)).then_some(Refusal::UserNotFound),

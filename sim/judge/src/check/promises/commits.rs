@@ -1,5 +1,5 @@
-//! What is committed. The first member that acts on a commit index needs a quorum of disks behind it; all later ones must
-//! mean the same entries.
+//! The part of the `Promises` oracle that tracks which entries are committed. When the first member acts on a commit
+//! index, the entries must be durable on a quorum. All members that do so later must have the same entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,27 +12,27 @@ use kontiki::{
 use super::{Broken, DurableLog, Kept, Member, Promises, Record, is_quorum};
 use crate::history::{Configuration, LogFact, Micros};
 
-/// The kind of all entries about users and roles.
+/// The key in `Committed::kinds` for all entries that carry an auth command, such as a change of users or roles.
 pub(super) const AUTH: &str = "Auth";
 
-/// The kind of all changes of the members.
+/// The key in `Committed::kinds` for all membership change entries.
 pub(super) const CHANGE: &str = "ConfChange";
 
-/// The cluster's one log, as far as any member has shown it to be committed.
+/// The cluster's committed log, up to the highest index that any member has treated as committed.
 #[derive(Debug, Default)]
 pub(super) struct Committed {
     log: DurableLog,
-    /// All of it was committed in this term or before.
+    /// The latest term in which any entry of the committed log may have been committed.
     pub term: u64,
-    /// Where it has changes of the members.
+    /// The indices of the committed membership changes.
     changes: BTreeSet<u64>,
-    /// The newest entry of each kind.
+    /// The index of the newest committed entry of each kind of command, by the kind's name, such as `Put`.
     pub kinds: BTreeMap<&'static str, u64>,
     request_ids: BTreeSet<u64>,
-    /// How far any member has applied it, and the revision there.
+    /// The highest index that any member has applied. `revision` is the store's revision at that index.
     pub applied: u64,
     pub revision: i64,
-    /// Each holds from its index on.
+    /// The Raft configurations, by the log index from which each one is in effect.
     configs: BTreeMap<u64, Configuration>,
 }
 
@@ -45,7 +45,7 @@ impl Committed {
         self.log.last()
     }
 
-    /// Takes a log's word for what is committed up to `commit`.
+    /// Accepts the entries of `log` up to the index `commit` as committed, without checking for a quorum.
     pub fn adopt(&mut self, log: &DurableLog, commit: u64) {
         if log.base().index > self.index() {
             self.log.continue_from(log.base());
@@ -72,7 +72,7 @@ impl Committed {
         }
     }
 
-    /// The configurations that hold anywhere from one index to another.
+    /// Returns the Raft configurations that are in effect at any log index in `from..=to`.
     pub fn configs(&self, from: u64, to: u64) -> impl Iterator<Item = &Configuration> {
         let first = self.configs.range(..=from).next_back().map_or(from, |(index, _)| *index);
         self.configs.range(first..=to.max(from)).map(|(_, config)| config)
@@ -83,14 +83,15 @@ impl Committed {
         self.configs(index, index).next().ok_or_else(|| Broken { rule: "oracle/blind", text: text() })
     }
 
-    /// The first change of the members after one index, up to another.
+    /// Returns the index of the first committed membership change after the index `after`, up to and including `to`.
     pub fn change_within(&self, after: u64, to: u64) -> Option<u64> {
         self.changes.range(after + 1..).next().copied().filter(|change| *change <= to)
     }
 }
 
 impl Promises {
-    /// A member acts on `index` being committed.
+    /// Records that `node` treats the log up to `index` as committed. If no member did so before, checks that a quorum
+    /// has the entries, and adds them to the committed log.
     pub(super) fn commit(&mut self, now: Micros, node: u64, index: u64) -> Kept {
         let known = self.committed.index();
         if index <= known {
@@ -116,7 +117,8 @@ impl Promises {
         Ok(())
     }
 
-    /// Demands a quorum for an index that nobody knew to be committed. Returns a member that has the entry.
+    /// Checks a newly committed `index`: the entry must be durable on a quorum and, if `node` is the leader,
+    /// acknowledged by one. Returns the id of a member whose log has the entry.
     fn quorum_behind(&self, node: u64, index: u64) -> Result<u64, Broken> {
         let (config, member) = (self.committed.config_at(index)?, &self.members[&node]);
         let durable = |term: u64| {
@@ -146,7 +148,8 @@ impl Promises {
         Ok(holder)
     }
 
-    /// Notes what a newly committed entry asks for.
+    /// Records the command of a newly committed entry. Checks that it decodes, that its request id is unique, and that
+    /// it does not cut a lease short.
     fn take_command(&mut self, now: Micros, entry: &Entry) -> Kept {
         let Payload::Command(bytes) = &entry.payload else { return Ok(()) };
         let index = entry.index.0;
@@ -165,7 +168,8 @@ impl Promises {
         self.leases.committed(now, &request)
     }
 
-    /// A member takes its own log for committed up to `index`.
+    /// Records that `node` treats its own log up to `index` as committed, and checks that this log is durable and
+    /// matches the committed log up to there.
     pub(super) fn holds_committed(&mut self, now: Micros, node: u64, index: u64) -> Kept {
         self.commit(now, node, index)?;
         let log = &self.members[&node].log;
@@ -185,14 +189,15 @@ impl Promises {
         Ok(())
     }
 
-    /// A leader tells a peer its commit index.
+    /// Checks the commit `index` that the leader `node` sends to a peer.
     pub(super) fn tells_commit(&mut self, now: Micros, node: u64, index: u64) -> Kept {
         self.commit(now, node, index)?;
         self.counts_from(node, index.saturating_sub(1));
         self.remembers_changes(node, index)
     }
 
-    /// A change of the members takes effect only when a restart would know that it is committed.
+    /// Checks that `node`, which acts on the entries up to `index`, has durably recorded the commit of each membership
+    /// change among them. A change may take effect only if the member would still know of its commit after a restart.
     fn remembers_changes(&self, node: u64, index: u64) -> Kept {
         let member = &self.members[&node];
         let Some(change) = self.committed.change_within(member.log.commit().max(member.applied), index)
@@ -206,7 +211,7 @@ impl Promises {
         Err(Broken { rule: "raft/change-synced", text })
     }
 
-    /// A snapshot names a committed entry, and the configuration there.
+    /// Checks that a snapshot of `node` ends at a committed entry, and has the Raft configuration of that index.
     pub(super) fn is_committed_state(&self, node: u64, meta: &SnapshotMeta) -> Kept {
         let (last, config) = (LogFact::from(meta.last), Configuration::from(&meta.config));
         demand!(
@@ -226,7 +231,8 @@ impl Promises {
         Ok(())
     }
 
-    /// Records of a member's WAL have become durable.
+    /// Records that `records` have become durable in the WAL of `node`. Checks that no term or vote is taken back, and
+    /// that the commit index and any snapshot are really committed.
     pub fn synced(&mut self, now: Micros, node: u64, records: Vec<Record>) -> Kept {
         let log = &mut self.member(node).log;
         let (term, vote, snapshot) = (log.term(), log.vote(), log.snapshot().last);
@@ -244,7 +250,8 @@ impl Promises {
         if newest.last == snapshot { Ok(()) } else { self.is_committed_state(node, newest) }
     }
 
-    /// A member's backend has taken the entries up to `last`, with the revision and configuration there if they are new.
+    /// Records and checks that the backend of `node` has applied the entries up to `last`. `revision` and `config` are
+    /// the store's revision and the Raft configuration there, if they have changed.
     pub fn applied(
         &mut self,
         now: Micros,
@@ -270,7 +277,8 @@ impl Promises {
         Ok(())
     }
 
-    /// A member has replaced its backend by a snapshot at `index`. A restart must find its log there.
+    /// Records that `node` has replaced its backend with a snapshot at `index`. Checks that the snapshot is ahead of
+    /// the old backend, and that the WAL durably continues from it.
     pub fn installed(&mut self, node: u64, index: u64) -> Kept {
         let member = self.member(node);
         demand!(

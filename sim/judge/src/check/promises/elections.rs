@@ -1,4 +1,5 @@
-//! When a member may campaign, vote and begin to lead.
+//! The part of the `Promises` oracle that checks elections: when a member may campaign, grant a vote, and begin to
+//! lead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,36 +8,41 @@ use kontiki::raft::{Body, Message};
 use super::{Broken, Kept, Member, Promises, is_voter};
 use crate::history::LogFact;
 
-/// What a member has seen of elections. Times are milliseconds of its own clock.
+/// The oracle's record of what one member process has seen of elections. Times are in milliseconds on the member's own
+/// clock.
 #[derive(Debug, Default)]
 pub(super) struct Voter {
-    /// Its election timer was reset at this time or later.
+    /// The earliest time at which the member's election timer may last have been reset.
     reset: u64,
-    /// When it last asked for pre-votes.
+    /// When the member last requested pre-votes.
     asked: Option<u64>,
-    /// The term and time of its last response to a heartbeat.
+    /// The term and time of the member's last response to a heartbeat. For one election timeout after that, it must not
+    /// vote against that leader.
     lease: Option<(u64, u64)>,
-    /// It may have given up the leaders of all terms before this one.
+    /// The lowest term whose leader the member must still support. It may have given up on the leaders of all earlier
+    /// terms.
     loyal_from: u64,
-    /// The term in which it has found its leader gone, until it hears the leader of a later one.
+    /// The term whose leader the member has found to be gone, which lets it campaign without a timeout. Cleared when it
+    /// hears from the leader of a later term.
     leader_gone: Option<u64>,
-    /// The newest leader that has sent it anything: its term and id.
+    /// The (term, node id) of the newest leader that has sent the member a message.
     leader: (u64, u64),
-    /// The end of its log in memory is at least this, whatever its disk has yet to write.
+    /// A lower bound on the last entry of the member's in-memory log, which may be ahead of its disk.
     holds: LogFact,
-    /// The terms whose leaders have told it to campaign.
+    /// The terms whose leaders have sent the member a `TimeoutNow`, telling it to campaign.
     told: BTreeSet<u64>,
-    /// By term, whether it is a pre-vote, and the other member: requests that it has received, and votes.
+    /// The vote requests that the member has received, by (term, is pre-vote, candidate). `granted` has the votes that
+    /// it has received, by (term, is pre-vote, voter).
     requests: BTreeMap<(u64, bool, u64), Candidacy>,
     granted: BTreeSet<(u64, bool, u64)>,
 }
 
-/// A request for a vote, when it first came.
+/// A vote request that a member has received, with the time and the member's `counts_from` when its first copy arrived.
 #[derive(Clone, Copy, Debug)]
 struct Candidacy {
     at: u64,
     counts_from: u64,
-    /// Whether each copy of it named a log that is older than the voter's.
+    /// Whether every copy of the vote request named a last entry that is older than the voter's.
     is_behind: bool,
 }
 
@@ -50,7 +56,8 @@ impl Voter {
         self.leader_gone.take_if(|gone| *gone < term);
     }
 
-    /// Its log is that of the leader of `term` up to `last`. Only a later leader can replace these entries.
+    /// Records that the member's log matches that of the leader of `term` up to the entry `last`. Only a later leader
+    /// can replace these entries.
     pub fn agrees(&mut self, term: u64, last: LogFact) {
         if term == self.leader.0 {
             self.holds = self.holds.max(last);
@@ -93,12 +100,14 @@ impl Voter {
 }
 
 impl Member {
-    /// The least time in which an election timeout can pass: the first tick may come at once, and a stop adds one.
+    /// Returns the shortest time in which the member's election timeout can pass, in milliseconds. It is two ticks less
+    /// than configured, since the first tick may come at once, and a shutdown adds a last tick.
     fn timeout_min(&self) -> u64 {
         self.options.election_ticks.saturating_sub(2) * self.options.tick_ms
     }
 
-    /// A vote is on the disk before anybody hears of it.
+    /// Checks that the vote of `node` for `candidate` in `term` is durable, as it must be before any message relies on
+    /// it.
     fn has_voted(&self, node: u64, term: u64, candidate: u64) -> Kept {
         demand!(
             (self.log.term(), self.log.vote()) == (term, Some(candidate)),
@@ -112,7 +121,8 @@ impl Member {
 }
 
 impl Promises {
-    /// A member learns that the process of `peer` has ended. If that has led, the member need not wait for any timeout.
+    /// Records that `node` has learned that the process of `peer` has exited. If `peer` has been its leader and
+    /// pre-vote is on, `node` may campaign and vote without waiting for a timeout.
     pub fn finds_gone(&mut self, node: u64, peer: u64) {
         let Member { voter, leaders, options, .. } = self.member(node);
         if options.pre_vote && leaders.contains_key(&peer) {
@@ -121,7 +131,8 @@ impl Promises {
         }
     }
 
-    /// A member asks for a vote or a pre-vote.
+    /// Checks a request of `node` for a vote, or for a pre-vote if `pre` is set. The member must be a voter with a
+    /// current configuration and a reason to campaign, and a real campaign needs a durable term, vote and log.
     pub(super) fn campaigns(
         &mut self,
         node: u64,
@@ -181,14 +192,15 @@ impl Promises {
         Ok(())
     }
 
-    /// A member gives a vote or a pre-vote.
+    /// Checks that `node` may grant its vote or pre-vote to `candidate`. The candidate must have asked with a log that
+    /// is new enough, and the voter must not have heard a leader within an election timeout.
     pub(super) fn grants(&mut self, node: u64, candidate: u64, term: u64, pre: bool, clock: u64) -> Kept {
         let member = &self.members[&node];
         let Some(&request) = member.voter.requests.get(&(term, pre, candidate)) else {
             let text = format!("{node:x} votes for {candidate:x} in term {term}, which has not asked it");
             return Err(Broken { rule: "raft/vote", text });
         };
-        // One that votes no more may hold entries that nobody needs.
+        // A member that is no longer a voter may hold entries that the next leader does not need.
         let counts = || {
             let mut configs = self.committed.configs(request.counts_from, u64::MAX);
             request.counts_from > 0 && configs.all(|config| is_voter(config, node))
@@ -216,7 +228,8 @@ impl Promises {
         Ok(())
     }
 
-    /// A member sends what only the leader of `term` sends.
+    /// Checks that `node`, which is sending a message that only leaders send, was elected in `term` and has not had to
+    /// step down.
     pub(super) fn leads(&mut self, node: u64, term: u64, clock: u64) -> Kept {
         self.members[&node].has_voted(node, term, node)?;
         if self.members[&node].leads != Some(term) {
@@ -243,7 +256,7 @@ impl Promises {
             "raft/elected",
             "{node:x} leads in term {term}, and has not received the votes of a quorum"
         );
-        // Votes may be so late that the next leader has committed more by now.
+        // The votes may arrive so late that a later leader has already committed more.
         let last = self.committed.last();
         demand!(
             term <= self.committed.term || member.log.holds(last),

@@ -1,4 +1,5 @@
-//! The time that clients were promised for their leases, against what the log says of them.
+//! The part of the `Promises` oracle that tracks how long each lease was guaranteed to clients. It checks committed
+//! expiries, lease checkpoints and reported TTLs against those guarantees.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +12,10 @@ use kontiki::{
 use super::Kept;
 use crate::history::Micros;
 
-/// Members count whole milliseconds.
+/// The tolerance on a lease's deadline in microseconds, because members count time in whole milliseconds.
 const ROUNDING: u64 = 2_000;
 
-/// All leases that a client or the log has named.
+/// The oracle's record of every lease that has appeared in a response or a committed entry.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     pub drift_ppm: u64,
@@ -23,18 +24,20 @@ pub(super) struct Leases {
 
 #[derive(Debug, Default)]
 struct Lease {
-    /// A client was told that it lasts until then.
+    /// The latest time until which a client was told that the lease lasts.
     promised: Micros,
-    /// What a new leader adds to its time.
+    /// The time that a new leader adds to the lease: one election timeout.
     extension: Micros,
-    /// The seconds left by the newest committed checkpoint; 0 for all.
+    /// The lease's remaining seconds according to its newest committed checkpoint; 0 means the full TTL.
     checkpoint: i64,
-    /// When the last revocation was committed. Responses to earlier requests may be of the revoked lease.
+    /// When the last revocation of this lease id was committed. Responses to earlier requests may concern the revoked
+    /// lease.
     revoked: Option<Micros>,
 }
 
 impl Lease {
-    /// A leader that is elected now goes on from the checkpoint.
+    /// Checks that a leader elected at `now`, which would resume the lease from its checkpoint, would not expire it
+    /// earlier than a client was told.
     fn is_honoured(&self, now: Micros, id: i64) -> Kept {
         let end = now.after(seconds(self.checkpoint)).after(self.extension);
         demand!(
@@ -56,12 +59,14 @@ impl Leases {
         Self { drift_ppm, all: BTreeMap::new() }
     }
 
-    /// Until when a lease is promised; none if no client has heard of it, or it may be gone.
+    /// Returns the time until which the lease `id` was guaranteed to a client. `None` if no client was given a TTL for
+    /// it, or it has been revoked since.
     pub fn promised(&self, id: i64) -> Option<Micros> {
         self.all.get(&id).filter(|lease| lease.promised > Micros(0)).map(|lease| lease.promised)
     }
 
-    /// A request has been committed.
+    /// Records a newly committed lease grant, revocation or checkpoint, and checks that an expiry or checkpoint does
+    /// not cut a lease short. Other requests are ignored.
     pub fn committed(&mut self, now: Micros, request: &Request) -> Kept {
         match &request.command {
             Command::LeaseGrant { id, .. } => self.all.entry(id.0).or_default().checkpoint = 0,
@@ -87,7 +92,8 @@ impl Leases {
         Ok(())
     }
 
-    /// A member grants or renews a lease for `ttl` seconds, for a request that came at `asked`.
+    /// Records that a member has granted or renewed the lease `id` for `ttl` seconds, for a request that arrived at
+    /// `asked`. Checks that the lease's checkpoint allows that much time.
     pub fn promise(
         &mut self,
         now: Micros,
@@ -107,8 +113,8 @@ impl Leases {
         lease.is_honoured(now, id)
     }
 
-    /// A member says that a lease has `ttl` whole seconds left, or with -1 that it is gone. It was `promised` before the
-    /// request came, at `asked`.
+    /// Checks a response which says that the lease `id` has `ttl` whole seconds left, or with -1 that it is gone.
+    /// `promised` is the time until which the lease was guaranteed before the request arrived at `asked`.
     pub fn has_left(
         &self,
         now: Micros,
@@ -122,7 +128,7 @@ impl Leases {
             return Ok(());
         }
         demand!(ttl >= 0, "lease/gone", "lease {id:x} is said to be gone, and no revocation is committed");
-        // The leader's time is that of its last tick.
+        // The leader computes the TTL from the time of its last tick.
         let end = now.after(seconds(ttl.saturating_add(1))).after(Micros::from_millis(2 * options.tick_ms));
         demand!(
             end >= promised,

@@ -1,34 +1,36 @@
-//! The log that the durable records of a WAL add up to.
+//! Reconstructs a member's Raft log and hard state from the WAL records that have been synced. The `Promises` oracle
+//! uses it to know what would survive a power loss, without relying on the member's own recovery.
 
 use kontiki::raft::{Entry, HardState, SnapshotMeta};
 
 use crate::history::{LogFact, TermRun};
 
-/// A record of a WAL.
+/// A decoded record of a member's WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
-    /// It replaces the entry at its index, and all after it.
+    /// A log entry, which replaces any entry at its index and all after it.
     Entry(Entry),
-    /// Term, vote and commit index.
+    /// The Raft hard state: term, vote and commit index.
     State(HardState),
-    /// A checkpoint, or a snapshot from a peer.
+    /// The metadata of a snapshot: either a local flush of the backend (a checkpoint), or a snapshot received from a
+    /// peer.
     Snapshot(SnapshotMeta),
 }
 
-/// What a power loss now would leave of a member's log, at least.
+/// A member's Raft log and hard state as far as they are synced to its WAL, and would survive a power loss.
 #[derive(Clone, Debug, Default)]
 pub struct DurableLog {
-    /// The entry before the first. Its term is 0 if it is not known.
+    /// The term and index of the entry just before the first one in `entries`. The term is 0 if it is unknown.
     base: LogFact,
     entries: Vec<Entry>,
     hard: HardState,
     snapshot: SnapshotMeta,
-    /// A snapshot's record beyond the commit index. It counts only if the next record commits it.
+    /// A snapshot record that is beyond the commit index. It takes effect only if the next WAL record commits it.
     unconfirmed: Option<SnapshotMeta>,
 }
 
 impl DurableLog {
-    /// Takes the next record.
+    /// Applies the next durable WAL record to the log.
     pub fn take(&mut self, record: Record) {
         let mut snapshot = self.unconfirmed.take();
         match record {
@@ -49,7 +51,7 @@ impl DurableLog {
 
     pub(super) fn push(&mut self, entry: Entry) {
         let index = entry.index.0;
-        // What is missing before it was in segments that are gone.
+        // The missing entries before this one were in WAL segments that have been removed.
         if index <= self.base.index || index > self.last().index + 1 {
             self.base = LogFact { term: 0, index: index.saturating_sub(1) };
         }
@@ -57,7 +59,8 @@ impl DurableLog {
         self.entries.push(entry);
     }
 
-    /// A snapshot replaces a log that lacks its last entry.
+    /// Makes the log continue from a snapshot that ends at the entry `last`. All entries are discarded unless the log
+    /// contains that entry.
     pub(super) fn continue_from(&mut self, last: LogFact) {
         if last.index == self.base.index && self.base.term == 0 {
             self.base = last;
@@ -67,27 +70,28 @@ impl DurableLog {
         }
     }
 
-    /// The term. An entry of a newer one than the hard state's is from a write that was cut off.
+    /// Returns the member's durable term: that of the hard state, or of the last entry if it is newer, which happens
+    /// when a write was cut off.
     pub fn term(&self) -> u64 {
         self.hard.term.0.max(self.last().term)
     }
 
-    /// Who has the vote of that term.
+    /// Returns the node id that the member durably voted for in its current term, if any.
     pub fn vote(&self) -> Option<u64> {
         self.hard.vote.filter(|_| self.hard.term.0 == self.term()).map(|vote| vote.0)
     }
 
-    /// The commit index.
+    /// Returns the commit index in the durable hard state.
     pub fn commit(&self) -> u64 {
         self.hard.commit.0
     }
 
-    /// The newest snapshot: a start continues from there.
+    /// Returns the metadata of the newest snapshot in the WAL, from which a restart would continue.
     pub fn snapshot(&self) -> &SnapshotMeta {
         &self.snapshot
     }
 
-    /// The last entry.
+    /// Returns the term and index of the last durable entry, or the log's base if there are no entries.
     pub fn last(&self) -> LogFact {
         self.entries.last().map_or(self.base, |entry| LogFact { term: entry.term.0, index: entry.index.0 })
     }
@@ -100,7 +104,8 @@ impl DurableLog {
         self.entries.get(index.checked_sub(self.base.index + 1)? as usize)
     }
 
-    /// The term at an index; none beyond the log's end, and where a snapshot has replaced the entries.
+    /// Returns the term of the entry at `index`. `None` beyond the log's end, and where a snapshot has replaced the
+    /// entries.
     pub fn term_at(&self, index: u64) -> Option<u64> {
         if index == self.base.index && self.base.term > 0 {
             return Some(self.base.term);
@@ -108,12 +113,12 @@ impl DurableLog {
         self.entry(index).map(|entry| entry.term.0)
     }
 
-    /// Whether it has an entry, or a snapshot in its place.
+    /// Returns true if the log contains the entry `id`, or a snapshot covers its index.
     pub(super) fn holds(&self, id: LogFact) -> bool {
         self.term_at(id.index).map_or(id.index <= self.base.index, |term| term == id.term)
     }
 
-    /// Where each of its terms begins, as far as that is known.
+    /// Returns the first known index of each term in the log, in order.
     pub(super) fn runs(&self) -> Vec<TermRun> {
         let base = (self.base.term > 0).then_some(TermRun { first: self.base.index, term: self.base.term });
         let firsts = self.entries.chunk_by(|a, b| a.term == b.term).map(|run| &run[0]);

@@ -1,13 +1,14 @@
-//! Promises, judged at the moment when they are made. `docs/promises.md` has the table.
+//! The online invariant oracle. It checks each message, response and disk sync of a simulated member at the moment it
+//! happens; `docs/promises.md` lists the invariants.
 //!
-//! The other oracles read a history afterwards. This one follows a simulated run: it is told what becomes durable on each
-//! disk, what each member sends, receives and applies, and what its clients ask and get. It never looks inside a member.
-//! A message counts as received when it is in the member's inbox, so the member may know less than is assumed here, and
-//! never more.
+//! The other oracles read a history afterwards. This one follows a simulated run: the simulator reports what becomes
+//! durable on each disk, what each member sends, receives and applies, and each client request and response. It never
+//! inspects a member's internal state. A message counts as received once it is in the member's inbox, so the member may
+//! know less than the oracle assumes, but never more.
 //!
-//! Members go by their raft ids. After the first broken promise, what the oracle knows is no longer reliable.
+//! Members are identified by their Raft node ids. After the first violation, the oracle's state is no longer reliable.
 
-/// Returns a [`Broken`] promise unless a condition holds.
+/// Returns early with a [`Broken`] error for the given rule and formatted text, unless the condition holds.
 macro_rules! demand {
     ($holds:expr, $rule:literal, $($text:tt)+) => {
         if !$holds {
@@ -41,74 +42,77 @@ use crate::{
     history::{Configuration, Micros},
 };
 
-/// A promise that was not kept.
+/// A violation of an invariant that the `Promises` oracle checks during a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broken {
-    /// The rule's name.
+    /// The name of the violated rule, such as `raft/quorum`.
     pub rule: &'static str,
-    /// What was seen.
+    /// A description of the observed violation.
     pub text: String,
 }
 
-/// The verdict on one event.
+/// The result of checking one event of a run: `Ok` if all invariants hold.
 pub type Kept = Result<(), Broken>;
 
-/// A member at the end of its start.
+/// The state of a member that has just finished starting, as reported to the `Promises` oracle.
 #[derive(Debug)]
 pub struct Started<'a> {
-    /// What its WAL holds durably.
+    /// The durable contents of the member's WAL.
     pub log: DurableLog,
-    /// The applied index of its backend.
+    /// The applied index of the member's backend.
     pub applied: u64,
-    /// The configuration there.
+    /// The Raft configuration in the member's backend at the applied index, if it has one.
     pub config: Option<Configuration>,
-    /// The revision there.
+    /// The revision of the member's store after the start.
     pub revision: i64,
-    /// Whether an operator has made its data directory, so that no quorum stands behind what it calls committed.
+    /// Whether an operator created the member's data directory, by a bootstrap or restore. Its commit index is then
+    /// accepted without a quorum.
     pub founds: bool,
-    /// Whether injected damage may have cost it what it had acknowledged.
+    /// Whether injected damage may have made the member lose entries that it had acknowledged.
     pub forgets: bool,
-    /// Its options.
+    /// The options that the member was started with.
     pub options: &'a MemberOptions,
-    /// Its clock, in milliseconds.
+    /// The current time on the member's own clock, in milliseconds.
     pub clock: u64,
 }
 
-/// What is known of a member. Only its log outlives its process.
+/// The oracle's record of one member. A restart resets it, except for the durable log and what is known of its read
+/// index requests.
 #[derive(Debug)]
 struct Member {
     log: DurableLog,
     forgets: bool,
-    /// When it started; none once it has stopped.
+    /// The event number of the member's start; `None` once it has stopped.
     started: Option<Step>,
     options: MemberOptions,
     applied: u64,
-    /// It counts by the configuration at this index, or by a later one.
+    /// The lowest log index whose Raft configuration the member may still use to count quorums.
     counts_from: u64,
-    /// The newest term in which this process has sent as the leader.
+    /// The newest term in which this member process has sent a message as the leader.
     leads: Option<u64>,
-    /// When a message last came from each leader.
+    /// The event number of the last append, heartbeat or snapshot received from each leader, by node id.
     leaders: BTreeMap<u64, Step>,
     voter: Voter,
     reader: Reader,
 }
 
-/// The number of an event. Many events have the same time, and their order matters.
+/// The sequence number of an event that the oracle observed. It orders the many events that have the same timestamp.
 type Step = u64;
 
-/// The oracle.
+/// The oracle that checks Raft, read and lease invariants during a simulated run. The simulator reports each start,
+/// message, WAL sync, applied batch, request and response to it.
 #[derive(Debug, Default)]
 pub struct Promises {
     step: Step,
     members: BTreeMap<u64, Member>,
-    /// By term.
+    /// The record of each term's leader, by term.
     leaderships: BTreeMap<u64, Leadership>,
     committed: Committed,
     leases: Leases,
 }
 
 impl Promises {
-    /// For clocks that run apart by at most so many parts per million.
+    /// Creates the oracle for a cluster whose clocks drift apart by at most `clock_drift_ppm` parts per million.
     pub fn new(clock_drift_ppm: u64) -> Self {
         Self { leases: Leases::new(clock_drift_ppm), ..Self::default() }
     }
@@ -122,17 +126,19 @@ impl Promises {
         self.members.get_mut(&node).expect("only members that have started are judged")
     }
 
-    /// Whether a member has started and not stopped. Events of other members must not be passed on.
+    /// Returns true if the member `node` has started and not stopped since. Only events of such members may be reported
+    /// to the oracle.
     pub fn runs(&self, node: u64) -> bool {
         self.members.get(&node).is_some_and(|member| member.started.is_some())
     }
 
-    /// What a member's WAL holds durably.
+    /// Returns the durable contents of the WAL of the member `node`.
     pub fn log(&self, node: u64) -> &DurableLog {
         &self.members[&node].log
     }
 
-    /// A member has started.
+    /// Records that the member `node` has started, and checks that the entries which its log claims as committed really
+    /// are.
     pub fn started(&mut self, now: Micros, node: u64, started: Started<'_>) -> Kept {
         let Started { log, applied, config, revision, founds, forgets, options, clock } = started;
         if options.force_new_cluster {
@@ -140,7 +146,7 @@ impl Promises {
         }
         Excuse::ForgetfulMember.applies(forgets);
         let commit = log.commit().max(applied);
-        // Term 1 has only the entries of a bootstrap, or the snapshot of a restore.
+        // Term 1 contains only the entries of a bootstrap, or the snapshot of a restore.
         if founds || options.force_new_cluster || log.term_at(commit) == Some(1) {
             self.committed.adopt(&log, commit);
         }
@@ -163,18 +169,20 @@ impl Promises {
         Ok(())
     }
 
-    /// A start has applied entries up to `index` before it was observed, and has this configuration there.
+    /// Records that a member applied the entries up to `index` during its start, before the oracle observed it.
+    /// `config` is its Raft configuration at that index.
     #[doc(hidden)]
     pub fn replayed(&mut self, index: u64, config: Option<Configuration>) {
         self.committed.note_applied(index, None, config);
     }
 
-    /// A member's process has ended.
+    /// Records that the process of the member `node` has exited.
     pub fn stopped(&mut self, node: u64) {
         self.member(node).started = None;
     }
 
-    /// A message leaves a member, whose clock shows `clock` milliseconds.
+    /// Records a Raft message as it leaves its sender, and checks that the sender may send it. `clock` is the sender's
+    /// time in milliseconds.
     pub fn sent(&mut self, now: Micros, message: &Message, clock: u64) -> Kept {
         self.next_step();
         let (node, to, term) = (message.from.0, message.to.0, message.term.0);
@@ -223,7 +231,8 @@ impl Promises {
         }
     }
 
-    /// A message is put into the inbox of a member, whose clock shows `clock` milliseconds.
+    /// Records that a Raft message was put into the inbox of the member `node`. `clock` is that member's time in
+    /// milliseconds.
     pub fn received(&mut self, node: u64, message: &Message, clock: u64) {
         let (step, committed) = (self.next_step(), self.committed.index());
         let member = self.member(node);
@@ -243,14 +252,16 @@ impl Promises {
         member.counts_from = member.counts_from.max(index);
     }
 
-    /// Whether a quorum agrees, by any configuration that a member may count by now.
+    /// Returns true if `node` and the voters for which `agrees` holds form a quorum, in any configuration that `node`
+    /// may currently use.
     fn has_quorum(&self, node: u64, agrees: impl Fn(u64) -> bool) -> bool {
         let member = &self.members[&node];
         let mut configs = self.committed.configs(member.counts_from, member.applied);
         configs.any(|config| is_quorum(config, |voter| voter == node || agrees(voter)))
     }
 
-    /// What is meant for the leader goes to a member that has been heard as one.
+    /// Checks a message that `node` sends to its supposed leader `to`: it must have received an append, heartbeat or
+    /// snapshot from that member.
     fn turns_to_leader(&self, node: u64, to: u64) -> Kept {
         demand!(
             self.members[&node].leaders.contains_key(&to),
@@ -261,7 +272,8 @@ impl Promises {
     }
 }
 
-/// How far the sender of a heartbeat or its response has applied at least. The highest bits are flags.
+/// Returns a lower bound on the sender's applied index from the state hash in a heartbeat or its response; 0 if there
+/// is none. The top 8 bits of the index are flags, and are masked off.
 pub fn applied_index(state: Option<StateHash>) -> u64 {
     state.map_or(0, |state| state.index.0 << 8 >> 8)
 }

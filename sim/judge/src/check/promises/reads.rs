@@ -1,4 +1,5 @@
-//! Read indices: a quorum confirms the leader after the read has come, and the index covers all that was committed then.
+//! The part of the `Promises` oracle that checks Raft's read index protocol. A quorum must confirm the leader after the
+//! read has arrived, and the read index must cover everything that was committed at that moment.
 
 use std::collections::BTreeMap;
 
@@ -7,24 +8,26 @@ use kontiki::raft::{Body, Message};
 
 use super::{Broken, Kept, Promises, Step, is_quorum};
 
-/// When a read came, and what was committed then.
+/// The event number at which a request arrived at a member, and the cluster's commit index at that moment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Arrival {
     pub step: Step,
     pub committed: u64,
 }
 
-/// A member's requests for read indices, sent and received.
+/// The oracle's record of the read index requests that one member has sent and received.
 #[derive(Debug, Default)]
 pub(super) struct Reader {
-    /// When it sent each context, in any of its processes, and its `term` then.
+    /// For each read index context that the member has sent in any of its processes: the event number, and the member's
+    /// `term` at that time.
     asked: BTreeMap<Bytes, (Step, u64)>,
-    /// The highest term in which this process has sent a message, and the highest of all its processes.
+    /// The highest term in which the member's current process has sent a message. `highest_term` covers all its
+    /// processes.
     term: u64,
     highest_term: u64,
-    /// It has the response to a request that it sent at this step.
+    /// The event number at which the member sent the newest read index request that has received a valid response.
     answered: Step,
-    /// By sender and context.
+    /// The arrival of each read index request that the member has received, by (sender, context).
     received: BTreeMap<(u64, Bytes), Arrival>,
 }
 
@@ -34,7 +37,7 @@ impl Reader {
     }
 
     pub fn send(&mut self, message: &Message) {
-        // The messages of a pre-vote have a term that nobody has entered.
+        // Pre-vote messages carry a term that no member has entered yet.
         if !matches!(message.body, Body::Vote { pre: true, .. } | Body::VoteReply { pre: true, .. }) {
             self.term = self.term.max(message.term.0);
             self.highest_term = self.highest_term.max(self.term);
@@ -47,7 +50,8 @@ impl Reader {
                 self.received.entry((message.from.0, context.clone())).or_insert(Arrival { step, committed });
             }
             Body::ReadIndexReply { context, .. } => {
-                // The leader may have counted on this member, so a reply of a term that it had left confirms nothing.
+                // The leader may have counted this member in its quorum, so a reply from a term that it had left
+                // confirms nothing.
                 let asked = self.asked.get(context).filter(|(_, term)| *term <= message.term.0);
                 self.answered = self.answered.max(asked.map_or(0, |(step, _)| *step));
             }
@@ -57,7 +61,8 @@ impl Reader {
 }
 
 impl Promises {
-    /// A follower asks for a read index, under a context to which no late response can be on its way.
+    /// Checks a read index request from the follower `node` to `to`. Its `context` must never have been used before, so
+    /// that no late response can be mistaken for this request's.
     pub(super) fn asks_read_index(&mut self, node: u64, to: u64, context: &Bytes) -> Kept {
         let asked = (self.step, self.members[&node].reader.term);
         demand!(
@@ -68,7 +73,8 @@ impl Promises {
         self.turns_to_leader(node, to)
     }
 
-    /// A leader gives a follower a read index.
+    /// Checks the read `index` that the leader `node` sends to the follower `to`. It must cover everything that was
+    /// committed when the request arrived, and a quorum must have confirmed the leader since.
     pub(super) fn gives_read_index(
         &self,
         node: u64,
@@ -84,7 +90,7 @@ impl Promises {
         };
         let leadership = &self.leaderships[&term];
         let has_confirmed = |voter| leadership.is_confirmed_by(voter, arrival.step);
-        // A deposed leader may count on a follower that has left its term. That follower must drop the reply.
+        // A deposed leader may count a follower that has left its term. That follower must drop the reply.
         let is_void = self.has_quorum(node, |voter| voter == to)
             && self.members.get(&to).is_some_and(|follower| follower.reader.highest_term > term);
         demand!(
@@ -102,7 +108,8 @@ impl Promises {
         Ok(())
     }
 
-    /// Whether a quorum has confirmed a leader, of those that `may_lead` names, since a request came.
+    /// Returns true if, since a request's `arrival`, a quorum has confirmed some leader whose node id satisfies
+    /// `may_lead`.
     pub(super) fn is_confirmed(&self, arrival: Arrival, may_lead: impl Fn(u64) -> bool) -> bool {
         // A leader that serves reads has applied each change of the members before its commit index.
         self.committed.configs(arrival.committed.saturating_sub(1), u64::MAX).any(|config| {
@@ -113,7 +120,8 @@ impl Promises {
         })
     }
 
-    /// Whether a member has got a read index that was asked for after a request came.
+    /// Returns true if `node` has obtained a read index that was requested after a client request's `arrival`, or has
+    /// been confirmed as the leader since then.
     pub(super) fn has_read_index(&self, node: u64, arrival: Arrival) -> bool {
         self.members[&node].reader.answered > arrival.step
             || self.is_confirmed(arrival, |leader| leader == node)

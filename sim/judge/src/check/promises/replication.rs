@@ -1,4 +1,5 @@
-//! What a leader may send, for how long it may lead, and what its followers may respond.
+//! The part of the `Promises` oracle that checks log replication: which appends and heartbeats a leader may send, when
+//! it must step down, and which acknowledgements and rejections its followers may send.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,41 +9,45 @@ use kontiki::raft::{Body, Entry, Message, Payload};
 use super::{Kept, Promises, Step, is_voter};
 use crate::history::{LogFact, TermRun};
 
-/// After so many election timeouts without a quorum a leader has stepped down. It checks once in each, and may read a
-/// response one check late.
+/// The number of election timeouts without hearing from a quorum after which a leader must have stepped down. It checks
+/// once per timeout, and may process a response one check late.
 const SILENT_TIMEOUTS_MAX: u64 = 3;
 
-/// One term's leader, by what it has sent and received.
+/// The oracle's record of one term's leader, derived from the messages that it has sent and received.
 #[derive(Debug)]
 pub(super) struct Leadership {
     pub leader: u64,
-    /// The terms of its log; the last one is its own.
+    /// The first index of each term in the leader's log. The last run is the leader's own term.
     runs: Vec<TermRun>,
-    /// The highest index that it has sent.
+    /// The highest log index that the leader has sent in an append.
     last: u64,
     peers: BTreeMap<u64, Peer>,
-    /// When a heartbeat first carried each context.
+    /// For each heartbeat context, the event number at which the leader first sent it.
     rounds: BTreeMap<Bytes, Step>,
-    /// It has had at least so many ticks, the last of them by this time of its clock.
+    /// A lower bound on the ticks that the leader has had in this term. `ticked` is its clock's time when the last one
+    /// was counted.
     ticks: u64,
     ticked: u64,
-    /// Whom it has told to campaign without the whole log. Only a leader that steps down at once does that.
+    /// The peer that the leader told to campaign before it had acknowledged the whole log, if any. A leader that does
+    /// so must step down at once.
     hurried: Option<u64>,
 }
 
-/// A leader's peer.
+/// The oracle's record of the replication from a leader to one of its peers.
 #[derive(Debug, Default)]
 pub(super) struct Peer {
-    /// The highest acknowledgement that the leader has received, and the highest that the peer has sent.
+    /// The highest index that the leader has received an acknowledgement for from this peer. `promised` is the highest
+    /// that the peer has sent one for.
     acked: u64,
     promised: u64,
-    /// It has responded to a heartbeat that was sent at this step or later.
+    /// The event number at which the leader first sent the newest heartbeat context that this peer has responded to.
     confirmed: Step,
-    /// Whether it has ever acknowledged nine tenths of what the leader had applied, as a promotion demands.
+    /// Whether the peer has ever acknowledged 90 % of the leader's applied index, as the promotion of a learner
+    /// requires.
     has_caught_up: bool,
-    /// The leader's ticks when its last response came.
+    /// The leader's tick count when the last response from this peer arrived.
     heard: u64,
-    /// Appends that follow each other and are not acknowledged: last index and bytes.
+    /// The consecutive appends to this peer that are not acknowledged yet, as (last index, size in bytes).
     pub inflight: VecDeque<(u64, usize)>,
 }
 
@@ -51,7 +56,8 @@ impl Leadership {
         self.peers.entry(id).or_insert_with(|| Peer { heard: self.ticks, ..Peer::default() })
     }
 
-    /// The quorum has changed. The leader misses a new one only at its next look.
+    /// Treats all peers as just heard from. Called when the configuration changes, since the leader notices that it
+    /// lacks the new quorum only at its next check.
     pub fn forget_silence(&mut self) {
         self.peers.values_mut().for_each(|peer| peer.heard = self.ticks);
     }
@@ -60,12 +66,13 @@ impl Leadership {
         self.peers.get(&id).map_or(0, |peer| peer.acked)
     }
 
-    /// Whether a member has shown that it was in this term after `step`.
+    /// Returns true if the member `id` is the leader itself, or has responded to a heartbeat first sent after the event
+    /// `step`, and so was still in this term then.
     pub fn is_confirmed_by(&self, id: u64, step: Step) -> bool {
         id == self.leader || self.peers.get(&id).is_some_and(|peer| peer.confirmed > step)
     }
 
-    /// The index of the first entry of its term.
+    /// Returns the index of the first entry of the leader's own term.
     pub fn first_own(&self) -> u64 {
         self.runs.last().map_or(0, |run| run.first)
     }
@@ -74,7 +81,7 @@ impl Leadership {
         self.runs.iter().rfind(|run| run.first <= index).map(|run| run.term)
     }
 
-    /// Whether an entry may be in its log.
+    /// Returns true unless the leader's log is known to have another term at the index of the entry `id`.
     fn may_hold(&self, id: LogFact) -> bool {
         self.term_at(id.index).is_none_or(|term| term == id.term)
     }
@@ -83,7 +90,8 @@ impl Leadership {
         self.peers.get(&id).is_some_and(|peer| peer.has_caught_up)
     }
 
-    /// A message comes when the leader has applied up to `applied`.
+    /// Records a follower's response to an append or heartbeat. `applied` is the leader's applied index when it
+    /// arrives.
     pub fn receive(&mut self, message: &Message, applied: u64) {
         let (acked, confirmed) = match &message.body {
             Body::AppendAccepted { matched } => (matched.0, 0),
@@ -117,7 +125,8 @@ impl Promises {
         self.leaderships.insert(term, leadership);
     }
 
-    /// A leader that sends has not had to step down.
+    /// Checks that the leader `node` may still lead `term`: it has heard from a quorum recently, and has not sent
+    /// `TimeoutNow` to a lagging peer.
     pub(super) fn keeps_leading(&mut self, node: u64, term: u64, clock: u64) -> Kept {
         let options = &self.members[&node].options;
         let (tick_ms, silent_max) = (options.tick_ms, SILENT_TIMEOUTS_MAX * options.election_ticks);
@@ -128,7 +137,7 @@ impl Promises {
             "{node:x} leads on in term {term}, and has told {:x?} to campaign before that had the whole log",
             leadership.hurried
         );
-        // A process that stands still skips its ticks, so time alone says nothing.
+        // A paused process skips its ticks, so count ticks and not elapsed time.
         if clock < leadership.ticked + tick_ms {
             return Ok(());
         }
@@ -142,7 +151,8 @@ impl Promises {
         Ok(())
     }
 
-    /// A leader sends entries of its own log, within the limits of flow control.
+    /// Checks an append from the leader `node` to `to`. The entries must be from the leader's log, and within the
+    /// limits of flow control.
     pub(super) fn appends(
         &mut self,
         node: u64,
@@ -162,7 +172,7 @@ impl Promises {
         );
         leadership.last = leadership.last.max(last.index);
         let peer = leadership.peer(to);
-        // The leader has given up the appends before one that does not follow them.
+        // An append that does not follow those in flight means that the leader has given up on them.
         if peer.inflight.back().is_some_and(|(end, _)| *end != prev.index) {
             peer.inflight.clear();
         }
@@ -188,7 +198,8 @@ impl Promises {
         Ok(())
     }
 
-    /// A follower passes proposals on, in a message that a link carries.
+    /// Checks a message in which the follower `node` forwards proposals to `to`. It must be within the message size
+    /// limit, and go to a known leader.
     pub(super) fn forwards(&self, node: u64, to: u64, payloads: &[Payload]) -> Kept {
         let size: usize = payloads.iter().map(Payload::size).sum();
         let size_max = self.members[&node].options.tuning.append_bytes_max;
@@ -201,7 +212,8 @@ impl Promises {
         self.turns_to_leader(node, to)
     }
 
-    /// A leader sends a heartbeat. Its receiver can't tell whether the rest of its log is the leader's.
+    /// Records a heartbeat from the leader `node` to `to`, and checks that `commit` is not above what `to` has
+    /// acknowledged. The follower can't tell whether its log matches the leader's beyond that.
     pub(super) fn beats(&mut self, node: u64, to: u64, term: u64, commit: u64, context: &Bytes) -> Kept {
         let step = self.step;
         let leadership = self.leadership(term);
@@ -217,7 +229,8 @@ impl Promises {
         Ok(())
     }
 
-    /// A leader tells a peer to campaign.
+    /// Checks that `to`, which the leader `node` tells to campaign (`TimeoutNow`), is a voter. If `to` has not
+    /// acknowledged the whole log, records that the leader must step down at once.
     pub(super) fn hands_over(&mut self, node: u64, to: u64, term: u64) -> Kept {
         let member = &self.members[&node];
         demand!(
@@ -233,9 +246,10 @@ impl Promises {
         Ok(())
     }
 
-    /// A follower acknowledges entries: they are on its disk, and they are the leader's.
+    /// Checks an acknowledgement by the follower `node`: the entries up to `matched` must be durable on its disk, and
+    /// match the log of the leader of `term`.
     pub(super) fn accepts(&mut self, node: u64, term: u64, matched: u64) -> Kept {
-        // This says nothing of a log: it tells the leader of an older term that there is a newer one.
+        // Index 0 acknowledges nothing: it only tells a leader of an older term that there is a newer one.
         if matched == 0 {
             return Ok(());
         }
@@ -261,7 +275,8 @@ impl Promises {
         Ok(())
     }
 
-    /// A follower rejects an append: it lacks the entry before it, and its hint skips nothing that the two logs share.
+    /// Checks a rejection of an append by the follower `node`. It must lack the leader's entry at `prev`, and `hint`
+    /// must be a real entry that skips nothing which the follower has acknowledged.
     pub(super) fn rejects(&self, node: u64, term: u64, prev: u64, hint: LogFact) -> Kept {
         let member = &self.members[&node];
         demand!(
@@ -271,7 +286,7 @@ impl Promises {
         );
         let leadership = &self.leaderships[&term];
         let wanted = leadership.term_at(prev);
-        // In an older term, its disk may have entries that it has replaced in memory.
+        // If its disk is still in an older term, it may have entries there that it has replaced in memory.
         let has_it = member.log.term() == term && wanted.is_some() && member.log.term_at(prev) == wanted;
         demand!(
             !has_it,

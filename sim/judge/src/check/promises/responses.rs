@@ -1,4 +1,5 @@
-//! What must be true when a response leaves a member for its client.
+//! The part of the `Promises` oracle that checks each successful response as it leaves a member for its client. For
+//! example, a write must be committed and applied, and a linearizable read needs a confirmed read index.
 
 use kontiki::wire::etcdserverpb::{self as pb, request_op};
 
@@ -13,28 +14,32 @@ use crate::{
     history::{Call, Micros, Reply},
 };
 
-/// What a successful response rests on.
+/// The precondition that must hold before a member may respond successfully to a request.
 #[derive(Clone, Copy, Debug)]
 enum Basis {
-    /// The member's own state, however old.
+    /// No precondition: the member may respond from its own state, however stale.
     Local,
-    /// All that was committed when the request came.
+    /// The member must have applied everything that was committed when the request arrived.
     Current,
-    /// That, and a read index.
+    /// The member must have applied everything that was committed when the request arrived, and have a read index
+    /// confirmed after that.
     ReadIndex,
-    /// A new entry of this kind.
+    /// An entry with this kind of command must have been committed after the request arrived, and the member must have
+    /// applied beyond the earlier commit index.
     Entry(&'static str),
-    /// The word of a confirmed leader on a lease, which was promised until then.
+    /// For a lease renewal or TTL query: a quorum must have confirmed a leader after the request arrived. The field is
+    /// the time until which the lease was already guaranteed, if any.
     Lease(Option<Micros>),
-    /// A configuration without this member.
+    /// Some member must have applied a configuration that no longer has the member with this id.
     Without(u64),
-    /// One in which it votes.
+    /// Some member must have applied a configuration in which the member with this id is a voter.
     Voter(u64),
-    /// Its leadership.
+    /// The serving member must be the transferee with this id, or have heard from it as the leader.
     Leader(u64),
 }
 
-/// A client's request, with what was so when it came.
+/// The oracle's record of a client request, with the cluster's commit index and revision when it arrived. The response
+/// is checked against it.
 #[derive(Clone, Copy, Debug)]
 pub struct Request {
     node: u64,
@@ -46,7 +51,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// The member that it came to.
+    /// Returns the node id of the member that received the request.
     pub fn node(&self) -> u64 {
         self.node
     }
@@ -65,7 +70,8 @@ fn basis_of_txn(txn: &pb::TxnRequest) -> Basis {
 }
 
 impl Promises {
-    /// A request comes to a member.
+    /// Records that a client's `call` arrives at the member `node`. Pass the result to [`Promises::response`] if the
+    /// call succeeds.
     pub fn request(&mut self, now: Micros, node: u64, call: &Call) -> Request {
         let basis = match call {
             Call::Range(range) if !range.serializable => Basis::ReadIndex,
@@ -115,10 +121,11 @@ impl Promises {
         Request { node, at: now, arrival, revision: self.committed.revision, term, basis }
     }
 
-    /// A successful response leaves the member.
+    /// Checks the successful response `reply` to `request` as it leaves the member: its precondition, its header, and
+    /// any lease TTL or status in it.
     pub fn response(&mut self, now: Micros, request: &Request, reply: &Reply) -> Kept {
         let Request { node, at, arrival, .. } = *request;
-        // It is from an earlier process, of which nothing is known any more.
+        // The request went to an earlier process of the member, whose state the oracle no longer has.
         if self.members[&node].started.is_none_or(|started| started > arrival.step) {
             return Ok(());
         }
@@ -215,7 +222,7 @@ impl Promises {
             "{node:x} responds to {name} as {:x}",
             header.member_id
         );
-        // A member that has only just started names no term, and the cluster service no revision.
+        // A member that has only just started reports no term, and the cluster service reports no revision.
         demand!(
             term == 0 || term >= request.term,
             "header/term",

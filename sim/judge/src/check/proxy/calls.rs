@@ -1,4 +1,5 @@
-//! A proxy's responses to calls: each is the cluster's, or comes from the cache, or from the keys that it holds.
+//! The part of the proxy oracle that checks responses to calls. Each must be the cluster's own response, a valid cache
+//! hit, or a local read of keys that a leasing proxy holds.
 
 use kontiki::wire::etcdserverpb::{self as pb, request_op::Request, response_op::Response};
 use prost::Message;
@@ -18,20 +19,21 @@ use crate::{
     history::{Call, Micros, Outcome, Reply},
 };
 
-/// With ordering, a read is given up after so many rounds of the endpoints.
+/// The number of rounds over its endpoints after which a proxy with ordering gives up on a read whose responses are all
+/// too old.
 const ROUNDS: usize = 5;
 
-/// Where a response has come from.
+/// The source of a response that the proxy gave to a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Served {
-    /// From the cluster.
+    /// The proxy passed on the cluster's response.
     Relayed,
-    /// From the cache.
+    /// The proxy served the response from its cache of serializable reads.
     Cached,
-    /// From the values that a leasing proxy holds, or has just read.
+    /// A leasing proxy served the response from values that it holds locally, or has just read.
     Held,
-    /// It is an error of the proxy's own.
+    /// The proxy returned an error that is not the cluster's direct response to this call.
     Failed,
 }
 
@@ -50,7 +52,8 @@ fn is_read(call: &Call) -> bool {
     matches!(call, Call::Range(_) | Call::Txn(_)) && Writes::of(call).is_empty()
 }
 
-/// What came of `call`, if the exchange has made it: as it is, or as the first operation behind a guard that held.
+/// Returns the outcome of the client's `call` if the upstream `exchange` executed it, either unchanged or as the first
+/// operation of a transaction whose compares succeeded. `None` otherwise.
 fn made(exchange: &Exchange, call: &Call) -> Option<Outcome> {
     if exchange.call == *call {
         return Some(exchange.outcome.clone());
@@ -74,30 +77,33 @@ fn made(exchange: &Exchange, call: &Call) -> Option<Outcome> {
     }))
 }
 
-/// What the cache tells responses apart by.
+/// Returns the key under which the proxy may cache the response to `range`: the caller, and the encoded request without
+/// its `serializable` flag.
 fn cache_key(who: &Who, range: &pb::RangeRequest) -> (Who, Vec<u8>) {
     (who.clone(), pb::RangeRequest { serializable: false, ..range.clone() }.encode_to_vec())
 }
 
 impl Observer {
-    /// A client's call reaches the proxy. Returns its number.
+    /// Records that a client's call reaches the proxy. Returns the number that identifies the call in
+    /// [`Observer::exchanged`] and [`Observer::end`].
     pub fn begin(&mut self, who: Who, call: &Call, start: Micros) -> u64 {
         let number = self.tick();
-        // Without a key there is no range, in a namespace or not.
+        // A request with an empty key is invalid, and the namespace prefix must not make it valid.
         let is_valid = spans(call).iter().all(|span| !span.key.is_empty());
         let call = if is_valid { self.namespace().call(call.clone()) } else { call.clone() };
         self.pending.insert(number, Pending { who, call, start, floor: self.newest, exchanges: Vec::new() });
         number
     }
 
-    /// The proxy calls the cluster.
+    /// Returns a violation if the proxy's upstream request names a key outside its namespace.
     pub fn sends(&self, call: &Call) -> Option<String> {
         let Span { key, end } = spans(call).into_iter().find(|span| !self.namespace().covers(span))?;
         let (name, key, end) = (call.name(), show(&key), show(&end));
         Some(format!("proxy/namespace: a {name} names {key} to {end}, outside of {:?}", self.setup.namespace))
     }
 
-    /// The proxy learns what came of its call: in the task of the client's call `during`, or in one of its own.
+    /// Records the outcome of an upstream call by the proxy. `during` is the number of the client call whose task made
+    /// it, or `None` for a background task of the proxy.
     pub fn exchanged(&mut self, during: Option<u64>, who: Who, call: Call, outcome: Outcome) {
         if let Some(text) = error(&outcome) {
             self.failed(&who, text);
@@ -122,10 +128,10 @@ impl Observer {
         }
     }
 
-    /// The proxy responds to a client's call.
+    /// Checks the proxy's response to the client call `number`, and returns where the response came from.
     ///
     /// # Errors
-    /// The violation, if it may not respond so.
+    /// The text of the violation, if the proxy may not respond with `outcome`.
     pub fn end(&mut self, number: u64, outcome: Outcome) -> Result<Served, String> {
         let pending = self.pending.remove(&number).ok_or("proxy/relay: a call has two responses")?;
         let outcome = self.namespace().outcome(outcome);
@@ -142,7 +148,8 @@ impl Observer {
         Ok(served)
     }
 
-    /// Where a response has come from; or else a rule, and how it is broken.
+    /// Determines where the proxy's response `outcome` to a client call came from. If no source justifies it, returns
+    /// the violated rule and a description.
     fn source(
         &self,
         number: u64,
@@ -154,7 +161,7 @@ impl Observer {
             return Err(("relay", format!("the cluster was called as {:?}", other.who)));
         }
         let made: Vec<Outcome> = match call {
-            // Clients share renewals.
+            // The proxy shares one upstream renewal among its clients.
             Call::LeaseKeepAlive(_) => {
                 let mut renewals = self.exchanges_since(who, number).filter(|other| other.call == *call);
                 Vec::from_iter(renewals.find(|other| other.outcome == *outcome).map(|_| outcome.clone()))
@@ -193,7 +200,8 @@ impl Observer {
         }
     }
 
-    /// Why the cache can't have this response.
+    /// Returns the reason why the proxy must not serve `reply` to `range` from its cache, or `None` if it is a valid
+    /// cache hit.
     fn not_cached(&self, who: &Who, range: &pb::RangeRequest, reply: &pb::RangeResponse) -> Option<String> {
         if !self.cacheable.get(&cache_key(who, range)).is_some_and(|replies| replies.contains(reply)) {
             return Some("it is not a response that this token got since its last linearizable read".into());
@@ -208,7 +216,8 @@ impl Observer {
         Some(format!("it hides the proxy's write at revision {written}"))
     }
 
-    /// Notes what a response means for later ones.
+    /// Records what later checks need to know of a successful response to a client: what the cache may now hold, the
+    /// writes and compactions that outdate it, and the newest revision.
     fn note(
         &mut self,
         Pending { who, call, start, .. }: Pending,

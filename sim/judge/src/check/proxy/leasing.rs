@@ -1,7 +1,8 @@
-//! Reads that a leasing proxy serves by itself show the store at their revision, and are linearizable.
+//! The part of the proxy oracle that checks the reads which a leasing proxy serves locally. They must match the store
+//! at their revision, and be linearizable.
 //!
-//! That is promised only while all writes go through leasing proxies. So a read is not judged if somebody else has
-//! changed one of its keys, or their leasing keys, since the proxy took them.
+//! That is guaranteed only while all writes go through leasing proxies. So a read is exempt if another client has
+//! changed one of its keys, or their leasing keys, since the proxy acquired them.
 
 use kontiki::wire::etcdserverpb::{self as pb, request_op::Request, response_op::Response};
 
@@ -17,7 +18,8 @@ use crate::{
     history::{Call, History, Reply},
 };
 
-/// What a transaction has read, without headers.
+/// Returns whether a transaction succeeded, and the result of each of its operations without the header; `None` for an
+/// operation that is not a range.
 fn contents(txn: &pb::TxnResponse) -> (bool, Vec<Option<pb::RangeResponse>>) {
     let range = |op: &pb::ResponseOp| match &op.response {
         Some(Response::ResponseRange(range)) => Some(pb::RangeResponse { header: None, ..range.clone() }),
@@ -26,7 +28,8 @@ fn contents(txn: &pb::TxnResponse) -> (bool, Vec<Option<pb::RangeResponse>>) {
     (txn.succeeded, txn.responses.iter().map(range).collect())
 }
 
-/// What the store gives instead, if that differs. The model is at the revision of the read, and stays there.
+/// Runs a leasing proxy's local `read` on `model`, and returns the model's result if the proxy's response differs from
+/// it. The model must be at the revision to check, and is left there.
 fn differs(model: &mut Model, read: &HeldRead) -> Option<String> {
     let (txn, seen) = match (&read.call, read.outcome.reply()?) {
         (Call::Txn(txn), Reply::Txn(reply)) => (txn.clone(), contents(reply)),
@@ -44,7 +47,8 @@ fn differs(model: &mut Model, read: &HeldRead) -> Option<String> {
 }
 
 impl Observer {
-    /// `is_proxy` tells the clients that stand for proxies in the history.
+    /// Returns a violation if a read that the leasing proxy served locally does not match the store, or is stale.
+    /// `is_proxy` returns true for the client numbers that stand for proxies in `history`.
     pub(super) fn check_held(
         &self,
         history: &History,

@@ -1,4 +1,5 @@
-//! What a namespace makes of requests and responses. It shares no code with the proxy's.
+//! The oracle's own implementation of the proxy's `--namespace`, which translates requests and responses between a
+//! client's keys and the cluster's prefixed keys. It shares no code with the proxy.
 
 use bytes::Bytes;
 use kontiki::wire::{
@@ -11,7 +12,8 @@ use crate::{
     history::{Call, Outcome, Reply},
 };
 
-/// Calls `visit` with the key and the range end of everything that a call names.
+/// Calls `visit` with the key and range end of each operation and compare in a key-value call, including nested
+/// transactions.
 pub(super) fn each_range(call: &mut Call, visit: &mut impl FnMut(&mut Bytes, &mut Bytes)) {
     match call {
         Call::Range(range) => visit(&mut range.key, &mut range.range_end),
@@ -34,7 +36,7 @@ fn each_of_txn(txn: &mut pb::TxnRequest, visit: &mut impl FnMut(&mut Bytes, &mut
     }
 }
 
-/// All that a call names.
+/// Returns the key range of each operation and compare in a key-value call.
 pub(super) fn spans(call: &Call) -> Vec<Span> {
     let mut spans = Vec::new();
     each_range(&mut call.clone(), &mut |key, end| spans.push(Span::new(key, end)));
@@ -52,7 +54,7 @@ fn key_values(txn: &mut pb::TxnResponse) -> Vec<&mut RawKeyValue> {
     .collect()
 }
 
-/// A prefix of text; empty for all keys.
+/// A namespace prefix that the proxy puts before its clients' keys. An empty prefix covers all keys.
 #[derive(Clone, Copy)]
 pub(super) struct Prefix<'a>(pub &'a str);
 
@@ -61,7 +63,7 @@ impl Prefix<'_> {
         [self.0.as_bytes(), key].concat().into()
     }
 
-    /// The end of a range of all its keys.
+    /// Returns the `range_end` of the range of all keys with this prefix.
     fn end(self) -> Bytes {
         match self.0.as_bytes() {
             [] => Bytes::from_static(&[0]),
@@ -69,7 +71,7 @@ impl Prefix<'_> {
         }
     }
 
-    /// The cluster's range for a client's.
+    /// Translates a key range in a client's request to the prefixed range in the cluster.
     pub fn span(self, span: &Span) -> Span {
         let end = match span {
             span if span.is_one() => Bytes::new(),
@@ -84,7 +86,7 @@ impl Prefix<'_> {
         inside(&span.key) && (span.is_one() || inside(&span.end) || span.end == self.end())
     }
 
-    /// The cluster's call for a client's.
+    /// Translates a client's call to the call that the cluster should receive, by prefixing all its keys.
     pub fn call(self, mut call: Call) -> Call {
         each_range(&mut call, &mut |key, end| {
             let span = self.span(&Span::new(key, end));
@@ -93,14 +95,15 @@ impl Prefix<'_> {
         call
     }
 
-    /// Makes a key-value that a client got the cluster's again.
+    /// Adds the prefix back to a key-value that a client received, so that it can be compared with the cluster's.
     pub fn restore(self, raw: &mut RawKeyValue) {
         if let Some(kv) = Kv::from_raw(raw).filter(|_| !self.0.is_empty()) {
             *raw = Kv { key: self.key(&kv.key), ..kv }.to_raw();
         }
     }
 
-    /// The same for all that a call has given.
+    /// Adds the prefix back to all keys in a response that a client received, so that it can be compared with the
+    /// cluster's response.
     pub fn outcome(self, mut outcome: Outcome) -> Outcome {
         let Outcome::Ok(reply) = &mut outcome else { return outcome };
         match reply {
@@ -114,7 +117,8 @@ impl Prefix<'_> {
         outcome
     }
 
-    /// What a client may see of the cluster's response.
+    /// Removes the keys outside the namespace from the cluster's `LeaseTimeToLive` response, as the proxy must. Other
+    /// responses are unchanged.
     pub fn visible(self, mut outcome: Outcome) -> Outcome {
         if let Outcome::Ok(Reply::LeaseTimeToLive(lease)) = &mut outcome {
             lease.keys.retain(|key| key.starts_with(self.0.as_bytes()));

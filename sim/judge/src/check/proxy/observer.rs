@@ -1,4 +1,5 @@
-//! What is known of one proxy process. All keys are noted as the cluster has them, with the namespace.
+//! Defines the [`Observer`], the proxy oracle's record of one proxy process; the sibling modules add its checks. All
+//! keys are recorded as the cluster stores them, with the namespace prefix.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,31 +13,33 @@ use crate::{
     history::{Call, Micros, Outcome, WatchLog},
 };
 
-/// How a proxy was started.
+/// The options of a proxy process that the proxy oracle needs to know.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Setup {
-    /// `--namespace`.
+    /// The proxy's `--namespace`: the prefix that it adds to all keys. Empty for none.
     pub namespace: &'static str,
-    /// `--experimental-leasing-prefix`.
+    /// The proxy's `--experimental-leasing-prefix`. Empty if leasing is off.
     pub leasing_prefix: &'static str,
-    /// `--experimental-serializable-ordering`.
+    /// Whether the proxy runs with `--experimental-serializable-ordering`.
     pub ordering: bool,
-    /// How many responses may wait for a client.
+    /// The maximum number of unread responses that the proxy may buffer for a client's watch stream.
     pub unread_max: usize,
 }
 
-/// In whose name a request is made.
+/// The identity of a caller of the proxy, taken from the request's gRPC metadata: its auth token, and whether it sets
+/// `hasleader`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Who {
     token: Option<String>,
-    /// The proxy passes metadata on unread, so one token under two keys is two callers.
+    /// Whether the metadata has the key `authorization`. The proxy forwards metadata without parsing it, so the same
+    /// token under `token` and `authorization` counts as two callers.
     in_authorization: bool,
     wants_leader: bool,
 }
 
 impl Who {
-    /// As a member reads it.
+    /// Reads the caller's identity from gRPC metadata, in the way that a member does.
     pub fn of(metadata: &MetadataMap) -> Self {
         let text = |name| Some(metadata.get(name)?.to_str().ok()?.to_owned());
         let token = text("token").or_else(|| text("authorization"));
@@ -44,13 +47,13 @@ impl Who {
         Self { token, in_authorization, wants_leader: text("hasleader").is_some() }
     }
 
-    /// Its token.
+    /// Returns the caller's auth token, if it sent one.
     pub fn token(&self) -> Option<&str> {
         self.token.as_deref()
     }
 }
 
-/// A call of the proxy to the cluster.
+/// An upstream call from the proxy to the cluster, with its outcome.
 #[derive(Debug)]
 pub(super) struct Exchange {
     pub who: Who,
@@ -58,96 +61,100 @@ pub(super) struct Exchange {
     pub outcome: Outcome,
 }
 
-/// A client's call that the proxy has not responded to.
+/// A client's call to which the proxy has not responded yet.
 #[derive(Debug)]
 pub(super) struct Pending {
     pub who: Who,
     pub call: Call,
     pub start: Micros,
-    /// The newest revision of all responses before it.
+    /// The newest revision in any response that the proxy had given when the call arrived.
     pub floor: i64,
     pub exchanges: Vec<Exchange>,
 }
 
-/// A read that a leasing proxy has served by itself.
+/// A read that a leasing proxy served from the values that it holds locally.
 #[derive(Debug)]
 pub(super) struct HeldRead {
     pub call: Call,
     pub outcome: Outcome,
     pub start: Micros,
-    /// Its keys, each with the revision at which the proxy last took its leasing key.
+    /// The keys that were read, each with the revision at which the proxy last acquired its leasing key.
     pub keys: Vec<(Bytes, i64)>,
 }
 
-/// A client's stream of watches.
+/// The oracle's record of a client's watch stream to the proxy.
 #[derive(Debug)]
 pub(super) struct Stream {
     pub who: Who,
-    /// The watches that wait to be created: when each was requested, and its log.
+    /// The create requests that await a response, as (event number of the request, index into `Observer::logs`).
     pub asked: VecDeque<(u64, usize)>,
-    /// The logs of the ids that are taken.
+    /// Maps each watch id in use on the stream to its index in `Observer::logs`.
     pub ids: BTreeMap<i64, usize>,
-    /// How many watch responses the proxy had been given when the client last read all that there was.
+    /// The value of `Observer::deliveries` when the client last read all pending responses of the stream.
     pub drained: u64,
-    /// How many more progress requests the client has sent than it has read responses to.
+    /// The number of the client's progress requests for which it has not read a response yet.
     pub progress_requests: usize,
 }
 
-/// A watch of the cluster that serves clients' watches.
+/// An upstream watch that the proxy holds on the cluster, and may share among its clients' watches.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub topic: (Who, Span),
     pub start: i64,
-    /// Up to which revision it has told the proxy all.
+    /// The revision up to which this upstream watch has delivered all events to the proxy.
     pub heard: i64,
-    /// The revision of its last progress notification; none if it is to have none.
+    /// The revision of the upstream watch's last progress notification, or 0 before the first. `None` if it neither
+    /// requested nor received any.
     pub progress: Option<i64>,
-    /// Since when it has caught up with its member.
+    /// The event number at which the upstream watch first caught up with its member's revision; `None` until then.
     pub current: Option<u64>,
 }
 
-/// Sees both sides of one proxy process. Whatever begins gets a number, and these numbers order all that happens.
+/// The oracle for one proxy process, to which the simulator reports the proxy's traffic with both its clients and the
+/// cluster. Each call, stream and watch gets a number from a logical clock, which also orders all events.
 #[derive(Debug, Default)]
 pub struct Observer {
     pub(super) setup: Setup,
     pub(super) clock: u64,
     pub(super) pending: BTreeMap<u64, Pending>,
-    /// The calls that the proxy's own tasks have made, by their ends.
+    /// The upstream calls of the proxy's background tasks, each with the event number of its completion.
     pub(super) background: Vec<(u64, Exchange)>,
-    /// The texts of the cluster's errors and cancellations.
+    /// The errors and watch cancellations that the cluster has sent to the proxy, as (event number, caller, message).
     pub(super) errors: Vec<(u64, Who, String)>,
-    /// What the cache may have, by caller and encoded request.
+    /// The range responses that the proxy's cache may contain, by caller and encoded request.
     pub(super) cacheable: BTreeMap<(Who, Vec<u8>), Vec<pb::RangeResponse>>,
-    /// The acknowledged writes, with their revisions.
+    /// The key ranges that acknowledged calls through the proxy may have written, each with the response's revision.
     pub(super) writes: Vec<(Span, i64)>,
     pub(super) compacted: i64,
     pub(super) newest: i64,
-    /// At which revision it last created each leasing key.
+    /// The revision at which the proxy last created each leasing key.
     pub(super) acquired: BTreeMap<Bytes, i64>,
     pub(super) held_reads: Vec<HeldRead>,
     pub(super) streams: BTreeMap<u64, Stream>,
     pub(super) logs: Vec<WatchLog>,
     pub(super) shared: BTreeMap<u64, Shared>,
-    /// The newest revision that the cluster has told on each topic that a client has asked for.
+    /// For each (caller, key range) that a client has asked to watch, the newest revision that the cluster has
+    /// delivered to the proxy.
     pub(super) told: BTreeMap<(Who, Span), i64>,
-    /// The watches that the cluster has created: when, on which topic, and with which header.
+    /// The upstream watches that the cluster has created, as (event number, (caller, key range), response header).
     pub(super) permitted: Vec<(u64, (Who, Span), Option<pb::ResponseHeader>)>,
-    /// How many watch responses the cluster has sent.
+    /// The number of watch responses that the cluster has delivered to the proxy.
     pub(super) deliveries: u64,
 }
 
 impl Observer {
-    /// For a process that starts now. With ordering, its responses may not be older than `floor`.
+    /// Creates the observer for a proxy process that is starting. With ordering, the proxy's responses must not have a
+    /// revision below `floor`.
     pub fn new(setup: Setup, floor: i64) -> Self {
         Self { setup, newest: floor, ..Self::default() }
     }
 
-    /// The newest revision of its responses.
+    /// Returns the newest revision in any key-value response that the proxy has given to a client.
     pub const fn newest(&self) -> i64 {
         self.newest
     }
 
-    /// A number that is higher than all before.
+    /// Advances the observer's logical clock, and returns the new event number.
     pub const fn tick(&mut self) -> u64 {
         self.clock += 1;
         self.clock
@@ -161,25 +168,29 @@ impl Observer {
         !self.setup.leasing_prefix.is_empty()
     }
 
-    /// The leasing key of one of the cluster's keys.
+    /// Returns the leasing key with which the proxy marks its ownership of `key`. Both keys include the namespace
+    /// prefix.
     pub(super) fn leasing_key(&self, key: &[u8]) -> Bytes {
         let own = key.strip_prefix(self.setup.namespace.as_bytes()).unwrap_or(key);
         self.namespace().key(&Prefix(self.setup.leasing_prefix).key(own))
     }
 
-    /// The cluster has failed a request or ended a stream, with this text.
+    /// Records that the cluster has failed a request or closed a stream of the caller `who`, with the error message
+    /// `text`.
     pub fn failed(&mut self, who: &Who, text: &str) {
         let now = self.tick();
         self.errors.push((now, who.clone(), text.to_owned()));
     }
 
-    /// Whether the cluster has given this error to this caller after a moment.
+    /// Returns true if the cluster has sent the error message `text` for the caller `who` after the event number
+    /// `since`.
     pub(super) fn was_told(&self, who: &Who, text: &str, since: u64) -> bool {
         let mut recent = self.errors.iter().rev().take_while(|(at, ..)| *at > since);
         recent.any(|(_, whom, error)| whom == who && error == text)
     }
 
-    /// The calls of the proxy's own tasks for this caller after a moment.
+    /// Returns the upstream calls that the proxy's background tasks completed for the caller `who` after the event
+    /// number `since`, newest first.
     pub(super) fn exchanges_since(&self, who: &Who, since: u64) -> impl Iterator<Item = &Exchange> {
         let recent = self.background.iter().rev().take_while(move |(at, _)| *at > since);
         recent.map(|(_, exchange)| exchange).filter(move |exchange| exchange.who == *who)

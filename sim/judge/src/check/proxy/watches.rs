@@ -1,4 +1,6 @@
-//! A proxy's watches: those of its clients, and those of the cluster that they share.
+//! The part of the proxy oracle that checks watches. It tracks the clients' watches on the proxy, and the upstream
+//! watches on the cluster that they share, and checks that clients get only what the cluster delivered for the same
+//! token.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -29,7 +31,8 @@ fn is_progress(response: &pb::WatchResponse) -> bool {
     response.events.is_empty() && !response.created && !response.canceled
 }
 
-/// Up to which revision a response tells all; 0 if it tells nothing.
+/// Returns the revision up to which a watch response completes the watch's events: that of its last event, or of a
+/// progress notification. 0 for any other response.
 fn reach(response: &pb::WatchResponse) -> i64 {
     match response.events.last() {
         Some(event) => event.kv.as_ref().and_then(Kv::from_raw).map_or(0, |kv| kv.mod_revision),
@@ -41,7 +44,7 @@ fn span_of(log: &WatchLog) -> Span {
     Span::new(&log.create.key, &log.create.range_end)
 }
 
-/// The first revision of a watch that is open.
+/// Returns the first revision that a client's watch covers. `None` if the watch is not created yet, or is canceled.
 fn begins(log: &WatchLog) -> Option<i64> {
     let header = log.responses.first()?.1.header?;
     let is_open = log.cancel.is_none() && !log.responses.iter().any(|(_, response)| response.canceled);
@@ -52,9 +55,9 @@ fn begins(log: &WatchLog) -> Option<i64> {
     })
 }
 
-/// The clients' side.
+/// The methods that record and check watch traffic between the proxy and its clients.
 impl Observer {
-    /// A client opens a stream. Returns its number.
+    /// Records that a client opens a watch stream to the proxy, and returns the number that identifies the stream.
     pub fn open(&mut self, who: Who) -> u64 {
         let number = self.tick();
         let stream = Stream {
@@ -68,7 +71,7 @@ impl Observer {
         number
     }
 
-    /// The client requests a watch.
+    /// Records that `client` sends the watch request `create` on the stream `number`.
     pub fn create(&mut self, number: u64, client: u32, create: &pb::WatchCreateRequest, at: Micros) {
         let (now, span) =
             (self.tick(), self.namespace().span(&Span::of_watch(&create.key, &create.range_end)));
@@ -80,26 +83,27 @@ impl Observer {
         self.logs.push(WatchLog { stream: number, ..log });
     }
 
-    /// The client requests the progress of its stream.
+    /// Records that the client sends a progress request on the stream `number`.
     #[doc(hidden)]
     pub fn request_progress(&mut self, number: u64) {
         self.streams.entry(number).and_modify(|stream| stream.progress_requests += 1);
     }
 
-    /// The ids that the client has not asked to cancel.
+    /// Returns the ids of the watches on the stream `number` that the client has not asked to cancel.
     pub fn ids(&self, number: u64) -> Vec<i64> {
         let ids = self.streams.get(&number).into_iter().flat_map(|stream| &stream.ids);
         ids.filter(|(_, log)| self.logs[**log].cancel.is_none()).map(|(id, _)| *id).collect()
     }
 
-    /// The client asks to cancel one of these.
+    /// Records that the client asks to cancel the watch `id` on the stream `number`.
     pub fn cancel(&mut self, number: u64, id: i64, at: Micros) {
         if let Some(log) = self.streams.get(&number).and_then(|stream| stream.ids.get(&id)) {
             self.logs[*log].cancel = Some(at);
         }
     }
 
-    /// The client reads all that has waited for it.
+    /// Checks `responses`, which are all that were pending when the client read the stream `number`. Returns a
+    /// violation if one of them is not justified, or there are more than the proxy may buffer.
     pub fn read(&mut self, number: u64, responses: Vec<pb::WatchResponse>, at: Micros) -> Option<String> {
         self.streams.get_mut(&number)?.drained = self.deliveries;
         let (count, max) = (responses.len(), self.setup.unread_max);
@@ -195,18 +199,19 @@ impl Observer {
         }
     }
 
-    /// The client leaves its stream.
+    /// Records that the client closes the watch stream `number`.
     pub fn close(&mut self, number: u64) {
         self.streams.remove(&number);
     }
 
-    /// The proxy ends a client's stream.
+    /// Records that the proxy closes the client's stream `number` with `status`. Returns a violation unless the client
+    /// was too far behind, or the cluster gave the proxy that leader or auth error.
     pub fn cut(&mut self, number: u64, status: Option<&Status>) -> Option<String> {
         let stream = self.streams.remove(&number)?;
         let has_cause = status.is_some_and(|status| {
             let text = status.message();
             if status.code() == Code::Cancelled {
-                // Each response of the cluster may have been for each of its watches.
+                // Upper bound: each upstream response may have gone to every watch of the stream.
                 let each = (self.deliveries - stream.drained + 1) as usize;
                 let unread = each * (stream.ids.len() + stream.asked.len()) + stream.progress_requests;
                 return Excuse::ProxyBacklog.applies(unread > self.setup.unread_max);
@@ -220,12 +225,13 @@ impl Observer {
     }
 }
 
-/// The cluster's side.
+/// The methods that record and check watch traffic between the proxy and the cluster.
 impl Observer {
-    /// The proxy opens a watch. Returns its number.
+    /// Records that the proxy opens an upstream watch for the caller `who`, and returns the number that identifies the
+    /// watch.
     ///
     /// # Errors
-    /// The violation, if it has no reason to.
+    /// The text of the violation, if no client has asked to watch that range as that caller.
     pub fn watches(&mut self, who: &Who, create: &pb::WatchCreateRequest) -> Result<u64, String> {
         let (number, topic) = (self.tick(), (who.clone(), Span::new(&create.key, &create.range_end)));
         if self.leases_keys() && create.key.starts_with(&self.leasing_key(b"")) {
@@ -240,7 +246,7 @@ impl Observer {
         Ok(number)
     }
 
-    /// It takes a response of that watch.
+    /// Records that the proxy receives `response` on its upstream watch `number`.
     pub fn delivered(&mut self, number: u64, response: &pb::WatchResponse) {
         let (now, reach) = (self.tick(), reach(response));
         let Some(shared) = self.shared.get_mut(&number) else { return };
@@ -262,24 +268,26 @@ impl Observer {
         self.told.entry(topic).and_modify(|told| *told = reach.max(*told));
     }
 
-    /// It drops that watch.
+    /// Records that the proxy drops its upstream watch `number`.
     pub fn dropped(&mut self, number: u64) {
         self.shared.remove(&number);
     }
 }
 
-/// What is due when all watched ranges have had a put at `revision`, and a deletion after it.
+/// Checks of watches at the end of a run, mostly after the simulator has put a key in every watched range and then
+/// deleted it.
 impl Observer {
-    /// Whether the cluster still owes the proxy these events; with `progress`, also a notification after them.
+    /// Returns true if an upstream watch of the proxy has not yet received all events up to the revision `deleted`.
+    /// With `progress`, it must also have received a progress notification that covers that revision.
     pub fn awaits(&self, deleted: i64, progress: bool) -> bool {
         self.shared.values().any(|shared| {
-            // One that has not begun has no progress.
+            // A watch that waits for a future revision gets no progress notifications.
             let is_due = progress && shared.start <= deleted;
             shared.heard < deleted || (is_due && shared.progress.is_some_and(|at| at < deleted))
         })
     }
 
-    /// The open watches, with their topics and first revisions.
+    /// Returns the clients' open watches, each with its (caller, key range) and its first revision.
     fn open_watches(&self) -> impl Iterator<Item = (&WatchLog, (Who, Span), i64)> {
         self.streams.values().flat_map(|stream| {
             let logs = stream.ids.values().map(|log| &self.logs[*log]);
@@ -287,7 +295,9 @@ impl Observer {
         })
     }
 
-    /// Each request has its response, and each watch has heard of it; with `progress`, also a notification.
+    /// Returns a violation if a client's create or cancel request has no response, or an open watch has received no
+    /// event at or after `revision`. With `progress`, a watch that asked for progress notifications must also have
+    /// received one that covers `revision`.
     pub fn late(&self, revision: i64, progress: bool) -> Option<String> {
         let waits = |stream: &Stream| {
             !stream.asked.is_empty() || stream.ids.values().any(|log| self.logs[*log].cancel.is_some())
@@ -305,8 +315,9 @@ impl Observer {
         Some(format!("proxy/late: watch {} has not heard of revision {revision}: {:?}", log.id, log.create))
     }
 
-    /// Watches of a topic share one of the cluster's, unless they have not begun. Those that had caught up `before` the
-    /// put must have been merged. A topic without watches has none.
+    /// Returns a violation if the proxy has more upstream watches than it needs. Client watches with the same caller
+    /// and range must share one, unless they start after `revision`; a range without client watches must have none.
+    /// Upstream watches must be merged only if they had caught up before the event number `before`.
     pub fn unshared(&self, revision: i64, before: u64) -> Option<String> {
         self.shared.values().find_map(|Shared { topic, .. }| {
             let begins: Vec<i64> =
@@ -321,13 +332,14 @@ impl Observer {
         })
     }
 
-    /// Compares with the store what the clients' watches were told, and what was read of held keys. `is_proxy` tells the
-    /// clients that stand for proxies in the history.
+    /// Checks the events of the clients' watches, and a leasing proxy's local reads, against the store's contents in
+    /// `timeline`. Returns the violations. `is_proxy` returns true for the client numbers that stand for proxies in
+    /// `history`.
     pub fn check(&self, history: &History, timeline: &Timeline, is_proxy: fn(u32) -> bool) -> Vec<String> {
         let ops = history.ops.iter().filter(|op| matches!(op.call, Call::Compact(_))).cloned().collect();
         let own = History { ops, watches: self.logs.clone(), ..History::default() };
         let mut violations = watch::check_with(&own, timeline);
-        // Unlike a member, a proxy ends a watch that the cluster refuses to resume. That reason has been judged.
+        // Unlike a member, a proxy cancels a watch that the cluster refuses to resume. Its reason was already checked.
         let is_refused = |log: &u64| {
             self.logs[*log as usize]
                 .responses

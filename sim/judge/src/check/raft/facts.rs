@@ -1,11 +1,11 @@
-//! What several rules of raft read from messages, and how they tell what they found.
+//! Helpers that the rules of the Raft oracle share, for iterating over recorded messages and collecting violations.
 
 use crate::{
     check::violation::{LISTED_MAX, Violation},
     history::{Boot, EntryFact, Fact, History, LogFact, MessageFact, Micros},
 };
 
-/// What was found, some of each rule.
+/// The violations that the Raft oracle has found, at most `LISTED_MAX` for each rule.
 #[derive(Default)]
 pub(super) struct Found(pub(super) Vec<Violation>);
 
@@ -17,7 +17,8 @@ impl Found {
     }
 }
 
-/// Each message, with the starts since the message before it. A start comes after the messages of its microsecond.
+/// Returns each recorded message, together with the member starts since the previous message. A start counts as later
+/// than any message with the same timestamp.
 pub(super) fn with_boots(history: &History) -> impl Iterator<Item = (&[Boot], &MessageFact)> {
     let mut later = history.boots.as_slice();
     history.messages.iter().map(move |message| {
@@ -27,12 +28,13 @@ pub(super) fn with_boots(history: &History) -> impl Iterator<Item = (&[Boot], &M
     })
 }
 
-/// Whether the message is one that only a leader sends.
+/// Returns true if `fact` is a message that only a leader sends: an append, a heartbeat or a snapshot.
 pub(super) const fn leads(fact: &Fact) -> bool {
     matches!(fact, Fact::Append { .. } | Fact::Heartbeat { .. } | Fact::Snapshot { .. })
 }
 
-/// The entries of an append with what is before each.
+/// Returns (id of the previous entry, id of the entry, payload hash) for each of the `entries` of an append that
+/// follows `prev`.
 pub(super) fn entries(prev: LogFact, entries: &[EntryFact]) -> impl Iterator<Item = (LogFact, LogFact, u64)> {
     let mut before = prev;
     entries.iter().map(move |entry| {

@@ -1,24 +1,26 @@
-//! Changes of the members, and what a follower keeps for its leader, judged by the messages.
+//! The Raft oracle's rules for membership changes, and for followers keeping what they have acknowledged to their
+//! leader. They are checked against the recorded messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::facts::{Found, entries, with_boots};
 use crate::history::{Boot, ConfigFact, Fact, History};
 
-/// Of the changes in a log beyond what it says to be committed, the last but one: it was applied before the last was
-/// proposed. `changes` has the term of each change of the members, by index.
+/// Returns the index of the second to last membership change beyond the commit index in the log that `boot` recovered.
+/// That change must be committed, since it was applied before the last one was proposed. `changes` has the term of each
+/// membership change, by index.
 fn implied(changes: &BTreeMap<u64, u64>, boot: &Boot) -> Option<u64> {
     let from = boot.commit.max(boot.applied) + 1;
     let own = changes.range(from..).filter(|(index, term)| boot.term_at(**index) == Some(**term));
     own.map(|(index, _)| *index).nth_back(1)
 }
 
-/// Of two changes of the members in a log the first is committed. Who comes back with them asks for no votes before it
-/// has applied it: it could win in a configuration that the cluster has left.
+/// Checks that a member which restarts with two membership changes in its log does not campaign before it has applied
+/// the first. That one is committed, so the member could otherwise win in a configuration that the cluster has left.
 pub(super) fn campaigns(history: &History, found: &mut Found) {
     let mut changes = BTreeMap::new();
     let mut applied = history.applied.iter().peekable();
-    // What each has to apply first.
+    // The index that each member must apply before it may campaign.
     let mut due: BTreeMap<u64, u64> = BTreeMap::new();
     for (boots, message) in with_boots(history) {
         for boot in boots {
@@ -45,7 +47,8 @@ pub(super) fn campaigns(history: &History, found: &mut Found) {
     }
 }
 
-/// In one term a leader's log only grows: whoever holds its entries up to an index goes on holding them.
+/// Checks that a follower never rejects an append after an index that it has acknowledged in the same term. A leader's
+/// log only grows during its term, so those entries still match.
 pub(super) fn keeps(history: &History, found: &mut Found) {
     let mut matched: BTreeMap<(u64, u64), u64> = BTreeMap::new();
     for (boots, message) in with_boots(history) {
@@ -69,7 +72,7 @@ pub(super) fn keeps(history: &History, found: &mut Found) {
     }
 }
 
-/// Two changes of one leader: somebody has applied the first before the second is sent.
+/// Checks that a leader sends a membership change only after some member has applied that leader's previous one.
 pub(super) fn one_change(history: &History, found: &mut Found) {
     let mut applied = 0;
     let mut applieds = history.applied.iter().peekable();
@@ -96,8 +99,8 @@ pub(super) fn one_change(history: &History, found: &mut Found) {
     }
 }
 
-/// A leader proposes a change of the members only when it has committed something of its own term: before that, a leader
-/// of an older term may have a change under way whose quorums need not meet this one's.
+/// Checks that a leader proposes a membership change only after it has committed an entry of its own term. Before that,
+/// a leader of an older term may have a change in flight whose quorums need not overlap with this one's.
 pub(super) fn early_change(history: &History, found: &mut Found) {
     let mut first: BTreeMap<u64, u64> = BTreeMap::new();
     for message in &history.messages {
@@ -121,7 +124,8 @@ pub(super) fn early_change(history: &History, found: &mut Found) {
     }
 }
 
-/// At one index there is one configuration, and a snapshot up to there names it.
+/// Checks that all members have the same Raft configuration at an index, and that each snapshot carries the
+/// configuration in effect at its last index.
 pub(super) fn configs(history: &History, found: &mut Found) {
     let mut due: BTreeMap<u64, &ConfigFact> = BTreeMap::new();
     for fact in &history.configs {

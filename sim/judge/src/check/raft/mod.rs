@@ -1,22 +1,25 @@
-//! Raft's promises, from the messages that members sent, what they applied, and what they found when they came back.
+//! The Raft oracle. It checks Raft's safety rules in a recorded history, using the messages that members sent, the
+//! batches that they applied, and the state that they recovered after restarts.
 //!
-//! - `one-leader`: in one term, one member sends as leader (Raft section 5.2).
-//! - `one-vote`: in one term, a member votes for one candidate, also across restarts.
-//! - `log-matching`: entries of one index and term are the same entry behind the same entry (section 5.3).
-//! - `committed`: what is applied at an index is the same entry everywhere and for ever (section 5.4.3).
-//! - `monotonic`: a member's term and applied index never go back, but for what a restart replays.
-//! - `durable`: what a member acknowledged or voted before its process ended, it finds when it comes back, unless a later
-//!   leader may have cut it off.
-//! - `repaired`: a member that has replaced its log holds all that it acknowledged to the leader of its term, and has promised
-//!   nothing to a later leader.
-//! - `keeps`: what a member has acknowledged to a leader it does not refuse that leader later.
-//! - `one-change`: a leader proposes a change of the members only when the one before it is applied.
-//! - `early-change`: and only when something of its own term is committed.
-//! - `left-config`: nobody campaigns who knows by its log that the members have changed, and has not applied it.
-//! - `config`: members at one index have one configuration, and snapshots name it.
+//! - `one-leader`: in each term, only one member sends messages as the leader (Raft paper, section 5.2).
+//! - `one-vote`: in each term, a member votes for only one candidate, also across restarts.
+//! - `log-matching`: entries with the same index and term have the same contents and the same predecessor (section
+//!   5.3).
+//! - `committed`: all members apply the same entry at an index, and it never changes (section 5.4.3).
+//! - `monotonic`: a member's term and applied index never go back, except for what a restart replays.
+//! - `durable`: after a restart, a member still has the entries that it acknowledged and the vote that it cast, unless
+//!   a later leader may have truncated them.
+//! - `repaired`: a member that has replaced its log in a self-repair has everything that it acknowledged to the leader
+//!   of its term, and no later leader relies on its vote or acknowledgements.
+//! - `keeps`: a member does not reject an append after an index that it has acknowledged to the same leader.
+//! - `one-change`: a leader proposes a membership change only after the previous one is applied.
+//! - `early-change`: a leader proposes a membership change only after it has committed an entry of its own term.
+//! - `left-config`: a member does not campaign while its log shows a committed membership change that it has not
+//!   applied.
+//! - `config`: all members have the same configuration at an index, and snapshots carry that configuration.
 //!
-//! Members are named by raft ids. Each rule is silent about facts that were not recorded. Quorums, commit indices
-//! and leader completeness are judged by `promises`, which sees each disk and inbox.
+//! Members are identified by Raft node ids. A rule is skipped if the facts that it needs were not recorded. Quorums,
+//! commit indices and leader completeness are checked by `promises`, which sees each disk and inbox.
 
 mod facts;
 mod leader;
@@ -49,7 +52,7 @@ fn one_vote(history: &History, found: &mut Found) {
         .collect();
     for (boots, message) in with_boots(history) {
         for boot in boots.iter().filter(|boot| boot.is_repaired()) {
-            // `repaired` checks that these elections are lost.
+            // Votes in later terms don't bind a repaired member: `repaired` checks that those elections were lost.
             votes.retain(|(node, term), _| *node != boot.node || *term <= boot.term);
         }
         let candidate = match message.fact {
@@ -104,7 +107,8 @@ fn committed(history: &History, found: &mut Found) {
     }
 }
 
-/// A checkpoint names the last entry that it holds, with the term that this entry was applied with.
+/// Checks a checkpoint (a flush of the backend) of `member` that names its last entry by `term` and `index`. Returns a
+/// violation if the batches in `applied` show another term for that index.
 pub fn misnamed(member: u32, LogFact { term, index }: LogFact, applied: &[Applied]) -> Option<String> {
     let known = applied.iter().rfind(|applied| applied.index == index)?.term;
     (known != term).then(|| {
@@ -125,10 +129,10 @@ fn monotonic(history: &History, found: &mut Found) {
             found.tell("raft/monotonic", applied.at, text);
         }
     }
-    // The term that a message stands for; a pre-vote's is not its sender's yet.
+    // The newest term in which each member has sent. Pre-votes are skipped: their term is not the sender's yet.
     let mut terms: BTreeMap<u64, u64> = BTreeMap::new();
     for (boots, message) in with_boots(history) {
-        // A restart may forget a term in which nothing was promised.
+        // A restart may forget a term in which the member neither voted nor acknowledged anything.
         for boot in boots {
             terms.remove(&boot.node);
         }
@@ -146,26 +150,28 @@ fn monotonic(history: &History, found: &mut Found) {
     }
 }
 
-/// What a member has promised so far.
+/// What a member must still have after a restart, according to the messages that it has sent and the entries that it
+/// has applied.
 #[derive(Default)]
 struct Promise {
     term: u64,
-    /// Whom it voted for in that term.
+    /// The node id that the member voted for in `term`; 0 for none.
     vote: u64,
-    /// The newest index that it acknowledged in that term.
+    /// The highest index that the member acknowledged in `term`.
     matched: u64,
-    /// The newest index that it acknowledged at all and that was applied by someone since.
+    /// The highest index that the member has applied, in any term.
     applied: u64,
 }
 
-/// What a member promises while its disk would not hold it if the power went now; none if it would.
+/// Returns a violation if the message `promise` relies on a term, vote or entry that is not durable yet. `disk` is the
+/// state that its sender would recover after a power loss at this moment.
 pub fn unsynced(promise: &MessageFact, disk: &Boot) -> Option<String> {
     let MessageFact { from, to, term, .. } = *promise;
     let lacks = match promise.fact {
-        // It says nothing of a log: it tells a leader of an older term that there is a newer one.
+        // Index 0 acknowledges nothing: it only tells a leader of an older term that there is a newer one.
         Fact::AppendAccepted { matched: 0 } => return None,
         _ if disk.term < term => format!("the term: it has {}", disk.term),
-        // It has promised something else since.
+        // The sender has since moved on to a later term.
         _ if disk.term > term => return None,
         Fact::AppendAccepted { matched } if disk.last.index < matched => {
             format!("entry {matched}: it ends at {}", disk.last.index)
@@ -184,11 +190,12 @@ pub fn unsynced(promise: &MessageFact, disk: &Boot) -> Option<String> {
     Some(format!("raft/synced: {from:x} sent to {to:x} in term {term} before its disk had {lacks}"))
 }
 
-/// A member asks for votes, or whether it would get them: it has applied all changes of the members that it knows to be
-/// committed. Else it counts by a configuration that the cluster may have left.
+/// Checks that `node`, which requests votes or pre-votes, has applied every membership change up to its commit index
+/// `committed`. Otherwise it would count votes in a configuration that the cluster may have left. Returns the
+/// violation, if any.
 pub fn unapplied(node: u64, committed: u64, applied: u64, configs: &[ConfigFact]) -> Option<String> {
-    // A configuration is noted at the end of the entries that were applied with its change. Any member's note
-    // counts: this one may have got there by a snapshot.
+    // A configuration is recorded at the end of the batch that applied it. Any member's record counts, because this
+    // member may have reached that index through a snapshot.
     let own = configs.iter().filter(|config| config.index <= applied).max_by_key(|config| config.index);
     let differs = |config: &ConfigFact| own.is_none_or(|own| own.config != config.config);
     let change = configs
@@ -201,7 +208,7 @@ pub fn unapplied(node: u64, committed: u64, applied: u64, configs: &[ConfigFact]
     ))
 }
 
-/// The terms that leaders sent, by their own term and the index.
+/// The terms of the entries that leaders sent in appends, by (leader's term, entry's index).
 type Sent = BTreeMap<(u64, u64), u64>;
 
 fn promise(message: &MessageFact, promises: &mut BTreeMap<u64, Promise>, sent: &mut Sent) {
@@ -213,7 +220,7 @@ fn promise(message: &MessageFact, promises: &mut BTreeMap<u64, Promise>, sent: &
     }
     let (vote, matched) = match message.fact {
         Fact::VoteReply { pre: false, granted: true } => (message.to, 0),
-        // One of index 0 says nothing of a log: it tells a leader of an older term that there is a newer one.
+        // Index 0 acknowledges nothing: it only tells a leader of an older term that there is a newer one.
         Fact::AppendAccepted { matched } if matched > 0 => (0, matched),
         Fact::Append { .. } | Fact::Heartbeat { .. } | Fact::Snapshot { .. } => (message.from, 0),
         _ => return,
@@ -245,7 +252,7 @@ fn keeps(boot: &Boot, promise: &Promise, sent: &Sent) -> Option<String> {
         ));
     }
     if boot.term > term {
-        // A later leader may have cut off what was not committed.
+        // A later leader may have truncated the uncommitted entries.
         return None;
     }
     if promise.vote != 0 && boot.vote != promise.vote {
@@ -270,7 +277,8 @@ fn keeps(boot: &Boot, promise: &Promise, sent: &Sent) -> Option<String> {
     }
 }
 
-/// What a repaired member comes back with covers each promise that anybody can still rely on.
+/// Returns a violation if the state with which a member starts after a self-repair (`boot`) lacks an acknowledged entry
+/// or a vote that a leader may still rely on.
 fn repaired(boot: &Boot, promise: &Promise, history: &History) -> Option<String> {
     let (node, term) = (boot.node, promise.term);
     let has_won = |sent: &MessageFact| (sent.from, sent.term) == (promise.vote, term) && leads(&sent.fact);
@@ -321,7 +329,7 @@ fn durable(history: &History, found: &mut Found) {
     }
 }
 
-/// Checks what members sent, applied and recovered.
+/// Checks Raft's safety rules against the messages, applied batches, configurations and restarts recorded in `history`.
 pub fn check(history: &History) -> Vec<Violation> {
     let mut found = Found::default();
     one_leader(history, &mut found);

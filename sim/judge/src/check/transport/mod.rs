@@ -1,16 +1,16 @@
-//! The peer transport, judged at each step: every message is followed from the member that hands it over, through its
-//! queue and its connection, to the member that gets it.
+//! The oracle for the peer transport. The simulator reports each step of the transport to a [`Ledger`], which tracks
+//! every Raft message from its sender, through the send queue and the connection, to its receiver.
 //!
-//! | rule | what is wrong |
+//! | rule | violation |
 //! |---|---|
-//! | `transport/invented` | a message or a snapshot that nobody sent, that was altered, or that comes twice |
-//! | `transport/order` | a stream or a queue does not give its oldest message next |
-//! | `transport/misdelivered` | a member gets what is for another |
-//! | `transport/removed` | something flows to or from a removed peer |
-//! | `transport/queue` | a queue exceeds a limit, or drops a message within its limits |
+//! | `transport/invented` | a message or a snapshot was never sent, was altered, or arrives twice |
+//! | `transport/order` | a stream or a queue does not yield its oldest message next |
+//! | `transport/misdelivered` | a member receives a message that is addressed to another |
+//! | `transport/removed` | a message goes to or comes from a removed peer |
+//! | `transport/queue` | a queue exceeds a limit, or drops a message while within its limits |
 //! | `transport/lost` | a message is dropped or left waiting without cause |
-//! | `transport/unreachable` | a loss is not reported, or a report has no cause |
-//! | `transport/snapshot` | the end of a transfer is not reported exactly once and truly |
+//! | `transport/unreachable` | a loss is not reported to Raft, or a report has no cause |
+//! | `transport/snapshot` | the result of a snapshot transfer is not reported exactly once, or is reported wrongly |
 
 mod snapshots;
 
@@ -25,24 +25,25 @@ pub use snapshots::Snapshots;
 
 use super::Excuse;
 
-/// The most POSTs to one peer that run at once.
+/// The maximum number of concurrent HTTP POSTs of Raft messages to one peer.
 const POSTS_MAX: usize = 4;
 
-/// A message or an entry counts for this many bytes at most, besides its command.
+/// An upper bound on the bytes that a message or an entry counts for in a send queue, besides the bytes of its command.
 const OVERHEAD_MAX: usize = 256;
 
-/// A value, or the violation of a rule.
+/// The result of a transport check. The error is the text of a violation, starting with the rule's name.
 pub type Judged<T = ()> = Result<T, String>;
 
-/// A message, and its number in the trace.
+/// A Raft message, preceded by its sequence number in the simulator's trace.
 type Numbered = (u64, Message);
 
-/// What all members' transports hold. A member is named by the number of its process, a stream by that of its connection.
+/// A model of the Raft messages that are queued or in flight in all members' peer transports. Members are identified by
+/// their process numbers, and streams by their connection numbers.
 #[derive(Debug, Default)]
 pub struct Ledger {
     members: BTreeMap<u32, Member>,
     streams: BTreeMap<u64, Stream>,
-    /// What was posted and has not arrived, by sender and receiver.
+    /// The messages that were sent by POST and have not arrived, by (sender, receiver).
     posted: BTreeMap<(NodeId, NodeId), Vec<Numbered>>,
 }
 
@@ -52,31 +53,34 @@ struct Member {
     limits: Limits,
     peers: BTreeMap<NodeId, Peer>,
     removed: BTreeSet<NodeId>,
-    /// What it has just handed over, and the transport has not taken yet.
+    /// The messages of the batch being sent that the transport has not yet tried to queue.
     batch: Vec<Numbered>,
-    /// The acknowledgements of that batch that were taken.
+    /// The `AppendAccepted` messages of the batch being sent that the transport has tried to queue. They supersede
+    /// older acknowledgements in that batch.
     acknowledged: Vec<Message>,
-    /// The message that was offered last. It is queued unless it is dropped next.
+    /// The message that the transport last tried to queue. It counts as queued unless the next step drops it.
     offered: Option<Numbered>,
-    /// Who has to be reported as unreachable now.
+    /// The peers that the transport must report as unreachable, because messages to them were lost.
     owed: BTreeSet<NodeId>,
 }
 
 #[derive(Debug, Default)]
 struct Peer {
     listed: bool,
-    /// Whether it is listed, or has sent something.
+    /// Whether the transport must be able to send to this peer: the peer has been added, or a message from it has
+    /// arrived.
     answerable: bool,
-    /// The streams to it that have not ended, and the newest of each kind.
+    /// The ids of all open streams to this peer. `writing` has the newest stream of each kind.
     streams: Vec<u64>,
     writing: BTreeMap<StreamKind, u64>,
-    /// The streams from it.
+    /// The id of the stream of each kind on which the member reads from this peer.
     reading: BTreeMap<StreamKind, u64>,
-    /// How often it may still be reported as gone: once for each time that it was reached.
+    /// How many more times the peer may be reported as unreachable without a lost message: once for each time that the
+    /// member connected to it.
     departures: usize,
-    /// What waits for a POST.
+    /// The messages to this peer that are waiting to be sent by POST.
     queue: VecDeque<Numbered>,
-    /// How many POSTs have neither succeeded nor been reported.
+    /// The number of POSTs to this peer that have neither succeeded nor been reported as failed.
     posts: usize,
 }
 
@@ -84,7 +88,7 @@ struct Peer {
 struct Stream {
     queue: VecDeque<Numbered>,
     in_flight: VecDeque<Numbered>,
-    /// How many of the newest messages in flight have not been given to the connection yet.
+    /// How many of the newest messages in `in_flight` have not been written to the connection yet.
     unwritten: usize,
     unread_bytes: usize,
 }
@@ -93,7 +97,7 @@ fn kind_of(message: &Message) -> StreamKind {
     if matches!(message.body, Body::Append { .. }) { StreamKind::Append } else { StreamKind::Message }
 }
 
-/// The least and the most bytes that a message may count for.
+/// Returns the lower and upper bound on the bytes that `message` counts for in a send queue.
 fn size(message: &Message) -> (usize, usize) {
     let command = |payload: &Payload| if let Payload::Command(data) = payload { data.len() } else { 0 };
     let (count, bytes) = match &message.body {
@@ -106,7 +110,7 @@ fn size(message: &Message) -> (usize, usize) {
     (bytes, bytes + (count + 1) * OVERHEAD_MAX)
 }
 
-/// Takes the oldest message of a queue, which has to be this one.
+/// Removes and returns the oldest message in `queue`. Returns a violation if that is not `message`.
 fn take_next(queue: &mut VecDeque<Numbered>, message: &Message) -> Judged<Numbered> {
     if let Some(next) = queue.pop_front_if(|(_, next)| next == message) {
         return Ok(next);
@@ -124,12 +128,13 @@ impl Ledger {
         self.member(process).peers.entry(id).or_default()
     }
 
-    /// A member's process opens its links.
+    /// Records that `process` has started a peer transport as the member `id`, with the given queue `limits`.
     pub fn open(&mut self, process: u32, id: NodeId, limits: Limits) {
         self.members.insert(process, Member { id, limits, ..Member::default() });
     }
 
-    /// It adds a peer. What waits for a sender that was not listed yet is dropped.
+    /// Records that the transport of `process` has added the peer `id`. Messages that were queued for that peer before
+    /// it was added are dropped.
     pub fn add_peer(&mut self, process: u32, id: NodeId) {
         self.member(process).removed.remove(&id);
         let peer = self.peer(process, id);
@@ -138,19 +143,21 @@ impl Ledger {
         }
     }
 
-    /// It removes a peer.
+    /// Records that the transport of `process` has removed the peer `id`.
     pub fn remove_peer(&mut self, process: u32, id: NodeId) {
         let member = self.member(process);
         member.removed.insert(id);
         member.peers.remove(&id);
     }
 
-    /// It hands a batch of messages over, each with a number. [`Ledger::end_batch`] follows.
+    /// Records that `process` passes a batch of messages to its transport, each with its number in the trace. The
+    /// caller must call [`Ledger::end_batch`] afterwards.
     pub fn begin_batch(&mut self, process: u32, batch: Vec<(u64, Message)>) {
         self.member(process).batch = batch;
     }
 
-    /// The transport is about to queue one of them.
+    /// Records that the transport of `process` is about to queue `message`. Returns a violation if the message is not
+    /// in the current batch, or is for a removed peer.
     pub fn offered(&mut self, process: u32, message: &Message) -> Judged {
         self.queue_offered(process)?;
         let member = self.member(process);
@@ -166,7 +173,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Whether the queue for a message must be full, and whether it may be.
+    /// Returns whether the send queue for `message` is certainly full, and whether it may be full. The two can differ
+    /// because message sizes are known only within bounds.
     fn is_full(&self, process: u32, message: &Message) -> (bool, bool) {
         let member = &self.members[&process];
         let Some(peer) = member.peers.get(&message.to) else { return (false, false) };
@@ -197,7 +205,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// It drops the message that was offered last. Returns its number.
+    /// Records that the transport of `process` drops the message that it last tried to queue. Returns the message's
+    /// number in the trace, or a violation if its queue was not full.
     pub fn dropped(&mut self, process: u32) -> Judged<u64> {
         let member = self.member(process);
         let (number, message) =
@@ -210,7 +219,9 @@ impl Ledger {
         }
     }
 
-    /// The transport is done with the batch. Returns the numbers of the messages that it has rightly left out.
+    /// Records that the transport of `process` has finished the current batch. Returns the trace numbers of the
+    /// messages that it was allowed to skip (superseded acknowledgements, and messages to unknown peers), or a
+    /// violation if it lost any other.
     pub fn end_batch(&mut self, process: u32) -> Judged<Vec<u64>> {
         self.queue_offered(process)?;
         let member = self.member(process);
@@ -232,7 +243,8 @@ impl Ledger {
         self.has_reported(process).map(|()| left_out)
     }
 
-    /// A message leaves its queue for a stream, or else for a POST.
+    /// Records that `message` leaves its send queue for `stream`, or for a POST if `stream` is `None`. Returns a
+    /// violation if it is not the oldest message in that queue, or too many POSTs are outstanding.
     pub fn dequeued(&mut self, process: u32, stream: Option<u64>, message: &Message) -> Judged {
         if let Some(stream) = stream {
             let stream = self.streams.entry(stream).or_default();
@@ -249,13 +261,14 @@ impl Ledger {
         Ok(())
     }
 
-    /// A peer has confirmed a POST.
+    /// Records that the peer `by` has responded successfully to a POST from `process`.
     pub fn confirmed(&mut self, process: u32, by: NodeId) {
         let peer = self.peer(process, by);
         peer.posts = peer.posts.saturating_sub(1);
     }
 
-    /// A message arrives on a stream, or else by POST. Returns its number.
+    /// Records that `process` receives `message` on a stream of the given `kind`, or by POST if `kind` is `None`.
+    /// Returns the message's number in the trace, or a violation if it should not have arrived.
     pub fn received(&mut self, process: u32, kind: Option<StreamKind>, message: &Message) -> Judged<u64> {
         let member = self.member(process);
         if message.to != member.id {
@@ -277,7 +290,8 @@ impl Ledger {
         Ok(posted.remove(place).0)
     }
 
-    /// A peer is reported as unreachable.
+    /// Records that the transport of `process` reports the peer `id` as unreachable. Returns a violation if the report
+    /// has no cause.
     pub fn unreachable(&mut self, process: u32, id: NodeId) -> Judged {
         if self.member(process).owed.remove(&id) {
             return Ok(());
@@ -294,13 +308,15 @@ impl Ledger {
         Ok(())
     }
 
-    /// By now each loss must have been reported.
+    /// Returns a violation if the transport of `process` has lost messages to a peer without reporting that peer as
+    /// unreachable.
     pub fn has_reported(&mut self, process: u32) -> Judged {
         let silent = |id| Err(format!("transport/unreachable: messages to {id} are lost without a report"));
         self.member(process).owed.pop_first().map_or(Ok(()), silent)
     }
 
-    /// A member accepts a stream that the peer `to` has dialled.
+    /// Records that `process` accepts a stream that the peer `to` has dialled, and will write its messages for that
+    /// peer to it.
     pub fn begin_writing(&mut self, process: u32, to: NodeId, kind: StreamKind, stream: u64) {
         self.streams.insert(stream, Stream::default());
         let peer = self.peer(process, to);
@@ -308,7 +324,8 @@ impl Ledger {
         peer.writing.insert(kind, stream);
     }
 
-    /// The stream gives so many bytes for its connection; 0 if it has nothing to write.
+    /// Records that `stream` has produced `bytes` bytes for its connection. Zero means that it has nothing to write,
+    /// which is a violation if messages are still queued.
     pub fn wrote(&mut self, stream: u64, bytes: usize) -> Judged {
         let stream = self.streams.entry(stream).or_default();
         stream.unread_bytes += bytes;
@@ -321,8 +338,8 @@ impl Ledger {
         }
     }
 
-    /// A member closes a stream, as it does to a peer of another history. The newest stream to a peer may leave messages
-    /// unwritten, since its end must be reported.
+    /// Records that `process` closes a stream on purpose, as it does to a peer with another history id. Queued messages
+    /// are a violation, except on the newest stream to the peer, whose closing must be reported.
     #[doc(hidden)]
     pub fn closes(&mut self, process: u32, to: NodeId, stream: u64) -> Judged {
         let is_newest = self.peer(process, to).writing.values().any(|newest| *newest == stream);
@@ -330,13 +347,13 @@ impl Ledger {
         if let Some((_, message)) = stream.queue.front().filter(|_| !is_newest) {
             return Err(format!("transport/lost: {message:?} is left in the queue of a closed stream"));
         }
-        // The last chunk is dropped, so its messages stay unwritten.
+        // Closing drops the stream's last chunk, so its messages count as unwritten.
         Excuse::ClosedStream.applies(stream.unwritten > 0 || !stream.queue.is_empty());
         Ok(())
     }
 
-    /// The stream is about to end. Returns the numbers of the messages that it has not written.
-    /// [`Ledger::has_reported`] follows.
+    /// Records that the sender's side of `stream` is about to close, and returns the trace numbers of the messages that
+    /// it has not written. The caller must call [`Ledger::has_reported`] afterwards.
     pub fn end_writing(&mut self, process: u32, to: NodeId, kind: StreamKind, stream: u64) -> Vec<u64> {
         let peer = self.peer(process, to);
         peer.streams.retain(|other| *other != stream);
@@ -349,14 +366,16 @@ impl Ledger {
         stream.in_flight.drain(written..).chain(stream.queue.drain(..)).map(|(number, _)| number).collect()
     }
 
-    /// A member's request for a stream from a peer was accepted.
+    /// Records that the peer `from` has accepted the request of `process` for a stream, from which `process` will read
+    /// that peer's messages.
     pub fn begin_reading(&mut self, process: u32, from: NodeId, kind: StreamKind, stream: u64) {
         let peer = self.peer(process, from);
         peer.departures += usize::from(peer.reading.is_empty());
         peer.reading.insert(kind, stream);
     }
 
-    /// It takes so many bytes from the stream; 0 if it waits for more.
+    /// Records that the receiver has read `bytes` bytes from `stream`. Zero means that it waits for more, which is a
+    /// violation if it has read a message and not delivered it.
     pub fn read(&mut self, stream: u64, bytes: usize) -> Judged {
         let stream = self.streams.entry(stream).or_default();
         stream.unread_bytes -= bytes;
@@ -367,18 +386,20 @@ impl Ledger {
         }
     }
 
-    /// It closes the stream. Returns the numbers of the messages that are lost with it.
+    /// Records that `process` stops reading `stream`, and returns the trace numbers of the in-flight messages that are
+    /// lost with it.
     pub fn end_reading(&mut self, process: u32, from: NodeId, stream: u64) -> Vec<u64> {
         self.peer(process, from).reading.retain(|_, other| *other != stream);
         self.streams.entry(stream).or_default().in_flight.drain(..).map(|(number, _)| number).collect()
     }
 
-    /// Whether a member reads both streams from a peer.
+    /// Returns true if `process` has both kinds of stream (appends, and other messages) open from the peer `from`.
     pub fn reads_both(&mut self, process: u32, from: NodeId) -> bool {
         self.peer(process, from).reading.len() == StreamKind::ALL.len()
     }
 
-    /// The streams on which one member sends to another, if both are up at both ends.
+    /// Returns the ids of the two streams on which the process `sender` sends to the process `receiver`. `None` unless
+    /// both streams are open at both ends.
     pub fn link(&mut self, sender: u32, receiver: u32) -> Option<Vec<u64>> {
         let (from, to) = (self.member(sender).id, self.member(receiver).id);
         let writing = self.peer(sender, to).writing.clone();

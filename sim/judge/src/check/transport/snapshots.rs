@@ -1,4 +1,5 @@
-//! The transfers of snapshots: what arrives is what was sent, and each end is reported once and truly.
+//! The part of the transport oracle that tracks snapshot transfers. It checks that each snapshot that arrives was sent,
+//! and that the result of each transfer is reported to the sender exactly once and correctly.
 
 use std::collections::BTreeMap;
 
@@ -6,11 +7,12 @@ use kontiki::{raft::Message, types::NodeId};
 
 use super::{Excuse, Judged};
 
-/// All transfers of a run. A sender is named by the number of its process, a body by its checksum.
+/// A record of all snapshot transfers in a run. Senders are identified by their process numbers, and snapshot bodies by
+/// their checksums.
 #[derive(Debug, Default)]
 pub struct Snapshots {
     sent: Vec<Sent>,
-    /// By sender and receiver, until all ends are reported.
+    /// The transfers whose results have not all been reported yet, by (sender's process, receiver).
     open: BTreeMap<(u32, NodeId), Open>,
 }
 
@@ -23,26 +25,30 @@ struct Sent {
     arrived: bool,
 }
 
-/// A deposed leader's transfer may overlap its next one. Reports don't say which they mean, so they are counted.
+/// The unreported snapshot transfers from one sender to one receiver. A deposed leader's transfer may overlap with its
+/// next one, and a report does not identify its transfer, so they are only counted.
 #[derive(Debug, Default)]
 struct Open {
-    /// When the newest began.
+    /// When the newest of the snapshot transfers began.
     since: u64,
     unreported: u32,
-    /// How many have arrived and are not confirmed yet, and how many are confirmed and not reported yet.
+    /// The number of snapshots that have arrived, but whose confirmation has not reached the sender. `confirmed` counts
+    /// those that are confirmed but not yet reported.
     arrived: u32,
     confirmed: u32,
 }
 
 impl Snapshots {
-    /// A member hands a snapshot over, with its number in the trace. `body` is None if the file can't be read.
+    /// Records that the process `sender` starts a snapshot transfer. `number` is the message's number in the trace, and
+    /// `body` is the checksum of the snapshot file, or `None` if the file can't be read.
     pub fn begin(&mut self, sender: u32, now: u64, number: u64, message: Message, body: Option<u64>) {
         let open = self.open.entry((sender, message.to)).or_default();
         (open.since, open.unreported) = (now, open.unreported + 1);
         self.sent.push(Sent { number, sender, message, body, arrived: false });
     }
 
-    /// A member is told of a snapshot. Returns its number.
+    /// Records that a snapshot message is delivered to its receiver. Returns its number in the trace, or a violation if
+    /// it was not sent or has arrived before.
     pub fn arrived(&mut self, message: &Message) -> Judged<u64> {
         let sent = self.sent.iter_mut().rfind(|sent| sent.message == *message && !sent.arrived);
         let sent = sent
@@ -53,12 +59,14 @@ impl Snapshots {
         Ok(number)
     }
 
-    /// Whether a body was sent with a snapshot like this one. The receiver keeps those of one index under one name.
+    /// Returns true if a snapshot with the checksum `body` was sent with a message that satisfies `like`. Several
+    /// transfers may qualify, because the receiver stores all snapshots of one index under one name.
     pub fn has_body(&self, like: impl Fn(&Message) -> bool, body: u64) -> bool {
         self.sent.iter().any(|sent| sent.body == Some(body) && like(&sent.message))
     }
 
-    /// A sender gets the receiver's confirmation.
+    /// Records that `sender` gets the confirmation of a snapshot from the receiver `by`. Returns a violation if no
+    /// snapshot had been delivered there.
     pub fn confirmed(&mut self, sender: u32, by: NodeId) -> Judged {
         let open = self.open.get_mut(&(sender, by)).filter(|open| open.arrived > 0);
         let open = open
@@ -67,7 +75,8 @@ impl Snapshots {
         Ok(())
     }
 
-    /// The end of a transfer is reported.
+    /// Records that the transport of `sender` reports a snapshot transfer as complete (`ok`) or failed. Returns a
+    /// violation if the report is a duplicate, or contradicts the receiver's confirmations.
     pub fn reported(&mut self, sender: u32, to: NodeId, ok: bool) -> Judged {
         let wrong = |what: &str| format!("transport/snapshot: a transfer to {to} {what}");
         let open = self.open.get_mut(&(sender, to)).ok_or_else(|| wrong("is reported twice"))?;
@@ -83,7 +92,8 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Since when a sender waits for the end of a transfer.
+    /// Returns when the newest snapshot transfer from `sender` to `to` began, or `None` if the results of all such
+    /// transfers have been reported.
     pub fn unreported_since(&self, sender: u32, to: NodeId) -> Option<u64> {
         self.open.get(&(sender, to)).map(|open| open.since)
     }

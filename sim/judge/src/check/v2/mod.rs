@@ -1,8 +1,10 @@
-//! The v2 API is linearizable, its watches miss nothing, and its keys expire, but never early.
+//! The oracle for etcd's v2 API. It checks that the API is linearizable, that watches miss no event, and that keys
+//! expire, but never early.
 //!
-//! Every response names an index of the store, so no search is needed. A witness, which watches all keys from index 1,
-//! supplies the events in order. They are replayed on a model, and each response is compared with the model at its index.
-//! No watch sees refreshes. A history that has those needs the events from members' backends, which replace the witness.
+//! Every response carries an index of the store, so no search is needed. A *witness*, which watches all keys from index
+//! 1, supplies the events in order. They are replayed on a model, and each response is compared with the model at its
+//! index. Watches don't see TTL refreshes, so a history with refreshes must include the events from members' backends,
+//! which then replace the witness.
 
 mod model;
 
@@ -17,10 +19,10 @@ use crate::{
     history::v2::{V2Op, V2Response},
 };
 
-/// How many quorum reads in the liveness phase may show the same expired node.
+/// The maximum number of quorum reads in the liveness phase that may return the same node after its expiration time.
 const OVERDUE_READS_MAX: usize = 12;
 
-/// A call with a response.
+/// A v2 call that got a response, paired with that response.
 #[derive(Clone, Copy)]
 struct Answered<'a> {
     op: &'a V2Op,
@@ -47,21 +49,22 @@ impl<'a> Answered<'a> {
     }
 }
 
-/// The events that the witness saw, and the model after each, by index.
+/// All known events of the v2 store, and the model's state after each of them, by store index.
 struct Timeline<'a> {
     events: BTreeMap<u64, (&'a Event, &'a Node)>,
     models: BTreeMap<u64, Model>,
 }
 
 impl Timeline<'_> {
-    /// None beyond the witness's last event.
+    /// Returns the model's state at the store index `index`, or `None` if `index` is beyond the last known event.
     fn model_at(&self, index: u64) -> Option<&Model> {
         self.events.range(index..).next()?;
         self.models.range(..=index).next_back().map(|(_, model)| model)
     }
 }
 
-/// Judges the calls, and counts those that it could compare with the model. Written values must be unique.
+/// Checks the recorded v2 calls. Returns the violations, and the number of calls that could be compared with the model.
+/// Written values must be unique.
 pub fn check(ops: &[V2Op]) -> (Vec<Violation>, usize) {
     let answered = ops.iter().filter_map(|op| Some(Answered { op, response: op.response.as_ref()? }));
     let (mut syncs, mut answered): (Vec<_>, Vec<_>) =
@@ -83,7 +86,9 @@ pub fn check(ops: &[V2Op]) -> (Vec<Violation>, usize) {
     (violations, judged)
 }
 
-/// Follows the witness: the watches of all keys, each of which begins after the event of the one before.
+/// Replays the v2 store's events on the model, up to the first violation. The events come from members' backends if
+/// `ops` has such records, and otherwise from a chain of watches on all keys, each starting after the previous one's
+/// event.
 fn replay<'a>(ops: &[V2Op], answered: &[Answered<'a>], violations: &mut Vec<Violation>) -> Timeline<'a> {
     let mut model = Model::default();
     let mut timeline = Timeline { events: BTreeMap::new(), models: BTreeMap::from([(0, model.clone())]) };
@@ -115,7 +120,8 @@ fn replay<'a>(ops: &[V2Op], answered: &[Answered<'a>], violations: &mut Vec<Viol
     timeline
 }
 
-/// An event is the expiry of a node that is due, or what some call does to the model.
+/// Returns a violation unless a v2 event is either the expiry of a node that is due, or the effect that one of `ops`
+/// has on `model`. `seen` is the call that reported the event.
 fn explain(
     seen: Answered,
     (event, node): (&Event, &Node),
@@ -148,7 +154,7 @@ fn explain(
     if ops.iter().any(causes) { Ok(()) } else { Err(seen.broke("v2/unexplained", "no call does that")) }
 }
 
-/// Compares a response with the timeline. None if the witness did not get that far.
+/// Compares the response to a v2 call with the replayed model. `None` if the replay did not reach the response's index.
 fn compare(call: Answered, timeline: &Timeline) -> Option<Result<(), Violation>> {
     let (request, index) = (&call.op.request, call.response.index());
     let verdict =
@@ -183,7 +189,8 @@ fn compare(call: Answered, timeline: &Timeline) -> Option<Result<(), Violation>>
     })
 }
 
-/// Each event of a watch is the next one that concerns it.
+/// Checks that each event of a v2 watch is the next event in `timeline` that matches the watch. `None` if that can't be
+/// decided, such as when the replay did not get that far.
 fn compare_watch(call: Answered, timeline: &Timeline) -> Option<Result<(), Violation>> {
     let (request, response) = (&call.op.request, call.response);
     let mut events: Vec<&Event> = [call.event()?.0].into_iter().chain(&response.further).collect();
@@ -211,8 +218,8 @@ fn compare_watch(call: Answered, timeline: &Timeline) -> Option<Result<(), Viola
     Some(Ok(()))
 }
 
-/// Whether a watch gets an event. As in etcd, past events also count if they are hidden, or delete a directory above a
-/// path that did not exist.
+/// Returns true if the v2 watch `call` must get the event. As in etcd, an event from before the watch began also
+/// matches if its node is hidden, or if it deletes a directory above a watched path that did not exist.
 fn concerns(call: Answered, (event, node): (&Event, &Node), timeline: &Timeline) -> bool {
     let (watch, index) = (&call.op.request, node.modified_index);
     let is_past = call.response.start_index.is_none_or(|start| index <= start);
@@ -229,7 +236,7 @@ fn is_sorted(node: &Node) -> bool {
     node.nodes.is_sorted_by_key(|child| &child.key) && node.nodes.iter().all(is_sorted)
 }
 
-/// Leaves out the TTLs, which depend on the member's clock.
+/// Returns true if two v2 events describe the same change. TTLs are ignored, because they depend on the member's clock.
 fn same_change(one: (&Event, &Node), other: (&Event, &Node)) -> bool {
     let change = |(event, node): (&Event, &Node)| {
         (event.action, node.key.clone(), Entry::of(node), event.prev_node.as_ref().map(Entry::of))
@@ -243,7 +250,8 @@ fn flatten(node: &Node) -> BTreeMap<String, Entry> {
     all
 }
 
-/// A write or a quorum read comes after every index that a client had seen when it began.
+/// Checks the real-time order of v2 calls: a write or quorum read must not be evaluated before any index that a client
+/// had seen when the call began.
 fn real_time<'a>(answered: &'a [Answered]) -> impl Iterator<Item = Violation> + 'a {
     answered.iter().filter(|call| call.is_write() || call.is_quorum_read()).filter_map(|call| {
         let before = answered.iter().filter(|earlier| earlier.response.end < call.op.start);

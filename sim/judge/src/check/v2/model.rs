@@ -1,13 +1,14 @@
-//! A model of the v2 store, written from etcd's documentation of the API.
+//! A reference model of etcd's v2 store, written from the documentation of the API. The v2 oracle replays events on it,
+//! and compares responses with it.
 
 use std::collections::BTreeMap;
 
 use kontiki::v2::{Action, ErrorCode, Event, KEYS, Method, Node, Request, Timestamp};
 
-/// A key or a directory, without its children.
+/// A node of the v2 store in the model: a key, or a directory without its children.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
-    /// None for a directory.
+    /// The value of the key; `None` for a directory.
     pub value: Option<String>,
     pub created: u64,
     pub modified: u64,
@@ -25,7 +26,7 @@ impl Entry {
     }
 }
 
-/// The nodes below [`KEYS`], by path.
+/// A model of the v2 store: all keys and directories below [`KEYS`], by path.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model(BTreeMap<String, Entry>);
 
@@ -33,12 +34,13 @@ pub(super) fn is_below(path: &str, dir: &str) -> bool {
     path.strip_prefix(dir).is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// Whether a path below `dir` is hidden from there.
+/// Returns true if `path`, which must be below `dir`, has a component below `dir` that starts with `_`. The v2 API
+/// hides such nodes.
 pub(super) fn is_hidden(path: &str, dir: &str) -> bool {
     path[dir.len()..].contains("/_")
 }
 
-/// Whether a write keeps the value, and notifies no watcher.
+/// Returns true if a v2 write is a TTL refresh, which keeps the node's value and notifies no watcher.
 pub(super) fn refreshes(request: &Request, action: Action) -> bool {
     request.refresh && matches!(action, Action::Set | Action::Update | Action::CompareAndSwap)
 }
@@ -55,7 +57,7 @@ impl Model {
         self.0.get(path).ok_or(ErrorCode::KEY_NOT_FOUND)
     }
 
-    /// What a read returns, in the order of the paths.
+    /// Returns the nodes that a v2 read must return, by path, or the error code that it must get.
     pub fn read(&self, request: &Request) -> Result<BTreeMap<String, Entry>, ErrorCode> {
         let root = request.path.as_str();
         self.get(root)?;
@@ -72,7 +74,8 @@ impl Model {
             .collect())
     }
 
-    /// The action and the path of the event that a write makes at `index`.
+    /// Returns the action and the path of the event that a v2 write would produce at `index`, or the error code that it
+    /// must get. The model is not changed.
     pub fn write(&self, request: &Request, index: u64) -> Result<(Action, String), ErrorCode> {
         let path = match request.method {
             Method::Post => format!("{}/{index:020}", request.path),
@@ -108,7 +111,7 @@ impl Model {
         }
     }
 
-    /// The node that a write leaves at `path`. None for a delete.
+    /// Returns the node that a successful v2 write at `index` leaves at `path`. `None` for a deletion.
     pub fn written(&self, request: &Request, action: Action, path: &str, index: u64) -> Option<Entry> {
         let created = match action {
             Action::Set | Action::Create => index,
