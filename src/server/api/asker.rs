@@ -1,4 +1,5 @@
-//! Says who sent a request, so that what all clients share is divided fairly between them.
+//! Identifies the sender of a request by user and connection, and tracks what each connection holds. The memory budget,
+//! the write window and the blocking pool use this to divide shared resources fairly between clients.
 
 use std::{
     net::SocketAddr,
@@ -12,39 +13,41 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::{knob::Knob, server::limits::Limit};
 
-/// How many requests of a connection are served at the same time. Requests that wait for other clients, as for a
-/// lock, do not count.
+/// The maximum number of requests that one connection has served concurrently. Requests that wait for other clients,
+/// such as `Lock`, do not count.
 pub const REQUESTS_MAX: usize = 2_048;
 
-/// Was the limit of a connection's requests and responses.
+/// Has no effect. In earlier releases, this limited the bytes of one connection's requests and responses.
 #[deprecated = "a connection's share of the memory budget depends on the other connections"]
 pub const CONNECTION_BYTES_MAX: usize = 64 << 20;
 
-/// How many bytes of each [`Resource`] a connection has for itself.
+/// The per-connection allowance: how many bytes of each [`Resource`] a connection may use without drawing on the shared
+/// pools.
 pub(crate) const ALLOWANCE_BYTES: usize = 64 << 10;
 
-/// How much of its connection's allowance one request may take.
+/// The maximum number of bytes that one request may take from its connection's private allowance.
 const ALLOWED_BYTES_MAX: Knob<usize> = Knob::new("asker.allowed_bytes_max", ALLOWANCE_BYTES, 1..=256);
 
-/// What connections share.
+/// A kind of resource, measured in bytes, that all client connections compete for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Resource {
-    /// The memory of requests.
+    /// Memory for the bodies of incoming requests.
     Uploads,
-    /// The memory that decompression and decoding add to requests.
+    /// The extra memory that a request needs once it is decompressed and decoded.
     Operations,
-    /// The memory that a response needs from its beginning to its end.
+    /// Memory that a response holds until it is fully sent, such as the cursor state of a range.
     Plans,
-    /// The memory of values on their way to a client.
+    /// Memory for values that have been read and are waiting to be sent to a client.
     Buffers,
-    /// Bytes in the log that are not applied yet.
+    /// Bytes of proposed writes that have not been applied yet.
     Writes,
-    /// The memory of lease renewals on their way to the leader.
+    /// Memory for lease renewals that are being forwarded to the leader.
     Renewals,
 }
 
 impl Resource {
-    /// How much one request may take from the allowance. Many connections' writes must not fill the log.
+    /// Returns how many bytes of this resource one request may take from its connection's private allowance. The limit
+    /// is lower for writes, so that many connections together can't fill the Raft log.
     pub(super) fn allowed_at_once(self) -> usize {
         match self {
             Self::Renewals => ALLOWANCE_BYTES,
@@ -54,34 +57,35 @@ impl Resource {
     }
 }
 
-/// What a connection has of one [`Resource`].
+/// One connection's usage of one [`Resource`].
 #[derive(Debug)]
 pub(super) struct Holding {
     pub allowance: Semaphore,
-    /// The bytes beyond the allowance.
+    /// The bytes that the connection holds from shared pools, on top of its private allowance.
     pub pooled: AtomicUsize,
-    /// What the connection may still take of a pool that caps each connection.
+    /// The bytes that the connection may still take from a pool with a per-connection cap. Initialized on first use.
     pub cap: OnceLock<Arc<Semaphore>>,
 }
 
-/// One connection of a client. Clones share its state.
+/// The server's state for one client connection: its address, request slots and memory usage. Clones share the state.
 #[derive(Clone, Debug)]
 pub struct Connection(Arc<State>);
 
 #[derive(Debug)]
 struct State {
-    /// Where the client is; None on a unix socket.
+    /// The client's address, or `None` on a Unix socket.
     remote: Option<SocketAddr>,
     places: Arc<Semaphore>,
     holdings: [Holding; 6],
     write_debt: AtomicUsize,
     transferred: Arc<AtomicU64>,
-    /// Closed when the connection is to be closed.
+    /// Signals eviction: this semaphore has no permits, and is closed when the server decides to disconnect the client.
     evicted: Semaphore,
-    /// The window that suits the memory budget, and the window of the streams if the connection's own can grow.
+    /// The HTTP/2 stream window, in bytes, that suits the memory budget. `stream_window` is the one in effect, and is
+    /// set only if the connection-level window can grow.
     preferred_window: OnceLock<u32>,
     stream_window: OnceLock<u32>,
-    /// The bytes that streams may have received and not read, because they wait for memory.
+    /// The total bytes that the connection's streams may have received but leave unread while they wait for memory.
     parked: OnceLock<watch::Sender<usize>>,
 }
 
@@ -98,7 +102,7 @@ impl PartialEq for Connection {
 }
 
 impl Connection {
-    /// A connection with a client at `remote`.
+    /// Creates the state for a connection from a client at `remote`, which is `None` on a Unix socket.
     pub fn of(remote: Option<SocketAddr>) -> Self {
         let holding = |_| Holding {
             allowance: Semaphore::new(ALLOWANCE_BYTES),
@@ -118,12 +122,12 @@ impl Connection {
         }))
     }
 
-    /// Where the client is; None on a unix socket.
+    /// Returns the client's address, or `None` on a Unix socket.
     pub fn remote(&self) -> Option<SocketAddr> {
         self.0.remote
     }
 
-    /// Tells connections apart while they exist. The order of ids means nothing.
+    /// Returns an id that is unique among live connections. The order of ids has no meaning.
     pub(crate) fn id(&self) -> usize {
         Arc::as_ptr(&self.0).addr()
     }
@@ -132,21 +136,23 @@ impl Connection {
         &self.0.holdings[resource as usize]
     }
 
-    /// What the connection's writes have cost beyond their price in the write window, and its later writes have not paid yet.
+    /// Returns the connection's write debt, in bytes: how much more its writes cost to apply than they reserved in the
+    /// write window. Its later writes pay the debt off by reserving extra.
     pub(crate) fn write_debt(&self) -> &AtomicUsize {
         &self.0.write_debt
     }
 
-    /// The bytes that an HTTP/2 connection has read and written.
+    /// Returns the counter of bytes read from and written to this connection. Only HTTP/2 connections update it.
     pub(crate) fn transferred(&self) -> &Arc<AtomicU64> {
         &self.0.transferred
     }
 
-    /// Returns at once.
+    /// Does nothing, and returns immediately.
     #[deprecated = "a read waits for its memory by itself"]
     pub async fn room(&self) {}
 
-    /// Has the connection closed, because its client holds memory and does not go on.
+    /// Signals the listener to close this connection because the client has stalled while holding `held_bytes` of
+    /// memory. Logs a warning the first time.
     pub(crate) fn evict(&self, held_bytes: usize) {
         if !self.0.evicted.is_closed() {
             self.0.evicted.close();
@@ -160,7 +166,7 @@ impl Connection {
         }
     }
 
-    /// Waits for [`Self::evict`].
+    /// Waits until [`Self::evict`] has been called for this connection.
     pub(crate) async fn evicted(&self) {
         drop(self.0.evicted.acquire().await);
     }
@@ -169,13 +175,16 @@ impl Connection {
         self.0.preferred_window.get_or_init(|| bytes);
     }
 
-    /// For a server whose connection window grows by the bytes in the receiver. Returns the window for its streams.
+    /// Chooses the HTTP/2 stream window for this connection, at most `bytes_max`. Returns that window, and a receiver
+    /// of the number of bytes that streams leave unread while they wait for memory. The server must enlarge the
+    /// connection-level window by that number.
     pub(crate) fn open_windows(&self, bytes_max: u32) -> (u32, watch::Receiver<usize>) {
         let bytes = self.0.preferred_window.get().map_or(bytes_max, |bytes| bytes_max.min(*bytes));
         (*self.0.stream_window.get_or_init(|| bytes), self.parked().subscribe())
     }
 
-    /// None without [`Self::open_windows`].
+    /// Returns the HTTP/2 stream window in bytes, or `None` if [`Self::open_windows`] has not been called for this
+    /// connection.
     pub(super) fn stream_window(&self) -> Option<u32> {
         self.0.stream_window.get().copied()
     }
@@ -184,7 +193,8 @@ impl Connection {
         self.0.parked.get_or_init(watch::Sender::default)
     }
 
-    /// A stream leaves so many bytes unread, until the guard is dropped. Also returns those of all streams.
+    /// Records that a stream leaves `bytes` unread while it waits for memory. Returns the total unread bytes of all
+    /// streams on the connection, and a guard that removes the record when dropped.
     pub(super) fn park(&self, bytes: usize) -> (usize, impl Send) {
         struct Parked<'a>(&'a watch::Sender<usize>, usize);
         impl Drop for Parked<'_> {
@@ -196,30 +206,31 @@ impl Connection {
         (*self.parked().borrow(), Parked(self.parked(), bytes))
     }
 
-    /// Waits until none of its requests is served any more. A websocket is one that goes on when HTTP has ended.
+    /// Waits until no request on this connection holds a request slot. A WebSocket keeps its slot after the HTTP
+    /// connection has been upgraded, so this also waits for WebSockets.
     pub async fn ended(&self) {
         // Nobody closes the semaphore.
         drop(self.0.places.acquire_many(REQUESTS_MAX as u32).await);
     }
 
-    /// The places for requests that are served at the same time.
+    /// Returns the semaphore that limits how many of this connection's requests are served concurrently.
     pub fn places(&self) -> &Arc<Semaphore> {
         &self.0.places
     }
 }
 
-/// A service that treats each connection apart.
+/// A service that keeps separate state for each client connection.
 pub trait PerConnection {
-    /// The same service, for the requests that come over `connection`.
+    /// Returns a copy of this service for the requests that arrive on `connection`.
     fn over(&self, connection: &Connection) -> Self;
 }
 
-/// A user, if it is known, and the connection that its request came over.
+/// The sender of a request: the user, if known, and the connection that the request arrived on.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Asker {
-    /// The user's name; empty if it is not known.
+    /// The user's name, or an empty string if the user is unknown.
     pub user: String,
-    /// The connection.
+    /// The connection that the request arrived on.
     pub connection: Connection,
 }
 
@@ -229,11 +240,11 @@ impl From<Connection> for Asker {
     }
 }
 
-/// Whether one of the `holders` of a shared resource may hold `own` of it. Together they hold `total`, which should
-/// stay below `max`.
+/// Returns whether one of the `holders` of a shared resource may hold the amount `own`. `total` is what all holders
+/// hold together, and `max` is the soft limit on that total.
 ///
-/// Above `max`, only holders with a small part may take more. So nobody can lock the others out by taking all there
-/// is. What these add is again less than `max`, however many there are.
+/// Above `max`, only holders with a small share may take more, so one holder can't lock the others out by taking
+/// everything. However many small holders there are, together they add less than another `max`.
 pub fn fits(total: usize, own: usize, holders: usize, max: usize) -> bool {
     const NEWCOMERS_PART: usize = 16;
     total <= max || own.saturating_mul(holders.max(1)).saturating_mul(NEWCOMERS_PART) <= max
@@ -260,7 +271,7 @@ mod tests {
         assert!(!fits(101, 101, 1, 100));
         assert!(fits(105, 5, 1, 100));
         assert!(!fits(105, 5, 2, 100));
-        // However many holders take all that they may, together they never take `max` a second time.
+        // However many newcomers each take their maximum share, together they add less than `max`.
         let newcomers: usize = (1..100_000).map(|holders| (1 << 30) / (16 * holders)).sum();
         assert!(newcomers < 1 << 30);
     }

@@ -1,5 +1,5 @@
-//! The authorization service: users and roles. All requests go through the log, even those that only read, as in
-//! etcd. Permissions are checked when the entry is applied.
+//! The handlers of etcd's `Auth` gRPC service, which manages users and roles. As in etcd, all requests go through the
+//! Raft log, even read-only ones. Permissions are checked when the entry is applied.
 
 use std::net::SocketAddr;
 
@@ -20,13 +20,13 @@ use crate::{
     },
 };
 
-/// bcrypt heeds no more of a password.
+/// The maximum length of a password, in bytes. bcrypt would ignore anything beyond this.
 const PASSWORD_BYTES_MAX: usize = 72;
 
-/// The log shows no more of a name that a client has sent.
+/// The length, in bytes, to which a client-supplied user name is truncated in log messages.
 const LOGGED_NAME_BYTES_MAX: usize = 256;
 
-/// Proposes an action, and waits until it is applied.
+/// Proposes an auth action and waits until it is applied. Returns the response header and the action's outcome.
 async fn act(client: &Client, action: Action) -> Result<(Option<ResponseHeader>, Outcome), Status> {
     client.admit(OnLearner::Refuse)?;
     match client.propose(Command::Auth(action)).await? {
@@ -35,7 +35,7 @@ async fn act(client: &Client, action: Action) -> Result<(Option<ResponseHeader>,
     }
 }
 
-/// The same, for an action that only answers with a header.
+/// Proposes an auth action that has no result, waits until it is applied, and returns the response header.
 async fn change(client: &Client, action: Action) -> Result<Option<ResponseHeader>, Status> {
     match act(client, action).await? {
         (header, Outcome::Done) => Ok(header),
@@ -43,7 +43,7 @@ async fn change(client: &Client, action: Action) -> Result<Option<ResponseHeader
     }
 }
 
-/// Hashes a password, because the log must never contain it as plain text.
+/// Hashes a password with bcrypt, because the Raft log must never contain it as plain text.
 async fn hashed(client: &Client, password: &str, asker: Asker) -> Result<Password, Refusal> {
     if password.len() > PASSWORD_BYTES_MAX {
         return Err(Refusal::PasswordTooLong);
@@ -52,7 +52,7 @@ async fn hashed(client: &Client, password: &str, asker: Asker) -> Result<Passwor
     Ok(Password::hashed(&client.during(Stage::Authorize, hash).await?))
 }
 
-/// Checks a user's password. Returns the authorization revision at which it was right.
+/// Verifies the password of `asker.user`. Returns the auth revision at which the password was valid.
 async fn check_password(client: &Client, password: &str, asker: Asker) -> Result<u64, Refusal> {
     let users = client.member().users().await;
     if !users.enabled() {
@@ -68,7 +68,8 @@ async fn check_password(client: &Client, password: &str, asker: Asker) -> Result
     }
 }
 
-/// Logs a failed login. Called through `inspect_err`, Rust 1.95 miscompiles its unwinding at `opt-level = 1`.
+/// Logs a failed login, subject to a rate limit, and converts `refusal` to a gRPC status. Do not call this through
+/// `inspect_err`: Rust 1.95 miscompiles the unwinding of that call at `opt-level = 1`.
 fn refuse_login(client: &Client, user: &str, refusal: Refusal) -> Status {
     let remote = client.connection().remote();
     let remote = remote.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
@@ -130,8 +131,7 @@ pub(super) async fn authenticate(
         let Reply::Auth(Outcome::Authenticated { token, revision }) = reply else {
             return Err(error::internal(error::OTHER_REPLY));
         };
-        // The password may have been changed after the check and before the entry's place in the log. Then
-        // check it again.
+        // If the password may have changed between the check and the apply of this entry, check it again.
         if revision == checked {
             let header = Some(convert::full(header));
             // Signing a token takes time, too.
@@ -198,7 +198,7 @@ pub(super) async fn user_change_password(
     client.need(&[Need::Root]).await?;
     let asker = client.connection().clone().into();
 
-    // Without a new password, the client gives its hash. If it gives none, no password will match.
+    // Without a plain-text password, the client supplies a hash. If that is empty too, no password will match.
     let password = match &*request.password {
         "" => Password { plain: String::new(), hashed: request.hashed_password },
         password => hashed(&client, password, asker).await?,

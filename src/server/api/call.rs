@@ -1,4 +1,5 @@
-//! The forms of a gRPC call. Each function here reads a request, runs a handler on it, and encodes the response.
+//! Adapters for the shapes of a gRPC call: unary, server-streaming and bidirectional. Each reads the request, runs a
+//! handler on it, and encodes the response. The `methods` table pairs each handler with one of these adapters.
 
 use std::sync::Arc;
 
@@ -18,21 +19,23 @@ use super::{
 };
 use crate::wire::{RawKeyValue, etcdserverpb as pb, grpc::split_path};
 
-/// The head of a response, once it is ready. If the call has failed, the status is among the headers.
+/// A future of the HTTP response to a gRPC call, which resolves once the headers are ready. If the call failed, the
+/// gRPC status is in the headers.
 pub(crate) type Responding = BoxFuture<'static, http::Response<Body>>;
 
-/// A request whose body has not been read yet.
+/// An incoming gRPC call whose request body has not been read yet.
 pub(crate) struct Call {
     pub client: Client,
     pub head: http::request::Parts,
     pub body: RequestBody,
-    /// Set for a call of one of these services.
+    /// The server for Kontiki's own `kontikipb` services. Set only if the call is for one of them.
     pub(super) own: Option<Arc<dyn OwnServices>>,
 }
 
-/// The services of the package `kontikipb`, which need more of a member than [`LocalMember`](super::LocalMember) has.
+/// Serves Kontiki's own gRPC services (package `kontikipb`), which need more access to the member than
+/// [`LocalMember`](super::LocalMember) offers.
 pub(crate) trait OwnServices: Send + Sync {
-    /// None if `service` is unknown.
+    /// Serves a request for the `kontikipb` service named `service`. Returns `None` if there is no such service.
     fn serve(
         self: Arc<Self>,
         service: &str,
@@ -42,8 +45,8 @@ pub(crate) trait OwnServices: Send + Sync {
 }
 
 impl Call {
-    /// Splits the call into its request's body and the encoder of its response. As in etcd, only a client whose request is
-    /// compressed gets a compressed response.
+    /// Splits the call into the request body and the response encoder. As in etcd, the response is compressed only if
+    /// the request was.
     pub fn open(self) -> (RequestBody, Encoder) {
         let accepts_gzip = || {
             let accepted = self.head.headers.get(&ACCEPTED).and_then(|names| names.to_str().ok());
@@ -53,12 +56,13 @@ impl Call {
         (self.body, Encoder { client: self.client, compresses })
     }
 
-    /// The request as it has arrived, for a server that decodes it itself.
+    /// Converts the call back into an HTTP request with an undecoded body, for a server that does its own decoding.
     pub fn into_request(self) -> http::Request<Body> {
         http::Request::from_parts(self.head_to_pass_on(), Body::new(self.body.metered))
     }
 
-    /// Like [`Self::into_request`], but the call can still be served afterwards. None if its message is too large.
+    /// Buffers the body and returns a copy of the HTTP request, so that the call can still be served locally
+    /// afterwards. Returns `None` if the message exceeds the size limit.
     pub async fn copy_request(&mut self) -> Result<Option<http::Request<Body>>, Status> {
         let body = self.body.metered.buffer().await?;
         Ok(body.map(|body| http::Request::from_parts(self.head_to_pass_on(), Body::new(Full::new(body)))))
@@ -73,22 +77,23 @@ impl Call {
     }
 }
 
-/// Names the compressions that a client can read.
+/// The request header that lists the compression formats that the client accepts.
 static ACCEPTED: http::HeaderName = http::HeaderName::from_static("grpc-accept-encoding");
 
-/// Boxes a response, and turns an error into one.
+/// Boxes a response future, converting an error status into a gRPC error response.
 pub(crate) fn responding(
     response: impl Future<Output = Result<http::Response<Body>, Status>> + Send + 'static,
 ) -> Responding {
     response.map(|response| response.unwrap_or_else(Status::into_http)).boxed()
 }
 
-/// A message that is sent as these bytes. `RawKeyValue` encodes to its bytes, whatever message they are.
+/// Encodes `message` up front, and returns it without a memory reservation. `RawKeyValue` serves as the wrapper for any
+/// message type, because it encodes to exactly the bytes that it holds.
 fn encoded(message: impl Message) -> Charged<RawKeyValue> {
     (RawKeyValue(message.encode_to_vec().into()), None)
 }
 
-/// One request and one small response.
+/// Serves a unary call whose response is small enough to need no memory reservation.
 pub(super) fn unary<Q: RequestMessage + 'static, A: Message + 'static, F>(
     call: Call,
     handler: fn(Client, Q) -> F,
@@ -99,7 +104,8 @@ where
     large(call, move |client, request| handler(client, request).map_ok(encoded))
 }
 
-/// One request and one response whose values may be read only while the client takes them.
+/// Serves a unary call whose response may be large. Values that do not fit in memory are read from the backend as the
+/// client consumes the response.
 pub(super) fn large<Q: RequestMessage + 'static, A: Split, F>(
     call: Call,
     handler: impl FnOnce(Client, Q) -> F + Send + 'static,
@@ -115,7 +121,8 @@ where
     })
 }
 
-/// A read whose response is made as a whole. If that finds no room, it is dropped, and made again when there is some.
+/// Serves a unary read whose response must be built in full. If the memory budget can't hold the response, this drops
+/// it, waits for memory, and runs the handler again.
 pub(super) fn whole<Q: RequestMessage + Clone + Sync + 'static, A: Split, F>(
     call: Call,
     handler: fn(Client, Q) -> F,
@@ -138,7 +145,8 @@ where
     })
 }
 
-/// A call that waits for other clients. If it was compressed, it holds only its real size meanwhile, and none that others wait for.
+/// Serves a unary call that may block on other clients, such as `Lock`. While it blocks, a compressed request holds
+/// only its decoded size, in a pool that no other request waits for.
 pub(super) fn waiting<Q: Message + Default + 'static, A: Message + 'static, F>(
     call: Call,
     handler: fn(Client, Q) -> F,
@@ -157,7 +165,7 @@ where
     })
 }
 
-/// One request and a stream of responses.
+/// Serves a server-streaming call: one request, and a stream of responses.
 pub(super) fn responses<Q: RequestMessage + 'static, A: Split, F>(
     call: Call,
     handler: fn(Client, Q) -> F,
@@ -173,7 +181,7 @@ where
     })
 }
 
-/// A stream of requests and a stream of small responses.
+/// Serves a bidirectional streaming call whose responses are small enough to need no memory reservation.
 pub(crate) fn streams<Q: Message + Default + 'static, A: Split, F>(
     call: Call,
     handler: impl FnOnce(Client, Messages<Q>) -> F,
@@ -186,7 +194,8 @@ where
     responding(async move { Ok(encoder.stream(responses.await?.map_ok(|message| (message, None)), None)) })
 }
 
-/// A stream of watch requests and a stream of responses, whose pace the hub follows.
+/// Serves a bidirectional `Watch` call. The encoder reports how fast the client reads the responses, so that the watch
+/// hub can adapt to it.
 pub(crate) fn watches<F>(
     call: Call,
     handler: impl FnOnce(Client, Arc<WatchClient>, Messages<pb::WatchRequest>) -> F,
@@ -204,7 +213,7 @@ where
     )
 }
 
-/// A call of one of Kontiki's own services.
+/// Passes a call to one of Kontiki's own `kontikipb` services, or responds that the service is unknown.
 pub(super) fn own(mut call: Call) -> Responding {
     let (uri, own, client) = (call.head.uri.clone(), call.own.take(), call.client.clone());
     let (service, _) = split_path(uri.path());

@@ -1,13 +1,14 @@
-//! Finds out who sent a request, and checks what they may do. Each handler reaches the member through a [`Client`].
+//! Authenticates the sender of a request, and checks their permissions. Every gRPC handler reaches the member through a
+//! [`Client`].
 //!
 //! ```text
 //!   context ─ token ─► Client ── who ──► need, propose, read ──► member
 //! ```
 //!
-//! A proposal carries the user and the authorization revision, and is checked when it is applied. A read is checked
-//! before it runs, and refused if permissions changed while it ran. While authorization is off, all this costs an
-//! atomic load and a look at the headers. What is awaited only while it is on is boxed, so that each request's future stays
-//! small.
+//! A proposal carries the user and the auth revision, and is checked when it is applied. A read is checked before it
+//! runs, and rejected if permissions changed while it ran. While auth is disabled, all this costs one atomic load and a
+//! scan of the headers. Futures that are awaited only while auth is enabled are boxed, so that each request's future
+//! stays small.
 
 use std::{
     future::Future,
@@ -28,25 +29,28 @@ use crate::{
     types::KeyRange,
 };
 
-/// Whether a learner serves a call.
+/// Whether a call may be served by a member that is a Raft learner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OnLearner {
-    /// It does: a status, a serializable read, a snapshot.
+    /// A learner serves the call, as it does for a status request, a serializable read or a snapshot.
     Serve,
-    /// It does not.
+    /// A learner rejects the call with etcd's "not supported for learner" error.
     Refuse,
 }
 
-/// One request's access to the member. Clones share the request's context.
+/// The handle through which one request's handler accesses the member, with the caller's permissions enforced. Clones
+/// share the request's context.
 #[derive(Clone)]
 pub(crate) struct Client(Arc<Request>);
 
 struct Request {
     services: Arc<Services>,
     context: RequestContext,
-    /// Why a write was refused with [`Refusal::NoSpace`], if that was for the quota of a prefix.
+    /// The detailed error message, if a write was rejected with [`Refusal::NoSpace`] because it exceeded a prefix
+    /// quota.
     over_quota: OnceLock<String>,
-    /// See [`Client::outlive_token`].
+    /// The user name and password digest with which a blocking call stays authenticated after its token expires. Set by
+    /// [`Client::outlive_token`].
     lasting_user: OnceLock<(String, PasswordDigest)>,
 }
 
@@ -80,28 +84,31 @@ impl Client {
         self.context().usage()
     }
 
-    /// The token that the client has sent, if any.
+    /// Returns the auth token that the client sent, if any.
     pub fn token(&self) -> Option<&str> {
         self.context().token.as_deref()
     }
 
-    /// The header of a response made now.
+    /// Returns a response header with the member's current revision. For a relayed request, it names the member that
+    /// the client contacted.
     pub fn header(&self) -> Header {
         self.of_endpoint(self.member().header())
     }
 
-    /// A header names the member that the client has asked, even if that has relayed the request.
+    /// Rewrites `header` for a relayed request, so that it has the id and term of the member that the client contacted.
+    /// Other requests get `header` unchanged.
     fn of_endpoint(&self, header: Header) -> Header {
         let endpoint = self.context().relayed.as_ref().and_then(|relayed| relayed.endpoint);
         endpoint.map_or(header, |(member, term)| Header { member, term, ..header })
     }
 
-    /// Starts the charge of a response. The response's encoder reads the values that find no room in it.
+    /// Creates an empty memory reservation for this request's response. Values that do not fit in the budget are
+    /// deferred, and the response encoder reads them later.
     pub fn charge(&self) -> Charge {
         self.services().budget.open(self.connection().clone())
     }
 
-    /// A charge outside the memory budget, for a response that is known to be small.
+    /// Creates a reservation that bypasses the memory budget, for a response that is known to be small.
     pub fn unmetered_charge(&self) -> Charge {
         Charge::new(None, self.connection().clone())
     }
@@ -111,7 +118,7 @@ impl Client {
         self.usage().passed(stage, micros, next);
     }
 
-    /// Awaits `work`, and counts its time for `stage`, also if it fails or the client gives up.
+    /// Awaits `work`, and attributes the time to the request's `stage`, even if the work fails or the client cancels.
     pub async fn during<T>(&self, stage: Stage, work: impl Future<Output = T>) -> T {
         let micros = self.member().micros();
         self.usage().begin(stage, micros);
@@ -120,9 +127,10 @@ impl Client {
         done
     }
 
-    /// Refuses a call that this member may not serve now. The checks come in etcd's order.
+    /// Runs etcd's admission checks, in etcd's order: rejects a call that a learner may not serve, an invalid client
+    /// API version, and a call that requires a leader while there is none.
     pub fn admit(&self, learner: OnLearner) -> Result<(), Refusal> {
-        // A token may have to wait until this member has applied its login.
+        // Validating a token may have to wait until this member has applied the login.
         self.passed(Stage::Receive, self.token().map(|_| Stage::Authorize));
         let (member, context) = (self.member(), self.context());
         if learner == OnLearner::Refuse && member.is_learner() {
@@ -132,14 +140,15 @@ impl Client {
             return Err(Refusal::InvalidClientApiVersion);
         }
         if context.needs_leader() && member.leader().borrow().is_none() {
-            // Go's client gives up a watch at "no leader". At "server stopped" it tries another endpoint.
+            // The Go client abandons a watch on "no leader", but tries another endpoint on "server stopped".
             let stopped = member.leader().has_changed().is_err();
             return Err(if stopped { Refusal::Stopped } else { Refusal::NoLeader });
         }
         Ok(())
     }
 
-    /// Returns the client's user; nobody while authorization is off.
+    /// Authenticates the request by its token or client certificate, and returns the user. Returns the anonymous
+    /// default if auth is disabled or the request has no credentials.
     pub async fn who(&self) -> Result<Who, Refusal> {
         if self.member().auth_revision().is_none() {
             return Ok(Who::default());
@@ -165,10 +174,11 @@ impl Client {
         Ok(who)
     }
 
-    /// Lets a call that waits for others keep its user after its token has expired. The user's current permissions still apply, and
-    /// a new password or the user's deletion still ends the call.
+    /// Keeps a blocking call, such as `Lock`, authenticated after its token expires. The user's current permissions
+    /// still apply, and changing the password or deleting the user still fails the call.
     pub async fn outlive_token(&self) -> Result<(), Refusal> {
-        // The users are read first. If the token is valid afterwards, their password is not that of a later user.
+        // Read the users first: if the token is still valid afterwards, the password can't belong to a later user of
+        // that name.
         let users = self.member().users().await;
         let who = self.who().await?;
         if self.token().is_some() && users.enabled() && who.revision == users.revision() {
@@ -177,7 +187,8 @@ impl Client {
         Ok(())
     }
 
-    /// Refuses the client unless it has all permissions in `needs`.
+    /// Checks that the caller has all permissions in `needs`, and returns the caller's identity. Always succeeds while
+    /// auth is disabled.
     pub async fn need(&self, needs: &[Need]) -> Result<Who, Refusal> {
         if self.member().auth_revision().is_none() {
             return Ok(Who::default());
@@ -187,8 +198,8 @@ impl Client {
         Ok(who)
     }
 
-    /// Refuses the client unless it may watch `range`, and records its user in `stream` for later checks. Returns whether
-    /// the client was authenticated, which it is not while authorization is off.
+    /// Checks that the caller may watch `range`, and records the user in `stream` for later permission checks. Returns
+    /// whether the caller was authenticated, which is `false` while auth is disabled.
     pub async fn authorize_watch(&self, stream: &WatchStream, range: &KeyRange) -> Result<bool, Refusal> {
         let who = self.need(&[Need::of_watch(range)]).await?;
         let is_authenticated = who != Who::default();
@@ -205,7 +216,8 @@ impl Client {
         Ok(is_authenticated)
     }
 
-    /// Waits until this member has applied all that was committed in the cluster at the time of the call.
+    /// Waits until this member has applied every entry that the cluster had committed when the call began, as a
+    /// linearizable read requires.
     pub async fn read_barrier(&self) -> Result<(), Refusal> {
         self.usage().awaits(Stage::Confirm);
         self.member().read_barrier().await?;
@@ -213,12 +225,13 @@ impl Client {
         Ok(())
     }
 
-    /// Proposes a command whose reply is small, and waits until it is applied. Permissions are checked then.
+    /// Proposes a command whose reply is small, and waits until it is applied. The caller's permissions are checked at
+    /// apply time.
     pub async fn propose(&self, command: Command) -> Result<(Reply, Header), Refusal> {
         self.propose_as(self.who().await?, command).await
     }
 
-    /// [`Self::propose`] in the name of `who`, whatever the client's credentials are.
+    /// Proposes a command like [`Self::propose`], but on behalf of `who`, regardless of the request's credentials.
     pub async fn propose_as(&self, who: Who, command: Command) -> Result<(Reply, Header), Refusal> {
         self.write_as(who, command, &mut self.unmetered_charge()).await.map_err(|error| {
             if let WriteError::OverQuota(text) = &error {
@@ -228,7 +241,8 @@ impl Client {
         })
     }
 
-    /// [`Self::propose`] for a reply that may be large. The caller sends the remainders of `charge`.
+    /// Proposes a command whose reply may be large, and waits until it is applied. The caller must send any deferred
+    /// values that end up in `charge`.
     pub async fn write(&self, command: Command, charge: &mut Charge) -> Result<(Reply, Header), WriteError> {
         self.write_as(self.who().await?, command, charge).await
     }
@@ -244,12 +258,14 @@ impl Client {
         Ok((reply, self.of_endpoint(header)))
     }
 
-    /// The error of a request that has written: `status`, unless a quota was the cause.
+    /// Returns the detailed quota error if one of this request's writes exceeded a prefix quota, and otherwise `status`
+    /// unchanged.
     pub fn explain(&self, status: Status) -> Status {
         self.0.over_quota.get().map_or(status, Status::resource_exhausted)
     }
 
-    /// Runs a read if the client has the permissions for it. Refuses it if permissions changed while it ran. `read` gets the user's name.
+    /// Checks the permissions in `needs`, then runs `read` with the user's name. Rejects the result if the auth
+    /// revision changed while the read ran.
     pub async fn read<T, F: Future<Output = Result<T, Refusal>>>(
         &self,
         needs: impl FnOnce() -> Vec<Need>,
@@ -259,7 +275,7 @@ impl Client {
             None => (None, String::new()),
             Some(now) => {
                 let who = Box::pin(self.need(&needs())).await?;
-                // Where an old revision was enough, only changes from now on matter.
+                // If the check accepted a token from an older auth revision, only later changes matter.
                 (Some(who.revision.max(now)), who.user)
             }
         };

@@ -1,4 +1,5 @@
-//! The cluster service: lists and changes the members.
+//! The handlers of etcd's `Cluster` gRPC service, which lists, adds, removes, updates and promotes members. They check
+//! permissions, and leave the membership change itself to the member.
 
 use tonic::Status;
 

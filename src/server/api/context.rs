@@ -1,4 +1,5 @@
-//! The state of one request. It is created when the request arrives, and passed to everything that works on the request.
+//! The per-request context: credentials, metadata, usage, and the resources that the request holds. The router creates
+//! it when a request arrives, and passes it to the relay, the handler and the member.
 
 use std::sync::{
     Arc, OnceLock, Weak,
@@ -17,23 +18,24 @@ use crate::{
     types::{Index, NodeId, Revision, Term},
 };
 
-/// The metadata keys that may hold a token: etcd's, and the one that the JSON gateway passes on.
+/// The gRPC metadata keys that may carry an auth token: etcd's own key, and the one that the JSON gateway forwards.
 const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
 
 /// The metadata key by which etcd recognizes requests from grpc-gateway.
 const GATEWAY_KEY: &str = "grpcgateway-accept";
 
-/// How much of a request's body is kept for the log.
+/// The maximum number of bytes from the start of a request's body that are kept for logging.
 const FIRST_BYTES_MAX: usize = 16 << 10;
 
-/// The common name in the certificate that a client's connection has proved. The listener puts it into a request's
-/// extensions, but only if it asks for certificates and checks them (`--client-cert-auth`). If the request has a
-/// token too, the token counts.
+/// The common name in a connection's verified client certificate. The listener adds it to a request's extensions only
+/// if it requests and verifies certificates (`--client-cert-auth`). If the request also has a token, the token takes
+/// precedence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommonName(pub Arc<str>);
 
-/// The user of a simple token according to another member: each member has its own tokens, which expire unless they are used there.
-/// It counts only at the same authorization revision, since a change of users may have revoked the token.
+/// The user that another member has resolved a simple token to. This is needed because each member keeps its own
+/// tokens, which expire unless they are used there. It is valid only at the same auth revision, since a change to the
+/// users may have revoked the token.
 #[derive(Clone, Debug)]
 pub(crate) struct TokenUser(pub Who);
 
@@ -43,75 +45,88 @@ impl TokenUser {
     }
 }
 
-/// What another member says of a request that it has relayed. The peer port hands it over as an extension, beside [`CommonName`].
+/// The metadata that a relaying member attaches to a client request that it forwards. The peer port passes it to the
+/// router as an HTTP extension, alongside [`CommonName`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Relayed {
     pub token_user: Option<TokenUser>,
-    /// For a mirrored watch stream, which names its user without a token.
+    /// The digest of the user's password as the relaying member knows it. Set for a mirrored watch stream, which names
+    /// its user without a token; watches are rejected if the digest differs here.
     pub password: Option<PasswordDigest>,
-    /// The request id under which that member has proposed the write. It is not proposed again: its receipt is looked up.
+    /// The request id under which the relaying member has already proposed this write. If set, the write is not
+    /// proposed again; its recorded result (receipt) is looked up instead.
     pub proposal: Option<u64>,
-    /// The revision that created the key with which the call already waits for a lock or an election at that member. The call
-    /// may claim this key, and must create no other.
+    /// The create revision of the key with which this lock or election call is already queued at the relaying member.
+    /// The call may claim that key, and must not create another.
     pub queued_at: Option<Revision>,
-    /// That member's id and term. The response's header has them, because the client has asked that member.
+    /// The id and Raft term of the relaying member. The response header reports these, because that is the member that
+    /// the client contacted.
     pub endpoint: Option<(NodeId, Term)>,
-    /// The request is served only after this index and this revision have been applied.
+    /// The Raft index that this member must have applied before it serves the relayed request. `floor_revision` is the
+    /// same bound as a revision.
     pub floor: Index,
     pub floor_revision: Revision,
 }
 
-/// How far a request with a single message has come. The relay decides by it whether another member can complete the request.
+/// How far a single-message request has progressed on this member. The relay uses it to decide whether another member
+/// can complete the request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Progress {
-    /// The request's message, once it has arrived.
+    /// The encoded request message, once it has arrived in full.
     pub message: Option<Bytes>,
-    /// The request id and the entry of its latest proposal.
+    /// The request id and the encoded log entry of this request's latest proposal.
     pub proposal: Option<(u64, Bytes)>,
-    /// The revision that created its key, if it waits for a lock or an election under its client's own lease.
+    /// The create revision of the request's key, if the request is queued for a lock or an election under a lease that
+    /// the client supplied.
     pub queued_at: Option<Revision>,
 }
 
-/// What a request holds until its response begins.
+/// The resources and state that a request holds until its response begins.
 #[derive(Default)]
 struct Held {
-    /// The memory of its message.
+    /// The permit for the memory of the request message.
     memory: Option<Permit>,
-    /// Its slot among the requests of its connection that are served at the same time.
+    /// The request's slot in its connection's limit on concurrent requests.
     slot: Option<OwnedSemaphorePermit>,
     first_bytes: Bytes,
     progress: Progress,
-    /// See [`RequestContext::work_for`].
+    /// A handle that is alive while the client still waits for this request. Writes are proposed only while it is
+    /// alive. Set by [`RequestContext::work_for`].
     caller: Option<Weak<()>>,
 }
 
-/// Who has sent a request, what it asks of the member that serves it, and what it has used and holds.
+/// The state of one gRPC request: its connection, credentials and metadata, the usage recorded for it, and the
+/// resources that it holds.
 pub(crate) struct RequestContext {
     pub connection: Connection,
-    /// The credentials count even while authorization is off: it may be turned on while a read waits or a stream is open.
+    /// The request's auth token. Credentials are kept even while auth is disabled, because it may be enabled while a
+    /// read waits or a stream is open.
     pub token: Option<Arc<str>>,
     pub name: Option<CommonName>,
-    /// The user of the token, if another member has vouched for it.
+    /// The user that the request's token belongs to, if another member has validated the token.
     pub token_user: OnceLock<TokenUser>,
-    /// Whether the client asks to be refused while there is no leader.
+    /// Whether the client set etcd's require-leader metadata (`hasleader`), which asks to fail the request while there
+    /// is no leader.
     pub wants_leader: bool,
-    /// Set if such a request has found a leader on its arrival, here or through the relay.
+    /// Whether the require-leader condition was met when the request arrived, either on this member or through the
+    /// relay.
     found_leader: AtomicBool,
-    /// None if the metadata `client-api-version` is not UTF-8.
+    /// The client's API version from the metadata `client-api-version`, or `None` if that is not valid UTF-8.
     pub client_version: Option<ClientVersion>,
-    /// Whether the request is a write that quotas by prefix let pass.
+    /// Whether this request's writes are exempt from prefix quotas.
     pub skips_prefix_quotas: bool,
     pub relayed: Option<Box<Relayed>>,
     usage: Mutex<RequestUsage>,
     held: Mutex<Held>,
 }
 
-/// The first value of a header. A request has so few that to look at each is faster than to parse and hash `name`.
+/// Returns the first value of the header `name`. A request has so few headers that a linear scan is faster than parsing
+/// and hashing `name`.
 fn header<'m>(headers: &'m HeaderMap, name: &str) -> Option<&'m HeaderValue> {
     headers.iter().find(|(key, _)| key.as_str() == name).map(|(_, value)| value)
 }
 
-/// The token in a request's headers.
+/// Returns the auth token in a request's headers, without any `Bearer ` prefix.
 pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
     let value = TOKEN_KEYS.into_iter().find_map(|key| header(headers, key))?;
     // A value that is not text counts as an invalid token, not as a missing one.
@@ -120,7 +135,7 @@ pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
 }
 
 impl RequestContext {
-    /// The context of a request without credentials.
+    /// Creates the context for a request that has no credentials or metadata.
     pub fn new(connection: Connection) -> Self {
         Self {
             connection,
@@ -137,11 +152,11 @@ impl RequestContext {
         }
     }
 
-    /// The context of the request with this head.
+    /// Creates the context for an incoming request, reading the credentials and metadata from its HTTP `head`.
     pub fn of(head: &Parts, connection: Connection, mut usage: RequestUsage) -> Self {
         let (headers, relayed) = (&head.headers, head.extensions.get::<Relayed>().cloned());
         let token = token(headers).map(Arc::<str>::from);
-        // A JSON gateway in front of this member shows its own certificate, whoever its client is.
+        // A JSON gateway in front of this member presents its own certificate, which does not identify its client.
         let name = head.extensions.get::<CommonName>().filter(|_| header(headers, GATEWAY_KEY).is_none());
         let credentials = token.as_ref().or(name.map(|name| &name.0));
         usage.credentials = credentials.map(|text| xxhash_rust::xxh3::xxh3_64(text.as_bytes()));
@@ -159,7 +174,7 @@ impl RequestContext {
         }
     }
 
-    /// A request for another member that has the same credentials.
+    /// Builds an HTTP request for another member, carrying this request's token and certificate name.
     pub fn request<B>(&self, path: &'static str, body: B) -> http::Request<B> {
         let mut request = http::Request::new(body);
         *request.uri_mut() = http::Uri::from_static(path);
@@ -172,7 +187,7 @@ impl RequestContext {
         request
     }
 
-    /// The guard must not be kept across an await.
+    /// Locks and returns the request's usage record. The guard must not be held across an await.
     pub fn usage(&self) -> MutexGuard<'_, RequestUsage> {
         lock(&self.usage)
     }
@@ -181,12 +196,14 @@ impl RequestContext {
         self.found_leader.store(true, Relaxed);
     }
 
-    /// Whether the request must be refused unless this member knows a leader now.
+    /// Returns whether the request must be rejected if this member has no leader: the client requires a leader, and
+    /// none was found when the request arrived.
     pub fn needs_leader(&self) -> bool {
         self.wants_leader && !self.found_leader.load(Relaxed)
     }
 
-    /// Counts bytes of the request's body. If it has a single message, the first of them are kept for the log.
+    /// Adds `data` to the count of received body bytes. For a single-message request, also keeps the start of the body
+    /// for logging.
     pub fn note_received(&self, data: &Bytes, has_single_message: bool) {
         let before = {
             let received = &mut self.usage().received;
@@ -198,7 +215,7 @@ impl RequestContext {
         }
     }
 
-    /// The first bytes of the request's body. A stream of requests has none.
+    /// Returns the start of the request's body, for logging. It is empty for a client-streaming call.
     pub fn first_bytes(&self) -> Bytes {
         lock(&self.held).first_bytes.clone()
     }
@@ -211,14 +228,16 @@ impl RequestContext {
         lock(&self.held).progress.message = Some(message);
     }
 
-    /// Returns the caller that was given to [`Self::work_for`].
+    /// Records the request id and log entry of this request's latest proposal. Returns the caller's liveness handle, if
+    /// one was set with [`Self::work_for`].
     pub fn note_proposed(&self, id: u64, entry: Bytes) -> Option<Weak<()>> {
         let mut held = lock(&self.held);
         held.progress.proposal = Some((id, entry));
         held.caller.clone()
     }
 
-    /// For a request that is served by a task of its own: its next writes are proposed only while `caller` lives.
+    /// Ties a request that runs in a separate task to its caller: further writes are proposed only while `caller` is
+    /// alive. `None` removes the condition.
     pub(super) fn work_for(&self, caller: Option<Weak<()>>) {
         lock(&self.held).caller = caller;
     }
@@ -235,7 +254,8 @@ impl RequestContext {
         lock(&self.held).slot = Some(slot);
     }
 
-    /// Gives back all that the request holds. A stream keeps its context for longer than that.
+    /// Releases the request's memory, its connection slot and its saved message. This is explicit because a stream
+    /// keeps its context after the response has begun.
     pub fn release(&self) {
         let held = std::mem::take(&mut *lock(&self.held));
         drop(held);

@@ -1,4 +1,5 @@
-//! Turns answers into protobuf messages. `wire` does it for requests.
+//! Converts the member's results into protobuf response messages, for the gRPC handlers. The conversion of requests is
+//! in `wire`.
 
 use super::Header;
 use crate::{
@@ -13,12 +14,12 @@ use crate::{
     },
 };
 
-/// The whole header, as the field of a response.
+/// Returns `header` as the optional `header` field of a response, with the revision that it already has.
 pub(crate) fn now(header: Header) -> Option<ResponseHeader> {
     Some(full(header))
 }
 
-/// A header with all its fields.
+/// Converts `header` to a protobuf `ResponseHeader`, with all fields set.
 pub(super) fn full(header: Header) -> ResponseHeader {
     ResponseHeader {
         cluster_id: header.cluster.0,
@@ -28,17 +29,18 @@ pub(super) fn full(header: Header) -> ResponseHeader {
     }
 }
 
-/// A header with the revision of the answer.
+/// Returns a response header that reports `revision`, the revision at which the request ran, instead of the one in
+/// `header`.
 pub(crate) fn at(header: Header, revision: Revision) -> Option<ResponseHeader> {
     Some(full(Header { revision, ..header }))
 }
 
-/// A header for the cluster service, which sends no revision.
+/// Returns a response header with revision 0, as the `Cluster` service sends it.
 pub(super) fn without_revision(header: Header) -> Option<ResponseHeader> {
     at(header, Revision(0))
 }
 
-/// The header of an operation inside a transaction.
+/// Returns the header for one operation's response inside a transaction. Only the revision is set.
 fn inner(revision: Revision) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision: revision.0, ..Default::default() })
 }
@@ -56,7 +58,8 @@ pub(super) fn range(header: Option<ResponseHeader>, found: RangeResponse) -> pb:
     pb::RangeResponse { header, kvs: raws(found.kvs), more: found.more, count: found.count }
 }
 
-/// A chunk of a range. Only the last one has the header, `more` and `count`.
+/// Converts one chunk of a streamed range to a `RangeResponse`. Only the last chunk carries the header, `more` and
+/// `count`.
 pub(super) fn range_chunk(header: Header, chunk: RangeChunk) -> pb::RangeResponse {
     let kvs = raws(chunk.kvs);
     match chunk.tail {
@@ -75,7 +78,7 @@ pub(super) fn delete(header: Option<ResponseHeader>, done: DeleteResponse) -> pb
     pb::DeleteRangeResponse { header, deleted: done.deleted, prev_kvs: raws(done.prev_kvs) }
 }
 
-/// The header of a nested transaction is present, but empty.
+/// Converts a transaction's result to a `TxnResponse`. A nested transaction gets a header that is present but empty.
 pub(super) fn txn(header: Option<ResponseHeader>, done: TxnResponse) -> pb::TxnResponse {
     let responses = done
         .responses

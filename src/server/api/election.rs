@@ -1,5 +1,5 @@
-//! The election service. The client with the oldest key under a name is the leader, and the key's value is what it
-//! proclaims.
+//! The handlers of etcd's `Election` gRPC service, built on `wait_queue`. The client with the oldest key under an
+//! election's name is the leader, and that key's value is the value that the leader proclaims.
 
 use std::pin::pin;
 
@@ -81,7 +81,8 @@ pub(super) async fn observe(
     Ok(leaders.map(move |leader| Ok(charge_value(&client, leader?))).boxed())
 }
 
-/// Counts a leader's large value against the memory budget. Observers that get the same value share its memory.
+/// Counts the value in a `LeaderResponse` against the memory budget, if it is large. Observers that receive the same
+/// value share one buffer.
 fn charge_value(client: &Client, mut leader: pb::LeaderResponse) -> Charged<pb::LeaderResponse> {
     let mut charge = client.charge();
     if let Some(kv) = leader.kv.as_mut().filter(|kv| kv.0.len() > PIECE_BYTES) {
@@ -108,8 +109,8 @@ fn leader_response(header: Header, kv: RawKeyValue) -> pb::LeaderResponse {
     pb::LeaderResponse { header: Some(convert::full(header)), kv: Some(kv) }
 }
 
-/// Sends the leader, each new value that it proclaims, then the next leader, until the client leaves or `cut` ends
-/// the stream.
+/// Returns the response stream for `Observe`: the election's current leader, each new value that it proclaims, and then
+/// the next leader. The stream runs until the client disconnects, or until `cut` resolves to an error.
 fn leaders(
     client: Client,
     name: bytes::Bytes,
@@ -126,7 +127,7 @@ fn leaders(
             let mut watch = wait_queue::open(&client, create).await.map_err(error::without_code)?;
             'led: loop {
                 let frame = next_frame(&mut watch).await.map_err(error::without_code)?;
-                // The watch's start was compacted, so values may be missing. The next round reads the newest.
+                // The watch's start revision was compacted, so values may be missing. The next round reads the newest.
                 if frame.canceled {
                     break;
                 }
@@ -158,7 +159,8 @@ fn leaders(
     }
 }
 
-/// Returns the leader, or waits for the first one. The header is of the revision at which it led.
+/// Returns the key-value of the leader of the election `name`, waiting for a leader if there is none. The returned
+/// header has a revision at which that key was the leader.
 async fn elected(client: &Client, name: &[u8]) -> Result<(Header, KeyValue), Refusal> {
     loop {
         let (found, header) = wait_queue::first_of(client, name).await?;
@@ -179,7 +181,8 @@ async fn elected(client: &Client, name: &[u8]) -> Result<(Header, KeyValue), Ref
     }
 }
 
-/// The next frame of an observer's watch, unless its user has lost the permission to read it.
+/// Waits for the next response on an election observer's watch. Fails if the member has stopped, or if the user has
+/// lost permission to read the watched keys.
 async fn next_frame(watch: &mut WatchStream) -> Result<Frame, Refusal> {
     let frame = watch.frame().await.ok_or(Refusal::Stopped)?;
     if frame.is_revocation() { Err(Refusal::PermissionDenied) } else { Ok(frame) }

@@ -1,4 +1,5 @@
-//! Turns errors into gRPC statuses. No other file does.
+//! Converts Kontiki's errors into gRPC statuses with etcd's codes and texts, and rewords tonic's own errors to match
+//! etcd's. The handlers and the router rely on it, so that the mapping is in one place.
 
 use tonic::{Code, Status};
 
@@ -20,29 +21,31 @@ impl From<WriteError> for Status {
     }
 }
 
-/// The status that replaces `status`, if the client's version has another code for this refusal of a unary call.
+/// Returns a replacement for the error `status` of a unary call, if the client's API version expects a different gRPC
+/// code for that error.
 pub(super) fn for_client(status: &Status, context: &RequestContext) -> Option<Status> {
     let refusal = Refusal::of_text(status.message())?;
     let code = context.client_version?.code(refusal);
     (code != refusal.code()).then(|| Status::new(Code::from_i32(code as i32), status.message()))
 }
 
-/// A bug in the member: it answered a command with another command's reply, or a body broke off.
+/// Returns an `Internal` status for a bug in the member, such as a reply of the wrong type or a truncated body.
 pub(super) fn internal(what: &'static str) -> Status {
     Status::internal(what)
 }
 
-/// The text for a member that answers with another command's reply.
+/// The error text for when the member's reply does not match the type of the proposed command.
 pub(super) const OTHER_REPLY: &str = "unexpected response type for the request";
 
-/// The status of a refusal by the lock and election services, without its code. etcd serves them through an
-/// internal client, whose errors have lost their codes. When etcd stops, its clients see a closed connection: `Unavailable`.
+/// Converts an error of the lock or election service to a status with code `Unknown`. etcd serves these through an
+/// internal client, whose errors lose their codes. The exception is `Stopped`, which stays `Unavailable`, as etcd's
+/// clients see a closed connection then.
 pub(super) fn without_code(refusal: Refusal) -> Status {
     if refusal == Refusal::Stopped { refusal.into() } else { Status::unknown(refusal.to_string()) }
 }
 
-/// Ends a watch stream from before authentication was enabled. Its client may have a password that it had no use for:
-/// at this code, etcd's clients log in and resume their watches.
+/// Returns the status that closes a watch stream created before authentication was enabled. The code is `Unavailable`,
+/// which makes etcd's clients log in, if they have a password, and resume their watches.
 pub(super) fn auth_enabled() -> Status {
     Status::unavailable(
         "etcdserver: permission denied: authentication was enabled after this watch was created",
@@ -62,13 +65,14 @@ pub(super) fn unknown_compression(name: &str) -> Status {
     Status::unimplemented(format!("grpc: Decompressor is not installed for grpc-encoding {name:?}"))
 }
 
-/// The beginning of tonic's error for a message over the limit.
+/// The prefix of tonic's error text for a message over the size limit.
 const TONIC_TOO_LARGE: &str = "Error, decoded message length too large: found ";
 
-/// The beginning of tonic's errors for messages that can't be decompressed.
+/// The prefix of tonic's error text for a message that can't be decompressed.
 const TONIC_DECOMPRESSING: &str = "Error decompressing: ";
 
-/// Gives tonic's own errors the text that etcd's clients know. Any other status stays as it is.
+/// Rewords tonic's own errors to the codes and texts that etcd's clients expect. Any other status is returned
+/// unchanged.
 pub(super) fn from_transport(status: Status, message_bytes_max: usize) -> Status {
     match reworded(status.code(), status.message(), message_bytes_max) {
         Some((code, text)) => Status::new(code, text),
@@ -76,7 +80,7 @@ pub(super) fn from_transport(status: Status, message_bytes_max: usize) -> Status
     }
 }
 
-/// Returns etcd's code and text for one of tonic's own errors; None if it needs no change.
+/// Returns etcd's code and text for one of tonic's own errors, or `None` if the error needs no rewording.
 pub(super) fn reworded(code: Code, text: &str, message_bytes_max: usize) -> Option<(Code, String)> {
     if let Some(rest) = text.strip_prefix(TONIC_TOO_LARGE) {
         let found = rest.split(' ').next().unwrap_or_default();

@@ -1,4 +1,5 @@
-//! gRPC's health service. It knows only the server as a whole.
+//! The handlers of the standard gRPC health service (`grpc.health.v1.Health`). They report whether the member is
+//! serving. Only the empty service name, which means the whole server, is known.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,7 +9,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_check_res
 
 use super::{budget::Charged, client::Client, receive::Messages, stream_end::until_stopped};
 
-/// How often a watch of the health looks for a change.
+/// How often a health `Watch` call polls the member for a change in its serving status.
 const WATCH_PERIOD: Duration = Duration::from_millis(250);
 
 fn status(client: &Client) -> HealthCheckResponse {
@@ -42,7 +43,8 @@ pub(super) async fn watch(
     Ok(statuses.take_until(stopped).boxed())
 }
 
-/// `grpc.health.v1.HealthListResponse`, which `tonic-health` lacks. Its request has no fields.
+/// The message `grpc.health.v1.HealthListResponse`, defined here because `tonic-health` lacks it. The matching request
+/// has no fields.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct HealthListResponse {
     #[prost(btree_map = "string, message", tag = "1")]

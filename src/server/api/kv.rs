@@ -1,4 +1,5 @@
-//! The KV service: ranges, puts, deletes, transactions and compactions.
+//! The handlers of etcd's `KV` gRPC service: ranges, puts, deletes, transactions and compactions. Writes go through the
+//! Raft log. Reads run on this member, after a read barrier unless they are serializable.
 
 use bytes::Bytes;
 use futures_util::stream::StreamExt;
@@ -25,7 +26,7 @@ use crate::{
     },
 };
 
-/// Admits and checks a range.
+/// Runs the admission checks for a range request, converts it to the `mvcc` type, and validates it with `check`.
 fn admit_range(
     client: &Client,
     request: pb::RangeRequest,
@@ -38,12 +39,13 @@ fn admit_range(
     Ok(request)
 }
 
-/// Waits until this member has applied all that was committed. A serializable read does not need that.
+/// Waits for the linearizable read barrier, unless the read is `serializable`.
 async fn confirm(client: &Client, serializable: bool) -> Result<(), Refusal> {
     if serializable { Ok(()) } else { client.read_barrier().await }
 }
 
-/// Pairs a response with its charge, and records its counts if the debug log will show them.
+/// Pairs a response with its memory reservation. If debug logging is enabled, also records the response's counts for
+/// the request log.
 fn respond<A: Counted>(client: &Client, charge: Charge, response: A) -> Charged<A> {
     if tracing::enabled!(tracing::Level::DEBUG) {
         client.usage().tally = Some(Tally::of(&response));
@@ -148,7 +150,8 @@ pub(super) async fn compact(
     Ok(pb::CompactionResponse { header: Some(convert::full(header)) })
 }
 
-/// The keys of a transaction's first write, or else of its first read or comparison.
+/// Returns the key range of a transaction's first write, or else of its first read or comparison. Usage accounting
+/// attributes the transaction to that range.
 fn first_keys(request: &pb::TxnRequest) -> Option<KeyRange> {
     let range = |key: &Bytes, end: &Bytes| Some(KeyRange::from_wire(key.clone(), end.clone()));
     let ops = request.success.iter().chain(&request.failure).filter_map(|op| op.request.as_ref());
@@ -161,19 +164,19 @@ fn first_keys(request: &pb::TxnRequest) -> Option<KeyRange> {
     }
 }
 
-/// How a transaction is run.
+/// How a transaction is executed: through the Raft log, or as a local read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// Through the log.
+    /// The transaction may write, so it is proposed through the Raft log.
     Write,
-    /// On this member, after a read barrier.
+    /// The transaction is read-only, and runs on this member after a linearizable read barrier.
     Read,
-    /// On this member, without a read barrier.
+    /// The transaction has only serializable reads, and runs on this member without a read barrier.
     SerializableRead,
 }
 
-/// Decides how a transaction is run. Both branches count, because it is not known yet which one will run. A nested
-/// transaction always counts as a write.
+/// Classifies a transaction as a write, a linearizable read or a serializable read. Both branches count, because it is
+/// not yet known which will run. A nested transaction always counts as a write.
 fn kind(request: &pb::TxnRequest) -> Kind {
     let mut kind = Kind::SerializableRead;
     for op in request.success.iter().chain(&request.failure) {

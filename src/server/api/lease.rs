@@ -1,4 +1,5 @@
-//! The lease service.
+//! The handlers of etcd's `Lease` gRPC service. Grants and revocations go through the Raft log; renewals and TTL
+//! queries go to the leader. The relay reuses the keep-alive loop to renew through another member.
 
 use std::{pin::pin, sync::Arc};
 
@@ -66,7 +67,7 @@ pub(super) async fn lease_time_to_live(
     // Reading a lease's time to live needs no permission. Reading its keys does.
     let needs = || if keys { vec![Need::ReadLeased(LeaseId(id))] } else { Vec::new() };
     let info = client.read(needs, |_| info).await?;
-    // Keys may have been attached since the check, so check again. etcd shows them.
+    // Keys may have been attached since the check, so check again. etcd would return them unchecked.
     if let (Some(info), Some(_)) = (&info, client.member().auth_revision()) {
         let shown = info.keys.iter().map(|key| Need::Read(KeyRange::single(key.clone())));
         client.need(&shown.collect::<Vec<_>>()).await?;
@@ -102,14 +103,16 @@ pub(super) async fn lease_keep_alive(
     keep_alive_with(client, requests, None, Arc::new(|client, ids| renew(client, ids).boxed()))
 }
 
-/// The responses to a batch of renewals. An error is the last, and ends the stream.
+/// The responses to a batch of lease renewals, in request order. An error can only be the last element, and closes the
+/// keep-alive stream.
 pub(crate) type Renewed = Vec<Result<pb::LeaseKeepAliveResponse, Status>>;
 
-/// Makes one batch of renewals: [`renew`], or a function that wraps it.
+/// A function that renews one batch of leases: [`renew`], or the relay's wrapper around it.
 pub(crate) type Renew =
     Arc<dyn for<'a> Fn(&'a Client, &'a [LeaseId]) -> BoxFuture<'a, Renewed> + Send + Sync>;
 
-/// Serves a stream of renewals with `renew`.
+/// Serves a `LeaseKeepAlive` stream, using `renew` for each batch of leases. While `covered` returns `true`, the relay
+/// serves the renewals, so the stream stays open without a local leader.
 pub(crate) fn keep_alive_with(
     client: Client,
     requests: Messages<pb::LeaseKeepAliveRequest>,
@@ -121,7 +124,8 @@ pub(crate) fn keep_alive_with(
     Ok(keep_alives(client, renew, requests, cut).boxed())
 }
 
-/// Answers each request in order. Requests that have arrived meanwhile are renewed together, with one wait for all.
+/// Returns the responses of a keep-alive stream, in request order. Requests that have already arrived are renewed as
+/// one batch. The stream fails when `cut` resolves.
 fn keep_alives(
     client: Client,
     renew: Renew,
@@ -160,7 +164,7 @@ fn keep_alives(
                     let (count, _permit) = budget.for_renewals(client.connection(), ids.len()).await;
                     renew(&client, &ids[..count]).await
                 };
-                // A renewal may wait for a leader longer than the client wants to: it may ask another member then.
+                // A renewal may wait long for a leader. Failing the stream lets the client try another member.
                 let renewed = tokio::select! {
                     biased;
                     Some(refusal) = cut.next() => vec![Err(refusal.into())],
@@ -188,7 +192,7 @@ fn keep_alives(
     }
 }
 
-/// Renews leases through this member.
+/// Renews the leases `ids` through this member, stopping at the first one that the client has no permission to renew.
 pub(crate) async fn renew(client: &Client, mut ids: &[LeaseId]) -> Renewed {
     // Take the header before the renewal, so that its revision is never newer than the renewal.
     let header = convert::now(client.header());
@@ -200,7 +204,8 @@ pub(crate) async fn renew(client: &Client, mut ids: &[LeaseId]) -> Renewed {
     responses.chain(refused.map(|refusal| Err(refusal.into()))).collect()
 }
 
-/// Cuts `ids` at the first lease that the client may not renew, and returns why. Those before it are renewed.
+/// Checks the client's permission to renew `ids`. If a lease is denied, truncates `ids` to the leases before it, which
+/// can still be renewed, and returns the error.
 async fn refused_lease(client: &Client, ids: &mut &[LeaseId]) -> Option<Refusal> {
     let needs = |ids: &[LeaseId]| -> Vec<Need> {
         [Need::User].into_iter().chain(ids.iter().map(|id| Need::WriteLeased(*id))).collect()

@@ -1,4 +1,5 @@
-//! The lock service. The client with the oldest key under a name holds the lock.
+//! The handlers of etcd's `Lock` gRPC service, built on `wait_queue`. The client with the oldest key under a lock's
+//! name holds the lock.
 
 use tonic::Status;
 

@@ -1,4 +1,5 @@
-//! Limits the rate of log lines that any client can cause, and reports how many were suppressed.
+//! Rate-limits log messages that any client can trigger, such as failed logins, so that clients can't flood the log. It
+//! logs how many messages were suppressed.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
@@ -6,15 +7,16 @@ use super::LocalMember;
 use crate::sync::{Mutex, MutexGuard, lock};
 
 const WINDOW: Duration = Duration::from_secs(1);
-/// Lines in a window.
+/// The maximum number of log lines of one kind per rate-limit `WINDOW`.
 const LINES_MAX: u32 = 10;
-/// Lines in a window about one address, so that a noisy client hides no other.
+/// The maximum number of log lines about one client IP address per `WINDOW`, so that a noisy client can't crowd out the
+/// others.
 const LINES_PER_SOURCE_MAX: u32 = 3;
 
-/// The limit for one kind of line.
+/// The rate limiter for one kind of log message.
 #[derive(Debug)]
 pub(crate) struct LogLimit {
-    /// What the lines report, in the plural.
+    /// A plural noun for the logged events, used in the "too many ..." warning.
     events: &'static str,
     window: Mutex<Window>,
 }
@@ -24,8 +26,8 @@ impl LogLimit {
         Arc::new(Self { events, window: Mutex::default() })
     }
 
-    /// Whether a line about `source` may be logged now. One that may not is counted, and the count is logged a window
-    /// later.
+    /// Returns whether a line about the client address `source` may be logged now. A suppressed line is counted, and
+    /// the count is logged one `WINDOW` later.
     pub fn admit(self: &Arc<Self>, member: &dyn LocalMember, source: Option<IpAddr>) -> bool {
         let mut window = self.window();
         if window.admit(member.micros(), source) {
@@ -52,9 +54,9 @@ impl LogLimit {
 #[derive(Debug, Default)]
 struct Window {
     end_micros: u64,
-    /// The lines of this window, by source.
+    /// The number of lines logged in the current window, by client IP address.
     lines: BTreeMap<Option<IpAddr>, u32>,
-    /// The lines that were suppressed since the count was last logged.
+    /// The number of lines suppressed since that count was last logged.
     suppressed: u64,
 }
 

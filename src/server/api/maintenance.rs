@@ -1,4 +1,5 @@
-//! Alarms, status, hashes, backups, leadership, downgrades.
+//! The handlers of etcd's `Maintenance` gRPC service: alarms, status, defragmentation, hashes, snapshots (backups),
+//! leadership transfer and downgrades.
 
 use std::fmt::Write;
 
@@ -27,10 +28,10 @@ use crate::{
     wire::etcdserverpb::{self as pb, AlarmType, alarm_request, downgrade_request::DowngradeAction},
 };
 
-/// The version of etcd whose schema the backend and backups have.
+/// The storage version that `Status` reports: the etcd version whose schema the backend and backups use.
 const STORAGE_VERSION: &str = "3.5.0";
 
-/// How many bytes of a snapshot one message carries.
+/// How many bytes of a backup each `SnapshotResponse` message carries.
 const BLOB_BYTES: usize = 32 * 1024;
 
 pub(super) async fn alarm(client: Client, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, Status> {
@@ -44,7 +45,7 @@ pub(super) async fn alarm(client: Client, request: pb::AlarmRequest) -> Result<p
         Ok(AlarmType::Corrupt) => AlarmKind::Corrupt,
         Err(_) => return Err(Refusal::UnknownMethod.into()),
     };
-    // An unknown action crashes etcd 3.5. Here it is refused.
+    // An unknown action crashes etcd 3.5. Kontiki rejects it.
     let action = match alarm_request::AlarmAction::try_from(action) {
         Ok(alarm_request::AlarmAction::Get) => AlarmAction::Get,
         Ok(alarm_request::AlarmAction::Activate) => AlarmAction::Activate,
@@ -176,8 +177,8 @@ pub(super) async fn downgrade(
     Ok(pb::DowngradeResponse { header: Some(convert::full(header)), version })
 }
 
-/// Checks the target version of a downgrade. It must be one minor version below the cluster's, and no other
-/// downgrade may be under way.
+/// Parses and validates the target version of a downgrade. It must be one minor version below the cluster's version,
+/// and no other downgrade may be in progress.
 async fn downgrade_to(client: &Client, target: &str) -> Result<Version, Status> {
     client.read_barrier().await?;
     let target = Version::of_target(target).ok_or(Refusal::WrongDowngradeFormat)?;
@@ -206,7 +207,8 @@ fn wire_kind(kind: AlarmKind) -> AlarmType {
     }
 }
 
-/// Returns what is wrong with the member, one text for each problem. An alarm's text ends with a space, as in etcd.
+/// Builds the `errors` field of a `StatusResponse`: one string for a missing leader, and one per alarm. An alarm's
+/// string ends with a space, as in etcd.
 fn errors(status: &super::Status) -> Vec<String> {
     let mut errors = Vec::new();
     if status.leader.is_none() {
@@ -226,15 +228,15 @@ fn errors(status: &super::Status) -> Vec<String> {
     errors
 }
 
-/// Sends the body in blobs of one size, then the SHA-256 of the whole body. `remaining_bytes` does not count the
-/// hash.
+/// Streams a backup in messages of `BLOB_BYTES`, followed by one with the SHA-256 of the whole backup. The messages'
+/// `remaining_bytes` excludes the hash.
 fn blobs(body: SnapshotBody) -> impl Stream<Item = Result<pb::SnapshotResponse, Status>> + Send {
     let SnapshotBody { bytes: mut remaining_bytes, mut pieces } = body;
     let message =
         |remaining_bytes, blob| pb::SnapshotResponse { remaining_bytes, blob, ..Default::default() };
     stream! {
         let mut hash = Sha256::new();
-        // A blob is copied only if it has parts of two pieces.
+        // A blob is copied only if it spans two chunks.
         let (mut begun, mut piece) = (BytesMut::new(), Bytes::new());
         while remaining_bytes > 0 {
             let blob_bytes = BLOB_BYTES.min(usize::try_from(remaining_bytes).unwrap_or(BLOB_BYTES));

@@ -1,4 +1,5 @@
-//! The trait through which the handlers use a running member.
+//! Defines `LocalMember`, the interface between the gRPC handlers and a running member, and the types in its
+//! signatures. The member's `Handle` implements it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,44 +18,44 @@ use crate::{
     types::{LeaseId, NodeId, Revision},
 };
 
-/// A backup that is being sent: etcd's database file, without the hash at its end.
+/// A backup that is being streamed to a client, in the format of etcd's database file, without the trailing hash.
 #[derive(Debug)]
 pub struct SnapshotBody {
-    /// How many bytes it has.
+    /// The total size of the backup, in bytes.
     pub bytes: u64,
-    /// The bytes, in pieces of any size. If they end before [`SnapshotBody::bytes`], the member failed to read the
-    /// rest.
+    /// The backup's contents, in chunks of any size. If the channel closes before [`SnapshotBody::bytes`] bytes have
+    /// arrived, the member failed to read the rest.
     pub pieces: mpsc::Receiver<Bytes>,
 }
 
-/// What takes time, for the metrics.
+/// An operation of the API whose duration is recorded in the metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// A request of this kind, by etcd's name, and whether it succeeded.
+    /// Serving a request. The fields are etcd's name for the request type, and whether the request succeeded.
     Request(&'static str, bool),
-    /// The answer to the creation of a watch was sent.
+    /// Sending the response that confirms the creation of a watch.
     WatchCreated,
-    /// This many events of a watch were sent. Progress has none.
+    /// Sending a watch response with this many events. A progress notification has zero.
     WatchEvents(usize),
 }
 
-/// The answer to a change of the members: the member that was added, if any, and all members by id.
+/// The result of a membership change: the member that was added, if any, and all members, sorted by id.
 pub type MembersReply = Result<(Option<membership::Member>, Vec<membership::Member>), Refusal>;
 
-/// Why a write was not done, or may not have been.
+/// The error from a write. Depending on the cause, such as a timeout, the write may still have been applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError {
-    /// One of etcd's reasons.
+    /// The write failed with one of etcd's standard errors.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The quota of a prefix has no room for it. The text names the prefix.
+    /// The write would exceed the quota of a key prefix. The string is the error message, which names the prefix.
     #[error("{0}")]
     OverQuota(String),
 }
 
 impl WriteError {
-    /// The nearest of etcd's reasons.
+    /// Returns the closest standard etcd error. An exceeded prefix quota becomes `NoSpace`.
     pub(crate) fn refusal(&self) -> Refusal {
         match self {
             Self::Refused(refusal) => *refusal,
@@ -63,64 +64,69 @@ impl WriteError {
     }
 }
 
-/// The chunks of a range, each with the charge of its message.
+/// The stream of chunks of a streamed range, each with the memory reservation for its response message.
 pub type ChargedChunks = BoxStream<'static, Result<(RangeChunk, Charge), Refusal>>;
 
-/// A running member, as the API sees it. The handlers use it as a trait object, so they are compiled once.
+/// The interface through which the gRPC handlers use the running member. It is used as a trait object, so the handlers
+/// are compiled only once.
 ///
-/// Methods that return a value answer at once, from what the member last knew. Methods that wait return a future;
-/// dropping it never undoes a proposal. A wait ends with etcd's refusal when the request timeout is over.
+/// Synchronous methods return the member's latest known state immediately. Async methods fail with etcd's timeout error
+/// once the request timeout expires. Dropping one of their futures never undoes a proposal.
 #[tonic::async_trait]
 pub(crate) trait LocalMember: Send + Sync + 'static {
-    /// The header of a response made now.
+    /// Returns a response header with the cluster id, the member id, and the current revision and Raft term.
     fn header(&self) -> Header;
 
-    /// The limits for requests.
+    /// Returns the configured limits on client requests.
     fn limits(&self) -> &Limits;
 
-    /// The version of etcd that clients see.
+    /// Returns the etcd version that this member reports to clients.
     fn reported_version(&self) -> ReportedVersion;
 
-    /// The member's status.
+    /// Returns the member's current status: leader, Raft indexes, database size and alarms.
     fn status(&self) -> Status;
 
-    /// How many bytes the store takes. Called before each write, so it must be fast.
+    /// Returns the database size, in bytes, for the quota check. It is called before each write, so it must be fast.
     fn db_size(&self) -> u64;
 
-    /// Whether it is a learner. A learner serves few calls.
+    /// Returns whether this member is a Raft learner, which rejects most client calls.
     fn is_learner(&self) -> bool;
 
-    /// About how many bytes a key has now; 0 if it does not exist, or the member can't tell.
+    /// Returns the approximate stored size of the current version of `key`, in bytes. Returns 0 if the key does not
+    /// exist or its size is unknown.
     fn stored_bytes(&self, key: &[u8]) -> usize;
 
-    /// Whether the health service reports the member as serving.
+    /// Returns whether the gRPC health service should report this member as serving.
     fn is_serving(&self) -> bool;
 
-    /// The leader that this member knows, and its changes.
+    /// Returns a channel with the current leader's id, or `None` while this member knows no leader. The channel closes
+    /// when the member stops.
     fn leader(&self) -> &watch::Receiver<Option<NodeId>>;
 
-    /// Waits, on the member's clock.
+    /// Returns a future that sleeps for `duration` on the member's clock, which is virtual in the simulator.
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
 
-    /// Starts a task that goes on after its caller is gone.
+    /// Spawns a detached task on the member's runtime. The task keeps running if its caller is dropped.
     fn spawn(&self, task: BoxFuture<'static, ()>);
 
-    /// The member's clock in microseconds, to measure how long things take.
+    /// Returns the member's monotonic clock in microseconds, for measuring durations.
     fn micros(&self) -> u64;
 
-    /// Notes for the metrics how many microseconds some work took.
+    /// Records in the metrics that `work` took `micros` microseconds.
     fn took(&self, work: Work, micros: u64);
 
-    /// A new random lease id, greater than 0.
+    /// Returns a random lease id greater than 0, for a grant that specifies none.
     fn new_lease_id(&self) -> LeaseId;
 
-    /// The target version of the downgrade that is under way, if any.
+    /// Returns the target version of the cluster downgrade in progress, if any.
     fn downgrade_target(&self) -> Option<String>;
 
-    /// Waits until this member has applied all that was committed in the cluster at the time of the call.
+    /// Waits until this member has applied every entry that the cluster had committed when the call began, as a
+    /// linearizable read requires.
     async fn read_barrier(&self) -> Result<(), Refusal>;
 
-    /// Reads a range from what this member has applied. Charges the bytes as it reads them, and waits for memory in the turn of `user`.
+    /// Reads a range from this member's applied state, and reserves the response's memory in `charge`. If it must wait
+    /// for memory, it queues fairly under the name `user`.
     async fn range(
         &self,
         request: &RangeRequest,
@@ -128,7 +134,8 @@ pub(crate) trait LocalMember: Send + Sync + 'static {
         charge: &mut Charge,
     ) -> Result<RangeResponse, Refusal>;
 
-    /// Like [`Self::range`], but in chunks, which are all read at one revision.
+    /// Reads a range like [`Self::range`], but returns it as a stream of chunks, which are all read at the same
+    /// revision.
     async fn range_chunks(
         &self,
         request: &RangeRequest,
@@ -136,7 +143,8 @@ pub(crate) trait LocalMember: Send + Sync + 'static {
         charge: Charge,
     ) -> Result<ChargedChunks, Refusal>;
 
-    /// Like [`Self::range`], for a transaction that only reads.
+    /// Runs a read-only transaction on this member's applied state. Reserves the response's memory in `charge`, as
+    /// [`Self::range`] does.
     async fn read_txn(
         &self,
         request: &TxnRequest,
@@ -144,9 +152,10 @@ pub(crate) trait LocalMember: Send + Sync + 'static {
         charge: &mut Charge,
     ) -> Result<TxnResponse, Refusal>;
 
-    /// Proposes a command of `who` in the turn of the request's connection, and waits until it is applied here. The header has the
-    /// store's revision at the command's place in the log. Refuses a command that is larger than [`Limits::request_bytes_max`] when
-    /// encoded, or that the log can't hold.
+    /// Proposes `command` on behalf of `who`, and waits until this member has applied it. Writes queue fairly by the
+    /// connection in `request`. The returned header has the store's revision at the command's position in the log.
+    ///
+    /// Rejects a command whose encoding exceeds [`Limits::request_bytes_max`], or that can't be stored in the log.
     async fn write(
         &self,
         request: &RequestContext,
@@ -155,81 +164,90 @@ pub(crate) trait LocalMember: Send + Sync + 'static {
         charge: &mut Charge,
     ) -> Result<(Reply, Header), WriteError>;
 
-    /// [`Self::write`] for a command that the member issues itself, and that belongs to no client's request.
+    /// Proposes a command that the member issues itself, outside any client request, and waits for it as
+    /// [`Self::write`] does.
     async fn propose(&self, who: Who, command: Command) -> Result<(Reply, Header), Refusal> {
         let request = RequestContext::new(Connection::default());
         let mut charge = Charge::new(None, request.connection.clone());
         self.write(&request, who, command, &mut charge).await.map_err(|error| error.refusal())
     }
 
-    /// The authorization revision that this member has applied. It changes with every change of permissions. None
-    /// while authorization is off. Called for each request, so it must be fast.
+    /// Returns the auth revision that this member has applied, or `None` while auth is disabled. The revision changes
+    /// whenever permissions do. It is called for each request, so it must be fast.
     fn auth_revision(&self) -> Option<u64>;
 
-    /// The users and roles that this member has applied.
+    /// Returns the users and roles in this member's applied state.
     async fn users(&self) -> Arc<AuthStore>;
 
-    /// Returns the user of a token, and the current authorization revision. The token's time to live starts again.
+    /// Validates an auth token, and returns its user with the current auth revision. Also restarts the token's time to
+    /// live.
     async fn who(&self, token: &str) -> Result<Who, Refusal>;
 
-    /// Refuses `who` unless it has all permissions in `needs`, by what this member has applied.
+    /// Checks against this member's applied state that `who` has all permissions in `needs`, and returns an error if
+    /// not.
     async fn permits(&self, who: &Who, needs: &[Need]) -> Result<(), Refusal>;
 
-    /// Hashes a password with a new salt.
+    /// Hashes a password with bcrypt and a fresh salt. `asker` identifies the client, so that hashing capacity is
+    /// shared fairly.
     async fn hash_password(&self, password: String, asker: Asker) -> Result<String, Refusal>;
 
-    /// Whether a password is the one that was hashed.
+    /// Returns whether `password` matches the bcrypt `hash`.
     async fn compare_password(&self, password: String, hash: Bytes, asker: Asker) -> Result<bool, Refusal>;
 
-    /// The random letters that a new simple token begins with; empty if tokens are signed.
+    /// Generates the random prefix of a simple auth token. Returns an empty string if the member issues signed (JWT)
+    /// tokens.
     fn new_nonce(&self) -> String;
 
-    /// Returns the token for a user whose password was right at `revision`: `simple`, unless tokens are signed.
+    /// Returns the auth token for `user`, whose password was verified at auth revision `revision`. That is a signed JWT
+    /// if the member issues those, and otherwise the simple token `simple`.
     fn token(&self, simple: String, user: &str, revision: u64) -> Result<String, Refusal>;
 
-    /// Waits until the data that a compaction to `revision` drops has been removed.
+    /// Waits until the compaction to `revision` has physically removed the compacted data.
     async fn compaction_finished(&self, revision: Revision) -> Result<(), Refusal>;
 
-    /// Opens a stream of the watch hub for a client.
+    /// Opens a watch stream for `client` in the member's watch hub, which dispatches events to watches.
     async fn open_watch(&self, client: Arc<WatchClient>) -> Result<WatchStream, Refusal>;
 
-    /// Asks the leader, whichever member that is, to renew leases. Returns the TTL granted for each, 0 for a lease
-    /// that does not exist.
+    /// Renews the leases `ids` at the leader, forwarding the request if necessary. Returns the granted TTL for each
+    /// lease, or 0 for one that does not exist.
     async fn lease_renew(&self, ids: &[LeaseId]) -> Result<Vec<i64>, Refusal>;
 
-    /// A lease as the leader knows it, with its keys if asked for; None if it does not exist.
+    /// Fetches a lease's TTL from the leader, along with its attached keys if `keys` is set. Returns `None` if the
+    /// lease does not exist.
     async fn lease_info(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseInfo>, Refusal>;
 
-    /// All leases that this member has applied. The one that expires first comes first.
+    /// Returns the ids of all leases in this member's applied state, earliest expiry first.
     async fn lease_list(&self) -> Result<Vec<LeaseId>, Refusal>;
 
-    /// The members that this member has applied, by id.
+    /// Returns the cluster's members according to this member's applied state, sorted by id.
     fn members(&self) -> Vec<membership::Member>;
 
-    /// Adds a member. The URLs are valid and sorted.
+    /// Adds a voter or a learner to the cluster. `peer_urls` must already be validated and sorted.
     async fn member_add(&self, peer_urls: Vec<String>, learner: bool) -> MembersReply;
 
-    /// Removes a member.
+    /// Removes the member `id` from the cluster.
     async fn member_remove(&self, id: NodeId) -> MembersReply;
 
-    /// Replaces a member's peer URLs, which etcd does not check.
+    /// Replaces the peer URLs of the member `id`. As in etcd, the URLs are not validated.
     async fn member_update(&self, id: NodeId, peer_urls: Vec<String>) -> MembersReply;
 
-    /// Makes a learner a voter. A follower forwards the client's token to the leader; a user by certificate has none.
+    /// Promotes the learner `id` to a voter. A follower forwards the request to the leader with the client's `token`,
+    /// which is `None` for a client that authenticated by certificate.
     async fn member_promote(&self, id: NodeId, token: Option<&str>) -> MembersReply;
 
-    /// Transfers leadership to `to`. Only the leader can.
+    /// Transfers leadership to the member `to`. Fails unless this member is the leader.
     async fn move_leader(&self, to: NodeId) -> Result<(), Refusal>;
 
-    /// Starts to free unused disk space.
+    /// Defragments the backend to free unused disk space, and waits until the backend reports that it is done.
     async fn defragment(&self) -> Result<(), Refusal>;
 
-    /// The hash of all tables.
+    /// Computes the hash of the whole backend for the `Hash` RPC, on behalf of the client on `connection`.
     async fn hash(&self, connection: Connection) -> Result<u32, Refusal>;
 
-    /// The hash of the key-values up to `revision`; 0 for the newest.
+    /// Computes the hash of the key-values up to `revision` for the `HashKV` RPC. Revision 0 means the current
+    /// revision.
     async fn hash_kv(&self, revision: Revision, connection: Connection) -> Result<mvcc::Hash, Refusal>;
 
-    /// Starts a backup of what this member has applied.
+    /// Starts streaming a backup of this member's applied state.
     async fn snapshot(&self) -> Result<SnapshotBody, Refusal>;
 }

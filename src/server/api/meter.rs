@@ -1,10 +1,9 @@
-//! Limits what clients' requests take until they are answered: memory, and places among the requests that are
-//! served.
+//! Admission control for request bodies. The router wraps each body in `Metered`, which limits the memory and the
+//! request slots that clients hold until they get a response.
 //!
-//! A message that is begun and never finished keeps its bytes in memory, and so does one whose handler is at work.
-//! So its length is reserved before the rest is read (`upload`), and many connections together can't take all
-//! memory. Also, only a limited number of requests of each connection is served at the same time. The others wait,
-//! and take almost nothing.
+//! A partly received message occupies memory, and so does one whose handler is running. So a message's declared length
+//! is reserved (see `upload`) before the rest is read, and many connections together can't exhaust memory. In addition,
+//! each connection has a limited number of requests served concurrently. The others wait, at almost no cost.
 
 use std::{
     future::Future,
@@ -31,49 +30,53 @@ use crate::{
     wire::grpc::{Framing, PREFIX_BYTES, unframed},
 };
 
-/// How a request's body is read.
+/// The admission mode of a gRPC method: whether its requests need one of the connection's concurrency slots, and how
+/// their memory is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Intake {
-    /// The whole body is read first. Then the request waits for a place, and only then does its handler see the end
-    /// of the body. An unread body would fill the connection's window, and other requests could not be sent.
+    /// The request needs one of its connection's concurrency slots, and its handler sees the end of the body only once
+    /// it has one. The body is read before the wait, because an unread body would fill the connection's flow-control
+    /// window and block other requests.
     InTurn,
-    /// The request needs no place. It may wait for another request of the same connection, which then must get
-    /// through.
+    /// The request is served without a concurrency slot. It may block on another request from the same connection, as
+    /// `Lock` does on `Unlock`, and that request must be able to get through.
     AtOnce,
-    /// One message after the other. The bytes of complete messages no longer count.
+    /// The request is a stream of messages, and takes no concurrency slot. Only a partly received message counts
+    /// against the memory budget.
     Messages,
 }
 
-/// A request's body, which counts what it takes.
+/// A request body that enforces admission control while it is read: it reserves memory for each message and, if
+/// required, waits for a concurrency slot.
 pub(crate) struct Metered {
     body: Body,
     client: Client,
     intake: Intake,
     counting: Counting,
     messages: Framing,
-    /// None if the caller has reserved the memory.
+    /// The memory reservation for the request body, or `None` if the router's caller has already reserved the memory.
     upload: Option<Upload>,
-    /// While this waits, nothing more is read.
+    /// The pending wait for the current message's memory. No more of the body is read until it completes.
     admission: Option<BoxFuture<'static, Result<Permit, Refusal>>>,
-    /// The newest frame, held back until the next one comes or has to be waited for. If it is the last one, it is held
-    /// back until the request has a place.
+    /// The most recent body frame, withheld until the next frame arrives or the body would block. The final frame is
+    /// withheld until the request has a concurrency slot.
     held: Option<Frame<Bytes>>,
-    /// A frame that [`Metered::whole`] has looked at. It is passed on next.
+    /// Body data that was read ahead, such as by [`Metered::whole`]. The next poll returns it first.
     peeked: Option<Frame<Bytes>>,
     ended: bool,
     place: Place,
 }
 
-/// How much a message counts for.
+/// The parameters that determine how much memory is reserved for a request message.
 #[derive(Clone, Copy)]
 pub(super) struct Counting {
-    /// A larger message is refused unread.
+    /// The maximum size of a request message, in bytes. A larger message is rejected without being read.
     pub message_bytes_max: usize,
-    /// Whether a compressed message counts for as much as it may become.
+    /// Whether to reserve a compressed message's worst-case decompressed size, rather than its size on the wire.
     pub unzips: bool,
 }
 
-/// How much larger gzip's output may be than its input.
+/// The maximum ratio of decompressed size to compressed size that gzip can achieve.
 const UNZIPPED_PARTS_MAX: usize = 1032;
 
 impl Metered {
@@ -101,7 +104,7 @@ impl Metered {
         }
     }
 
-    /// Passes on a frame, and counts it in the request's context.
+    /// Returns `frame` to the body's reader, and records its bytes in the request's context.
     fn pass(&self, frame: Option<Frame<Bytes>>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if let Some(data) = frame.as_ref().and_then(Frame::data_ref) {
             self.client.context().note_received(data, self.intake != Intake::Messages);
@@ -109,7 +112,8 @@ impl Metered {
         Poll::Ready(frame.map(Ok))
     }
 
-    /// Begins to reserve the memory of a message whose length is in `data`.
+    /// Scans newly received `data` for a gRPC length prefix and, if it finds one, starts reserving memory for that
+    /// message.
     fn count(&mut self, data: &[u8]) -> Result<(), Refusal> {
         let (Some(upload), Counting { message_bytes_max, unzips }) = (&mut self.upload, self.counting) else {
             return Ok(());
@@ -122,7 +126,7 @@ impl Metered {
         match self.intake {
             _ if bytes <= UNCOUNTED_BYTES_MAX.get() || length > message_bytes_max => {}
             Intake::Messages if !self.messages.is_in_message() => {}
-            // These may hold their memory for as long as other clients like.
+            // These requests may hold memory for as long as other clients like, so they use the overflow pool.
             Intake::AtOnce | Intake::Messages => upload.borrow(bytes)?,
             Intake::InTurn if upload.try_reserve(bytes) => {}
             Intake::InTurn => self.admission = Some(Box::pin(upload.wait(bytes))),
@@ -130,7 +134,7 @@ impl Metered {
         Ok(())
     }
 
-    /// Ready once the current message has its memory.
+    /// Returns `Ready` once memory has been reserved for the message that is being received.
     fn poll_admission(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Status>> {
         let Some(upload) = &mut self.upload else { return Poll::Ready(Ok(())) };
         if let Some(admission) = &mut self.admission {
@@ -146,7 +150,8 @@ impl Metered {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads the whole body, which can still be read afterwards. None if its message is too large.
+    /// Buffers the body and returns a copy, leaving the body readable from the start. Returns `None` if the message
+    /// exceeds the size limit.
     pub async fn buffer(&mut self) -> Result<Option<Bytes>, Status> {
         let bytes_max = self.counting.message_bytes_max;
         if let Some(whole) = self.whole().await?.filter(|whole| unframed(whole.clone(), bytes_max).is_some())
@@ -167,7 +172,7 @@ impl Metered {
         Ok(is_valid.then_some(bytes))
     }
 
-    /// Waits for the first frame, and returns its bytes if they are the whole body. It can still be read afterwards.
+    /// Peeks at the first frame, and returns its bytes if they are the entire body. The frame is not consumed.
     pub async fn whole(&mut self) -> Result<Option<Bytes>, Status> {
         let first = self.frame().await.transpose()?;
         let whole = first.as_ref().and_then(Frame::data_ref).filter(|_| self.is_end_stream()).cloned();
@@ -219,18 +224,19 @@ impl HttpBody for Metered {
     }
 }
 
-/// A place among the requests of a connection that are served at the same time.
+/// The state of a request's wait for one of its connection's concurrency slots.
 enum Place {
-    /// The request needs one after its whole body has arrived.
+    /// The request will need a concurrency slot once its whole body has arrived.
     Wanted,
-    /// The request waits for one, behind earlier requests.
+    /// The request is queued for a concurrency slot, behind earlier requests on its connection.
     Waits(Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>),
-    /// The request has one, or needs none.
+    /// The request has a concurrency slot, or does not need one.
     Settled,
 }
 
 impl Place {
-    /// Ready once there is a place, which then belongs to the `request`.
+    /// Returns `Ready` once a concurrency slot has been acquired, or none is needed. The slot is stored in the context
+    /// `request`.
     fn poll(&mut self, request: &RequestContext, context: &mut Context<'_>) -> Poll<()> {
         let place = match self {
             Self::Settled => return Poll::Ready(()),

@@ -1,4 +1,5 @@
-//! The table of gRPC methods. The router, the relay, the HTTP/2 server and the metrics all look a request's method up here.
+//! The table of gRPC methods, with each method's handler, admission mode and relay policy. The router, the relay, the
+//! HTTP/2 server and the metrics all look up a request's method here.
 //!
 //! A new RPC needs one row in [`METHODS`] and one handler.
 
@@ -11,59 +12,75 @@ use super::{
 };
 use crate::wire::grpc::split_path;
 
-/// One gRPC method.
+/// A row of the method table: one gRPC method's path, its handler, and how its calls are admitted, relayed and
+/// scheduled.
 pub(crate) struct Method {
-    /// `/service/method`. The row of one of Kontiki's own services stands for all its methods, and has no method's name.
+    /// The HTTP path, `/service/method`. For one of Kontiki's own services it is just `/service/`, and the row covers
+    /// all methods of that service.
     pub path: &'static str,
-    /// The call's type, by the name that gRPC's metrics give it.
+    /// The call type as gRPC's metrics label it: `unary`, `server_stream` or `bidi_stream`.
     pub streaming: &'static str,
     pub(super) intake: Intake,
     pub relaying: Relaying,
     pub runs: Runs,
-    /// Serves a call on this member.
+    /// Runs the method's handler on this member, without relaying.
     pub serve: fn(Call) -> Responding,
 }
 
-/// What the relay does with a call while this member is degraded.
+/// How calls of a gRPC method are routed while this member is degraded: served locally, or forwarded to the relay
+/// target, a healthy peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Relaying {
-    /// The call is served here, because it reports this member's condition.
+    /// The call is always served locally and immediately, because it reports this member's own health.
     Never,
-    /// Like `Never`, but the call waits until this member has the current users and roles.
+    /// The call is served locally, because it concerns this member. It first waits until this member has the current
+    /// users and roles, so that permissions are checked correctly.
     Inspect,
-    /// Like `Inspect`, but the relay target checks the client's token.
+    /// The call is served locally, because it reports this member's status. The relay target validates the client's
+    /// token; failing that, the call waits until this member has the current users and roles.
     Status,
-    /// The call is served here, because it reads or changes this member's own data.
+    /// The call is served locally, because it reads or changes this member's own data.
     Local,
-    /// The call is forwarded. One that already waits here is repeated at the relay target.
+    /// The call is a read, and is forwarded to the relay target. A call that is already waiting on this member is
+    /// retried there.
     Read,
-    /// Like `Read`, but a write that was proposed here is not repeated: the relay target looks up its receipt.
+    /// The call is a write, and is forwarded to the relay target. A write that this member has already proposed is not
+    /// sent again; the relay target looks up its recorded result (receipt) instead.
     Write,
-    /// The call is forwarded, and never repeated: it changes something, and has no receipt.
+    /// The call is forwarded to the relay target, but never retried there, because it changes state and its result is
+    /// not recorded for lookup.
     Change,
-    /// Like `Change`, but later writes may overtake it: it can take long, and overwrites nothing.
+    /// The call is a compaction, which is forwarded to the relay target and never retried. Later writes may overtake
+    /// it, because it can take long and overwrites nothing.
     Compact,
-    /// Like `Change`, but only where passwords may go to the relay target.
+    /// The call manages users or roles. It is forwarded only if passwords may be sent to the relay target, and is never
+    /// retried there.
     Auth,
-    /// Like `Read`, but only where passwords may go to the relay target.
+    /// The call is a login. It is forwarded, or retried at the relay target like a read, but only if passwords may be
+    /// sent there.
     Login,
-    /// The call for a lock or an election stays here. Once it has its place in the queue, it waits at the relay target too.
+    /// The call waits for a lock or an election, and is served locally. Once its key is queued and this member stalls,
+    /// it also waits at the relay target.
     Queue,
-    /// The stream is forwarded only if this member is stalled or has no leader. One that is open here is mirrored.
+    /// A new watch stream is forwarded only if this member is stalled or has no leader. A stream that is open on this
+    /// member is mirrored: its watches also run at the relay target.
     Watch,
-    /// The stream is forwarded only if this member is stalled or has no leader.
+    /// A stream that observes an election is forwarded to the relay target only if this member is stalled, has no
+    /// leader, or is behind responses that it has relayed.
     Observe,
-    /// The stream stays here, and each batch of its renewals is forwarded.
+    /// A lease keep-alive stream stays on this member, which forwards each batch of its renewals to the relay target.
     KeepAlive,
 }
 
 impl Relaying {
-    /// Whether the call must stay behind the endpoint's earlier writes.
+    /// Returns whether a call must not overtake earlier writes that this member accepted from clients, whether those
+    /// were served locally or relayed.
     pub const fn is_ordered(self) -> bool {
         matches!(self, Self::Write | Self::Change | Self::Auth | Self::Queue)
     }
 
-    /// Whether the endpoint's writes keep their route until the call has ended. A call for a lock may wait for ever.
+    /// Returns whether a call in flight keeps this member's writes from switching between the local and the relayed
+    /// route. A call for a lock does not, since it may wait forever.
     pub const fn holds_route(self) -> bool {
         matches!(self, Self::Write | Self::Change | Self::Auth)
     }
@@ -72,23 +89,25 @@ impl Relaying {
         matches!(self, Self::Auth | Self::Login)
     }
 
-    /// Whether the call starts here only once this member has applied all that it has acknowledged. Streams wait for that with each
-    /// of their requests instead, and the other exceptions report this member's own condition.
+    /// Returns whether a call may start locally only after this member has applied everything that it has acknowledged,
+    /// including in relayed responses. Watch and keep-alive streams wait per request instead, and the other exceptions
+    /// report this member's own condition.
     pub const fn needs_floor(self) -> bool {
         !matches!(self, Self::Never | Self::Inspect | Self::Status | Self::Watch | Self::KeepAlive)
     }
 }
 
-/// Where a call of an HTTP/2 connection runs.
+/// Which task serves a call that arrives on an HTTP/2 connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Runs {
-    /// In its connection's task. The method is frequent, waits for others, and does little itself.
+    /// The call runs in its connection's task. This suits frequent methods that mostly wait and compute little.
     Inline,
-    /// In a task of its own.
+    /// The call runs in a separately spawned task.
     Task,
 }
 
-/// Makes the rows from `Name: form(handler), Intake, Relaying, Runs;`. The form is a function of [`call`].
+/// Builds the method table from rows of the form `Name: adapter(handler), Intake, Relaying, Runs;`, where the adapter
+/// is a function in [`call`].
 macro_rules! methods {
     ($($service:literal { $($name:ident: $form:ident($handler:path), $intake:ident, $relaying:ident, $runs:ident;)+ })+) => {
         &[$($(Method {
@@ -106,7 +125,8 @@ macro_rules! methods {
     (@streaming $form:ident) => { "unary" };
 }
 
-/// The methods of etcd's API and of the health service. They are searched in order, so the frequent ones come first.
+/// All methods of etcd's API and of the gRPC health service. Lookup is a linear search, so the most frequent methods
+/// come first.
 pub(crate) static METHODS: &[Method] = methods! {
     "etcdserverpb.KV" {
         Range:                large(kv::range),                         InTurn,   Read,      Inline;
@@ -180,7 +200,8 @@ pub(crate) static METHODS: &[Method] = methods! {
     }
 };
 
-/// Kontiki's own services. Their handlers are in `inspect`, behind tonic's generated servers.
+/// The method table rows for Kontiki's own `kontikipb` services. Their handlers are in `inspect`, behind tonic's
+/// generated servers.
 static OWN_SERVICES: [Method; 5] = [
     Method::own("/kontikipb.Archive/", Relaying::Local),
     Method::own("/kontikipb.Browse/", Relaying::Local),
@@ -201,23 +222,25 @@ impl Method {
         }
     }
 
-    /// The method that a request's path names.
+    /// Looks up the gRPC method for an HTTP request path.
     pub fn find(path: &str) -> Option<&'static Self> {
         let own = || OWN_SERVICES.iter().find(|own| path.starts_with(own.path));
         METHODS.iter().find(|method| method.path == path).or_else(own)
     }
 
-    /// Whether a call with this path runs in its connection's task.
+    /// Returns whether a call to `path` runs in its connection's task, rather than in a spawned one.
     pub fn is_inline(path: &str) -> bool {
         Self::find(path).is_some_and(|method| method.runs == Runs::Inline)
     }
 
-    /// Whether the row is that of one of Kontiki's own services.
+    /// Returns whether this row stands for one of Kontiki's own `kontikipb` services, rather than for a method of
+    /// etcd's API or the health service.
     pub fn is_own(&self) -> bool {
         self.path.ends_with('/')
     }
 
-    /// The error for a path that names no method.
+    /// Returns the `Unimplemented` status for a `path` that matches no method. Its text says whether the service or
+    /// only the method is unknown.
     pub(super) fn unknown(path: &str) -> tonic::Status {
         let (service, _) = split_path(path);
         let is_known = METHODS.iter().any(|method| split_path(method.path).0 == service);

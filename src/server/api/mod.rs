@@ -1,4 +1,5 @@
-//! etcd's gRPC API: from an HTTP/2 request to a running member, and back. Production and the simulator both enter at the router.
+//! Serves etcd's gRPC API: takes an HTTP/2 request to a running member, and encodes the response. Production and the
+//! simulator both enter at the router.
 //!
 //! ```text
 //!   request ─▶ router ─▶ relay ─▶ row of `methods` ─▶ receive ─▶ handler ─▶ Client ─▶ member
@@ -6,19 +7,24 @@
 //!                           └─▶ another member                      └─▶ encode ─▶ response
 //! ```
 //!
-//! A handler checks what can be checked without state, in etcd's order, turns the message into our own types, calls the
-//! member, and converts the response. Handlers make local decisions (admission, the quota check, the memory budget), but
-//! none that replicas must agree on.
+//! Ranges, puts, watches and all other methods of etcd's API bypass tonic's server. The router looks the method up in
+//! the `methods` table, `receive` decodes the request, and `encode` writes the response; tonic supplies only types such
+//! as `Status`, and a stream decoder. Kontiki's own `kontikipb` services do run behind tonic's generated servers.
+//! `embed::sim` receives its calls through `madsim-tonic`'s simulated server, and passes them on to the router.
+//!
+//! A handler runs the stateless checks in etcd's order, converts the message to Kontiki's own types, calls the member,
+//! and converts the response. Handlers make local decisions (admission, the quota check, the memory budget), but none
+//! that replicas must agree on.
 //!
 //! Invariants:
 //! - all state of a request is in its `RequestContext`, which is passed as an argument;
-//! - a refusal becomes a gRPC status in `error.rs` alone, with etcd's code and text;
-//! - a handler reaches the member only through a `Client`, which knows who asks, so that no request can bypass the
-//!   checks of `auth`;
+//! - a `Refusal` becomes a gRPC status only in `error.rs`, with etcd's code and text;
+//! - a handler reaches the member only through a `Client`, which identifies the caller, so that no request can bypass
+//!   the checks of `auth`;
 //! - stored key-values are copied into responses without being decoded;
-//! - no lock is held across an await, and when a client drops its stream, the work for it ends.
+//! - no lock is held across an await, and when a client drops its stream, the work for that stream is cancelled.
 //!
-//! Left out: listeners (`ports`) and TLS (`net`).
+//! Listeners are in `ports`, and TLS is in `net`.
 
 mod asker;
 mod auth;

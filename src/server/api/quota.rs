@@ -1,4 +1,5 @@
-//! Refuses writes before they reach the log when the store has grown to its quota.
+//! Enforces the backend quota (`--quota-backend-bytes`). The write handlers estimate each write's size here, and reject
+//! it before it reaches the Raft log if the store is full.
 
 use super::LocalMember;
 use crate::{
@@ -8,18 +9,19 @@ use crate::{
     wire::etcdserverpb::{TxnRequest, request_op},
 };
 
-/// How many bytes a put counts besides its key and value.
+/// The bytes that a put counts against the backend quota, in addition to its key and value.
 const PUT_OVERHEAD_BYTES: u64 = 256;
 
-/// How many bytes a lease counts.
+/// The bytes that a lease grant counts against the backend quota.
 pub(super) const LEASE_BYTES: u64 = 64;
 
-/// How many bytes a put counts.
+/// Returns the bytes that a put of `key` and `value` counts against the backend quota.
 pub(crate) fn put(key: &[u8], value: &[u8]) -> u64 {
     PUT_OVERHEAD_BYTES + key.len() as u64 + value.len() as u64
 }
 
-/// How many bytes the larger branch of a transaction counts. None if neither branch puts.
+/// Returns the bytes that a transaction counts against the backend quota: the puts in its larger branch. Returns `None`
+/// if neither branch has a put.
 pub(super) fn txn(request: &TxnRequest) -> Option<u64> {
     let cost = |ops: &[crate::wire::etcdserverpb::RequestOp]| {
         ops.iter()
@@ -36,8 +38,8 @@ pub(super) fn txn(request: &TxnRequest) -> Option<u64> {
     (dearer > 0).then_some(dearer)
 }
 
-/// Refuses a write that would fill the store up to its quota. Raises this member's NOSPACE alarm if it is not
-/// raised yet.
+/// Rejects a write of `cost` bytes with `NoSpace` if the store would reach the backend quota. In that case, also raises
+/// this member's NOSPACE alarm, unless it is already active.
 pub(crate) async fn check(member: &dyn LocalMember, cost: u64) -> Result<(), Refusal> {
     if member.db_size().saturating_add(cost) < member.limits().quota_bytes_max {
         return Ok(());
@@ -55,8 +57,8 @@ async fn raise_alarm(member: &dyn LocalMember) {
             quota_backend_bytes = member.limits().quota_bytes_max,
             "message exceeded backend quota; raising alarm"
         );
-        // The write is refused even if this fails. The alarm tells the other members; the next write tries to raise
-        // it again.
+        // The write is rejected even if this proposal fails. The alarm informs the other members; the next write tries
+        // to raise it again.
         let _ = member.propose(Who::default(), Command::Alarm { action: AlarmAction::Activate, alarm }).await;
     }
 }

@@ -1,4 +1,5 @@
-//! Reads and decodes the messages of a request, within the memory budget.
+//! Reads and decodes gRPC request messages for the adapters in `call`, and reserves the extra memory that decompression
+//! and decoding need. It also decodes the bodies of gRPC responses.
 
 use bytes::{Buf as _, Bytes};
 use futures_util::{StreamExt as _, stream::BoxStream};
@@ -24,14 +25,15 @@ use crate::{
     },
 };
 
-/// The messages of a request or of a response. An error is the last.
+/// A stream of gRPC request or response messages. An error is always the last item.
 pub(crate) type Messages<T> = BoxStream<'static, Result<T, Status>>;
 
-/// The only message of a request.
+/// A message type that can be decoded as the single request of a unary or server-streaming call.
 pub(super) trait RequestMessage: Sized + Send {
     fn from_bytes(bytes: Bytes) -> Result<Self, Status>;
 
-    /// About how much more memory than `bytes` the decoded message takes. Fails if that would be spent only to refuse the message.
+    /// Estimates how many more bytes of memory the decoded message needs than its encoding `bytes`. Returns an error if
+    /// decoding would use much memory for a message that `limits` rejects anyway.
     fn expansion(bytes: &[u8], limits: &Limits) -> Result<usize, Refusal>;
 }
 
@@ -45,7 +47,8 @@ impl<T: Message + Default> RequestMessage for T {
     }
 }
 
-/// The request of a transaction. It may be nested deeper than the generated code decodes, and grows much when it is decoded.
+/// A `TxnRequest` with custom decoding. A transaction may be nested more deeply than the generated code can decode, and
+/// takes far more memory decoded than on the wire.
 pub(super) struct Transaction(pub pb::TxnRequest);
 
 impl RequestMessage for Transaction {
@@ -57,7 +60,9 @@ impl RequestMessage for Transaction {
         decoded.map(Self).map_err(txn_status)
     }
 
-    /// An operation may have two bytes on the wire. A small transaction is left to its handler, which checks in etcd's order.
+    /// Estimates a transaction's decoded size by counting its operations, each of which may take as little as two bytes
+    /// on the wire. Only a transaction with many operations is rejected here; a small one is left to the handler, which
+    /// runs the checks in etcd's order.
     fn expansion(bytes: &[u8], limits: &Limits) -> Result<usize, Refusal> {
         const OPERATION_BYTES: usize = 400;
         const SMALL_OPERATIONS_MAX: usize = 1_024;
@@ -77,7 +82,8 @@ impl RequestMessage for Transaction {
                     }
                 }
             }
-            // As in `mvcc::check_txn`, a nested transaction may use what its parent's longest list leaves.
+            // As in `mvcc::check_txn`, a nested transaction's limit is its parent's limit minus the parent's longest
+            // list.
             let longest = lengths.into_iter().fold(0, usize::max);
             nested[first_nested..].iter_mut().for_each(|(_, left)| *left = ops_max.saturating_sub(longest));
             operations += lengths.iter().sum::<usize>();
@@ -94,18 +100,20 @@ impl RequestMessage for Transaction {
     }
 }
 
-/// [`RequestMessage::expansion`] of some type of message.
+/// A pointer to the [`RequestMessage::expansion`] function of one message type, which estimates the extra memory that
+/// decoding needs.
 type Expansion = fn(&[u8], &Limits) -> Result<usize, Refusal>;
 
-/// The body of a request.
+/// The unread body of a gRPC request, which can be decoded as a single message or as a stream.
 pub(crate) struct RequestBody {
-    /// Boxed, since each future that reads the body would hold a copy of it.
+    /// The HTTP body, wrapped in admission control. It is boxed because every future that reads the body would
+    /// otherwise contain a copy of it.
     pub metered: Box<Metered>,
     pub is_compressed: bool,
 }
 
 impl RequestBody {
-    /// The messages of a stream of requests.
+    /// Decodes the body of a client-streaming call as a stream of request messages.
     pub(crate) fn messages<T: Message + Default + 'static>(self, client: &Client) -> Messages<T> {
         let encoding = self.is_compressed.then_some(CompressionEncoding::Gzip);
         let bytes_max = client.member().limits().message_bytes_max();
@@ -113,7 +121,8 @@ impl RequestBody {
             .boxed()
     }
 
-    /// The only message, with the permit for what decompression and decoding have added to its size.
+    /// Reads and decodes the request's single message. Also returns the permit for any extra memory that decompression
+    /// and decoding needed.
     pub(super) async fn message<T: RequestMessage>(
         self,
         client: &Client,
@@ -147,7 +156,8 @@ impl RequestBody {
     }
 }
 
-/// The messages in the body of a gRPC response, each of at most `bytes_max`. A status in the response's headers is not among them.
+/// Decodes the body of a gRPC response as a stream of messages, each limited to `bytes_max` bytes. An error status in
+/// the response's headers must be checked separately.
 pub(crate) fn response_messages<T: Message + Default + 'static>(
     body: Body,
     bytes_max: usize,
@@ -161,7 +171,7 @@ pub(crate) fn response_messages<T: Message + Default + 'static>(
     )
 }
 
-/// Like [`response_messages`], without decoding them, and without a limit.
+/// Splits the body of a gRPC response into its still-encoded messages, with no size limit.
 pub(crate) fn encoded_messages(body: Body) -> Streaming<Bytes> {
     Streaming::new_response(Raw, body, http::StatusCode::OK, None, Some(usize::MAX))
 }
@@ -177,7 +187,8 @@ async fn only_message(
     Ok(message)
 }
 
-/// The message of a compressed request. One that finds no room is dropped, and decompressed again when there is some.
+/// Reads and decompresses a gzip-compressed request message, and reserves memory for it. If memory is short, drops the
+/// result, waits for memory, and decompresses again.
 async fn decompressed(
     client: &Client,
     mut body: Metered,

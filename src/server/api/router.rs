@@ -1,4 +1,5 @@
-//! The entrance of all gRPC requests. It creates a request's context, finds its method, and records how the request has ended.
+//! The entry point for all gRPC requests, from the listeners, the JSON gateway and the simulator. The router creates
+//! the request's context, looks up its method, dispatches it, and records the outcome.
 
 use std::{
     convert::Infallible,
@@ -34,23 +35,24 @@ use super::{
 };
 use crate::wire::grpc::COMPRESSION;
 
-/// Decides where a call is served. This is the one point at which the relay meets the handlers.
+/// A hook in the router that decides whether a call is served locally or by another member. The relay implements it,
+/// and this is the only place where the relay intercepts calls to the handlers.
 pub(crate) trait Interceptor: Send + Sync {
-    /// Serves a call with `method.serve`, or has another member serve it.
+    /// Serves `call` locally with `method.serve`, or forwards it to another member.
     fn serve(self: Arc<Self>, method: &'static Method, call: Call) -> Responding;
 }
 
-/// Whether the memory of a request's body is reserved when the request reaches the router.
+/// Whether memory for a request's body has already been reserved when the request reaches the router.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BodyMemory {
-    /// The router reserves it before it reads the body.
+    /// No memory is reserved yet. The router reserves it before it reads the request body.
     Unreserved,
-    /// The caller holds it until the response.
+    /// The router's caller has reserved the memory for the request body, and holds it until the response is ready.
     Reserved,
 }
 
-/// All services of a member, as one HTTP/2 service for any listener. A request message over
-/// [`crate::server::settings::Limits::message_bytes_max`] is refused. Responses have no limit.
+/// All gRPC services of a member, as one HTTP service that any listener can serve. A request message larger than
+/// [`crate::server::settings::Limits::message_bytes_max`] is rejected. Responses have no size limit.
 #[derive(Clone)]
 pub(crate) struct GrpcRouter {
     services: Arc<Services>,
@@ -62,7 +64,7 @@ pub(crate) struct GrpcRouter {
 }
 
 impl GrpcRouter {
-    /// The services of `member`. With `spans`, requests are traced.
+    /// Creates a router for the gRPC services of `member`. If `spans` is given, requests are traced through it.
     pub fn new(member: Arc<dyn LocalMember>, spans: Option<Arc<Spans>>) -> Self {
         Self {
             services: Arc::new(Services::new(member)),
@@ -74,33 +76,36 @@ impl GrpcRouter {
         }
     }
 
-    /// Adds Kontiki's own services.
+    /// Adds Kontiki's own `kontikipb` services to the router.
     pub fn with_own(self, own: Arc<dyn OwnServices>) -> Self {
         Self { own: Some(own), ..self }
     }
 
-    /// Passes each call through `interceptor`.
+    /// Routes every call through `interceptor`, which may forward it to another member.
     pub fn with_interceptor(self, interceptor: Arc<dyn Interceptor>) -> Self {
         Self { interceptor: Some(interceptor), ..self }
     }
 
-    /// The member and its memory budget, which its other APIs share.
+    /// Returns the state that all handlers share, including the member and the memory budget, so that the member's
+    /// other APIs can use it too.
     pub fn services(&self) -> &Arc<Services> {
         &self.services
     }
 
-    /// What the clients of these services have asked for.
+    /// Returns the usage statistics of the requests that this router has served.
     pub fn accounts(&self) -> Arc<Accounts> {
         self.account.accounts()
     }
 
-    /// Ends when no call waits for a lock or an election, and those whose clients have left have given up their places.
+    /// Returns a future that completes once no call is waiting for a lock or an election, and all cancelled calls have
+    /// removed their queued keys.
     pub fn claims_ended(&self) -> impl Future<Output = ()> + Send + use<> {
         let claims = self.services.claims.clone();
         async move { claims.closed().await }
     }
 
-    /// Serves a request. `trace` gets its stages, unless the request has a span of its own.
+    /// Serves one gRPC request. Its stages are recorded in `trace`, unless the request is sampled for an OpenTelemetry
+    /// span of its own.
     pub fn serve(
         &self,
         request: http::Request<Body>,
@@ -118,8 +123,8 @@ impl GrpcRouter {
             .ok_or_else(|| Method::unknown(uri.path()))
             .and_then(|method| self.dispatch(method, client.clone(), (head, body), memory))
             .unwrap_or_else(call::refuse);
-        // Others wait for an event, or go on for as long as the client likes. Kontiki's own services wait for members that
-        // hang, and would push the requests that an operator looks for out of the list.
+        // Other methods wait for an event, or last as long as the client likes. Kontiki's own services may wait for
+        // hung members, and would crowd the interesting requests out of the list of slow ones.
         let is_timed = method.is_some_and(|method| method.intake == Intake::InTurn && !method.is_own());
         let expected = if is_timed { self.services.member.limits().slow_request } else { Duration::MAX };
         let stopwatch = Stopwatch { uri, started: self.services.instant(micros), expected };
@@ -139,7 +144,7 @@ impl GrpcRouter {
             Some(name) => return Err(error::unknown_compression(&String::from_utf8_lossy(name))),
         };
         let Services { member, budget, .. } = &*self.services;
-        // The forms of `call` count the real size of a compressed message themselves. tonic's servers do not.
+        // The adapters in `call` reserve a compressed message's real size themselves. tonic's servers do not.
         let counting =
             Counting { message_bytes_max: member.limits().message_bytes_max(), unzips: method.is_own() };
         let upload =
@@ -183,11 +188,12 @@ impl<B: HttpBody<Data = Bytes, Error: Into<StdError>> + Send + 'static> Service<
     }
 }
 
-/// A handler's response, or tonic's own error with etcd's text.
+/// The future of the response to one gRPC request. It rewords tonic's own errors to match etcd's, and records the
+/// request's outcome when it completes or is dropped.
 pub struct Answer {
     inner: Responding,
     client: Client,
-    /// None once the request is in the accounts.
+    /// The request's handle for usage accounting, or `None` once the request has been added to the usage statistics.
     tab: Option<Tab>,
     traced: Option<Box<spans::Request>>,
     stopwatch: Stopwatch,
@@ -198,7 +204,7 @@ impl Future for Answer {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let mut response = ready!(self.inner.as_mut().poll(cx));
-        // A status among the headers means that there is no message: a handler or tonic refused the request.
+        // A status in the headers means that there is no message: a handler or tonic rejected the request.
         let mut status = Status::from_header_map(response.headers());
         if let Some(status) = &mut status
             && let Some(expected) = error::for_client(status, self.client.context())
@@ -213,7 +219,7 @@ impl Future for Answer {
         let uncounted =
             self.settle(status.as_ref().map_or(Code::Ok, Status::code), Some(response.body_mut()));
         if let Some(status) = status {
-            // A generated server of tonic names no method that it lacks.
+            // tonic's generated servers report an unknown method without naming it.
             if status.code() == Code::Unimplemented && status.message().is_empty() {
                 response = error::unknown_method(self.stopwatch.uri.path()).into_http();
             }
@@ -232,7 +238,7 @@ impl Future for Answer {
 impl Drop for Answer {
     fn drop(&mut self) {
         if self.tab.is_some() {
-            // The call is dropped first, because the relay then looks at what the request holds.
+            // Drop the call first, because the relay's drop guard inspects the context that `settle` releases.
             self.inner = Box::pin(std::future::pending());
             self.settle(Code::Cancelled, None);
         }
@@ -240,7 +246,8 @@ impl Drop for Answer {
 }
 
 impl Answer {
-    /// Puts the request into the accounts, and releases what it holds. Returns its tab if the bytes of the response are not known yet.
+    /// Finishes the request: stops its timer, releases its memory and slot, and adds it to the usage statistics.
+    /// Returns the accounting handle if the response's bytes still have to be counted.
     fn settle(&mut self, code: Code, response: Option<&mut Body>) -> Option<Tab> {
         let (tab, ended) = (self.tab.take()?, self.client.services().now());
         self.stopwatch.responded(&tab, ended, code, response);

@@ -1,4 +1,5 @@
-//! What the handlers of all requests share: the member, the memory budget, and the limits on log lines.
+//! The state that all gRPC handlers share: the member, the memory budget, and the rate limit for logging failed logins.
+//! The router creates it, and each request's `Client` refers to it.
 #![allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
 
 use std::{
@@ -14,15 +15,17 @@ use super::{
     budget::{Budget, Scheduler},
 };
 
-/// Each connection has a clone, so that its requests count no references that other connections count too.
+/// The state that all gRPC handlers share, such as the member and the memory budget. Each connection has its own clone,
+/// so that requests on different connections do not contend on one reference count.
 #[derive(Clone)]
 pub(crate) struct Services {
     pub member: Arc<dyn LocalMember>,
     pub budget: Arc<Budget>,
     pub failed_logins: Arc<LogLimit>,
-    /// Has a receiver for each call that waits for a lock or an election, or still gives up its place.
+    /// Tracks lock and election calls: each holds a receiver while it waits, or while it is still removing its queued
+    /// key. Shutdown waits for all receivers to be dropped.
     pub claims: watch::Sender<()>,
-    /// One moment, as an instant and on the member's clock.
+    /// One moment as both an `Instant` and microseconds on the member's clock, used to convert between the two.
     epoch: (Instant, u64),
 }
 
@@ -37,18 +40,20 @@ impl Services {
         }
     }
 
-    /// The member's clock as an instant, so that the accounts follow simulated time too.
+    /// Returns the current time on the member's clock as an `Instant`, so that usage statistics also follow simulated
+    /// time.
     pub fn now(&self) -> Instant {
         self.instant(self.member.micros())
     }
 
-    /// The instant at which the member's clock shows `micros`.
+    /// Converts a reading of the member's clock, in microseconds, to an `Instant`.
     pub fn instant(&self, micros: u64) -> Instant {
         self.epoch.0 + Duration::from_micros(micros.saturating_sub(self.epoch.1))
     }
 }
 
-/// The member's metrics hold the budget, so the budget must not keep the member alive.
+/// The memory budget refers to the member only weakly, because the member's metrics hold the budget, and a strong
+/// reference would form a cycle.
 impl Scheduler for Weak<dyn LocalMember> {
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
         match self.upgrade() {

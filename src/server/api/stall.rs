@@ -1,4 +1,5 @@
-//! The last resort against a client that holds memory and does not go on: its connection is closed.
+//! Disconnects clients that hold memory from the budget but have stopped reading or sending. This is the last resort
+//! that keeps a pool from staying full. Request uploads and large responses each start a watchdog here.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,11 +7,13 @@ use super::budget::{Budget, LARGE_VALUE_BYTES, Pace, Pool, StallTimer};
 
 const TICK_MS: u64 = 250;
 
-/// How long a client may make no progress while nobody waits. A response keeps rows on the disk that were compacted since.
+/// How long, in milliseconds, a transfer may make no progress even if it blocks no other client. A limit is needed
+/// because an unsent response pins backend rows that may since have been compacted.
 const IDLE_MS: u64 = 600_000;
 
-/// Watches a request or response that holds bytes of `pool`, until its `pace` is dropped. It may also keep `shared` bytes
-/// that another connection has reserved.
+/// Spawns a watchdog that disconnects the client if a request or response stalls while holding bytes of `pool`. The
+/// watchdog exits when `pace` is dropped. `shared` is the number of bytes that the transfer pins but another connection
+/// may have reserved.
 pub(crate) fn watch_for_stall(budget: &Budget, pace: &Arc<Pace>, pool: &Arc<Pool>, shared: usize) {
     let (pace, pool, scheduler) = (Arc::downgrade(pace), pool.clone(), budget.scheduler.clone());
     let buffers = budget.buffers.clone();
@@ -25,7 +28,7 @@ pub(crate) fn watch_for_stall(budget: &Budget, pace: &Arc<Pace>, pool: &Arc<Pool
             if !is_in_the_way {
                 stalled.reset();
             }
-            // Nobody waits long for a buffer, so for those the client's idle time before the wait counts.
+            // Waits for buffers time out quickly, so here the client's idle time from before the wait counts too.
             let buffered = buffers.held_by(&pace.connection);
             let blocks_buffers = stalled.is_frozen()
                 && buffered > LARGE_VALUE_BYTES

@@ -1,4 +1,5 @@
-//! Facts about the running member that the API's handlers and the HTTP endpoints show.
+//! Plain data types that describe the running member: the response header and its status. The member fills them in, and
+//! the gRPC handlers and HTTP endpoints report them.
 
 use crate::{
     state::Alarm,
@@ -7,7 +8,7 @@ use crate::{
 
 pub use crate::runtime::LeaseInfo;
 
-/// A response's header.
+/// The fields of etcd's `ResponseHeader`: the cluster and member ids, the store's revision, and the Raft term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct Header {
@@ -17,7 +18,7 @@ pub struct Header {
     pub term: Term,
 }
 
-/// The member's status.
+/// A point-in-time view of a member's Raft state, database size and alarms, as the `Status` RPC reports them.
 #[derive(Clone, Debug, Default)]
 #[allow(missing_docs)]
 pub struct Status {
@@ -27,10 +28,10 @@ pub struct Status {
     pub committed: Index,
     pub applied: Index,
     pub learner: bool,
-    /// The bytes that the store takes. `db_size_in_use` is the part that holds data.
+    /// The size of the database, in bytes. `db_size_in_use` is the part of it that holds data.
     pub db_size: u64,
     pub db_size_in_use: u64,
     pub alarms: Vec<Alarm>,
-    /// Such as `3.5.0`; None until the leader has set it.
+    /// The cluster version, such as `3.5.0`, or `None` until the leader has set it.
     pub cluster_version: Option<String>,
 }

@@ -1,15 +1,17 @@
-//! Decides when the member ends a stream that its client has left open.
+//! Decides when the server closes a long-lived stream, such as a watch or a lease keep-alive: when the member stops, or
+//! when a client that requires a leader has had none for too long.
 
 use std::{future::Future, sync::Arc};
 
 use super::client::Client;
 use crate::error::Refusal;
 
-/// Says whether the relay serves a stream through another member at the moment. The stream then needs no leader here.
+/// A callback that returns whether the relay is currently serving a stream through another member. If so, the stream
+/// stays open even though this member has no leader.
 pub(crate) type Covered = Box<dyn Fn() -> bool + Send + Sync>;
 
-/// Waits until a stream must end, and returns why: the member stops or was removed, or the client wants a leader and
-/// there was none for too long.
+/// Waits until a stream must be closed, and returns the reason: the member has stopped or was removed, or the client
+/// requires a leader and there has been none for too long.
 pub(super) fn cut(client: &Client, covered: Option<Covered>) -> impl Future<Output = Refusal> + Send + use<> {
     let (member, wants_leader) = (Arc::clone(&client.services().member), client.context().wants_leader);
     async move {
@@ -20,7 +22,7 @@ pub(super) fn cut(client: &Client, covered: Option<Covered>) -> impl Future<Outp
                 return Refusal::Stopped;
             }
             let lost = async {
-                // A stand-in may be lost for a while, as a leader may.
+                // Tolerate a brief loss of the relay target, like a brief loss of the leader.
                 let (samples, mut uncovered) = (if covered.is_some() { 6 } else { 1 }, 0);
                 while uncovered < samples {
                     member.sleep(member.limits().leaderless_max / samples).await;
@@ -38,7 +40,7 @@ pub(super) fn cut(client: &Client, covered: Option<Covered>) -> impl Future<Outp
     }
 }
 
-/// Waits until the member stops or is removed, whether or not it has a leader.
+/// Waits until the member stops or is removed from the cluster. Losing the leader does not end the wait.
 pub(super) fn until_stopped(client: &Client) -> impl Future<Output = ()> + Send + use<> {
     let mut leader = client.member().leader().clone();
     async move { while leader.changed().await.is_ok() {} }

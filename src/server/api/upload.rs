@@ -1,4 +1,5 @@
-//! Reserves the memory of a request before its body is read. Until then, flow control holds the client back.
+//! Reserves memory from the budget for a request's body before the body is read. Until then, flow control holds the
+//! client back. The gRPC router and the HTTP APIs both use it.
 
 use std::sync::Arc;
 
@@ -12,18 +13,19 @@ use crate::{
     wire::grpc::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES},
 };
 
-/// So many unread streams leave a part of the connection's usual window to the others.
+/// How many streams of one connection can wait for memory with full flow-control windows, and still leave part of the
+/// default connection window to the other streams.
 const UNREAD_STREAMS_MAX: usize = (CONNECTION_WINDOW_BYTES / STREAM_WINDOW_BYTES - 1) as usize;
 
-/// So much of an HTTP body is read before its memory is reserved.
+/// How many bytes of an HTTP request body may be read before memory has to be reserved for it.
 const UNRESERVED_BYTES_MAX: usize = 8 << 10;
 
-/// The memory of one request.
+/// The memory reservation for one request's body, with stall detection while the client sends it.
 pub(crate) struct Upload {
     budget: Arc<Budget>,
     pub connection: Connection,
     pub permit: Option<Permit>,
-    /// Set while a client with a permit has more to send.
+    /// The upload's progress, for stall detection. Set while the client holds pooled memory and has more to send.
     pace: Option<Arc<Pace>>,
 }
 
@@ -32,24 +34,26 @@ impl Upload {
         Self { budget, connection, permit: None, pace: None }
     }
 
-    /// The memory of all requests and responses.
+    /// Returns the size, in bytes, of the whole memory budget for requests and responses.
     pub fn budget_bytes(&self) -> usize {
         self.budget.bytes_max
     }
 
-    /// Reserves `bytes` if that takes no waiting.
+    /// Tries to reserve `bytes` for the request body. Returns `false` if that would require waiting.
     pub fn try_reserve(&mut self, bytes: usize) -> bool {
         self.permit = self.budget.try_upload(&self.connection, bytes);
         self.permit.is_some()
     }
 
-    /// Reserves `bytes` that others never wait for.
+    /// Reserves `bytes` for the request body from the overflow pool, which no other request waits for. Fails instead of
+    /// waiting if that pool is exhausted.
     pub fn borrow(&mut self, bytes: usize) -> Result<(), Refusal> {
         self.budget.borrow(&self.connection, bytes).map(|permit| self.permit = Some(permit))
     }
 
-    /// Waits for a permit. Meanwhile the client fills the stream's window. It is refused if it has so many such streams that
-    /// their windows find no room.
+    /// Waits until `bytes` are reserved for the request body, while the client's data sits unread in the stream's
+    /// flow-control window. Fails if the connection has so many waiting streams that the budget can't cover their
+    /// windows.
     pub fn wait(&self, bytes: usize) -> impl Future<Output = Result<Permit, Refusal>> + Send + use<> {
         let (budget, connection) = (self.budget.clone(), self.connection.clone());
         async move {
@@ -65,7 +69,8 @@ impl Upload {
         }
     }
 
-    /// Called before each read of an HTTP body, with how much of it is `buffered`, and how much memory it will take.
+    /// Reserves `bytes` for an HTTP request body, waiting if necessary, once the bytes `buffered` so far exceed
+    /// `UNRESERVED_BYTES_MAX`. Call it before each read of the body.
     pub async fn admit(&mut self, buffered: usize, bytes: usize) -> Result<(), Refusal> {
         if buffered > UNRESERVED_BYTES_MAX && self.permit.is_none() && !self.try_reserve(bytes) {
             self.permit = Some(self.wait(bytes).await?);
@@ -74,7 +79,8 @@ impl Upload {
         Ok(())
     }
 
-    /// The request waits for its client.
+    /// Records that the server is waiting for more of the request body. If the request holds pooled memory, this starts
+    /// stall detection.
     pub fn expect_more(&mut self) {
         if self.pace.is_none() && self.permit.as_ref().is_some_and(Permit::is_pooled) {
             watch_for_stall(
@@ -90,7 +96,8 @@ impl Upload {
         self.pace.iter().for_each(|pace| pace.advance(bytes));
     }
 
-    /// The client has sent all. Returns the permit.
+    /// Ends stall detection because the client has sent the whole message, and returns the permit for its memory, if
+    /// any.
     pub fn finish(&mut self) -> Option<Permit> {
         self.pace = None;
         self.permit.take()

@@ -1,4 +1,5 @@
-//! A cluster's version, and the steps of a downgrade.
+//! Parses cluster versions, and decides the next step of a cluster downgrade. The `Downgrade` handler validates targets
+//! with it, and the leader uses it to carry a downgrade through.
 
 use std::fmt;
 
@@ -9,10 +10,11 @@ pub(crate) struct Version {
 }
 
 impl Version {
-    /// The oldest etcd that can apply the entries that Kontiki writes.
+    /// The oldest etcd version that can apply the log entries that Kontiki writes.
     pub(crate) const OLDEST: Self = Self { major: 3, minor: 5 };
 
-    /// Reads `X.Y` or `X.Y.Z`. What follows the minor version must be valid, but is ignored.
+    /// Parses a version of the form `X.Y` or `X.Y.Z`. The patch number must be valid, but is ignored, as is any suffix
+    /// after `-` or `+`.
     pub(crate) fn of_target(text: &str) -> Option<Self> {
         let numbers = text.split(['-', '+']).next()?;
         let mut parts = numbers.split('.').map(number);
@@ -23,12 +25,13 @@ impl Version {
         }
     }
 
-    /// `X.Y`, as a response to `Downgrade` has it.
+    /// Formats the version as `X.Y`, as a `Downgrade` response reports it.
     pub(super) fn major_minor(self) -> String {
         format!("{}.{}", self.major, self.minor)
     }
 
-    /// The only version that a downgrade may go to.
+    /// Returns the previous minor version, which is the only valid downgrade target. Returns `None` if the minor
+    /// version is 0.
     pub(super) fn one_minor_down(self) -> Option<Self> {
         Some(Self { minor: self.minor.checked_sub(1)?, ..self })
     }
@@ -40,28 +43,28 @@ impl fmt::Display for Version {
     }
 }
 
-/// Why the cluster can't go below [`Version::OLDEST`].
+/// The error message for a downgrade to a version below [`Version::OLDEST`].
 pub(crate) const TOO_OLD: &str = "can't downgrade below 3.5: etcd 3.4 panics at entries that Kontiki writes. \
                                   Move all members to etcd 3.5 first";
 
-/// What is to be done about the cluster's version.
+/// The leader's next action on the cluster version, during or after a downgrade.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Nothing, for now.
+    /// Leave the cluster version as it is, and check again later.
     Wait,
-    /// Propose this cluster version.
+    /// Propose this version as the cluster version.
     Set(Version),
-    /// The downgrade is complete: disable it.
+    /// The downgrade is complete, so propose to disable it.
     Finish,
-    /// The downgrade's target is [`TOO_OLD`].
+    /// The downgrade can't proceed, because its target is older than Kontiki supports. See [`TOO_OLD`].
     Unsupported,
 }
 
-/// The next step for a cluster whose downgrade has this `target`. `etcd` has the version of each member that is not known
-/// to run Kontiki, None if it did not answer.
+/// Decides the next downgrade step from the `cluster` version and the downgrade's `target`, if there is one. `etcd`
+/// lists the version of each member that is not known to run Kontiki, with `None` for one that did not respond.
 ///
-/// These are the rules of etcd's version monitor, except that members of Kontiki fit each version from 3.5 on. They report
-/// 3.5, so a leader that runs etcd would neither begin a downgrade to 3.6 nor finish it.
+/// These are the rules of etcd's version monitor, except that Kontiki members count as compatible with every version
+/// from 3.5 on. They report 3.5, so an etcd leader would neither start nor finish a downgrade to 3.6.
 pub(crate) fn next_step(cluster: Version, target: Option<Version>, etcd: &[Option<Version>]) -> Step {
     match target {
         // A leader that ran etcd began a downgrade to 3.4, which was cancelled.
@@ -75,7 +78,7 @@ pub(crate) fn next_step(cluster: Version, target: Option<Version>, etcd: &[Optio
     }
 }
 
-/// Accepts digits only. The standard parser would also accept a sign.
+/// Parses a decimal number that consists of digits only. The standard parser would also accept a sign.
 fn number(text: &str) -> Option<u64> {
     if text.bytes().all(|c| c.is_ascii_digit()) { text.parse().ok() } else { None }
 }

@@ -1,28 +1,30 @@
-//! The wait queue that locks and elections share.
+//! The wait queue behind the `Lock` and `Election` services, built from ordinary keys, transactions and watches.
 //!
-//! Each client that wants a name puts a key of its own under it, `name/lease`. The client with the oldest key has
-//! the name. Each other client waits until the key just before its own is deleted, so that a release wakes one
-//! client, not all. A key lives as long as its lease, so a client that has disappeared does not block the others.
+//! Each client that wants a lock or an election puts its own key, `name/lease`, under that name. The client with the
+//! oldest key owns the name. Every other client waits until the key just before its own is deleted, so a release wakes
+//! only one client. A key is attached to a lease, so a client that disappears does not block the others.
 //!
-//! Kontiki differs from etcd in four ways. A call outlives its token. While a call waits, the server renews the lease that it granted for
-//! the call; etcd lets it expire. After its wait, a candidate in an election must still have its key, as a lock must.
-//! And an abandoned call leaves the key to the other calls of its lease.
+//! Kontiki differs from etcd in four ways:
+//! - A call keeps waiting after its auth token expires.
+//! - While a call waits, the server renews the lease that it granted for the call; etcd lets it expire.
+//! - After its wait, a candidate in an election must still have its key, as a lock call must.
+//! - An abandoned call leaves the key in place for other calls with the same lease.
 //!
 //! # Calls that share a key
 //!
-//! A client that repeats a call has two calls with one key, perhaps on two members. They may arrive in either order,
-//! and either member may crash. So the calls agree through the key itself: a call *claims* the key by putting it
-//! again, unchanged. Each put and deletion is conditional on the key's last revision.
+//! A client that retries a call has two calls with one key, perhaps on two members. They may arrive in either order,
+//! and either member may crash. So the calls coordinate through the key itself: a call *claims* the key by putting it
+//! again, unchanged. Each put and deletion is conditional on the key's mod revision.
 //!
-//! Two rules keep a holder's key, whatever the timing:
+//! Two rules ensure that a holder never loses its key, whatever the timing:
 //!
 //! 1. A call acquires the name only while the last write of the key is its own.
 //! 2. A call deletes the key only if it wrote the key while an older key was ahead, and no other call has since.
 //!
-//! So no call deletes a key that was the first when it was created, and such a key needs no claim.
+//! So no call deletes a key that was first in the queue when it was created, and such a key needs no claim.
 //!
-//! The last call to claim a key may yet be the abandoned one. So it *releases* a shared key before it deletes it, and
-//! any call that still waits claims the key back. The key's version says which put is which:
+//! The last call to claim a key may still be the abandoned one. So a call *releases* a shared key before it deletes it,
+//! and any call that is still waiting claims the key back. The key's version distinguishes claims from releases:
 //!
 //! | version | the key is | when the call that wrote it gives up, it |
 //! |---|---|---|
@@ -30,7 +32,7 @@
 //! | even | claimed | puts the key, which releases it, and goes on as below |
 //! | odd, from 3 | released | deletes the key after [`RELEASE_TIMEOUT`] |
 //!
-//! Counting the calls instead would need no timeout, but a call on a member that crashed would count for ever.
+//! Reference-counting the calls would need no timeout, but a call on a crashed member would then be counted forever.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -51,53 +53,56 @@ use crate::{
     watch::{Create, WatchRequest},
 };
 
-/// The TTL in seconds of the lease that a call without one gets; etcd's value.
+/// The TTL, in seconds, of the lease that the server grants for a lock or election call that has none. This is etcd's
+/// value.
 const SESSION_SECONDS: i64 = 60;
 
-/// How often that lease is renewed while the call waits.
+/// How often the server renews the lease that it granted for a lock or election call, while that call waits.
 const SESSION_RENEWAL: Duration = Duration::from_secs(SESSION_SECONDS as u64 / 3);
 
-/// How long waiting calls have to claim a released key. A slower call loses its place, and fails.
+/// How long an abandoned call waits before deleting a shared key, so that other waiting calls can claim the key. A call
+/// that is slower loses its queue position, and fails.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The pause before a call tries again to delete its key.
+/// The delay before an abandoned lock or election call retries the deletion of its key after a transient error.
 const GIVE_UP_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// A place in the queue for a name.
+/// A position in the queue for a lock or an election, represented by a key under that name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Place {
     pub key: Bytes,
-    /// The revision that created the key. The oldest key is served first.
+    /// The create revision of the queue key. The key with the lowest one is first in the queue.
     pub created: Revision,
-    /// The key lives as long as this lease.
+    /// The lease that the queue key is attached to. The position is lost when it expires or is revoked.
     pub lease: LeaseId,
 }
 
-/// A place that has become the first.
+/// The result of a successful wait for a lock or an election: the caller's queue position, which is now first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Acquired {
     pub place: Place,
-    /// The header of the transaction that took the place.
+    /// The response header of the transaction that put the caller's key into the queue, or found it there.
     pub taken: Header,
-    /// The header of the request that found the place to be the first.
+    /// The response header of the request that found the caller's key to be first in the queue.
     pub found_first: Header,
 }
 
-/// All keys under `name`.
+/// Returns the key range of the queue for the lock or election `name`: all keys that start with `name/`.
 pub(super) fn line(name: &[u8]) -> KeyRange {
     // '0' is the character after '/'.
     let with = |last: u8| [name, &[last]].concat().into();
     KeyRange { start: with(b'/'), end: RangeEnd::Before(with(b'0')) }
 }
 
-/// The key of a lease under `name`: the lease's id in hex, as Go prints it.
+/// Returns the queue key for `lease` under the lock or election `name`. It is `name/` followed by the lease id in hex,
+/// as Go formats it.
 pub(crate) fn key_of(name: &[u8], lease: LeaseId) -> Bytes {
     let sign = if lease.0 < 0 { "-" } else { "" };
     [name, format!("/{sign}{:x}", lease.0.unsigned_abs()).as_bytes()].concat().into()
 }
 
-/// Asks for the oldest (or the youngest) key of a queue. If `made_max` is not 0, only keys created at that revision
-/// or before count.
+/// Builds a range request for the oldest key in a queue, or the newest if `order` is descending. Unless `made_max` is
+/// 0, keys created after that revision are ignored.
 fn one_of(line: KeyRange, order: SortOrder, made_max: Revision) -> RangeRequest {
     RangeRequest {
         limit: 1,
@@ -108,12 +113,12 @@ fn one_of(line: KeyRange, order: SortOrder, made_max: Revision) -> RangeRequest 
     }
 }
 
-/// Requests the oldest key under `name`.
+/// Builds a range request for the oldest key in the queue of the lock or election `name`.
 fn oldest(name: &[u8]) -> RangeRequest {
     one_of(line(name), SortOrder::Ascend, Revision(0))
 }
 
-/// Does a linearizable read. Returns the first key found, and the header of that revision.
+/// Runs a linearizable read. Returns the first key-value found, and a header with the revision of the read.
 async fn read_one(client: &Client, request: &RangeRequest) -> Result<(Option<KeyValue>, Header), Refusal> {
     client.read_barrier().await?;
     let mut charge = client.unmetered_charge();
@@ -124,12 +129,13 @@ async fn read_one(client: &Client, request: &RangeRequest) -> Result<(Option<Key
     Ok((found.kvs.first().map(|kv| kv.decode()).transpose().map_err(|_| Refusal::Corrupt)?, header))
 }
 
-/// The oldest key under `name`.
+/// Reads the oldest key in the queue of the lock or election `name`, which is its current owner. Also returns the
+/// header of that linearizable read.
 pub(super) async fn first_of(client: &Client, name: &[u8]) -> Result<(Option<KeyValue>, Header), Refusal> {
     read_one(client, &oldest(name)).await
 }
 
-/// Grants a lease for a call that came without one.
+/// Grants a lease for a lock or election call whose client did not supply one.
 pub(super) async fn new_session(client: &Client) -> Result<LeaseId, Refusal> {
     let member = client.member();
     client.need(&[Need::User]).await?;
@@ -142,8 +148,8 @@ pub(super) async fn new_session(client: &Client) -> Result<LeaseId, Refusal> {
     }
 }
 
-/// Renews `lease` for ever. A failed renewal is tried again. If the lease has expired, the check after the wait
-/// finds out.
+/// Renews `lease` periodically until the future is dropped. Failures are ignored: if the lease expires, the waiting
+/// call notices that its key is gone.
 async fn keep_session(member: &dyn LocalMember, lease: LeaseId) -> Infallible {
     loop {
         member.sleep(SESSION_RENEWAL).await;
@@ -151,8 +157,8 @@ async fn keep_session(member: &dyn LocalMember, lease: LeaseId) -> Infallible {
     }
 }
 
-/// A transaction on one key, whose condition is that the key was created at `created`; 0 means that it must not
-/// exist.
+/// Builds a transaction that is conditional on `key` having the create revision `created`. A revision of 0 requires
+/// that the key does not exist.
 fn guarded(key: &Bytes, created: Revision, success: Vec<Op>, failure: Vec<Op>) -> TxnRequest {
     let made = Compare {
         range: KeyRange::single(key.clone()),
@@ -162,7 +168,7 @@ fn guarded(key: &Bytes, created: Revision, success: Vec<Op>, failure: Vec<Op>) -
     TxnRequest { compare: vec![made], success, failure }
 }
 
-/// A transaction whose condition is that `key` was last written at `modified`.
+/// Builds a transaction that runs `success` only if `key` still has the mod revision `modified`.
 fn if_unchanged(key: &Bytes, modified: Revision, success: Vec<Op>) -> TxnRequest {
     let unchanged = Compare {
         range: KeyRange::single(key.clone()),
@@ -172,7 +178,8 @@ fn if_unchanged(key: &Bytes, modified: Revision, success: Vec<Op>) -> TxnRequest
     TxnRequest { compare: vec![unchanged], success, failure: Vec::new() }
 }
 
-/// Proposes a transaction. The header has its revision.
+/// Proposes a transaction as the client's user, and waits for the result. The returned header has the transaction's
+/// revision.
 async fn propose_txn(client: &Client, txn: TxnRequest) -> Result<(TxnResponse, Header), Refusal> {
     propose_txn_as(client, client.who().await?, txn).await
 }
@@ -191,7 +198,8 @@ async fn propose_txn_as(
     }
 }
 
-/// Puts `value` at a place. Returns false if the place no longer exists.
+/// Sets the value of the key at a queue position. The returned flag is `false` if that key has been deleted or
+/// recreated since.
 pub(super) async fn put_at(client: &Client, place: &Place, value: Bytes) -> Result<(bool, Header), Refusal> {
     if place.key.is_empty() {
         return Err(Refusal::EmptyKey);
@@ -203,7 +211,7 @@ pub(super) async fn put_at(client: &Client, place: &Place, value: Bytes) -> Resu
     Ok((done.succeeded, header))
 }
 
-/// Gives up a place, if it still exists.
+/// Leaves the queue of a lock or an election by deleting the position's key, if it still exists.
 pub(super) async fn leave(client: &Client, place: &Place) -> Result<Header, Refusal> {
     if place.key.is_empty() {
         return Err(Refusal::EmptyKey);
@@ -216,33 +224,35 @@ fn deletion(place: &Place) -> TxnRequest {
     guarded(&place.key, place.created, vec![Op::Delete(delete)], Vec::new())
 }
 
-/// What a client asks for when it joins a queue.
+/// A client's request to join the queue for a lock or an election.
 #[derive(Clone, Debug)]
 pub(super) struct Claim {
-    /// The name to queue for.
+    /// The name of the lock or election.
     pub name: Bytes,
-    /// The lease of the key; 0 to get a new one.
+    /// The lease to attach the queue key to, or 0 to have the server grant one.
     pub lease: LeaseId,
-    /// The value of the key.
+    /// The value to store in the queue key: the candidate's value for an election, and empty for a lock.
     pub value: Bytes,
-    /// Whether a key that the lease has already gets the value too.
+    /// Whether to overwrite the value if this lease already has a key in the queue.
     pub overwrite: bool,
-    /// The refusal for a client that loses its place while it waits.
+    /// The error to return if the client's key is deleted while the client waits.
     pub lost: Refusal,
-    /// A graceful stop waits until this is dropped.
+    /// A guard that delays the member's graceful shutdown until this call has finished and cleaned up.
     pub _delays_stop: watch::Receiver<()>,
 }
 
-/// Waits until the claim is the first in its queue. Dropping this future gives up the place.
+/// Joins the queue for a lock or an election, and waits until the caller is first. Dropping the future gives up the
+/// queue position.
 pub(super) async fn acquire(client: &Client, claim: Claim) -> Result<Acquired, Status> {
     let ((answer, acquired), waiting) = (oneshot::channel(), Arc::new(()));
     client.context().work_for(Some(Arc::downgrade(&waiting)));
-    // This runs as a task of its own, so that it can clean up whenever the client leaves.
+    // A separate task does the work, so that it can clean up whenever the client cancels.
     client.member().spawn(Box::pin(attend(client.clone(), claim, answer)));
     acquired.await.map_err(|_| without_code(Refusal::Stopped))?
 }
 
-/// Where a call's outcome goes. It is closed once the client has left.
+/// The channel on which a lock or election call's result is sent to its handler. It is closed once the client has
+/// cancelled the call.
 type Answer = oneshot::Sender<Result<Acquired, Status>>;
 
 async fn attend(client: Client, claim: Claim, mut answer: Answer) {
@@ -271,21 +281,23 @@ async fn attend(client: Client, claim: Claim, mut answer: Answer) {
             }
             waiter.give_up().await
         }
-        // Give up the place before answering, as in etcd.
+        // Leave the queue before responding, as in etcd.
         Err(refusal) => {
             let left = waiter.give_up().await;
             let _ = answer.send(Err(client.explain(without_code(refusal))));
             left
         }
     };
-    // The outage that ends a call often fails its deletion, too. The key would then block the queue for as long as its lease lives.
+    // The outage that fails a call often fails its deletion too. Retry, or the key blocks the queue until its lease
+    // expires.
     while left.is_err_and(is_transient) {
         client.member().sleep(GIVE_UP_AGAIN_AFTER).await;
         left = waiter.give_up().await;
     }
 }
 
-/// Whether a write may succeed once the member has a leader and capacity again.
+/// Returns whether a write that failed with `refusal` may succeed later, once the member has a leader and capacity
+/// again.
 const fn is_transient(refusal: Refusal) -> bool {
     matches!(
         refusal,
@@ -297,7 +309,8 @@ const fn is_transient(refusal: Refusal) -> bool {
     )
 }
 
-/// One put of a key.
+/// Identifies one put of a queue key by its mod revision and version. The version shows whether the put created,
+/// claimed or released the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Write {
     revision: Revision,
@@ -318,17 +331,19 @@ impl Write {
     }
 }
 
-/// What ends a call's wait.
+/// The action that a waiting lock or election call takes once the state of its queue has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Acquire,
-    /// Claim the key, whose last put is this.
+    /// Claim the queue key for this call by putting it again. The field is the key's latest put, which the claim is
+    /// conditional on.
     Claim(Write),
-    /// The key has been deleted.
+    /// Fail the call, because its queue key has been deleted.
     Fail,
 }
 
-/// Decides from the call's `own` last put, the key's `last` put, and whether no older key is left. `None` is to wait.
+/// Decides a waiting call's next action, or returns `None` to keep waiting. `own` is the call's latest put of its queue
+/// key, `last` is the key's latest put (`None` if deleted), and `first` is whether no older key remains.
 fn step(own: Write, last: Option<Write>, first: bool) -> Option<Step> {
     match last {
         Some(last) if first && last == own => Some(Step::Acquire),
@@ -338,20 +353,21 @@ fn step(own: Write, last: Option<Write>, first: bool) -> Option<Step> {
     }
 }
 
-/// A call that has a place.
+/// A lock or election call that has a key in the queue.
 struct Waiter<'a> {
     client: &'a Client,
     claim: &'a Claim,
     place: Place,
-    /// The header of the transaction that took the place, or found it.
+    /// The response header of the transaction that put this call's key into the queue, or found it there.
     taken: Header,
-    /// The call's last put of the key, or the key's creation if that needs no claim.
+    /// This call's latest put of the queue key, or the key's creation if the call did not have to claim the key.
     own: Write,
-    /// Set if the key was the first at that put: the header of the transaction that showed it.
+    /// Set if the key was first in the queue at this call's latest put. It is the header of the transaction that showed
+    /// this.
     first: Option<Header>,
 }
 
-/// Takes a place, or claims the one that the lease has already.
+/// Adds the call's key to the queue or, if its lease already has a key there, claims that key.
 async fn join<'a>(client: &'a Client, claim: &'a Claim, answer: &Answer) -> Result<Waiter<'a>, Refusal> {
     client.outlive_token().await?;
     let lease = if claim.lease == LeaseId(0) { new_session(client).await? } else { claim.lease };
@@ -364,7 +380,7 @@ async fn join<'a>(client: &'a Client, claim: &'a Claim, answer: &Answer) -> Resu
         Some(created) => guarded(&key, created, vec![get, head], Vec::new()),
         None => guarded(&key, Revision(0), vec![Op::Put(put.clone()), head.clone()], vec![get, head]),
     };
-    // Another round follows only if the key changed between the transaction and the claim.
+    // The loop repeats only if the key changed between the transaction and the claim.
     while !answer.is_closed() {
         let (done, taken) = propose_txn(client, txn.clone()).await?;
         let [mine, head] = &done.responses[..] else { return Err(claim.lost) };
@@ -387,19 +403,21 @@ async fn join<'a>(client: &'a Client, claim: &'a Claim, answer: &Answer) -> Resu
     Err(Refusal::WatchCanceled)
 }
 
-/// A put that changes only the revision and the version of `key`.
+/// Builds a put that keeps the value and lease of `key`, and changes only its mod revision and version.
 fn unchanged(key: &Bytes) -> PutRequest {
     PutRequest { key: key.clone(), ignore_value: true, ignore_lease: true, ..PutRequest::default() }
 }
 
 impl Waiter<'_> {
-    /// Whether the key is known to have been the first when it was created. That revision may be compacted.
+    /// Returns whether this call's key was first in the queue when it was created. Returns `false` if that can't be
+    /// determined, such as after a compaction.
     async fn was_created_first(&self) -> bool {
         let then = RangeRequest { revision: self.place.created, ..oldest(&self.claim.name) };
         matches!(read_one(self.client, &then).await, Ok((Some(kv), _)) if kv.created == self.place.created)
     }
 
-    /// Puts the key. Returns false if `last` is no longer its last put.
+    /// Applies `put` to the queue key, provided that `last` is still the key's latest put. Returns `false` if it is
+    /// not.
     async fn put(&mut self, put: PutRequest, last: Write) -> Result<bool, Refusal> {
         let ops = vec![Op::Put(put), Op::Range(oldest(&self.claim.name))];
         let (done, header) =
@@ -410,9 +428,10 @@ impl Waiter<'_> {
         Ok(true)
     }
 
-    /// Waits until no older key is left. Returns the header of the request that found the place to be the first.
+    /// Waits until no older key remains in the queue. Returns the header of the request that found this call's key to
+    /// be first.
     async fn wait(&mut self, answer: &mut Answer) -> Result<Header, Refusal> {
-        // Claiming a claimed key takes two puts.
+        // Claiming an already claimed key takes two puts, since only an even version is a claim.
         if self.first.is_none() && self.own.is_release() {
             self.put(unchanged(&self.place.key), self.own).await?;
         }
@@ -420,7 +439,7 @@ impl Waiter<'_> {
             if let Some(header) = self.first {
                 return Ok(header);
             }
-            // A put is never cancelled: the call must know its last one to give up the place.
+            // A put is never cancelled: the call must know its latest put in order to leave the queue.
             let (step, header) = tokio::select! {
                 biased;
                 () = answer.closed() => return Err(Refusal::WatchCanceled),
@@ -434,14 +453,15 @@ impl Waiter<'_> {
         }
     }
 
-    /// Watches the queue until there is a step to take. The header is of the read that showed it.
+    /// Watches the queue until this call can acquire the name, must claim its key, or must fail. Returns that step, and
+    /// the header of the read that determined it.
     async fn next_step(&self) -> Result<(Step, Header), Refusal> {
         let Self { client, claim, place, .. } = self;
         let before = one_of(line(&claim.name), SortOrder::Descend, Revision(place.created.0 - 1));
         let key = KeyRange::single(place.key.clone());
         loop {
             let (ahead, seen) = read_one(client, &RangeRequest { keys_only: true, ..before.clone() }).await?;
-            // The session may have expired in the meantime, and with it the place.
+            // The lease may have expired in the meantime, which deletes the key.
             let (mine, header) =
                 read_one(client, &RangeRequest { keys_only: true, ..RangeRequest::of(key.clone()) }).await?;
             let last = mine.filter(|kv| kv.created == place.created).as_ref().map(Write::of);
@@ -458,10 +478,11 @@ impl Waiter<'_> {
         }
     }
 
-    /// Deletes the key, unless another call may rely on it. Each write is conditional, so this can be repeated after a failure.
+    /// Leaves the queue by deleting this call's key, unless another call may rely on the key. Every write is
+    /// conditional, so it is safe to retry after a failure.
     async fn give_up(&mut self) -> Result<(), Refusal> {
         self.client.context().work_for(None);
-        // No other call has a lease that was granted for this one.
+        // A lease that the server granted for this call is shared with no other call.
         if self.claim.lease == LeaseId(0) {
             return self.clean_up(deletion(&self.place)).await.map(drop);
         }
@@ -484,7 +505,8 @@ impl Waiter<'_> {
         self.clean_up(if_unchanged(&key, self.own.revision, vec![delete])).await.map(drop)
     }
 
-    /// Proposes a step of giving up. If the client may no longer write its own key, the member does it.
+    /// Proposes a transaction that releases or deletes the call's queue key. If the client is no longer authorized to
+    /// write that key, proposes it as the member itself.
     async fn clean_up(&self, txn: TxnRequest) -> Result<TxnResponse, Refusal> {
         let done = match propose_txn(self.client, txn.clone()).await {
             Err(
@@ -499,7 +521,8 @@ impl Waiter<'_> {
     }
 }
 
-/// The key that a range in a transaction found.
+/// Returns the first key-value in the response to a range operation, or `None` if it has none or is not a range
+/// response.
 fn found(response: &OpResponse) -> Result<Option<KeyValue>, Refusal> {
     match response {
         OpResponse::Range(found) => {
@@ -509,7 +532,7 @@ fn found(response: &OpResponse) -> Result<Option<KeyValue>, Refusal> {
     }
 }
 
-/// Waits until a watch of the stream has an event, or may have missed one.
+/// Waits until any watch on the stream delivers an event or is cancelled, in which case it may have missed one.
 async fn any_event(mut watch: WatchStream) -> Result<(), Refusal> {
     loop {
         match watch.frame().await {
@@ -521,7 +544,7 @@ async fn any_event(mut watch: WatchStream) -> Result<(), Refusal> {
     }
 }
 
-/// Opens a stream with one watch.
+/// Opens an internal watch stream with the single watch `create`, after checking that the client may read its range.
 pub(super) async fn open(client: &Client, create: Create) -> Result<WatchStream, Refusal> {
     let watch = client.member().open_watch(Default::default()).await?;
     client.authorize_watch(&watch, &create.range).await?;

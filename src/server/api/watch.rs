@@ -1,4 +1,5 @@
-//! The watch service: passes requests and frames between a client's stream and the hub.
+//! The handler of etcd's `Watch` gRPC service. It authorizes a client's watch requests and passes them to the member's
+//! watch hub, and converts the hub's frames into watch responses.
 
 use std::{pin::pin, sync::Arc};
 
@@ -25,7 +26,7 @@ use crate::{
     wire::{etcdserverpb as pb, kv},
 };
 
-/// How many frames are taken from the hub's queue at once.
+/// The maximum number of watch responses that a stream takes from its queue from the watch hub in one batch.
 const FRAMES_MAX: Knob<usize> = Knob::new("watch.frames_max", 64, 1..=4);
 
 pub(super) async fn watch(
@@ -36,7 +37,8 @@ pub(super) async fn watch(
     watch_with(client, watcher, requests, None).await
 }
 
-/// Opens a stream of the hub for `watcher`, and returns the responses to `requests`.
+/// Opens a stream in the watch hub for `watcher`, and returns the responses to `requests`. While `covered` returns
+/// `true`, the relay serves the watches, so the stream stays open without a local leader.
 pub(crate) async fn watch_with(
     client: Client,
     watcher: Arc<WatchClient>,
@@ -49,7 +51,8 @@ pub(crate) async fn watch_with(
     Ok(serve(client, watches, requests, cut).boxed())
 }
 
-/// Pairs a response with the view of the backend from which its placeholders are read, if it has any.
+/// Prepares a watch response for encoding. If any event has a placeholder for its previous key-value, attaches the
+/// backend view from which the encoder reads it.
 fn with_source(
     client: &Client,
     watcher: &WatchClient,
@@ -63,14 +66,16 @@ fn with_source(
     (response, charge)
 }
 
-/// What happens next on a stream.
+/// The next event in a watch stream's main loop: the server closes the stream, a client request arrives, or the watch
+/// hub has responses.
 enum Step {
     Cut(Refusal),
     Asked(Option<Result<pb::WatchRequest, Status>>, OwnedSemaphorePermit),
     Frames(usize),
 }
 
-/// Refuses a watch, with the reason as Go prints an error with its code.
+/// Builds the hub request that rejects the creation of a watch. The cancel reason is `refusal`, formatted as Go prints
+/// a gRPC error.
 fn refused(refusal: &Refusal) -> WatchRequest {
     WatchRequest::Refused(format!("rpc error: code = {:?} desc = {refusal}", refusal.code()))
 }
@@ -79,7 +84,8 @@ fn work_of(frame: &Frame) -> Work {
     if frame.created { Work::WatchCreated } else { Work::WatchEvents(frame.events.len()) }
 }
 
-/// Serves a stream until the caller drops what this returns.
+/// Runs a watch stream: passes the client's `requests` to the watch hub, and yields the hub's responses. It runs until
+/// the returned stream is dropped or fails, such as when `cut` resolves.
 fn serve(
     client: Client,
     mut watches: WatchStream,
@@ -113,7 +119,8 @@ fn serve(
                         if let WatchRequest::Create(create) = &request {
                             match client.authorize_watch(&watches, &create.range).await {
                                 Ok(is_authenticated) => predates_auth |= !is_authenticated,
-                                // A refused watch is over for good, while an ended stream is opened again.
+                                // Fail the stream instead: clients reopen a failed stream, but never retry a rejected
+                                // watch.
                                 Err(Refusal::Timeout) => break Refusal::Timeout.into(),
                                 Err(refusal) => request = refused(&refusal),
                             }
@@ -134,7 +141,8 @@ fn serve(
                             return;
                         }
                         client.usage().frame(watches.id, &frame);
-                        // The stream goes on behind the `yield` when the connection can take more.
+                        // Execution resumes after the `yield` once the connection can take more, so this times the
+                        // send.
                         let _timer = RequestTimer::start(member, work_of(&frame));
                         yield Ok(with_source(&client, &watches.client, kv::watch_response(frame, header)));
                     }

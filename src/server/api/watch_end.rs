@@ -1,7 +1,8 @@
-//! Ends a watch stream whose watches are all over, and that can get no other because its client has closed its side.
+//! Closes a watch stream once all its watches have been cancelled and the client has half-closed it, so that no further
+//! watch can be created. `call::watches` wraps every watch stream in it.
 //!
-//! etcd keeps such a stream until the connection closes. jetcd leaves one behind for each watch, and would use up the streams of its
-//! connection.
+//! etcd keeps such a stream open until the connection closes. jetcd leaves one behind for each watch, and would
+//! otherwise run out of streams on its connection.
 
 use std::{
     collections::BTreeSet,
@@ -21,11 +22,12 @@ use crate::{
     wire::etcdserverpb::{self as pb, watch_request::RequestUnion},
 };
 
-/// What the client of one stream has asked for. Its requests are read only while its responses are polled.
+/// Tracks the requests on one watch stream, to detect when the client can expect no more responses. The requests are
+/// read only while the responses are being polled.
 #[derive(Default)]
 pub(super) struct Asked {
     creations: AtomicUsize,
-    /// Set while the last request is one for the progress, and has no response.
+    /// Whether the client's latest request was a progress request that has not had its response yet.
     awaits_progress: AtomicBool,
     is_closed: AtomicBool,
 }
@@ -48,14 +50,16 @@ impl Asked {
         next.boxed()
     }
 
-    /// Whether the client has closed its side, and has asked for no more than so many `creations`.
+    /// Returns whether the client has half-closed the stream, awaits no progress response, and has sent exactly
+    /// `creations` create requests.
     fn expects_nothing_after(&self, creations: usize) -> bool {
         self.is_closed.load(Relaxed)
             && !self.awaits_progress.load(Relaxed)
             && self.creations.load(Relaxed) == creations
     }
 
-    /// The responses, up to the last that the client can expect.
+    /// Wraps `responses` so that the stream ends once the client has half-closed it, every request has had its
+    /// response, and no watch remains.
     pub fn until_finished(
         self: Arc<Self>,
         mut responses: Messages<Charged<pb::WatchResponse>>,

@@ -1,4 +1,5 @@
-//! One client's stream of watches, as a member opens it: requests go to the hub, frames come back.
+//! The channel between the handler of one watch stream and the member's watch hub, which dispatches events to watches.
+//! Requests go to the hub, and responses (frames) come back, with backpressure in both directions.
 
 use std::{
     collections::VecDeque,
@@ -21,28 +22,31 @@ use crate::{
     watch::{Frame, StreamId, WatchRequest},
 };
 
-/// How many requests of one stream may wait for the hub. Beyond that, the client waits.
+/// How many requests from one watch stream may be queued for the watch hub. Beyond that, the stream stops reading from
+/// the client.
 const REQUESTS_MAX: Knob<usize> = Knob::new("watch_stream.requests_max", 64, 1..=4);
 
-/// Input from a stream to the hub.
+/// A message from a watch stream's handler to the member's watch hub.
 #[derive(Debug)]
 pub enum WatchInput {
-    /// The client sent a request.
+    /// The client sent a request on the watch stream.
     Asked {
-        /// Which stream.
+        /// The watch stream on which the request arrived.
         stream: StreamId,
-        /// What the client asks for.
+        /// The client's request, such as to create or cancel a watch.
         request: WatchRequest,
-        /// Held until the hub has taken the request: while too many are held, the client waits.
+        /// A permit that is held until the watch hub has taken the request. It limits how many requests one stream can
+        /// have queued.
         taken: OwnedSemaphorePermit,
     },
-    /// The client has received this many frames.
+    /// The stream's consumer has taken this many responses, so the watch hub may send more.
     Drained(StreamId, usize),
-    /// The stream has ended. No more input comes from it.
+    /// The watch stream has been closed. This is the last input for it.
     Closed(StreamId),
 }
 
-/// One client's stream, as a member opens it. Dropping it notifies the hub.
+/// The handler's end of one watch stream in the member's watch hub: it sends requests and receives responses. Dropping
+/// it tells the hub to close the stream.
 pub struct WatchStream {
     pub(super) id: StreamId,
     send: Box<dyn Fn(WatchInput) + Send + Sync>,
@@ -51,7 +55,7 @@ pub struct WatchStream {
     pub(crate) client: Arc<WatchClient>,
 }
 
-/// A digest of a user's password hash, which is salted. It tells the user from a later one of the same name.
+/// A digest of a user's salted password hash. It distinguishes the user from a later user of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PasswordDigest(pub u64);
 
@@ -62,19 +66,21 @@ impl PasswordDigest {
     }
 }
 
-/// What the hub's worker shares with the handler of a stream.
+/// The state of a watch stream's client that the stream's handler shares with the watch hub's worker.
 #[derive(Default)]
 pub(crate) struct WatchClient {
-    /// How fast the client takes its responses. None if the member reads the frames itself, which then have no placeholders.
+    /// Tracks how fast the client reads its watch responses. `None` if the member consumes them itself, in which case
+    /// they never contain placeholders for unread key-values.
     pub pace: Option<Arc<Pace>>,
-    /// The user whose permissions the watches need, once known.
+    /// The user whose permissions apply to this stream's watches, once that user is known.
     pub user: OnceLock<String>,
-    /// For each frame with placeholders, in order: where they are read from.
+    /// The backend views from which placeholder key-values are read: one for each queued watch response that has
+    /// placeholders, in order.
     pub sources: Mutex<VecDeque<Arc<dyn Source>>>,
 }
 
 impl WatchClient {
-    /// A client at the other end of `connection`.
+    /// Creates the state for a watch stream whose responses go to a remote client on `connection`.
     pub fn over(connection: &Connection) -> Arc<Self> {
         Arc::new(Self { pace: Some(Pace::new(connection)), ..Self::default() })
     }
@@ -87,9 +93,9 @@ impl fmt::Debug for WatchClient {
 }
 
 impl WatchStream {
-    /// Creates the stream `id`. `send` passes input to the hub, and `frames` receives the frames that the hub
-    /// sends. The hub's credit limits how many frames wait there. When the hub drops its end of `frames`, the
-    /// stream ends.
+    /// Creates the handler's end of the watch stream `id`. `send` passes input to the watch hub, and `frames` receives
+    /// the hub's responses; the hub's flow control limits how many are queued there. The stream ends when the hub drops
+    /// its end of `frames`.
     pub fn new(
         id: StreamId,
         send: impl Fn(WatchInput) + Send + Sync + 'static,
@@ -103,15 +109,16 @@ impl WatchStream {
         (self.send)(input);
     }
 
-    /// Sends a request to the hub, once there is room for it.
+    /// Sends a request to the watch hub, first waiting if this stream already has too many requests queued.
     pub(super) async fn ask(&self, request: WatchRequest) {
-        // The semaphore is never closed; if it were, nothing would be asked.
+        // The semaphore is never closed; if it were, the request would be dropped.
         if let Ok(taken) = self.requests.clone().acquire_owned().await {
             self.send(WatchInput::Asked { stream: self.id, request, taken });
         }
     }
 
-    /// Returns the next frame; None if the hub has ended.
+    /// Waits for the next watch response, and acknowledges it to the watch hub. Returns `None` if the hub has closed
+    /// the stream or stopped.
     pub(super) async fn frame(&mut self) -> Option<Frame> {
         let frame = self.frames.recv().await?;
         self.send(WatchInput::Drained(self.id, 1));

@@ -1,7 +1,8 @@
-//! A stream that is polled only when it may have an item.
+//! A stream adapter that skips polls until the inner stream has been woken. The lease keep-alive loop uses it to save
+//! CPU.
 //!
-//! A response's body is polled several times for each message that it sends, and each time it polls all that it waits for. Most of
-//! these polls find nothing, yet take the locks of the request's body, of `h2` and of channels.
+//! A response body is polled several times for each message that it sends, and each poll reaches everything that it
+//! waits for. Most of these polls find nothing, yet they take the locks of the request body, of `h2` and of channels.
 
 use std::{
     pin::Pin,
@@ -14,11 +15,12 @@ use std::{
 
 use futures_util::{Stream, StreamExt as _, task::AtomicWaker};
 
-/// Once the inner stream has returned `Pending`, this returns `Pending` without polling it, until it uses its waker.
+/// A stream adapter that avoids redundant polls. After the inner stream returns `Pending`, it is not polled again until
+/// it has called its waker.
 pub(super) struct WhenWoken<S> {
     stream: S,
     signal: Arc<Signal>,
-    /// The waker that the inner stream gets. It sets `signal`.
+    /// The waker passed to the inner stream. It clears the pending flag in `signal`, and wakes the polling task.
     waker: Waker,
 }
 

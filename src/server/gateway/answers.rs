@@ -1,4 +1,5 @@
-//! Reads the messages of a gRPC response as JSON: a small one at once, a large one as its client takes it.
+//! Reads the messages of a gRPC response and converts them to JSON for the gateway. A small message is converted in one
+//! step, and a large one in chunks, as the client reads it.
 
 use axum::body::Body;
 use bytes::{Buf as _, Bytes};
@@ -10,27 +11,29 @@ use tonic::{Code, Status};
 use super::{json::Json, messages::Deadline, transcode::Transcoder};
 use crate::{error::Refusal, server::api::Permit};
 
-/// A larger message is never held as a whole, and each piece of it has this size at most.
+/// The chunk size, in bytes, for converting a response message to JSON. A larger message is converted chunk by chunk,
+/// without being held whole.
 const PIECE_BYTES: usize = 32 << 10;
 
-/// Limits the threads that turn pieces into JSON.
+/// Limits how many blocking threads convert response chunks to JSON at the same time.
 static TRANSCODING: Semaphore = Semaphore::const_new(4);
 
-/// The JSON of a message.
+/// The JSON form of one response message: either the complete text, or a marker that it follows in chunks.
 pub(super) enum Text {
     Whole(String),
-    /// [`Answers::piece`] returns it.
+    /// The message is large. Its JSON must be fetched in chunks with [`Answers::piece`].
     InPieces,
 }
 
-/// The response of the services: messages, then a status.
+/// A reader for a gRPC response that yields each message as JSON, and then the final status.
 pub(super) struct Answers {
     body: Body,
     json: Json,
     deadline: Deadline,
-    /// What is left of the last frame.
+    /// The unread bytes of the most recent body frame.
     data: Bytes,
-    /// The large message that is being read, and how many of its bytes are left.
+    /// The converter for the large message that is being read, and the number of that message's bytes that are still
+    /// unread.
     large: Option<(Transcoder, usize)>,
     status: Option<Status>,
 }
@@ -40,7 +43,8 @@ fn malformed() -> Status {
 }
 
 impl Answers {
-    /// If there is no message, the status is in `headers`.
+    /// Creates a reader for a gRPC response. `headers` are needed because a response without messages carries its
+    /// status there.
     pub fn new(headers: &HeaderMap, body: Body, json: Json, deadline: Deadline) -> Self {
         Self {
             body,
@@ -52,7 +56,8 @@ impl Answers {
         }
     }
 
-    /// Begins the next message; None at the end if the call succeeded.
+    /// Starts reading the next response message. Returns `None` at the end of a successful call, and the error status
+    /// of a failed one.
     pub async fn next(&mut self) -> Result<Option<Text>, Status> {
         let Some(prefix) = self.deadline.keep(self.exactly(5)).await?? else { return Ok(None) };
         let bytes = (&prefix[1..]).get_u32() as usize;
@@ -64,7 +69,8 @@ impl Answers {
         self.json.encode(message.into()).map(|text| Some(Text::Whole(text)))
     }
 
-    /// The next piece of a large message's JSON, which holds the memory of the bytes that it was made from.
+    /// Returns the next chunk of the current large message's JSON, or `None` once the message is complete. The chunk
+    /// keeps its source bytes alive, and with them their memory reservation.
     pub async fn piece(&mut self) -> Result<Option<Bytes>, Status> {
         let Some((mut transcoder, left)) = self.large.take() else { return Ok(None) };
         let source = self.up_to(left.min(PIECE_BYTES)).await?.ok_or_else(malformed)?;

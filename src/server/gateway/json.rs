@@ -1,5 +1,5 @@
-//! Messages as JSON in the form of etcd's gateway: names as in `.proto` files, 64-bit integers as strings, bytes in
-//! base64, and empty fields left out.
+//! Converts whole protobuf messages to and from JSON, in the format of etcd's gateway: field names as in the `.proto`
+//! files, 64-bit integers as strings, bytes in base64, and empty fields omitted. Type errors get Go's texts.
 
 use base64::{
     DecodeError, Engine,
@@ -17,7 +17,7 @@ use tonic::Status;
 
 use super::syntax;
 
-/// Converts one type of message to and from JSON.
+/// Converts protobuf messages of one type, given by its descriptor, to and from JSON.
 pub(super) struct Json(pub MessageDescriptor);
 
 impl Json {
@@ -34,7 +34,7 @@ impl Json {
         String::from_utf8(text).map(escaped).map_err(|error| wrong(&error))
     }
 
-    /// Encodes the message that a client wrote as JSON. Unknown fields are ignored.
+    /// Converts a client's JSON to an encoded protobuf message. Unknown fields are ignored.
     pub fn decode(&self, mut value: Value) -> Result<Vec<u8>, Status> {
         check(&mut value, &self.0).map_err(Status::invalid_argument)?;
         if value.is_null() {
@@ -46,8 +46,8 @@ impl Json {
     }
 }
 
-/// Refuses values of the wrong type, with Go's texts. Null stands for a field that is not set. Takes line breaks out of
-/// base64.
+/// Checks the types in a JSON `value` against the descriptor `message`, and returns Go's error text on a mismatch.
+/// `null` means that a field is unset. Also strips line breaks from base64 strings.
 fn check(value: &mut Value, message: &MessageDescriptor) -> Result<(), String> {
     let fields = match value {
         Value::Null => return Ok(()),
@@ -93,7 +93,8 @@ fn check_one(value: &mut Value, kind: &Kind) -> Result<(), String> {
     }
 }
 
-/// Takes whatever one version of etcd takes: the alphabet for URLs, no padding, and bits that mean nothing.
+/// Validates a base64 string leniently, accepting anything that some etcd version accepts: the URL-safe alphabet,
+/// missing padding, and non-zero trailing bits.
 fn check_base64(text: &str) -> Result<(), String> {
     const LAX: GeneralPurposeConfig = GeneralPurposeConfig::new()
         .with_decode_allow_trailing_bits(true)
@@ -119,7 +120,7 @@ fn fits(number: &Number, kind: &Kind) -> bool {
     }
 }
 
-/// The type that holds a field in Go.
+/// Returns the name of the Go type for a protobuf field of this `kind`, for use in error texts.
 fn go_type(kind: &Kind) -> &'static str {
     match kind {
         Kind::Bool => "bool",
@@ -133,7 +134,8 @@ fn go_type(kind: &Kind) -> &'static str {
     }
 }
 
-/// Go names a number only if the type is one for numbers.
+/// Formats Go's "cannot unmarshal" error for a JSON `value` that does not fit `go_type`. Like Go, it includes a
+/// number's value only if the target type is numeric.
 fn unfit(value: &Value, go_type: &str) -> String {
     let found = match value {
         Value::Null => "null".to_owned(),
@@ -149,13 +151,13 @@ fn unfit(value: &Value, go_type: &str) -> String {
     format!("json: cannot unmarshal {found} into Go value of type {go_type}")
 }
 
-/// A text as a JSON string.
+/// Quotes and escapes `text` as a JSON string, the way Go does.
 pub(super) fn text(text: &str) -> String {
     escaped(Value::from(text).to_string())
 }
 
-/// Escapes the characters that have a meaning in HTML, as Go's library does. In JSON they occur only inside
-/// strings.
+/// Escapes the characters in `json` that are special in HTML, as Go's JSON library does. A plain replacement is safe,
+/// because these characters can occur only inside JSON strings.
 fn escaped(json: String) -> String {
     if !json.contains(['<', '>', '&', '\u{2028}', '\u{2029}']) {
         return json;

@@ -1,4 +1,5 @@
-//! Converts requests from JSON objects to gRPC frames.
+//! Reads the JSON objects in a gateway request's body, and converts each to a framed gRPC message, within the size and
+//! memory limits. It also handles the `Grpc-Timeout` header.
 
 use std::fmt::Display;
 
@@ -21,13 +22,14 @@ use crate::{
     wire::grpc::framed,
 };
 
-/// A request is parsed after each frame up to this size, so that an error in it is found at once.
+/// While fewer than this many bytes of a JSON request are buffered, it is parsed again after every frame, so that a
+/// syntax error is reported immediately.
 const SMALL_BYTES: usize = 4 << 10;
 
-/// What a value of JSON takes at most while it is parsed and converted.
+/// An upper estimate of the memory, in bytes, that one JSON value needs while it is parsed and converted.
 const VALUE_BYTES: usize = 1 << 10;
 
-/// A client's request. Reads the JSON objects as they arrive.
+/// A reader for the body of a gateway request, which converts each JSON object to a gRPC message as it arrives.
 pub(super) struct Asked {
     body: Body,
     json: Json,
@@ -35,26 +37,29 @@ pub(super) struct Asked {
     buffer: BytesMut,
     ended: bool,
     upload: Upload,
-    /// The memory of the last message.
+    /// The memory permit for the most recently returned request message.
     pub memory: Option<Permit>,
     nesting: Nesting,
-    /// Set for a transaction. A large one with more operations is refused before it is parsed.
+    /// The limit on a transaction's operations, set only if the request is a `Txn`. A large request that exceeds it is
+    /// rejected before it is parsed.
     pub txn_ops_max: Option<usize>,
 }
 
-/// Finds where an object may end, so that a large one is not parsed again for each frame.
+/// Tracks the nesting depth of incoming JSON to find where a top-level object may end, so that a large object is not
+/// parsed again after every frame.
 #[derive(Default)]
 struct Nesting {
     depth: usize,
     in_string: bool,
     escaped: bool,
-    /// About how many values the last message has so far, and the largest has had.
+    /// The approximate number of JSON values seen so far in the current message. `values_max` is the highest count of
+    /// any message in the request.
     values: usize,
     values_max: usize,
 }
 
 impl Nesting {
-    /// Whether the outermost level is reached in `data`.
+    /// Scans the next bytes of JSON, and returns whether a top-level value may have ended in `data`.
     fn pass(&mut self, data: &[u8]) -> bool {
         data.iter().fold(false, |is_reached, byte| {
             match (std::mem::take(&mut self.escaped), self.in_string, byte) {
@@ -89,7 +94,8 @@ impl Asked {
         }
     }
 
-    /// Returns the next message as a frame; None at the end.
+    /// Reads the next JSON object, and returns it as a length-prefixed gRPC message. Returns `None` at the end of the
+    /// body.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         self.memory = None;
         loop {
@@ -123,7 +129,7 @@ impl Asked {
         }
     }
 
-    /// Reads a frame. Returns whether the buffer is worth parsing.
+    /// Reads one body frame into the buffer. Returns whether it is worth trying to parse the buffer.
     async fn read(&mut self) -> Result<bool, Status> {
         let before = self.buffer.len();
         let bytes =
@@ -145,12 +151,12 @@ impl Asked {
     }
 }
 
-/// When a client gives up a request, by its header `Grpc-Timeout`; None for never.
+/// The deadline of a gateway request, from its `Grpc-Timeout` header. `None` means no deadline.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Deadline(Option<Instant>);
 
 impl Deadline {
-    /// Reads the header.
+    /// Computes the deadline from a request's `Grpc-Timeout` header. Fails if the header is malformed.
     pub fn of(headers: &HeaderMap) -> Result<Self, Status> {
         let Some(text) = headers.get("grpc-timeout") else { return Ok(Self::default()) };
         let text = String::from_utf8_lossy(text.as_bytes());
@@ -159,7 +165,7 @@ impl Deadline {
         Ok(Self(Some(Instant::now() + timeout)))
     }
 
-    /// Waits for `work`, until the client gives up.
+    /// Awaits `work`, and fails with `DeadlineExceeded` if the deadline passes first.
     pub async fn keep<T>(self, work: impl Future<Output = T>) -> Result<T, Status> {
         let Some(deadline) = self.0 else { return Ok(work.await) };
         let ended = tokio::time::timeout_at(deadline, work).await;

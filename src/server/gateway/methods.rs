@@ -1,4 +1,5 @@
-//! Maps each path to its gRPC method. The paths follow no rule, so this is etcd's list of them, and then Kontiki's own.
+//! Maps the JSON gateway's HTTP paths to gRPC methods. The paths follow no rule, so this is a table: first etcd's
+//! paths, then Kontiki's own.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use prost_reflect::MessageDescriptor;
 use super::json::Json;
 use crate::wire::DESCRIPTORS;
 
-/// The paths below `/v3/`.
+/// Each gateway path under `/v3/`, paired with the gRPC method that it calls.
 const PATHS: [(&str, &str); 65] = [
     ("kv/range", "/etcdserverpb.KV/Range"),
     ("kv/put", "/etcdserverpb.KV/Put"),
@@ -77,7 +78,7 @@ const PATHS: [(&str, &str); 65] = [
     ("kontiki/usage/locks", "/kontikipb.Usage/Locks"),
 ];
 
-/// A gRPC method, as the gateway calls it.
+/// A gRPC method as the JSON gateway needs it: its URI, its message types, and whether each side streams.
 pub(super) struct Rpc {
     pub uri: Uri,
     pub input: MessageDescriptor,
@@ -87,13 +88,13 @@ pub(super) struct Rpc {
 }
 
 impl Rpc {
-    /// The JSON form of its answers.
+    /// Returns the JSON converter for this method's response messages.
     pub fn json(&self) -> Json {
         Json(self.output.clone())
     }
 }
 
-/// The methods by their paths below `/v3/`.
+/// The JSON gateway's gRPC methods, keyed by HTTP path under `/v3/`.
 pub(super) struct Methods(BTreeMap<&'static str, Rpc>);
 
 impl Methods {

@@ -1,16 +1,16 @@
-//! The JSON gateway: etcd's paths under `/v3/`, each a POST that stands for one gRPC method.
+//! The JSON gateway: serves etcd's HTTP paths under `/v3/`, each of which is a POST that maps to one gRPC method.
 //!
-//! The gateway turns a request's JSON into the method's message, with the descriptors that the build makes from
-//! `proto/`. The gRPC services answer it in this process, and the gateway turns their messages into JSON. So it has
-//! no code for single messages, and the limits, permissions and metrics of gRPC clients apply here too.
+//! The gateway converts a request's JSON into the method's protobuf message, using the descriptors that the build
+//! generates from `proto/`. It calls the gRPC router in process, and converts the response messages back to JSON. So it
+//! needs no code for individual messages, and gRPC's limits, permissions and metrics apply here too.
 //!
 //! ```text
-//!   POST /v3/kv/put  {"key":"Zm9v"} ──▶ PutRequest ──▶ Grpc ──▶ PutResponse ──▶ {"header":{"revision":"2"}}
-//!   POST /v3/watch   objects in a row ─▶ messages ───▶      ──▶ messages ─────▶ {"result":{…}} line by line
+//!   POST /v3/kv/put  {"key":"Zm9v"} ──▶ PutRequest ──▶ router ──▶ PutResponse ──▶ {"header":{"revision":"2"}}
+//!   POST /v3/watch   objects in a row ─▶ messages ───▶        ──▶ messages ─────▶ {"result":{…}} line by line
 //! ```
 //!
-//! Texts, names and omitted fields are the same as in etcd 3.5's gateway, because scripts depend on them.
-//! Browsers may ask over a websocket ([`socket`]).
+//! Error texts, field names and omitted fields match etcd 3.5's gateway, because scripts depend on them. Browsers can
+//! also call a method over a WebSocket ([`socket`]).
 
 mod answers;
 mod json;
@@ -46,14 +46,14 @@ use methods::{Methods, Rpc};
 
 pub use crate::deprecated::gateway::*;
 
-/// The gateway to a member's gRPC services.
+/// The JSON gateway's state: the gRPC router that it calls, the metrics, and the table of HTTP paths.
 struct Gateway {
     grpc: GrpcRouter,
     metrics: Arc<Metrics>,
     methods: Methods,
 }
 
-/// The routes of the gateway.
+/// Returns the HTTP router that serves the JSON gateway under `/v3/` and `/v3beta/`.
 pub(crate) fn routes(grpc: GrpcRouter, metrics: Arc<Metrics>) -> Router {
     let gateway = Arc::new(Gateway { grpc, metrics, methods: Methods::new() });
     Router::new().fallback(move |request| {
@@ -62,8 +62,9 @@ pub(crate) fn routes(grpc: GrpcRouter, metrics: Arc<Metrics>) -> Router {
     })
 }
 
-/// The same methods below another `prefix`, for the console. There are no websockets, and a client's certificate counts
-/// as it does for gRPC. A browser shows that certificate for any site, so the caller has to keep other sites out.
+/// Returns an HTTP router that serves the JSON gateway's methods under `prefix`, for the web console. It has no
+/// WebSockets, and a client certificate authenticates the request as it does for gRPC. A browser presents that
+/// certificate whichever site made the request, so the caller must block cross-site requests.
 #[cfg(not(fuzzing))]
 pub(super) fn router_with_certificates(
     prefix: &'static str,
@@ -77,7 +78,7 @@ pub(super) fn router_with_certificates(
     })
 }
 
-/// The path below `/v3/`. Scripts for etcd 3.3 still use `/v3beta/`.
+/// Returns the request's path after `/v3/`, or after `/v3beta/`, which scripts for etcd 3.3 still use.
 fn path(request: &Request<Body>) -> Option<&str> {
     let path = request.uri().path();
     path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
@@ -88,11 +89,12 @@ impl Gateway {
         if path(&request).is_none() {
             return not_found();
         }
-        // It must not count even if authorization is turned on while the request is read.
+        // Always remove the certificate name: it must not authenticate the request even if auth is enabled while the
+        // body is read.
         let named = request.extensions_mut().remove::<CommonName>().is_some_and(|name| !name.0.is_empty());
         if named && self.grpc.services().member.auth_revision().is_some() {
             let text = "CommonName of client sending a request against gateway will be ignored and not used as expected";
-            // A client that is still sending would see a broken stream, and not this answer.
+            // Drain the body, or a client that is still sending would see a broken stream instead of this error.
             drop(axum::body::to_bytes(request.into_body(), self.json_bytes_max()).await);
             return go_error(StatusCode::BAD_REQUEST, text);
         }
@@ -128,7 +130,7 @@ impl Gateway {
             Ok(first) => first,
             Err(status) => return refusal(&status),
         };
-        // A request that may wait for other clients must not hold what they wait for.
+        // A request that may block on other clients must not hold memory that they are waiting for.
         let memory = asked
             .memory
             .take()
@@ -156,7 +158,8 @@ impl Gateway {
         }
     }
 
-    /// The limit for a request in JSON. JSON needs four characters for three bytes, and the names besides.
+    /// Returns the size limit for a JSON request, in bytes. It is twice the gRPC limit, to allow for base64 and field
+    /// names.
     fn json_bytes_max(&self) -> usize {
         self.grpc.services().member.limits().message_bytes_max().saturating_mul(2)
     }
@@ -194,8 +197,8 @@ impl Gateway {
     }
 }
 
-/// Returns the headers that a gRPC client would send as metadata: the token, its name, and those that the client marked with
-/// `Grpc-Metadata-`.
+/// Converts HTTP request headers to gRPC metadata. It keeps `Authorization`, `User-Agent` and `traceparent`, and
+/// headers with the prefix `Grpc-Metadata-`, which is stripped.
 fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::from_iter([
         (header::CONTENT_TYPE, HeaderValue::from_static("application/grpc")),
@@ -214,7 +217,7 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
     metadata
 }
 
-/// Answers a call that returns one message.
+/// Builds the HTTP response for a unary call: its one message as JSON, or its error.
 async fn one(mut answers: Answers) -> Response<Body> {
     let text = match answers.next().await {
         Ok(Some(Text::Whole(text))) => text,
@@ -226,7 +229,8 @@ async fn one(mut answers: Answers) -> Response<Body> {
     answers.next().await.map_or_else(|status| refusal(&status), |_| success(Body::from(text)))
 }
 
-/// The JSON of one large message. An error breaks the body off, so that no client takes a part for the whole.
+/// Streams the JSON of one large response message in chunks. An error aborts the body, so that the client can't mistake
+/// a partial message for a complete one.
 fn pieces(mut answers: Answers) -> impl Stream<Item = Result<Bytes, Status>> {
     try_stream! {
         while let Some(piece) = answers.piece().await? {
@@ -236,8 +240,8 @@ fn pieces(mut answers: Answers) -> impl Stream<Item = Result<Bytes, Status>> {
     }
 }
 
-/// Answers a call that returns a stream, with one line for each message. As in etcd, the HTTP head is sent together
-/// with the first line.
+/// Builds the HTTP response for a server-streaming call, with one line of JSON per message. As in etcd, the HTTP
+/// headers are not sent until the first line is ready.
 async fn lines(
     mut answers: Answers,
     spare: impl Fn(usize) -> Option<Permit> + Send + Sync + 'static,
@@ -266,7 +270,8 @@ fn lines_from(
             match next {
                 Ok(Some(Text::Whole(text))) => yield format!("{{\"result\":{text}}}\n").into(),
                 Ok(Some(Text::InPieces)) => {
-                    // Some clients, such as etcd3gw, take each HTTP chunk for a message. So spare memory joins the pieces.
+                    // Some clients, such as etcd3gw, treat each HTTP chunk as a message. So join the chunks if there is
+                    // spare memory.
                     let (mut line, mut permits) = (Vec::from("{\"result\":"), Vec::new());
                     while let Some(piece) = answers.piece().await? {
                         if (1..LINE_BYTES_MAX).contains(&line.len()) && let Some(permit) = spare(piece.len()) {
@@ -293,7 +298,8 @@ fn lines_from(
     }
 }
 
-/// A longer line is always sent in pieces.
+/// The size up to which one JSON line of a streaming response is buffered, so that it can be sent as a single HTTP
+/// chunk.
 const LINE_BYTES_MAX: usize = 8 << 20;
 
 const JSON: &str = "application/json";
@@ -315,7 +321,7 @@ fn refusal(status: &Status) -> Response<Body> {
     response
 }
 
-/// The last line of a stream that ends with an error.
+/// Formats `status` as the final JSON line of a streaming response that has failed.
 fn broken_off(status: &Status) -> String {
     let http = http_status(status.code());
     format!(

@@ -1,8 +1,10 @@
-//! Counts the operations of a transaction in JSON without keeping them. Parsed, each takes a hundred times its size.
+//! Counts the operations of a transaction in JSON without building them, so that the gateway can reject an oversized
+//! one cheaply. Fully parsed, each operation takes about a hundred times its size.
 
 use serde::{Deserialize, Deserializer, de::IgnoredAny};
 
-/// The `--max-txn-ops` that the transaction at the beginning of `json` needs, as `mvcc::check_txn` counts. None if it is malformed.
+/// Returns the smallest `--max-txn-ops` that admits the transaction at the start of `json`, counting as
+/// `mvcc::check_txn` does. Returns `None` if the JSON is malformed.
 pub(super) fn needed(json: &[u8]) -> Option<usize> {
     limit_of(&mut serde_json::Deserializer::from_slice(json)).ok().map(|limit| limit as usize)
 }
@@ -16,7 +18,7 @@ struct Transaction {
 
 #[derive(Deserialize)]
 struct Operation {
-    /// The limit that the nested transaction needs; 0 for any other operation.
+    /// The operation limit that this operation's nested transaction needs, or 0 if it is not a transaction.
     #[serde(default, alias = "requestTxn", deserialize_with = "limit_of")]
     request_txn: u32,
 }

@@ -1,8 +1,8 @@
-//! Streams over websockets, for browsers: what a client sends is the request's body, message by message, and each line
-//! of the answer is one text message.
+//! Serves the JSON gateway's methods over WebSockets, for browsers. The client's messages form the request body, and
+//! each line of the response is sent as one text message.
 //!
-//! As with etcd, a token comes as a subprotocol (`Bearer, TOKEN`) or as a cookie (`token=TOKEN`), because browsers can
-//! set no other header here; and the method is always POST.
+//! As with etcd, an auth token arrives as a subprotocol (`Bearer, TOKEN`) or as a cookie (`token=TOKEN`), because
+//! browsers can't set other headers on a WebSocket. The request is always treated as a POST.
 
 use std::convert::Infallible;
 
@@ -41,10 +41,10 @@ use crate::server::{api::Connection, net::answers::go_error};
 
 const BEARER: &str = "Bearer";
 
-/// The buffer that an idle socket keeps.
+/// The size, in bytes, of the read buffer that each WebSocket keeps, even while idle.
 const READ_BYTES: usize = 4 << 10;
 
-/// Whether a client asks for a websocket.
+/// Returns whether a request's headers ask for an upgrade to a WebSocket.
 pub(super) fn is_asked_for(headers: &HeaderMap) -> bool {
     names(headers, header::CONNECTION, "upgrade") && names(headers, header::UPGRADE, "websocket")
 }
@@ -54,7 +54,8 @@ fn names(headers: &HeaderMap, name: header::HeaderName, word: &str) -> bool {
     values.flat_map(|value| value.split(',')).any(|value| value.trim().eq_ignore_ascii_case(word))
 }
 
-/// Makes a websocket of the connection, and has `answer` answer what comes over it. A message has `bytes_max` at most.
+/// Upgrades the connection to a WebSocket, and returns the handshake response. A spawned task then passes the client's
+/// messages, each at most `bytes_max` long, to `answer` as the body of one request.
 pub(super) async fn open<F>(
     request: Request<Body>,
     bytes_max: usize,
@@ -72,7 +73,7 @@ where
     let Some((key, upgrade)) = key.zip(head.extensions.remove::<OnUpgrade>()) else {
         return go_error(StatusCode::BAD_REQUEST, "Bad Request");
     };
-    // The connection counts until the websocket ends, as one with a request that is under way.
+    // The WebSocket holds a request slot, so that its connection counts as open until it closes.
     let connection = head.extensions.get::<Connection>().cloned().unwrap_or_default();
     let Ok(place) = connection.places().clone().acquire_owned().await else {
         return go_error(StatusCode::SERVICE_UNAVAILABLE, "Service Unavailable");
@@ -98,7 +99,8 @@ where
     response.body(Body::empty()).expect("invalid header in a websocket's handshake")
 }
 
-/// The request that a websocket stands for.
+/// Converts the head of a WebSocket handshake into that of the equivalent POST request, moving any token into the
+/// `Authorization` header.
 fn as_post(mut head: Parts) -> Parts {
     head.method = Method::POST;
     if let Some(token) = token(&head.headers) {
@@ -133,14 +135,14 @@ async fn talk<F: Future<Output = Response<Body>>>(
     tokio::select! {
         biased;
         () = answered => {}
-        // A client that is gone needs no answer.
+        // Once the client has disconnected, it needs no response.
         () = listen(from_client, sender) => {}
     }
-    // It fails if the client is gone.
+    // Closing fails if the client has already disconnected.
     let _ = to_client.close().await;
 }
 
-/// Passes on what the client sends, until it closes the socket.
+/// Forwards the payload of each WebSocket message from the client to `sender`, until the client closes the socket.
 async fn listen<E>(
     mut from_client: impl Stream<Item = Result<Message, E>> + Unpin,
     sender: mpsc::Sender<Bytes>,
@@ -153,19 +155,20 @@ async fn listen<E>(
             Message::Close(_) => return,
         };
         if sender.send(text).await.is_err() {
-            // The answer does not depend on more. Its end ends this, too.
+            // The handler needs no more input. This future is dropped when the response ends.
             return std::future::pending().await;
         }
     }
 }
 
-/// Cuts a line, because the socket keeps a buffer as large as its largest frame.
+/// Splits a response line into fragments of at most 64 KiB, because the WebSocket keeps a buffer as large as the
+/// largest frame that it has sent.
 fn fragments(line: &[u8]) -> std::slice::Chunks<'_, u8> {
     line.chunks(64 << 10)
 }
 
-/// Sends each line of a response as a message, a long one in fragments. axum's websockets can't send those. None if the
-/// response breaks off, or the client is gone.
+/// Sends each line of a response body as one WebSocket message, fragmenting long lines, which axum's WebSockets can't
+/// do. Returns `None` if the body fails or the client has disconnected.
 async fn lines<S: Sink<Message> + Unpin>(mut answer: Body, to_client: &mut S) -> Option<()> {
     let mut kind = Data::Text;
     loop {

@@ -1,12 +1,15 @@
-//! Describes errors in a JSON text as Go's library does, because etcd's clients know those texts.
+//! A JSON syntax checker that reports errors in the exact words of Go's library, because etcd's clients expect those
+//! texts. The gateway runs it once `serde_json` has rejected a request.
 
-/// Returns Go's error for the first character that is not allowed at its place; None if the text is valid.
+/// Returns Go's error text for the first syntax error in the JSON value at the start of `text`, or `None` if that value
+/// is valid.
 pub(super) fn complaint(text: &[u8]) -> Option<String> {
     let mut reader = Reader { text, at: 0 };
     reader.value(0).err().map(|wrong| reader.describe(&wrong, "unexpected EOF"))
 }
 
-/// The same for a text that must be one value and nothing else, as Go's `Unmarshal` reads it.
+/// Returns Go's error text for the first syntax error in `text`, which must be exactly one JSON value, as for Go's
+/// `Unmarshal`. Returns `None` if it is valid.
 #[cfg(not(fuzzing))]
 pub(crate) fn document_complaint(text: &[u8]) -> Option<String> {
     let mut reader = Reader { text, at: 0 };
@@ -17,13 +20,14 @@ pub(crate) fn document_complaint(text: &[u8]) -> Option<String> {
     Some(reader.describe(&wrong, "unexpected end of JSON input"))
 }
 
-/// The deepest nesting of objects and lists.
+/// The maximum nesting depth of JSON objects and arrays that the syntax checker accepts.
 const DEPTH_MAX: usize = 100;
 
 enum Wrong {
     End,
     Deep,
-    /// The character at the reader's position is not allowed. Holds the end of Go's text.
+    /// The character at the reader's position is invalid. The field is the context that ends Go's error text, such as
+    /// "after object key".
     Letter(&'static str),
 }
 
@@ -88,8 +92,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads a word such as `true`. Each step has the rest of the word, and the error's text if the next character
-    /// is wrong.
+    /// Consumes a JSON literal such as `true`. Each of `steps` has the rest of the literal, and the error context to
+    /// report if the second character of that rest does not match.
     fn literal(&mut self, steps: &[(&str, &'static str)]) -> Result<(), Wrong> {
         self.at += 1;
         for (rest, place) in steps {

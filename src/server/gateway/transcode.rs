@@ -1,6 +1,8 @@
-//! Turns a large message into JSON piece by piece. `prost-reflect` needs the whole message, and many times its size.
+//! Converts a large protobuf response to JSON incrementally, for the gateway. `prost-reflect`, which converts small
+//! ones, needs the whole message in memory, and many times its size.
 //!
-//! It relies on what our own encoders do: fields come in order, defaults are left out, and no number is packed.
+//! This relies on how Kontiki's own encoders behave: fields come in order, default values are omitted, and repeated
+//! numbers are not packed.
 
 use std::io::Write as _;
 
@@ -10,28 +12,30 @@ use prost_reflect::{Kind, MessageDescriptor};
 use super::json;
 use crate::varint::take_varint;
 
-/// A message whose fields are being written.
+/// A protobuf message, possibly nested, whose JSON object has been opened but not yet closed.
 struct Open {
     message: MessageDescriptor,
-    /// Where it ends in the input.
+    /// The offset in the protobuf input at which this message ends.
     end: usize,
-    /// The number of its last field, and whether that is repeated.
+    /// The number of the field most recently written for this message, and whether that field is repeated.
     last: Option<(u32, bool)>,
 }
 
 pub(super) struct Transcoder {
-    /// The outermost first.
+    /// The stack of messages whose JSON objects are still open, outermost first.
     open: Vec<Open>,
-    /// How much of the input is written, and the bytes after it that are no whole token yet.
+    /// How many input bytes have been converted. `pending` has the bytes after those, which do not form a complete
+    /// token yet.
     position: usize,
     pending: Vec<u8>,
-    /// How much is left of a field of bytes.
+    /// Inside a `bytes` field, how many of its bytes remain to be converted to base64.
     bytes_left: Option<usize>,
     out: Vec<u8>,
 }
 
 impl Transcoder {
-    /// Kontiki's own messages have more kinds of fields, and limited sizes.
+    /// Returns whether messages of this type can be converted incrementally. Kontiki's own `kontikipb` messages can't,
+    /// because they use more field types, but their size is bounded.
     pub fn supports(message: &MessageDescriptor) -> bool {
         message.package_name() != "kontikipb"
     }
@@ -41,12 +45,12 @@ impl Transcoder {
         Self { open, position: 0, pending: Vec::new(), bytes_left: None, out: b"{".into() }
     }
 
-    /// Whether the JSON is complete. If it is not after the last piece, the message was malformed.
+    /// Returns whether the JSON output is complete. If it is not after the last input chunk, the message was malformed.
     pub fn is_done(&self) -> bool {
         self.open.is_empty()
     }
 
-    /// Takes the next piece of the message, and returns more JSON.
+    /// Consumes the next chunk of the protobuf message, and returns the JSON that it produces.
     pub fn push(&mut self, piece: &[u8]) -> Vec<u8> {
         let input = [&self.pending, piece].concat();
         self.out.reserve(input.len() * 3 / 2);
@@ -58,7 +62,8 @@ impl Transcoder {
         std::mem::take(&mut self.out)
     }
 
-    /// Writes what `input` begins with, and returns its length. None if more input is needed.
+    /// Converts the next protobuf token in `input` to JSON, and returns the number of input bytes consumed. Returns
+    /// `None` if more input is needed.
     fn token(&mut self, input: &[u8]) -> Option<usize> {
         if let Some(left) = self.bytes_left {
             return self.base64(input, left);
@@ -122,7 +127,7 @@ mod tests {
     use super::*;
     use crate::wire::DESCRIPTORS;
 
-    /// A message with all its fields set.
+    /// Builds a message of the given type with every field set, down to a fixed nesting depth.
     fn filled(message: &MessageDescriptor, depth: usize) -> DynamicMessage {
         let mut filled_in = DynamicMessage::new(message.clone());
         for field in message.fields().filter(|_| depth < 5) {

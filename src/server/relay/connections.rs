@@ -1,4 +1,5 @@
-//! The HTTP/2 connections to the peer ports of relay targets, and the relay's side of this member's peer port.
+//! The production transport for the relay: HTTP/2 connections to the peer ports of relay targets, which implement the
+//! traits in `link`. It also has the receiving side, on this member's peer port.
 
 use std::{
     collections::BTreeMap,
@@ -35,13 +36,15 @@ use crate::{
     types::NodeId,
 };
 
-/// The most connections for clients. Each client has its own while there are enough.
+/// The maximum number of connections to one relay target for clients' calls. Each client gets its own connection while
+/// there are enough.
 const LANES_MAX: usize = 128;
 
-/// A connection ends if a ping takes so many election timeouts.
+/// A connection to a relay target is closed if a ping goes unanswered for this many election timeouts.
 const PING_TIMEOUTS: u32 = 2;
 
-/// The relay's links over HTTP/2. `tls` and `connections_max` are those of the peer port.
+/// Creates the HTTP/2 transport over which the relay reaches other members. `tls` and `connections_max` are the
+/// settings of the peer port.
 pub(crate) fn links(
     settings: &Settings,
     peers: HttpPeers,
@@ -53,7 +56,7 @@ pub(crate) fn links(
     let options = Options {
         tls,
         election_timeout: settings.election_timeout(),
-        // Most connections are left to Raft. If no client reads, all lanes together hold as much as the memory budget.
+        // Leave most connections to Raft. If no client reads, the windows of all lanes add up to the memory budget.
         lanes_max: (connections_max / 4).clamp(1, LANES_MAX),
         window_bytes: (settings.memory.bytes() / LANES_MAX as u64).clamp(64 << 10, 32 << 20) as u32,
         relayed: metrics.requests.clone(),
@@ -61,9 +64,11 @@ pub(crate) fn links(
     Box::new(HttpLinks { peers, options, metrics, links: Mutex::default() })
 }
 
-/// Marks a request at the peer port as relayed, with what its headers say of its client, if a member has sent it.
+/// Checks the relay key of a request at the peer port. If `is_valid` accepts the key, marks the request as relayed, and
+/// attaches the client's identity from its headers.
 ///
-/// A call with a void key is refused. Served as a client's call, the lookup of a write's receipt would apply that write again.
+/// A gRPC call (`is_call`) with an invalid key is rejected. If it were served as an ordinary client call, a lookup of a
+/// write's result would apply that write again.
 pub(crate) fn admit<B>(
     is_valid: impl FnOnce(&http::HeaderValue) -> bool,
     is_call: bool,
@@ -72,14 +77,15 @@ pub(crate) fn admit<B>(
     match request.headers().get(RELAY_KEY).map(is_valid) {
         Some(true) => headers::receive(request),
         Some(false) if is_call => return Err(http::StatusCode::FORBIDDEN),
-        // The request for one of Raft's streams carries the sender's own key.
+        // A request for a Raft stream carries the sender's own key, so a mismatch is no error.
         Some(false) | None => {}
     }
     Ok(())
 }
 
 impl<R: Runtime> Relay<R> {
-    /// The routes at which other members probe this one, and withdraw their proposals.
+    /// Returns the peer-port routes through which other members probe this member's health, and ask it to cancel their
+    /// pending proposals.
     pub fn peer_routes(self: &Arc<Self>) -> Router {
         let (probed, relay) = (Arc::clone(self), Arc::clone(self));
         Router::new()
@@ -101,7 +107,8 @@ struct HttpLinks {
     peers: HttpPeers,
     options: Options,
     metrics: RelayMetrics,
-    /// The links that are in use. Streams that stay at a peer share their connections with later calls.
+    /// The links that are still in use, by peer. Reusing them lets later calls share connections with streams that are
+    /// still open to that peer.
     links: Mutex<BTreeMap<NodeId, Weak<HttpLink>>>,
 }
 
@@ -123,7 +130,8 @@ impl RelayLinks for HttpLinks {
     }
 }
 
-/// A connection, once it is needed. Each call in flight holds a clone.
+/// An HTTP/2 connection to a relay target, opened on first use. Each call in flight holds a clone, so the reference
+/// count shows the load.
 type Connection = Arc<tokio::sync::Mutex<Option<Client>>>;
 
 struct HttpLink {
@@ -132,7 +140,7 @@ struct HttpLink {
     options: Options,
     probes: Connection,
     urgent: Connection,
-    /// Each with the id of the client's connection that it was last given to.
+    /// The connections for clients' calls, each with the id of the client connection that it was last assigned to.
     clients: Mutex<Vec<(usize, Connection)>>,
 }
 
@@ -193,7 +201,8 @@ impl RelayLink for HttpLink {
         })
     }
 
-    /// A client keeps the connection that it has. Otherwise it gets the one with the fewest calls.
+    /// Picks the connection to the relay target for a client: the one already assigned to that client, or else the one
+    /// with the fewest calls in flight.
     fn lane(&self, client: usize) -> Lane {
         let mut clients = lock(&self.clients);
         let lanes = clients.iter_mut().enumerate();

@@ -1,8 +1,10 @@
-//! Makes all that an endpoint serves reflect what it has acknowledged, whichever member did the work.
+//! Ensures that a member's responses reflect everything that it has already acknowledged to clients, whether it served
+//! those requests itself or relayed them.
 //!
-//! A relayed response carries the commit index of the relay target. The highest of them is the endpoint's *floor*. A call is served
-//! only by a member that has applied the floor: a relayed request carries it, and a call that stays here waits for it. The later messages
-//! of a stream have no index, so the floor also has the highest revision in their headers.
+//! A relayed response carries the relay target's commit index. The highest such index is this member's *floor*. A call
+//! is served only by a member that has applied the floor: a relayed request carries the floor to the target, and a
+//! local call waits for it. The later messages of a stream carry no index, so the floor also includes the highest
+//! revision in their headers.
 
 use std::sync::{
     Arc,
@@ -21,11 +23,11 @@ use crate::{
     wire::{etcdserverpb::ResponseHeader, grpc::Framing},
 };
 
-/// A member whose position in the log can be read at little cost.
+/// A member whose applied and committed Raft indexes can be read cheaply.
 pub(super) trait LogPosition: LocalMember {
     fn applied_index(&self) -> Index;
 
-    /// No response of this member has reflected a later entry.
+    /// Returns an upper bound on the log index that any response from this member has reflected so far.
     fn newest_index(&self) -> Index;
 }
 
@@ -42,9 +44,10 @@ impl<R: Runtime> LogPosition for Handle<R> {
 pub(super) struct Floor {
     pub member: Arc<dyn LogPosition>,
     relayed: AtomicU64,
-    /// The highest revision of a relayed stream; 0 once this member has applied it.
+    /// The highest revision seen on a relayed stream, or 0 once this member has applied that revision.
     revision: AtomicI64,
-    /// The highest index of a relayed response whose users and roles were not this member's.
+    /// The highest index of a relayed response whose auth revision differed from this member's. Until that index is
+    /// applied, the local users and roles may be stale.
     users: AtomicU64,
 }
 
@@ -58,7 +61,8 @@ impl Floor {
         })
     }
 
-    /// Must be called before the client gets the response that has carried these.
+    /// Raises the floor, the index that must be applied before serving further calls, to the `index` of a relayed
+    /// response. It must be called before the client receives that response.
     pub fn raise(&self, index: Index, auth_revision: Option<u64>) {
         self.relayed.fetch_max(index.0, Relaxed);
         if auth_revision != self.member.auth_revision() {
@@ -66,7 +70,8 @@ impl Floor {
         }
     }
 
-    /// Passes on the body of a relayed stream, and raises the floor to the revision of each of its messages.
+    /// Wraps the body of a relayed stream, to record the revision in each message's header. Later calls are served only
+    /// by a member that has applied that revision.
     pub fn follow(self: Arc<Self>, body: Body) -> Body {
         let mut headers = HeaderReader::default();
         Body::new(body.map_frame(move |frame| {
@@ -76,7 +81,8 @@ impl Floor {
         }))
     }
 
-    /// What a relay target must have applied: the floor, and all that this member has served itself.
+    /// Returns the index and the revision that a relay target must have applied before it serves a call. They cover
+    /// everything that this member has relayed or served itself.
     pub fn for_target(&self) -> (Index, Revision) {
         (
             self.member.newest_index().max(Index(self.relayed.load(Relaxed))),
@@ -94,31 +100,34 @@ impl Floor {
         self.member.applied_index().0 >= self.relayed.load(Relaxed)
     }
 
-    /// Waits until this member has applied the floor. Fails as a linearizable read does.
+    /// Waits until this member has applied everything that its relayed responses have reflected. It uses a read barrier
+    /// if necessary, and fails as a linearizable read does.
     pub async fn reach(&self) -> Result<(), Refusal> {
         if self.is_reached() { Ok(()) } else { self.member.read_barrier().await }
     }
 
-    /// Like [`Self::reach`], for a call that needs nothing of this member's state but its users and roles.
+    /// Waits until this member's users and roles are at least as recent as those behind any relayed response. This
+    /// replaces [`Self::reach`] for calls that need no other state.
     pub async fn reach_users(&self) -> Result<(), Refusal> {
         let are_current = self.member.applied_index().0 >= self.users.load(Relaxed);
         if are_current { Ok(()) } else { self.reach().await }
     }
 }
 
-/// A response begins with its header, which has at most so many bytes.
+/// The maximum encoded size, in bytes, of the `ResponseHeader` field at the start of a response message.
 const HEADER_BYTES_MAX: usize = 48;
 
-/// Finds the response headers in the chunks of a gRPC stream, without holding its messages.
+/// Extracts each message's `ResponseHeader` from the chunks of a gRPC stream, without buffering whole messages.
 #[derive(Default)]
 struct HeaderReader {
     framing: Framing,
-    /// The first bytes of the current message.
+    /// The first bytes of the current message, enough to hold its response header.
     start: Vec<u8>,
 }
 
 impl HeaderReader {
-    /// The highest revision of the messages that `chunk` completes, or 0.
+    /// Consumes the next `chunk` of the stream. Returns the highest header revision among the messages that end in it,
+    /// or 0 if there are none.
     fn highest_revision(&mut self, chunk: &[u8]) -> i64 {
         let mut highest = 0;
         self.framing.visit(chunk, |piece, is_last| {

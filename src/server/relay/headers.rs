@@ -1,4 +1,6 @@
-//! The headers between a member and its stand-in. Those of a request count only with the stand-in's key.
+//! Encodes and decodes the HTTP headers that a relaying member and its relay target exchange: the client's identity,
+//! the log position that must be applied, and the results of probes. The request headers are trusted only if the
+//! request carries the target's relay key.
 
 use std::str::FromStr;
 
@@ -18,35 +20,40 @@ use crate::{
     types::{Index, NodeId, Revision, Term},
 };
 
-/// The common name that the client has proved to the relaying member.
+/// The request header with the common name from the certificate that the client presented to the relaying member.
 const CLIENT_NAME: HeaderName = HeaderName::from_static("x-kontiki-client-name");
 
-/// The [`PasswordDigest`] of a mirror's user.
+/// The request header with the [`PasswordDigest`] of the user for whom a mirrored watch stream is opened.
 const PASSWORD_DIGEST: HeaderName = HeaderName::from_static("x-kontiki-password-digest");
 
-/// The request id of a write that the relaying member has proposed already.
+/// The request header with the request id of a write that the relaying member has already proposed.
 const PROPOSAL: HeaderName = HeaderName::from_static("x-kontiki-proposal");
 
-/// See [`Relayed::queued_at`].
+/// The request header with the create revision of a lock or election key that is already queued. See
+/// [`Relayed::queued_at`].
 const QUEUED_AT: HeaderName = HeaderName::from_static("x-kontiki-queued-at");
 
-/// A [`TokenUser`]: the authorization revision, a space, and the name.
+/// The header that names the user of a validated token ([`TokenUser`]), formatted as the auth revision, a space, and
+/// the user name.
 const TOKEN_USER: HeaderName = HeaderName::from_static("x-kontiki-token-user");
 
-/// The id and the term of the relaying member, for the header of the response.
+/// The request header with the relaying member's id; `TERM` has its Raft term. The relay target puts both into its
+/// response header.
 const MEMBER: HeaderName = HeaderName::from_static("x-kontiki-member");
 const TERM: HeaderName = HeaderName::from_static("x-kontiki-term");
 
-/// In a request, the index that the relay target must have applied. In a response, the newest that it may reflect.
+/// The header with a Raft index. In a request, it is the index that the relay target must have applied. In a response,
+/// it is the newest index that the response may reflect.
 const INDEX: HeaderName = HeaderName::from_static("x-kontiki-index");
 
-/// In a request, the revision that the relay target must have applied. In the response to a probe, the store's revision.
+/// The header with a store revision. In a request, it is the revision that the relay target must have applied. In the
+/// response to a probe, it is the target's current revision.
 const REVISION: HeaderName = HeaderName::from_static("x-kontiki-revision");
 
-/// The authorization revision, in a response while authorization is on.
+/// The response header with the relay target's auth revision. It is absent while auth is disabled.
 const AUTH_REVISION: HeaderName = HeaderName::from_static("x-kontiki-auth-revision");
 
-/// The headers of a client that are passed on.
+/// The client's request headers that are forwarded to the relay target.
 const PASSED: [&str; 10] = [
     "token",
     "authorization",
@@ -60,7 +67,8 @@ const PASSED: [&str; 10] = [
     "tracestate",
 ];
 
-/// What the relay adds to a request that it makes itself, as an extension.
+/// Additional fields for a request that the relay builds itself, such as a retry or a mirrored watch stream. They
+/// travel as a request extension until they are encoded as headers.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Extra {
     pub password: Option<PasswordDigest>,
@@ -86,7 +94,8 @@ fn user(headers: &HeaderMap) -> Option<TokenUser> {
     Some(TokenUser(Who { user: user.into(), revision: revision.parse().ok()? }))
 }
 
-/// The headers of a relayed call, whose token is that of `user`.
+/// Builds the headers for forwarding `call` to the relay target. `user` is the owner of the call's token, `own` is this
+/// member's response header, and the pair is the index and revision that the target must have applied.
 pub(super) fn of_call(
     call: &Parts,
     user: Option<Who>,
@@ -110,7 +119,8 @@ pub(super) fn of_call(
     headers
 }
 
-/// Marks a request that a member has sent as [`Relayed`], with what its headers say of its client.
+/// Decodes the relay headers of a request from another member into the [`Relayed`] and `CommonName` extensions. The
+/// caller must have verified the relay key.
 pub(crate) fn receive<B>(call: &mut Request<B>) {
     if let Some(name) = decode::<String>(call.headers(), CLIENT_NAME) {
         call.extensions_mut().insert(CommonName(name.into()));
@@ -128,13 +138,15 @@ pub(crate) fn receive<B>(call: &mut Request<B>) {
     call.extensions_mut().insert(relayed);
 }
 
-/// Adds to the response to a relayed call the newest index and authorization revision that it may reflect.
+/// Adds headers to the response to a relayed call, with the newest Raft index and auth revision that the response may
+/// reflect.
 pub(super) fn put_floor(response: &mut HeaderMap, index: Index, auth_revision: Option<u64>) {
     response.insert(INDEX, index.0.into());
     response.extend(auth_revision.map(|revision| (AUTH_REVISION, revision.into())));
 }
 
-/// Removes what [`put_floor`] has added. Release 0.4 adds nothing.
+/// Removes and returns the index and auth revision that [`put_floor`] added to a response. Returns `None` if the relay
+/// target runs release 0.4, which does not send them.
 pub(super) fn take_floor(response: &mut HeaderMap) -> Option<(Index, Option<u64>)> {
     let floor = (Index(decode(response, INDEX)?), decode(response, AUTH_REVISION));
     response.remove(INDEX);
@@ -142,7 +154,8 @@ pub(super) fn take_floor(response: &mut HeaderMap) -> Option<(Index, Option<u64>
     Some(floor)
 }
 
-/// The headers of the response to a probe.
+/// Builds the headers of the response to a health probe: this member's revision, its auth revision, and the user of the
+/// probe's token, if any.
 pub(super) fn of_probed(revision: Revision, auth_revision: Option<u64>, user: Option<Who>) -> HeaderMap {
     let mut headers = of_user(user);
     headers.insert(REVISION, revision.0.into());

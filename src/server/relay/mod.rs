@@ -1,14 +1,16 @@
-//! A degraded member relays its clients' calls to a healthy one, its *relay target*.
+//! Lets a degraded member forward its clients' calls to a healthy member, its *relay target*. A member is degraded if
+//! its linearizable reads are overdue while a peer's are not.
 //!
 //! ```text
 //!   client ──▶ degraded member ── HTTP/2, with the client's token or name ──▶ peer port of the target ──▶ its gRPC router
 //! ```
 //!
-//! `monitor` decides whether to relay, `routing` decides what becomes of each call, and `target` sends it over a `link`. A GOAWAY
-//! would not do: etcd's client dials again at once, and to refuse it would also shut out the operator and all clients that know no
-//! other member.
+//! `monitor` decides whether to relay, `routing` decides where each call goes, and `target` sends it over a `link`.
+//! Sending clients an HTTP/2 GOAWAY would not work: etcd's client redials immediately, and refusing connections would
+//! also lock out the operator and any client that knows no other member.
 //!
-//! To its clients the endpoint is still one server: `floor` keeps what it serves from going back, and `order` keeps its writes in order.
+//! To its clients, the member must still look like a single server: `floor` ensures that responses never go back in
+//! time, and `order` keeps writes in order.
 
 mod condition;
 #[cfg(not(fuzzing))]

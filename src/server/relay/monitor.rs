@@ -1,11 +1,13 @@
-//! Decides when a member is degraded.
+//! Decides when a member is degraded, and picks its relay target. The result is published as a `Condition`, which the
+//! rest of the relay acts on.
 //!
-//! The check is a linearizable read barrier. It needs both directions of the link to the leader, the WAL and the apply worker, so
-//! no cause has a rule of its own. A member is degraded only in comparison: its check is overdue while a peer's checks stay quick.
-//! If all are slow, as during an election or under load, nothing changes.
+//! The health check is a linearizable read barrier. It depends on both directions of the link to the leader, the WAL
+//! and the apply worker, so no cause needs a rule of its own. A member is degraded only relative to a peer: its check
+//! is overdue while the peer's checks stay fast. If all members are slow, as during an election or under load, nothing
+//! changes.
 //!
-//! A member that only waits for entries from a leader that it hears relays nothing. Its link is then too slow for Raft alone, and
-//! relayed responses would keep it behind for as long as its clients go on.
+//! A member that hears from the leader and is only waiting for entries does not relay. Its link is then too slow even
+//! for Raft alone, and relayed responses would keep it behind for as long as its clients send requests.
 
 use std::{
     convert::Infallible,
@@ -39,33 +41,36 @@ use crate::{
     types::{Instant, NodeId},
 };
 
-/// An election timeout has so many periods. One period lies between two checks.
+/// The number of monitor periods in one election timeout. The relay's monitor sleeps for one period between health
+/// checks.
 const PERIODS: u32 = 4;
 
-/// After so many periods a check is overdue, and new calls go to a relay target.
+/// After this many monitor periods, a pending health check is overdue, and new calls go to a relay target.
 const OVERDUE: u32 = 2;
 
-/// After so many periods, the calls and streams that wait on this member go to the relay target, too.
+/// After a health check has been pending for this many monitor periods, calls and streams that are already waiting on
+/// this member also go to the relay target.
 const STUCK: u32 = 7;
 
-/// After so many quick checks in a row a member is healthy again.
+/// The number of consecutive fast health checks after which a degraded member counts as healthy again.
 const QUICK_CHECKS: u32 = 4;
 
-/// The relay of one member.
+/// Monitors one member's health and, while the member is degraded, forwards its clients' calls to a healthy peer.
 pub(crate) struct Relay<R: Runtime> {
     pub(super) member: Handle<R>,
     pub(super) links: Box<dyn RelayLinks>,
-    /// Whether clients send their passwords over TLS. They are then not relayed without.
+    /// Whether clients send their passwords over TLS. If so, passwords are relayed only over links that also use TLS.
     protects_passwords: bool,
     pub(super) condition: watch::Sender<Condition>,
     pub(super) floor: Arc<Floor>,
     pub(super) order: WriteOrder,
-    /// Whether all recent checks of this member were quick.
+    /// Whether all of this member's recent health checks were fast, which it needs in order to serve as a relay target.
     is_steady: AtomicBool,
 }
 
 impl<R: Runtime> Relay<R> {
-    /// Nothing is relayed from or to the member unless [`Self::monitor_until`] runs.
+    /// Creates the relay for `member`. Nothing is relayed from or to the member unless [`Self::monitor_until`] is
+    /// running.
     pub fn new(member: Handle<R>, links: Box<dyn RelayLinks>, protects_passwords: bool) -> Arc<Self> {
         let (floor, (condition, order, is_steady)) =
             (Floor::new(Arc::new(member.clone())), Default::default());
@@ -80,7 +85,8 @@ impl<R: Runtime> Relay<R> {
         self.election_timeout() / PERIODS
     }
 
-    /// The current condition counts as a change.
+    /// Subscribes to this member's health and relay target. The current value is marked as changed, so the subscriber
+    /// sees it immediately.
     pub(super) fn conditions(&self) -> Conditions {
         let mut conditions = self.condition.subscribe();
         conditions.mark_changed();
@@ -106,7 +112,8 @@ impl<R: Runtime> Relay<R> {
         }
     }
 
-    /// Waits for a read barrier, and returns whether that was quick.
+    /// Runs one health check, a read barrier, and returns whether it completed before becoming overdue. While it is
+    /// overdue, this looks for a relay target.
     async fn check(&self) -> bool {
         let began = self.now();
         let mut barrier = pin!(async {
@@ -130,14 +137,16 @@ impl<R: Runtime> Relay<R> {
         self.member.runtime().clock().now()
     }
 
-    /// Sleeps period by period, so that a pause of the process counts as one.
+    /// Sleeps for `periods` monitor periods, one at a time, so that a long pause of the process counts as only one
+    /// period.
     pub(super) async fn wait(&self, periods: u32) {
         for _ in 0..periods {
             self.member.sleep(self.period()).await;
         }
     }
 
-    /// Responds to a peer's probe. It succeeds if this member is healthy now, and was so while that peer found itself slow.
+    /// Responds to a health probe from a peer that is looking for a relay target. Succeeds only if this member is
+    /// healthy now, and also was while that peer found itself slow.
     pub async fn answer_probe(&self, probe: &Parts) -> Result<HeaderMap, StatusCode> {
         probe.extensions.get::<Relayed>().ok_or(StatusCode::FORBIDDEN)?;
         let member = &self.member;
@@ -152,8 +161,9 @@ impl<R: Runtime> Relay<R> {
         Ok(headers::of_probed(member.header().revision, member.auth_revision(), user))
     }
 
-    /// The voters that accept relayed calls. A learner has none: it refuses most calls. Nor has a member that has not applied its own
-    /// addition, and may turn out to be a learner.
+    /// Returns the possible relay targets: the other voters that accept relayed calls, with their links. The list is
+    /// empty on a learner, which rejects most calls anyway, and on a member that has not applied its own addition and
+    /// may turn out to be a learner.
     fn candidates(&self) -> Vec<(NodeId, Arc<dyn RelayLink>)> {
         let view = self.member.view();
         let is_voter = view.roster.voters().any(|voter| voter.id == self.member.id());
@@ -161,11 +171,12 @@ impl<R: Runtime> Relay<R> {
         peers.filter_map(|peer| Some((peer.id, self.links.to(peer.id)?))).collect()
     }
 
-    /// Keeps a healthy relay target while the check that has `begun` is overdue.
+    /// Maintains a healthy relay target while the health check that started at `begun` is overdue. It probes the
+    /// current target every period, and replaces it if the probe fails.
     async fn keep_target(&self, begun: Instant) -> Infallible {
         let election_ms = self.election_timeout().as_millis() as u64;
         loop {
-            // What the leader has sent before its link was cut does not count.
+            // Ignore messages that the leader may have sent before its link was cut.
             let awaited = self.member.awaited_entries_at();
             let is_catching_up = awaited.since(begun) > election_ms / u64::from(PERIODS)
                 && self.now().since(awaited) < election_ms;
@@ -181,7 +192,7 @@ impl<R: Runtime> Relay<R> {
         }
     }
 
-    /// The first peer that reports to be healthy.
+    /// Probes all possible relay targets concurrently, and returns the first one that reports itself healthy.
     async fn find_target(&self) -> Option<Arc<Target>> {
         let probe = async |(id, link)| {
             let (floor, member) = (self.floor.clone(), self.member.clone());
@@ -194,7 +205,7 @@ impl<R: Runtime> Relay<R> {
     }
 
     async fn release_waiters(&self) -> Infallible {
-        // The periods of this check, and those since the member has last applied a write.
+        // The periods since this check began, and since the member last applied a write.
         let (mut waited, mut idle) = (OVERDUE, OVERDUE);
         loop {
             let revision = self.member.header().revision;
@@ -202,7 +213,8 @@ impl<R: Runtime> Relay<R> {
             (waited, idle) =
                 (waited + 1, if self.member.header().revision == revision { idle + 1 } else { 0 });
             if waited >= STUCK && self.member.stand_in().is_some() {
-                // A member that catches up needs its link for that: mirrors fetch each event once for every watch.
+                // Don't mirror while the member is catching up: it needs its link, and mirrors fetch each event once
+                // per watch.
                 self.set_delay(if idle >= STUCK { Delay::Stalled } else { Delay::Stuck });
             }
         }

@@ -1,10 +1,11 @@
-//! Keeps the writes of an endpoint in order, although it has several routes to the leader.
+//! Keeps the writes that a member accepts from its clients in order, although they can reach the leader by several
+//! routes.
 //!
-//! All writes take the same route at any time: the member's own link, or one relay target. Before the route changes, the writes on it
-//! must end. A write that ends without a result, because it has timed out or its client has left, is *in doubt*: it may still be on
-//! its way. So is one that has waited long on a stalled member.
+//! At any time, all writes take the same route: the member's own link, or one relay target. The route changes only
+//! after the writes on it have finished. A write that finishes without a result, because it timed out or its client
+//! cancelled, is *in doubt*: it may still be in transit. So is a write that has waited long on a stalled member.
 //!
-//! The change also waits until each doubt is settled:
+//! A route change also waits until every write in doubt is settled, which means that it can no longer be overtaken:
 //!
 //! | the write was | it is settled when |
 //! |---|---|
@@ -24,29 +25,35 @@ use crate::{
     types::{Instant, NodeId},
 };
 
-/// With more proposals in doubt, only a read barrier settles them.
+/// The maximum number of request ids kept for proposals whose outcome is unknown. With more, the leader can't be asked
+/// to drop them, and only a read barrier settles them.
 const PROPOSALS_MAX: usize = 1 << 14;
 
-/// A relay target, or None for the member's own link to the leader.
+/// The route that writes take to the leader: the id of a relay target, or `None` for this member's own link.
 pub(super) type Route = Option<NodeId>;
 
-/// The route does not change while a write holds this.
+/// A guard held by a write in flight. While any write holds one, the route to the leader (direct, or through a relay
+/// target) does not change.
 pub(super) type RoutePermit = OwnedRwLockReadGuard<Route>;
 
 #[derive(Default)]
 pub(super) struct WriteOrder {
     route: Arc<RwLock<Route>>,
-    /// Held by the one write that changes the route. The writes that wait for it then share the new route.
+    /// Held by the one write that is changing the route to the leader. Writes that wait for this lock then share the
+    /// new route.
     changing: tokio::sync::Mutex<()>,
     pub proposed: Mutex<ProposalsInDoubt>,
-    /// For each connection that has relayed writes in doubt: its relay target, and when the last of these times out.
+    /// For each relay connection that carried a write whose outcome is unknown: its relay target, and the time at which
+    /// the last such write times out.
     pub relayed: Mutex<BTreeMap<Lane, (Arc<Target>, Instant)>>,
 }
 
 impl WriteOrder {
-    /// Admits a write to `route`, if that takes no waiting.
+    /// Admits a write to `route` without waiting. Returns `None` if the route would have to change first, or if the
+    /// write could overtake one whose outcome is unknown.
     pub fn try_enter(&self, route: Route) -> Option<RoutePermit> {
-        // The connections to one relay target can overtake each other, and a call for a lock can end in doubt at any time.
+        // Writes on different connections to one relay target can overtake each other, and a lock call can end in doubt
+        // at any time.
         let has_doubts = || !lock(&self.relayed).is_empty() || !lock(&self.proposed).ids.is_empty();
         self.route
             .clone()
@@ -55,7 +62,8 @@ impl WriteOrder {
             .filter(|current| **current == route && (route.is_none() || !has_doubts()))
     }
 
-    /// Admits a write to `route`. Once no other write is in flight, `settle` must settle the doubts that it could overtake.
+    /// Admits a write to `route`, switching routes if necessary. For a switch, it waits until no other write is in
+    /// flight, and then awaits `settle`, which must ensure that no write with an unknown outcome can be overtaken.
     pub async fn enter(&self, route: Route, settle: impl Future<Output = ()>) -> RoutePermit {
         let _changing = self.changing.lock().await;
         if let Some(permit) = self.try_enter(route) {
@@ -68,17 +76,20 @@ impl WriteOrder {
     }
 }
 
-/// This member's proposals in doubt, in the order in which they came to be so.
+/// This member's proposals that are in doubt, oldest first: their calls got no result, but they may still reach the
+/// leader.
 #[derive(Default)]
 pub(super) struct ProposalsInDoubt {
-    /// How many there have ever been, and how many of those are settled.
+    /// The total number of proposals that have ever been in doubt. `settled` counts those that can no longer be
+    /// overtaken.
     added: u64,
     settled: u64,
-    /// The request ids of the newest that are not settled.
+    /// The request ids of the unsettled proposals, oldest first. Only the newest `PROPOSALS_MAX` are kept.
     ids: VecDeque<u64>,
 }
 
-/// Stands for all proposals that were in doubt at one moment.
+/// A marker for all proposals that were in doubt at one moment, so that they can be settled together without affecting
+/// later ones.
 #[derive(Clone, Copy)]
 pub(super) struct Mark(u64);
 
@@ -95,7 +106,8 @@ impl ProposalsInDoubt {
         Mark(self.added)
     }
 
-    /// The request ids of the proposals in doubt. None if there were too many to keep.
+    /// Returns the request ids of all proposals whose outcome is still in doubt, or `None` if there were too many to
+    /// keep.
     pub fn ids(&self) -> Option<Vec<u64>> {
         (self.ids.len() as u64 == self.added - self.settled).then(|| self.ids.iter().copied().collect())
     }

@@ -1,5 +1,6 @@
-//! A stream of renewals stays at a degraded member. Each batch goes to the relay target as a call of its client, so that the current users
-//! and roles decide.
+//! Keeps lease renewals working on a degraded member. The keep-alive stream stays on this member, and each batch of
+//! renewals goes to the relay target with the client's credentials, so that it is authorized against current users and
+//! roles.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,7 +28,8 @@ use crate::{
     wire::{etcdserverpb as pb, grpc::framed},
 };
 
-/// After this time without a response of its relay target, a degraded member also renews by itself, as one of etcd would.
+/// How long a degraded member waits for its relay target to renew leases before it also tries to renew them itself, as
+/// an etcd member would.
 const HEAD_START: Duration = Duration::from_millis(500);
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -41,7 +43,8 @@ struct Renewals {
     path: &'static str,
 }
 
-/// Serves a stream of renewals on this member, with the help of its relay target while it has one.
+/// Serves a lease keep-alive stream on this member. While the member has a relay target, each batch of renewals is also
+/// sent there.
 pub(super) fn serve(
     method: &'static Method,
     call: Call,
@@ -58,13 +61,14 @@ pub(super) fn serve(
 }
 
 impl Renewals {
-    /// The result of the relay target or of this member's own attempt, whichever comes first.
+    /// Renews the leases `ids` through both the relay target, if there is one, and this member, and returns whichever
+    /// result arrives first.
     async fn renew(self, client: &Client, ids: &[LeaseId]) -> Renewed {
         let here = async {
             if self.has_target() {
                 client.member().sleep(HEAD_START).await;
             }
-            // The leader renews in any case. Only the permissions are this member's.
+            // The leader does the renewal either way, so only this member's users and roles must be current.
             if let Err(refusal) = self.floor.reach_users().await {
                 return vec![Err(refusal.into())];
             }
@@ -77,7 +81,8 @@ impl Renewals {
         self.conditions.borrow().target.is_some()
     }
 
-    /// Waits for a relay target that renews or refuses. None if the relay is gone.
+    /// Renews the leases `ids` through the relay target, waiting for a target and retrying until there is a final
+    /// result. Returns `None` if the relay has shut down.
     async fn at_any_target(&self, client: &Client, ids: &[LeaseId]) -> Option<Renewed> {
         let mut conditions = self.conditions.clone();
         loop {
@@ -91,7 +96,9 @@ impl Renewals {
         }
     }
 
-    /// None unless all leases are renewed, or the relay target refuses a client that can log in again.
+    /// Tries once to renew the leases `ids` through `target`. Returns the responses if all were renewed, or if the
+    /// target rejected the credentials of a client that can log in again. `None` means that the attempt should be
+    /// retried.
     async fn at(&self, target: &Target, client: &Client, ids: &[LeaseId]) -> Option<Renewed> {
         let body: Bytes = ids
             .iter()

@@ -1,4 +1,5 @@
-//! Which calls a degraded member passes to its relay target, and what becomes of those that wait on the member itself.
+//! The relay's `Interceptor`, through which the gRPC router passes every call. It decides which calls a degraded member
+//! forwards to its relay target, and retries there the calls that are already waiting on this member.
 
 use std::{io, pin::pin, sync::Arc, time::Duration};
 
@@ -36,7 +37,7 @@ use crate::{
 impl<R: Runtime> Interceptor for Relay<R> {
     fn serve(self: Arc<Self>, method: &'static Method, call: Call) -> Responding {
         let client = call.client.clone();
-        // These are nearly all calls. Their future stays small, because it never holds the request.
+        // The fast path, taken by nearly all calls. Its future stays small, because it never holds the request.
         if matches!(method.relaying, Relaying::Read | Relaying::Write)
             && let Some(permit) = self.admit_if_healthy(method, client.context())
             && self.has_leader_for(client.context(), false)
@@ -50,13 +51,15 @@ impl<R: Runtime> Interceptor for Relay<R> {
     }
 }
 
-/// The relay target for calls of `method`, if the member has at least this `delay`.
+/// Returns the relay target for calls of `method`, if this member's health check is delayed by at least `delay`.
+/// Returns `None` for a call that may contain a password if passwords can't be relayed.
 fn target_for(method: &Method, condition: &Condition, delay: Delay) -> Option<Arc<Target>> {
     condition.target_from(delay).filter(|_| condition.relays_logins || !method.relaying.may_have_password())
 }
 
 impl<R: Runtime> Relay<R> {
-    /// Admits a client's call to this member, if that takes no waiting. A call that is ordered gets a permit.
+    /// Admits a client's call to be served locally, or returns `None` if this member is degraded or the call would have
+    /// to wait. The inner option is the route permit, which only calls that must stay in write order get.
     fn admit_if_healthy(&self, method: &Method, context: &RequestContext) -> Option<Option<RoutePermit>> {
         if context.relayed.is_some() || self.condition.borrow().target.is_some() || !self.floor.is_reached() {
             return None;
@@ -65,7 +68,7 @@ impl<R: Runtime> Relay<R> {
     }
 
     async fn route(&self, method: &'static Method, client: Client, call: Call) -> Response<Body> {
-        // A call is relayed once at most.
+        // A call is relayed at most once.
         if let Some(relayed) = &client.context().relayed {
             return Box::pin(self.serve_relayed(method, call, relayed)).await;
         }
@@ -75,7 +78,8 @@ impl<R: Runtime> Relay<R> {
         Box::pin(self.route_degraded(method, &client, call)).await.unwrap_or_else(Status::into_http)
     }
 
-    /// Routes a call while this member relays, or has not caught up with what it has relayed.
+    /// Routes a call on the slow path: while this member is relaying, or has not yet applied everything that its
+    /// relayed responses reflected.
     async fn route_degraded(
         &self,
         method: &'static Method,
@@ -83,7 +87,7 @@ impl<R: Runtime> Relay<R> {
         mut call: Call,
     ) -> Result<Response<Body>, Status> {
         let context = client.context();
-        // The stages at the relay target are not known here.
+        // The relay target's stages are not visible here, so the whole wait counts as one stage.
         let writes = method.relaying.is_ordered() || method.relaying == Relaying::Compact;
         let stage = if writes { Stage::Commit } else { Stage::Confirm };
         if !method.relaying.is_ordered() {
@@ -99,7 +103,7 @@ impl<R: Runtime> Relay<R> {
                 None => self.serve_here(method, client, call, None).await,
             });
         }
-        // The message is read first, so that a slow client delays no change of the route.
+        // Read the message first, so that a slow client can't delay a route change.
         while let Some(request) = call.copy_request().await? {
             let (target, permit) =
                 client.during(stage, self.in_time(self.choose_target(method, context))).await??;
@@ -116,17 +120,18 @@ impl<R: Runtime> Relay<R> {
                 response => return Ok(response.unwrap_or_else(|_| lost())),
             }
         }
-        // The handler refuses the message for its size.
+        // The message is too large, so the local handler rejects it.
         Ok((method.serve)(call).await)
     }
 
-    /// Limits a write's wait for its route. The writes that it waits for have timed out by then.
+    /// Awaits `wait`, a write's wait for its route to the leader, with a timeout. The timeout is long enough for the
+    /// earlier writes that block it to time out first.
     async fn in_time<T>(&self, wait: impl Future<Output = T>) -> Result<T, Refusal> {
         let deadline = self.deadline().after(self.election_timeout().as_millis() as u64);
         tokio::select! { biased; done = wait => Ok(done), () = self.sleep_until(deadline) => Err(Refusal::Timeout) }
     }
 
-    /// Completes when `target` is no longer the relay target.
+    /// Returns a future that completes once `target` is no longer this member's relay target.
     fn given_up(&self, target: Arc<Target>) -> impl Future<Output = ()> + Send + use<R> {
         let mut conditions = self.conditions();
         let is_other =
@@ -165,7 +170,8 @@ impl<R: Runtime> Relay<R> {
         }
     }
 
-    /// Serves a call of another member's client.
+    /// Serves a call that another member has relayed here, after catching up to the index and revision that it
+    /// requires. The response's headers report the newest index that it may reflect.
     async fn serve_relayed(&self, method: &'static Method, call: Call, relayed: &Relayed) -> Response<Body> {
         let client = call.client.clone();
         self.await_election(client.context(), false).await;
@@ -179,8 +185,9 @@ impl<R: Runtime> Relay<R> {
         response
     }
 
-    /// Waits until a new call can go somewhere without overtaking a write, and without going back behind the floor. Without a target,
-    /// it is served here.
+    /// Chooses where a new call is served, waiting until it can neither overtake an earlier write nor see older state
+    /// than earlier responses did. Returns the relay target, or `None` to serve locally, and a route permit if the call
+    /// needs one.
     async fn choose_target(
         &self,
         method: &Method,
@@ -188,7 +195,7 @@ impl<R: Runtime> Relay<R> {
     ) -> Result<(Option<Arc<Target>>, Option<RoutePermit>), Refusal> {
         let mut conditions = self.condition.subscribe();
         let mut floor = pin!(maybe_done(async {
-            // A member that could not learn the result of a lock's put must not propose it.
+            // Propose a lock's put only if this member is healthy enough to learn its result.
             if method.relaying == Relaying::Queue {
                 self.member.read_barrier().await
             } else {
@@ -199,7 +206,7 @@ impl<R: Runtime> Relay<R> {
             let condition = conditions.borrow_and_update().clone();
             let target = target_for(method, &condition, Delay::Tolerable)
                 .filter(|_| self.is_forwarded(method, context));
-            // A change of users that can't be relayed must not take the route from all other writes.
+            // An auth change that can't be relayed must not switch the route away from all other writes.
             let needs_permit = method.relaying.is_ordered()
                 && !(method.relaying.may_have_password() && condition.target.is_some() && target.is_none());
             let is_ready = async {
@@ -227,15 +234,16 @@ impl<R: Runtime> Relay<R> {
         if !matches!(method.relaying, Relaying::Watch | Relaying::Observe) {
             return target.forward(lane, request).await;
         }
-        // The floor could not read compressed responses.
+        // `Floor::follow` can't read compressed responses.
         request.headers_mut().remove("grpc-accept-encoding");
         let response = target.forward(lane, request).await;
-        // Nothing checks the health of a former relay target, so the stream ends, and its client opens it again.
+        // A former relay target is no longer monitored, so close the stream then, and let the client reopen it.
         response
             .map(|body| ending_with_status(self.floor.clone().follow(body), self.given_up(target.clone())))
     }
 
-    /// Whether a new call goes to the relay target. A relayed stream ends when this member recovers, so it stays here if it can.
+    /// Returns whether a new call should be forwarded while this member has a relay target. Streams stay local where
+    /// possible, because a relayed stream is closed when this member recovers.
     fn is_forwarded(&self, method: &Method, context: &RequestContext) -> bool {
         let is_stalled = || self.member.known_leader().is_none() || !self.member.is_serving();
         match method.relaying {
@@ -245,7 +253,7 @@ impl<R: Runtime> Relay<R> {
             | Relaying::Local
             | Relaying::KeepAlive
             | Relaying::Queue => false,
-            // The mirror serves all others: they need neither a leader nor the current users.
+            // Other watch streams are served locally and mirrored: they need neither a leader nor the current users.
             Relaying::Watch => {
                 is_stalled()
                     && (context.wants_leader
@@ -262,7 +270,8 @@ impl<R: Runtime> Relay<R> {
         }
     }
 
-    /// Whether a call has no need to wait for an election. It `is_covered` if the relay target can serve it.
+    /// Returns whether a call can proceed without waiting for an election: it requires no leader, this member knows
+    /// one, or the relay target can serve it (`is_covered`).
     fn has_leader_for(&self, context: &RequestContext, is_covered: bool) -> bool {
         if context.wants_leader && (is_covered || self.member.known_leader().is_some()) {
             context.note_leader_found();
@@ -270,7 +279,8 @@ impl<R: Runtime> Relay<R> {
         !context.needs_leader()
     }
 
-    /// Lets a call that wants a leader wait a moment for one, if this member has just lost its leader.
+    /// Delays a call that requires a leader until there is one, for at most one election timeout after this member lost
+    /// its leader.
     async fn await_election(&self, context: &RequestContext, is_covered: bool) {
         if self.has_leader_for(context, is_covered) {
             return;
@@ -289,8 +299,8 @@ impl<R: Runtime> Relay<R> {
         context.usage().passed(Stage::Confirm, ended, None);
     }
 
-    /// Waits until this member can decide on the client's permissions. Any user may ask for the status, so for that it is enough if
-    /// the relay target knows the token.
+    /// Waits until this member's users and roles are recent enough to check the client's permissions. Any user may call
+    /// `Status`, so for that call it is enough that the relay target recognizes the token.
     async fn await_users(&self, method: &Method, context: &RequestContext) -> Result<(), Refusal> {
         let target = self.condition.borrow().target.clone().filter(|_| method.relaying == Relaying::Status);
         match (target, context.token.as_deref()) {
@@ -307,7 +317,8 @@ impl<R: Runtime> Relay<R> {
         self.floor.reach_users().await
     }
 
-    /// Waits for the `local` response. Once the member is stuck, it asks the relay target, in the way that the call's progress allows.
+    /// Waits for the `local` response to a call. If this member stalls in the meantime, falls back to the relay target:
+    /// depending on the call's progress, it retries the call there, looks up its result there, or keeps waiting.
     async fn serve_or_repeat(
         &self,
         method: &'static Method,
@@ -315,7 +326,7 @@ impl<R: Runtime> Relay<R> {
         mut local: Responding,
         permit: Option<RoutePermit>,
     ) -> Response<Body> {
-        // The doubt is recorded before the permit is released.
+        // If the call fails or is dropped, record its proposal as in doubt before the permit is released.
         let mut permit = guard(permit.filter(|_| method.relaying.holds_route()), |_permit| {
             if method.relaying.is_ordered() {
                 self.doubt_proposal(context);
@@ -347,7 +358,8 @@ impl<R: Runtime> Relay<R> {
             let target = target_for(method, &self.condition.borrow(), Delay::Stuck);
             let repetition = |message: &[u8]| repetition(context, method.path, message, None);
             match (target, method.relaying, context.progress()) {
-                // The write may still be on its way, so only its receipt or its own timeout ends it.
+                // The write may still be in transit, so wait for its receipt from the relay target, or for its own
+                // timeout.
                 (_, Relaying::Write, Progress { proposal: Some((id, entry)), .. }) => {
                     let receipt = self.receipt(method, context, id, &entry);
                     let local = self.holding_route_briefly(context, local, permit);
@@ -356,7 +368,8 @@ impl<R: Runtime> Relay<R> {
                 (_, Relaying::Change | Relaying::Auth, Progress { proposal: Some(_), .. }) => {
                     return self.holding_route_briefly(context, local, permit).await;
                 }
-                // Calls of one lease share their place in the queue. The local call is dropped only afterwards, or it would give that up.
+                // Calls with the same lease share a queue position. Keep the local call alive, or it would give that
+                // position up.
                 (
                     Some(target),
                     Relaying::Queue,
@@ -385,9 +398,11 @@ impl<R: Runtime> Relay<R> {
     }
 }
 
-/// Waits for a lock or an election here and at the relay target. Returns None if the `repeated` call fails while the `local` one waits.
+/// Waits for a lock or an election both on this member and at the relay target. Returns `None` if the `repeated` call
+/// at the target fails while the `local` one is still waiting.
 ///
-/// After a local failure the repeated call goes on until its target is `given_up`: it may hold the lock already.
+/// If the local call fails first, the repeated call continues until `given_up` resolves, because it may already hold
+/// the lock.
 async fn wait_at_both(
     local: &mut Responding,
     mut repeated: Responding,

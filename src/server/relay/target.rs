@@ -1,4 +1,5 @@
-//! A relay target: the healthy member to which a degraded one sends its clients' calls.
+//! The client side of a relay target, the healthy member to which a degraded one sends its clients' calls. It forwards
+//! calls with the client's identity, and probes the target's health, over a `RelayLink`.
 
 use std::{convert::Infallible, io, pin::pin, sync::Arc, time::Duration};
 
@@ -27,13 +28,14 @@ use crate::{
 
 pub(crate) const PROBE_PATH: &str = "/kontiki/stand-in";
 
-/// Finds the user of a simple token on this member.
+/// A callback that resolves a simple auth token to its user on this member.
 pub(super) type Tokens = Box<dyn Fn(&str) -> Option<Who> + Send + Sync>;
 
 pub(super) struct Target {
     pub id: NodeId,
     pub link: Arc<dyn RelayLink>,
-    /// The floor of the member that relays.
+    /// Tracks the log position that the relaying member has acknowledged to clients. Forwarded requests carry it, and
+    /// their responses raise it.
     pub floor: Arc<Floor>,
     pub tokens: Tokens,
     pub probe_timeout: Duration,
@@ -44,12 +46,13 @@ impl Target {
         self.link.lane(context.connection.id())
     }
 
-    /// Relays a call with its client's identity. If the link breaks, the call ends with a timeout.
+    /// Forwards a call to the relay target, along with its client's identity. If the link breaks, the client gets a
+    /// timeout error.
     pub fn forward(&self, lane: Lane, request: Request<Body>) -> Responding {
         Box::pin(self.try_forward(lane, request).map(|response| response.unwrap_or_else(|_| lost())))
     }
 
-    /// Like [`Self::forward`], but fails if the link breaks before the response begins.
+    /// Forwards a call like [`Self::forward`], but returns an I/O error if the link breaks before the response begins.
     pub fn try_forward(
         &self,
         lane: Lane,
@@ -66,7 +69,7 @@ impl Target {
             })?;
             match response.status() {
                 StatusCode::OK => {}
-                // The target has restarted, or has removed this member. It has not read the call.
+                // The target has restarted or has removed this member, and has not read the call.
                 StatusCode::FORBIDDEN => return Err(io::ErrorKind::NotConnected.into()),
                 status => return Err(io::Error::other(status.to_string())),
             }
@@ -77,7 +80,8 @@ impl Target {
         })
     }
 
-    /// Asks for the target's condition. The probe arrives after all that was sent on `lane` before.
+    /// Probes the relay target's health over `lane`, and returns `None` if it is unhealthy or does not respond in time.
+    /// The probe arrives after everything that was sent on that lane earlier.
     pub async fn probe_on(&self, lane: Lane, token: Option<HeaderValue>) -> Option<Probed> {
         let mut request = Request::new(Body::empty());
         *request.uri_mut() = http::Uri::from_static(PROBE_PATH);
@@ -90,7 +94,8 @@ impl Target {
     }
 }
 
-/// A request with one `message`, for the client of a call that waits on this member.
+/// Builds the request that retries at the relay target a call that is waiting on this member, with the call's `message`
+/// and credentials. If `proposal` is set, the target only looks up the result of that proposal.
 pub(super) fn repetition(
     context: &RequestContext,
     path: &'static str,
@@ -110,7 +115,8 @@ impl Probe for Target {
     }
 }
 
-/// Ends a body with a timeout if it fails, or when `cut` completes. The client then sees a status and not a reset.
+/// Wraps a relayed response body so that it ends with a gRPC timeout status if it fails, or once `cut` completes. The
+/// client then sees a status instead of a stream reset.
 pub(super) fn ending_with_status(body: Body, cut: impl Future<Output = ()> + Send + 'static) -> Body {
     if body.is_end_stream() {
         return body;
@@ -130,7 +136,7 @@ pub(super) fn ending_with_status(body: Body, cut: impl Future<Output = ()> + Sen
     Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)))
 }
 
-/// The response to a call whose outcome is not known.
+/// Returns the response for a relayed call whose outcome is unknown: etcd's timeout error.
 pub(super) fn lost() -> Response<Body> {
     Status::from(Refusal::Timeout).into_http()
 }
@@ -139,7 +145,8 @@ pub(super) fn has_failed(response: &Response<Body>) -> bool {
     response.headers().contains_key(Status::GRPC_STATUS)
 }
 
-/// Whether the member that served a call has stopped during it.
+/// Returns whether `response` is the "server stopped" error, which means that the serving member shut down during the
+/// call.
 pub(super) fn has_stopped(response: &Response<Body>) -> bool {
     Status::from_header_map(response.headers())
         .is_some_and(|status| Refusal::of_text(status.message()) == Some(Refusal::Stopped))

@@ -1,10 +1,13 @@
-//! Has the leader drop proposals that may still be on a degraded member's link, so that they can't follow its relayed writes.
+//! Asks the leader to drop proposals that may still be in transit on a degraded member's link, so that they can't be
+//! committed after that member's later, relayed writes. `writes` does this before it switches the route to a relay
+//! target.
 //!
 //! ```text
 //!   degraded member ── request ids ──▶ relay target ── request ids ──▶ leader
 //! ```
 //!
-//! A proposal that has already arrived is ahead of all later ones. One for an earlier leader is bound to that leader's term.
+//! A proposal that has already reached the leader is ordered before all later writes. A proposal that was sent to an
+//! earlier leader is valid only in that leader's term.
 
 use std::sync::Arc;
 
@@ -22,17 +25,19 @@ use crate::{
 
 pub(crate) const WITHDRAW_PATH: &str = "/kontiki/withdraw";
 
-/// Request ids, separated by commas.
+/// The header that lists the request ids of the proposals that the leader should drop, separated by commas.
 const IDS: HeaderName = HeaderName::from_static("x-kontiki-proposals");
 
-/// How often the request may still be passed on.
+/// The header with the number of times that a request to drop proposals may still be forwarded on its way to the
+/// leader.
 const HOPS: HeaderName = HeaderName::from_static("x-kontiki-hops");
 
-/// So many ids fit into the headers of one request.
+/// The maximum number of proposal ids per request to drop proposals, so that they fit in the request's headers.
 const IDS_MAX: usize = 512;
 
 impl<R: Runtime> Relay<R> {
-    /// Returns whether the leader, at most `hops` members beyond `link`, will drop the proposals with these request ids.
+    /// Asks the peer on `link` to have the leader drop the proposals with the request `ids`; the request may be
+    /// forwarded `hops` more times. Returns whether the leader has agreed.
     pub(super) async fn withdraw(&self, link: &Arc<dyn RelayLink>, ids: &[u64], hops: u16) -> bool {
         for ids in ids.chunks(IDS_MAX) {
             let listed = ids.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
@@ -53,7 +58,8 @@ impl<R: Runtime> Relay<R> {
         true
     }
 
-    /// Responds to another member's [`Self::withdraw`].
+    /// Handles another member's request to drop its proposals, sent by [`Self::withdraw`]. The leader drops them
+    /// itself; a follower forwards the request to the leader.
     pub async fn answer_withdrawal(&self, request: &Parts) -> Result<HeaderMap, StatusCode> {
         request.extensions.get::<Relayed>().ok_or(StatusCode::FORBIDDEN)?;
         let text = |name| request.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();

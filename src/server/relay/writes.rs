@@ -1,4 +1,5 @@
-//! Sends writes on the route that `order` admits them to, and records and settles those that end in doubt.
+//! Forwards writes to the relay target once `order` has admitted them to that route. It also records the writes whose
+//! outcome is unknown (in doubt), and settles them before the route changes, so that later writes can't overtake them.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -23,7 +24,7 @@ use crate::{
 };
 
 impl<R: Runtime> Relay<R> {
-    /// When a write that begins now times out.
+    /// Returns the time at which a write that starts now would time out.
     pub(super) fn deadline(&self) -> Instant {
         self.now().after(self.member.settings().request_timeout_ms())
     }
@@ -32,7 +33,8 @@ impl<R: Runtime> Relay<R> {
         self.member.sleep(Duration::from_millis(deadline.since(self.now()))).await;
     }
 
-    /// Waits until a write can go to `target`, or else over this member's own link, without overtaking an earlier one.
+    /// Waits until a write can be sent to `target`, or over this member's own link if that is `None`, without
+    /// overtaking an earlier write. The returned permit keeps the route fixed.
     pub(super) async fn enter(&self, target: Option<&Arc<Target>>) -> RoutePermit {
         let settle = async {
             let doubts = lock(&self.order.relayed).clone();
@@ -48,7 +50,9 @@ impl<R: Runtime> Relay<R> {
         self.order.enter(target.map(|target| target.id), settle).await
     }
 
-    /// The monitor's read barriers settle them, too. That is the only way if the leader or `target` runs etcd or release 0.4.
+    /// Asks the leader, through `target`, to drop this member's proposals whose outcome is unknown, and retries until
+    /// none remain. The monitor's read barriers also settle such proposals, which is the only way if the leader or
+    /// `target` runs etcd or release 0.4.
     async fn settle_proposals(&self, target: &Target) {
         loop {
             let mark = lock(&self.order.proposed).mark();
@@ -62,7 +66,9 @@ impl<R: Runtime> Relay<R> {
         }
     }
 
-    /// The end of the target's process proves nothing: its machine still sends what the process has written.
+    /// Waits until no relayed write can still be in transit on `lane`: until a later probe on that lane succeeds, or
+    /// `deadline` passes. The exit of the target's process is no proof, because its machine still sends what the
+    /// process has written.
     async fn settle_lane(&self, target: Arc<Target>, lane: Lane, deadline: Instant) {
         let proof = async {
             while target.probe_on(lane, None).await.is_none() {
@@ -72,7 +78,8 @@ impl<R: Runtime> Relay<R> {
         tokio::select! { biased; () = self.sleep_until(deadline) => {}, () = proof => {} }
     }
 
-    /// Relays a write. If the link breaks or the target stops, this fails only once the write is settled: its client may go on at another endpoint.
+    /// Forwards a write to the relay target. If the link breaks or the target stops, this reports the failure only once
+    /// the write can no longer be in transit, because the client may then continue on another member.
     pub(super) async fn forward_write(
         &self,
         target: &Arc<Target>,
@@ -91,19 +98,21 @@ impl<R: Runtime> Relay<R> {
             self.settle_lane(target.clone(), lane, deadline).await;
         }
         drop(ScopeGuard::into_inner(abandoned));
-        // The client has asked this member, which has not stopped.
+        // The client contacted this member, which has not stopped, so report a timeout instead.
         response.map(|response| if has_stopped(&response) { lost() } else { response })
     }
 
-    /// Records the last proposal of a call that was served here, and has failed or was abandoned.
+    /// Records the latest proposal of a locally served call as in doubt, because the call failed or was cancelled, but
+    /// the proposal may still reach the leader.
     pub(super) fn doubt_proposal(&self, context: &RequestContext) {
         if let Some((id, _)) = context.progress().proposal {
             lock(&self.order.proposed).add(id);
         }
     }
 
-    /// Waits for a write that was proposed on a stalled member. After two election timeouts, in which TCP may still deliver it, it
-    /// counts as in doubt. Later writes can then withdraw it and take another route, before their own clients time out.
+    /// Awaits a write that was proposed on this stalled member, holding its route permit for at most two election
+    /// timeouts, during which TCP may still deliver it. After that, the write is recorded as in doubt, so that later
+    /// writes can have it dropped and switch routes before their own clients time out.
     pub(super) async fn holding_route_briefly(
         &self,
         context: &RequestContext,
@@ -119,7 +128,8 @@ impl<R: Runtime> Relay<R> {
         local.await
     }
 
-    /// The response to a write that was proposed here as `entry`, as soon as a relay target has applied it. Proposes nothing.
+    /// Fetches from a relay target the result of the write that this member proposed as `entry` under the request `id`,
+    /// retrying until a target has applied it. Nothing is proposed again.
     pub(super) async fn receipt(
         &self,
         method: &Method,

@@ -1,4 +1,5 @@
-//! What one response holds of the budget, from the read until the socket has its bytes.
+//! Tracks the memory that one response has reserved from the budget, from the backend read until the bytes are written
+//! to the socket. The member's read and write paths add to the reservation, and the response encoder releases it.
 
 use std::{fmt, sync::Arc};
 
@@ -13,20 +14,24 @@ use crate::{
     sync::{Mutex, lock},
 };
 
-/// The part of the budget that one response takes. Dropping it gives the bytes back.
+/// The memory that one response has reserved from the memory budget. Dropping it releases the memory.
 pub struct Charge {
-    /// None if nothing is counted, and all key-values are read at once.
+    /// The budget to reserve from. `None` means that the response is unmetered, and all its key-values are read at
+    /// once.
     pub(crate) budget: Option<Arc<Budget>>,
     connection: Connection,
-    /// The bytes of the key-values in the response, and their permits.
+    /// The total size in bytes of the key-values already in the response, and the permits that cover them.
     kept: Mutex<(usize, Vec<Permit>)>,
-    /// What the response holds until its end.
+    /// The permit for memory that the response holds until it is fully sent, such as the cursor state of a range.
     pub(crate) plan: Option<Permit>,
-    /// Bytes of plans that are not released before this message is sent, though others have their permits.
+    /// Bytes of the `plans` pool that stay reserved until this message is sent, but whose permit is owned elsewhere,
+    /// such as by the enclosing stream. Stall detection counts them against the client.
     pub(crate) held_elsewhere: usize,
-    /// The key-values that found no room in the response, in order.
+    /// The deferred values, in response order: key-values that did not fit in memory, and are read while the response
+    /// is sent.
     pub(crate) remainders: Vec<Remainder>,
-    /// Where the placeholders in a response of a watch are read from.
+    /// For a watch response, the backend view from which to read the key-values that the response contains only as
+    /// placeholders.
     pub(crate) placeholders: Option<Arc<dyn Source>>,
 }
 
@@ -37,7 +42,8 @@ impl fmt::Debug for Charge {
 }
 
 impl Budget {
-    /// Starts the charge of a response. The caller must send or read its remainders.
+    /// Creates an empty memory reservation for a response to `connection`. The caller must send or read any deferred
+    /// values that end up in its `remainders`.
     pub fn open(self: &Arc<Self>, connection: Connection) -> Charge {
         Charge::new(Some(self.clone()), connection)
     }
@@ -57,27 +63,28 @@ impl Charge {
         }
     }
 
-    /// A charge that is not counted, for a response that is known to be a single key.
+    /// Creates an unmetered reservation, outside the memory budget, for a response that is known to contain a single
+    /// key.
     pub fn of_little() -> Self {
         Self::new(None, Connection::default())
     }
 
-    /// The connection that the response goes to.
+    /// Returns the connection on which the response will be sent.
     pub fn connection(&self) -> &Connection {
         &self.connection
     }
 
-    /// How many bytes of key-values it has.
+    /// Returns the total size, in bytes, of the key-values that this reservation covers.
     pub fn bytes(&self) -> usize {
         lock(&self.kept).0
     }
 
-    /// An empty charge for another message to the same client.
+    /// Returns an empty reservation with the same budget and connection, for another message to the same client.
     pub(crate) fn sibling(&self) -> Self {
         Self::new(self.budget.clone(), self.connection.clone())
     }
 
-    /// Moves the charge out, so that it can go along with work on another thread.
+    /// Moves the reservation out and leaves an empty one, so that it can be passed to another thread.
     #[must_use]
     pub fn take(&mut self) -> Self {
         std::mem::replace(self, self.sibling())
@@ -95,16 +102,17 @@ impl Charge {
         true
     }
 
-    /// Takes `bytes` more if there are some to spare, and the response then has at most `bytes_max`.
+    /// Tries to reserve `bytes` more for key-values, without waiting. Returns `false` if the budget has no spare
+    /// memory, or if the response would exceed `bytes_max`.
     pub(crate) fn keep(&self, bytes: usize, bytes_max: usize) -> bool {
         let fits = |total| self.budget.is_none() || bytes == 0 || total + bytes <= bytes_max;
         fits(self.bytes()) && self.add(bytes, |budget, _| budget.spare(&self.connection, bytes))
     }
 
-    /// Takes `bytes` more, without waiting.
+    /// Reserves `bytes` more for the response, without waiting.
     ///
     /// # Errors
-    /// [`Refusal::TooManyRequests`] if other responses leave no room for them.
+    /// [`Refusal::TooManyRequests`] if other responses leave too little of the memory budget.
     pub fn grow(&self, bytes: usize) -> Result<(), Refusal> {
         let acquire = |budget: &Budget, own| {
             budget.buffers.acquire_if(&self.connection, bytes, |used, _| {
@@ -114,21 +122,21 @@ impl Charge {
         self.add(bytes, acquire).then_some(()).ok_or_else(|| Limit::Memory.refuse())
     }
 
-    /// Sets the charge to `bytes`.
+    /// Releases the memory reserved for key-values, and reserves `bytes` instead.
     ///
     /// # Errors
-    /// As [`Charge::grow`].
+    /// Fails like [`Charge::grow`] if the memory budget is exhausted.
     pub fn set(&self, bytes: usize) -> Result<(), Refusal> {
         drop(self.take_kept());
         self.grow(bytes)
     }
 
-    /// Takes the permits of the key-values in the response.
+    /// Removes and returns the permits that cover the key-values already in the response.
     pub(crate) fn take_kept(&self) -> Vec<Permit> {
         std::mem::take(&mut *lock(&self.kept)).1
     }
 
-    /// Reserves `bytes` until the response ends, if that takes no waiting.
+    /// Tries to reserve `bytes` until the response is fully sent. Returns `false` if that would require waiting.
     pub(crate) fn try_reserve(&mut self, bytes: usize) -> bool {
         let Some(budget) = self.budget.as_ref().filter(|_| bytes > UNCOUNTED_BYTES_MAX.get()) else {
             return true;
@@ -137,19 +145,22 @@ impl Charge {
         self.plan.is_some()
     }
 
-    /// Waits for what [`Self::try_reserve`] has not got.
+    /// Waits until `bytes` are available, and reserves them until the response is fully sent. Use it after
+    /// [`Self::try_reserve`] fails.
     pub(crate) async fn reserve(&mut self, user: &str, bytes: usize) {
         if let Some(budget) = &self.budget {
             self.plan = Some(budget.plans.acquire(user, &self.connection, bytes).await);
         }
     }
 
-    /// Whether a client that does not take the message holds more than its bytes.
+    /// Returns whether the unsent message pins more than its own bytes: deferred values, a backend view, or memory
+    /// whose permit is owned elsewhere.
     pub(crate) fn holds_more(&self) -> bool {
         !self.remainders.is_empty() || self.placeholders.is_some() || self.held_elsewhere > 0
     }
 
-    /// Pairs a message with the charge, unless the charge holds nothing.
+    /// Pairs `message` with this reservation. A reservation that holds nothing of the budget is dropped, and becomes
+    /// `None`.
     pub(in crate::server::api) fn attach<T>(self, message: T) -> Charged<T> {
         let holds =
             self.bytes() > UNCOUNTED_BYTES_MAX.get() || self.plan.is_some() || !self.remainders.is_empty();
@@ -157,5 +168,5 @@ impl Charge {
     }
 }
 
-/// A message for a client, with what it holds of the budget until it is sent.
+/// A response message, paired with the memory reservation (if any) that it holds until it is sent.
 pub(crate) type Charged<T> = (T, Option<Box<Charge>>);

@@ -1,4 +1,5 @@
-//! Large responses that are made as a whole, and wait for their clients. Equal ones are held and counted once.
+//! Deduplicates large, fully built responses that are waiting for their clients to read them. Identical responses share
+//! one buffer, which the memory budget counts once.
 
 use std::{
     collections::BTreeMap,
@@ -10,15 +11,17 @@ use bytes::Bytes;
 use super::pool::Permit;
 use crate::sync::{Mutex, lock};
 
-/// Smaller responses are not counted.
+/// Responses of at most this many bytes are neither deduplicated nor counted against the memory budget.
 const SMALL_BYTES: usize = 32 << 10;
 
-/// By the hash of their bytes.
+/// The large response buffers that clients are still reading, keyed by the hash of their contents, so that identical
+/// responses can share one.
 #[derive(Debug, Default)]
 pub(crate) struct Interned(Mutex<BTreeMap<u64, Weak<(Bytes, Permit)>>>);
 
 impl Interned {
-    /// Returns equal bytes that hold their memory. For new ones, `permit` is called with their length.
+    /// Returns a buffer equal to `bytes` that keeps its memory reserved until it is dropped. An identical live buffer
+    /// is reused; otherwise `permit` is called with the length to reserve. Small buffers are returned unchanged.
     pub fn hold<E>(&self, bytes: Bytes, permit: impl FnOnce(usize) -> Result<Permit, E>) -> Result<Bytes, E> {
         if bytes.len() <= SMALL_BYTES {
             return Ok(bytes);

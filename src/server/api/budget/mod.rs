@@ -1,12 +1,14 @@
-//! The memory of requests and responses: it is reserved before it is filled, and released when the socket has the bytes.
+//! The memory budget for client requests and responses. Memory is reserved from a pool before it is filled, and
+//! released once the bytes have been written to the socket.
 //!
 //! ```text
 //!   a request's body ─▶ Uploads     the keys of a range ─▶ Plans     values on their way out ─▶ Buffers
 //! ```
 //!
-//! A request waits for these pools in this order, and never for one in which it holds something that only it can release.
-//! So only clients can keep a pool full, by neither sending nor reading. That takes several connections, and `stall` ends it.
-//! Each connection also has a small allowance of its own in each pool, with which a response of any size goes on, piece by piece.
+//! A request waits for the pools in this order, and never waits for a pool in which it holds memory that only it can
+//! release. So a pool stays full only if clients stop sending or reading. That takes several connections, and `stall`
+//! disconnects them. Each connection also has a small private allowance in each pool, which lets a response of any size
+//! proceed one chunk at a time.
 
 mod charge;
 mod interned;

@@ -1,4 +1,5 @@
-//! Tells a client that has stopped reading or sending from one that is slow.
+//! Measures the progress of a request or response, to distinguish a client that has stopped reading or sending from one
+//! that is merely slow. `stall` uses this to decide which clients to disconnect.
 
 use std::sync::{
     Arc,
@@ -7,25 +8,27 @@ use std::sync::{
 
 use crate::server::api::asker::Connection;
 
-/// Fewer bytes don't count as progress.
+/// The minimum number of bytes that a client must transfer for that to count as progress.
 const PROGRESS_BYTES_MIN: u64 = 16 << 10;
 
-/// How long the heaviest client may keep others waiting without progress, and how much longer one with half as much.
+/// How long, in milliseconds, a client that holds a whole memory pool may block others without making progress. Each
+/// halving of its share of the pool adds `LIGHTER_MS`.
 const STALL_MS: u64 = 2_000;
 const LIGHTER_MS: u64 = 250;
 
-/// How long a client may keep others waiting while it makes some progress.
+/// How long, in milliseconds, a client that makes only slow progress may keep other clients waiting for memory.
 const SLOW_MS: u64 = 30_000;
 
-/// A connection that is so quick may take as long as it needs, while the stream advances at all.
+/// The throughput at which a connection counts as fast. A stream on a fast connection is not evicted for being slow, as
+/// long as the stream makes some progress.
 const QUICK_BYTES_PER_MS: u64 = 256;
 
-/// How far one request or response has come.
+/// The progress of one request or response, in bytes transferred. Stall detection samples it.
 #[derive(Debug)]
 pub(crate) struct Pace {
     pub connection: Connection,
     bytes: AtomicU64,
-    /// Whether it waits for the member, and not for its client.
+    /// Whether the transfer is waiting for the server, such as for a backend read, rather than for the client.
     is_busy: AtomicBool,
 }
 
@@ -46,7 +49,7 @@ impl Pace {
         self.is_busy.load(Relaxed)
     }
 
-    /// Waits for `work`, and does not hold that time against the client.
+    /// Awaits the server-side `work`, without counting that time as a stall by the client.
     pub async fn excused<T>(&self, work: impl Future<Output = T>) -> T {
         self.is_busy.store(true, Relaxed);
         let result = work.await;
@@ -55,7 +58,7 @@ impl Pace {
     }
 }
 
-/// The time since a count of bytes has last advanced.
+/// A byte counter's value when it last made progress, and the milliseconds since then.
 #[derive(Debug, Default)]
 struct Idle {
     bytes: u64,
@@ -63,7 +66,8 @@ struct Idle {
 }
 
 impl Idle {
-    /// Returns whether the count has advanced.
+    /// Records that `millis` have passed and that the counter is at `bytes`. Returns whether the counter has made
+    /// progress, which resets the idle time.
     fn tick(&mut self, bytes: u64, millis: u64) -> bool {
         let has_advanced = bytes >= self.bytes + PROGRESS_BYTES_MIN;
         *self = if has_advanced {
@@ -75,14 +79,16 @@ impl Idle {
     }
 }
 
-/// Judges a [`Pace`]. Many streams may share a link, and each of them is then slow; so the whole connection's progress counts.
+/// Decides from samples of a [`Pace`] whether a client has stalled. The whole connection's progress counts, because
+/// each stream is slow when many streams share one link.
 #[derive(Debug, Default)]
 pub(crate) struct StallTimer {
     stream: Idle,
     connection: Idle,
-    /// Like `connection`, but never reset.
+    /// The time since the connection last made progress. Unlike the `connection` timer, `reset` does not clear it.
     frozen: Idle,
-    /// The client's time since its stream has last advanced on a quick connection, and the connection's bytes then.
+    /// The time spent waiting for the client since the stream last made progress while its connection was fast, and the
+    /// connection's byte count at that point.
     slow: Idle,
 }
 
@@ -99,23 +105,25 @@ impl StallTimer {
         self.slow.millis += millis;
     }
 
-    /// For how long the stream has made no progress.
+    /// Returns the milliseconds since the stream last made progress.
     pub fn idle_millis(&self) -> u64 {
         self.stream.millis
     }
 
-    /// Whether the whole connection has made no progress for long, whoever has waited meanwhile.
+    /// Returns whether the whole connection has made no progress for `SLOW_MS`, whether or not it blocked other clients
+    /// during that time.
     pub fn is_frozen(&self) -> bool {
         self.frozen.millis >= SLOW_MS
     }
 
-    /// The client keeps nobody waiting.
+    /// Clears the time for which the client has blocked others. Called whenever no other client is waiting for its
+    /// memory.
     pub fn reset(&mut self) {
         (self.connection.millis, self.slow.millis) = (0, 0);
     }
 
-    /// Whether a client that holds so much of `capacity` has kept others waiting for too long. The heaviest go first, which
-    /// may spare the rest.
+    /// Returns whether a client that holds `held` bytes of a pool's `capacity` has blocked other clients for too long.
+    /// Clients that hold more time out sooner, since evicting them may spare the rest.
     pub fn is_over(&self, held: usize, capacity: usize) -> bool {
         self.slow.millis >= SLOW_MS
             || self.connection.millis
@@ -127,7 +135,8 @@ impl StallTimer {
 mod tests {
     use super::*;
 
-    /// After how many seconds a client is evicted, whose stream and connection take so many kB a second.
+    /// Returns after how many seconds a client is evicted if its stream and its connection transfer the given kB per
+    /// second, or `None` if it survives ten minutes.
     fn evicted_after(stream: usize, connection: u64) -> Option<u64> {
         let (pace, mut timer) = (Pace::new(&Connection::default()), StallTimer::default());
         (1..600).find(|_| {

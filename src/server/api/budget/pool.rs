@@ -1,4 +1,5 @@
-//! A semaphore of bytes that clients wait for in a fair order.
+//! A semaphore that counts bytes and serves waiting clients fairly, by user and then by connection. The memory budget
+//! and the write window are built from these pools.
 
 use std::{
     fmt,
@@ -20,18 +21,21 @@ use crate::{
 pub(crate) struct Pool {
     resource: Resource,
     capacity: usize,
-    /// One connection holds at most so much, or one permit. Each resource has at most one pool with such a cap.
+    /// The maximum bytes that one connection may hold, except that a single permit may be larger. At most one pool per
+    /// `Resource` has such a cap.
     connection_max: Option<usize>,
     state: Mutex<State>,
 }
 
 struct State {
     used: usize,
-    /// A connection's large and small requests are separate flows.
+    /// The requests that wait for bytes. A flow is a connection id and whether the request is large, so a connection's
+    /// large and small requests queue separately.
     waiting: FairQueue<(usize, bool), (Connection, oneshot::Sender<()>)>,
 }
 
-/// A request for more than half of the pool needs only half, so that it does not wait until every small holder is gone.
+/// Returns whether a pool can grant `bytes`. A request for more than half of `capacity` needs only half to be free, so
+/// that it does not have to wait for every small holder to finish.
 fn fits(bytes: usize, used: usize, capacity: usize) -> bool {
     used + bytes.min(capacity / 2) <= capacity
 }
@@ -40,19 +44,20 @@ impl State {
     fn dispatch(&mut self, capacity: usize) {
         while let Some((bytes, (_, waiter))) = self.waiting.pop_if(|bytes| fits(bytes, self.used, capacity)) {
             self.used += bytes;
-            // A waiter that has just left gives the bytes back.
+            // If the waiter has just been cancelled, its `Queued` guard releases the bytes.
             let _ = waiter.send(());
         }
     }
 }
 
 impl Pool {
-    /// A pool for what the member releases by itself.
+    /// Creates a pool with no per-connection cap, for bytes that the server releases without depending on the client.
     pub fn new(resource: Resource, capacity: usize) -> Arc<Self> {
         Self::with_cap(resource, capacity, None)
     }
 
-    /// A pool for what a client can keep by not reading or sending. It takes so many `connections` to fill it.
+    /// Creates a pool for bytes that a client can pin by not reading or sending. Each connection is capped at
+    /// `capacity / connections`, so one client can't fill the pool.
     pub fn shared_by(connections: usize, resource: Resource, capacity: usize) -> Arc<Self> {
         Self::with_cap(resource, capacity, Some((capacity / connections).min(u32::MAX as usize)))
     }
@@ -70,22 +75,25 @@ impl Pool {
         self.capacity
     }
 
-    /// What a connection holds beyond its allowance.
+    /// Returns the bytes of this pool's resource that `connection` holds on top of its private allowance.
     pub fn held_by(&self, connection: &Connection) -> usize {
         connection.holding(self.resource).pooled.load(Relaxed)
     }
 
-    /// Whether another connection waits that has at most what `holder` has `held`.
+    /// Returns whether `holder`, which holds `held` bytes, blocks another connection: one that is waiting for this pool
+    /// and holds no more than `held` itself.
     pub fn keeps_waiting(&self, holder: &Connection, held: usize) -> bool {
         lock(&self.state).waiting.items().any(|(waiter, _)| waiter != holder && self.held_by(waiter) <= held)
     }
 
-    /// Takes `bytes` if nobody has to wait for that.
+    /// Acquires `bytes` without waiting. Returns `None` if they are not available, or if that would overtake a waiting
+    /// request.
     pub fn try_acquire(self: &Arc<Self>, connection: &Connection, bytes: usize) -> Option<Permit> {
         self.acquire_if(connection, bytes, |used, capacity| fits(bytes, used, capacity))
     }
 
-    /// Takes `bytes` from the connection's allowance, or else if nobody waits and the bytes in use and the capacity are `fine`.
+    /// Acquires `bytes` without waiting: from the connection's private allowance if possible, otherwise from the pool,
+    /// provided that no request is queued and `fine(used, capacity)` returns `true`.
     pub fn acquire_if(
         self: &Arc<Self>,
         connection: &Connection,
@@ -106,7 +114,7 @@ impl Pool {
         })
     }
 
-    /// Takes `bytes` from the connection's allowance, if that has them.
+    /// Acquires `bytes` from the connection's private allowance only. Returns `None` if the allowance can't cover them.
     pub fn take_allowance(&self, connection: &Connection, bytes: usize) -> Option<Permit> {
         let allowance = &connection.holding(self.resource).allowance;
         let taken =
@@ -114,14 +122,15 @@ impl Pool {
         Some(self.allowed(connection, taken?.ok()?))
     }
 
-    /// The connection's cap in this pool, and how much of it `bytes` take.
+    /// Returns the semaphore that enforces the per-connection cap, and the number of its permits that a request for
+    /// `bytes` needs. Returns `None` if this pool has no cap.
     fn cap(&self, connection: &Connection, bytes: usize) -> Option<(Arc<Semaphore>, u32)> {
         let max = self.connection_max?;
         let cap = connection.holding(self.resource).cap.get_or_init(|| Arc::new(Semaphore::new(max)));
         Some((cap.clone(), bytes.min(max) as u32))
     }
 
-    /// Counts bytes that exist already.
+    /// Acquires `bytes` even if that exceeds the pool's capacity, to account for memory that is already allocated.
     pub fn force(self: &Arc<Self>, connection: &Connection, bytes: usize) -> Permit {
         self.try_acquire(connection, bytes).unwrap_or_else(|| {
             lock(&self.state).used += bytes;
@@ -129,12 +138,12 @@ impl Pool {
         })
     }
 
-    /// Waits for `bytes`, from the pool or from the connection's allowance.
+    /// Waits until `bytes` are available from the pool or from the connection's private allowance, and acquires them.
     pub async fn acquire(self: &Arc<Self>, user: &str, connection: &Connection, bytes: usize) -> Permit {
         if let Some(permit) = self.try_acquire(connection, bytes) {
             return permit;
         }
-        // Writes take turns in normal operation.
+        // Waiting for the write window is normal, and does not count as reaching the memory limit.
         if !matches!(self.resource, Resource::Writes) {
             Limit::Memory.reached();
         }
@@ -146,7 +155,8 @@ impl Pool {
         }
     }
 
-    /// A connection at its cap waits for itself, outside of the queue.
+    /// Waits for `bytes` in the pool's fair queue. A connection at its cap first waits outside the queue for its own
+    /// permits to be released, so that it delays no other connection.
     async fn wait_in_turn(self: &Arc<Self>, user: &str, connection: &Connection, bytes: usize) -> Permit {
         let cap = match self.cap(connection, bytes) {
             Some((cap, part)) => cap.acquire_many_owned(part).await.ok(),
@@ -193,7 +203,8 @@ impl fmt::Debug for Pool {
     }
 }
 
-/// Withdraws a request that no longer waits.
+/// A guard for a request in the pool's queue. If the wait is cancelled, dropping it removes the request, or releases
+/// the bytes if they were already granted.
 struct Queued<'a> {
     pool: &'a Pool,
     user: &'a str,
@@ -211,10 +222,10 @@ impl Drop for Queued<'_> {
     }
 }
 
-/// Bytes of a pool. Dropping the permit gives them back.
+/// A grant of bytes from a pool or from a connection's private allowance. Dropping the permit releases the bytes.
 #[derive(Debug)]
 pub(crate) struct Permit {
-    /// None if the bytes are from the connection's allowance.
+    /// The pool that the bytes came from, or `None` if they came from the connection's private allowance.
     pool: Option<Arc<Pool>>,
     resource: Resource,
     connection: Connection,
@@ -227,13 +238,15 @@ impl Permit {
         &self.connection
     }
 
-    /// Frees the connection's cap, for bytes that other connections may keep.
+    /// Stops counting this permit against its connection's cap, for a buffer that other connections may share and keep
+    /// alive.
     pub fn shared(mut self) -> Self {
         self.cap = None;
         self
     }
 
-    /// Whether other connections may have to wait for these bytes.
+    /// Returns whether the bytes came from a shared pool, where other connections may be waiting for them, rather than
+    /// from the connection's private allowance.
     pub fn is_pooled(&self) -> bool {
         self.pool.is_some()
     }
@@ -242,7 +255,7 @@ impl Permit {
         if self.is_pooled() { self.bytes } else { 0 }
     }
 
-    /// Gives back what it has beyond `bytes`.
+    /// Reduces the permit to at most `bytes`, and releases the excess.
     pub fn shrink_to(&mut self, bytes: usize) {
         let (freed, holding) = (self.bytes.saturating_sub(bytes), self.connection.holding(self.resource));
         self.bytes -= freed;
@@ -256,7 +269,8 @@ impl Permit {
         state.dispatch(pool.capacity);
     }
 
-    /// Ties permits, or what holds them, to `bytes`: they last until the last slice of those is dropped.
+    /// Wraps `bytes` in a buffer that owns `permits`, so that the permits are released only when the last slice of the
+    /// buffer is dropped.
     pub fn tie(permits: impl Send + 'static, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
         struct Tied<B, P>(B, P);
         impl<B: AsRef<[u8]>, P> AsRef<[u8]> for Tied<B, P> {

@@ -1,11 +1,14 @@
-//! Fair queueing: by user, then by flow. Pure.
+//! A two-level fair queue, which shares a `Pool` first between users and then between each user's flows. It does no
+//! I/O.
 //!
-//! Each entry gets a tag: its cost after that of its flow's last entry, or after the clock. The lowest tag goes first. The clock
-//! shows what each flow would have got if all were served at once. So a small entry passes a crowd of large ones.
+//! Each entry gets a virtual finish time, its tag: the entry's cost plus the tag of its flow's previous entry, or plus
+//! the virtual clock if the flow was idle. The lowest tag is served first. The virtual clock tracks how much each flow
+//! would have received if all flows were served at once. So a small entry overtakes many large ones.
 
 use std::collections::BTreeMap;
 
-/// Names an entry among those of its user: its tag, and a serial number.
+/// Identifies and orders an entry in one user's queue: the entry's virtual finish time, and a serial number that breaks
+/// ties.
 pub(super) type Ticket = (u64, u64);
 
 struct Entry<F, T> {
@@ -15,15 +18,15 @@ struct Entry<F, T> {
 }
 
 struct User<F, T> {
-    /// The users' clock when this user was last served, or began to wait.
+    /// The queue's virtual time when this user was last served, or began to wait.
     start: u64,
-    /// The clock of this user's flows.
+    /// The virtual clock that orders this user's flows among themselves.
     now: u64,
-    /// The most flows that have waited at once.
+    /// The largest number of this user's flows that have been waiting at the same time.
     crowd: usize,
-    /// Never empty.
+    /// This user's waiting entries, in serving order. Never empty: a user without entries is removed.
     entries: BTreeMap<Ticket, Entry<F, T>>,
-    /// The last tag and the number of each flow's entries.
+    /// For each of this user's flows: the virtual finish time of its last entry, and its number of waiting entries.
     flows: BTreeMap<F, (u64, usize)>,
 }
 
@@ -59,7 +62,8 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         ticket
     }
 
-    /// Takes the next entry with its cost, if that `fits`.
+    /// Removes the next entry in fair order, and returns its cost and item. Returns `None` if the queue is empty or
+    /// `fits` rejects that entry's cost.
     pub fn pop_if(&mut self, fits: impl FnOnce(usize) -> bool) -> Option<(usize, T)> {
         let fronts = self.users.iter_mut().filter_map(|(name, user)| {
             let (&ticket, &Entry { cost, .. }) = user.entries.first_key_value()?;
@@ -74,7 +78,8 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         Some((cost, self.remove(&name, ticket)?))
     }
 
-    /// None if the entry was taken already.
+    /// Removes the entry with `ticket` from the queue of the user `name`. Returns `None` if the entry has already been
+    /// removed.
     pub fn remove(&mut self, name: &str, ticket: Ticket) -> Option<T> {
         let user = self.users.get_mut(name)?;
         let Entry { flow, item, .. } = user.entries.remove(&ticket)?;
@@ -93,7 +98,8 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
 mod tests {
     use super::*;
 
-    /// Each letter is a flow, and each case a user.
+    /// Queues one entry per letter with the given cost, and returns the letters in serving order. Each distinct letter
+    /// is a flow; upper and lower case are two different users.
     fn order(flows: &[(&str, usize)]) -> String {
         let mut queue = FairQueue::new();
         for (letters, cost) in flows {

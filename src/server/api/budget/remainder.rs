@@ -1,4 +1,5 @@
-//! The key-values that a response lacks, because they are read only as its client takes them.
+//! Deferred values: key-values that are left out of a response in memory, and read from the backend only as fast as the
+//! client consumes them. The response encoder reads them, so a large range needs little memory.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -10,9 +11,11 @@ use crate::{
     mvcc::{KvBytes, Places},
 };
 
-/// A consistent view of the backend. Unlike a pinned revision, it delays no compaction.
+/// A consistent view of the backend, from which a response's deferred values are read. Unlike pinning a revision,
+/// holding one does not delay compaction.
 pub(crate) trait Source: Send + Sync {
-    /// [`Places::read`] on a reader's thread.
+    /// Runs [`Places::read`] on a reader thread. Returns the row locators that remain unread, and the encoded bytes
+    /// that were read.
     fn read(
         &self,
         places: Places,
@@ -21,27 +24,29 @@ pub(crate) trait Source: Send + Sync {
     ) -> BoxFuture<'_, Result<(Places, Bytes), Refusal>>;
 }
 
-/// The last key-values of one operation.
+/// The trailing key-values of one operation's response, which have not been read from the backend yet.
 pub(crate) struct Remainder {
-    /// Which of the response's [operations](crate::mvcc::OpResponse::operations) lacks them.
+    /// The index, among the response's [operations](crate::mvcc::OpResponse::operations), of the operation that these
+    /// key-values belong to.
     pub slot: usize,
-    /// None of these is empty.
+    /// The row locators of the unread key-values, in chunks. No chunk is empty.
     pub chunks: VecDeque<Places>,
     pub source: Arc<dyn Source>,
 }
 
 impl Remainder {
-    /// How many bytes the key-values that are left take in a message.
+    /// Returns the encoded size, in bytes, of the key-values that have not been read yet.
     pub fn unread(&self) -> usize {
         self.chunks.iter().map(Places::unread).sum()
     }
 
-    /// Reads the key-values of the first chunk.
+    /// Reads all remaining key-values of the next chunk from the backend, and removes that chunk.
     pub async fn read_chunk(&mut self) -> Result<Vec<KvBytes>, Refusal> {
         Ok(Places::key_values(&self.read(1, usize::MAX).await?).collect())
     }
 
-    /// Reads on in the first chunk, as [`Places::read`] does.
+    /// Reads up to `bytes_max` more bytes from the next chunk, encoded as the repeated protobuf field `number`. See
+    /// [`Places::read`].
     pub async fn read(&mut self, number: u8, bytes_max: usize) -> Result<Bytes, Refusal> {
         let (rest, bytes) =
             self.source.read(self.chunks.pop_front().unwrap_or_default(), number, bytes_max).await?;

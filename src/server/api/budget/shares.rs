@@ -1,4 +1,5 @@
-//! The pools of the API's share of the memory budget.
+//! Divides the API's share of the memory budget into pools for request bodies, decoded requests, responses and lease
+//! renewals. All client connections of a member reserve from one `Budget`.
 
 use std::{convert::Infallible, fmt::Debug, sync::Arc, time::Duration};
 
@@ -18,34 +19,40 @@ use crate::{
     },
 };
 
-/// A message of this size is not counted: its stream takes as much.
+/// Messages of at most this many bytes are not counted against the memory budget, since the stream's own overhead is
+/// about as large.
 pub(crate) const UNCOUNTED_BYTES_MAX: Knob<usize> = Knob::new("shares.uncounted_bytes_max", 2 << 10, 1..=64);
 
-/// A larger value waits for a buffer of its size, because without one it is read again for each piece.
+/// A value above this size in bytes waits for a buffer that fits it whole. Without one, the value is read again for
+/// each chunk that is sent.
 pub(crate) const LARGE_VALUE_BYTES: usize = 128 << 10;
 
-/// About what a follower takes for a renewal that it forwards.
+/// The approximate memory, in bytes, that a follower uses for one lease renewal that it forwards to the leader.
 const RENEWAL_BYTES: usize = 4 << 10;
 
-/// So many renewals are in flight at most, besides the allowances. Each further one waits behind them for the leader.
+/// The maximum number of lease renewals in flight, not counting those within the connections' private allowances. Every
+/// further renewal has to wait behind these for the leader.
 const RENEWALS_MAX: usize = 4_096;
 
-/// The timers and tasks of the member's runtime, with which waits for memory are limited.
+/// Access to the timers and tasks of the member's runtime. The memory budget uses it for timeouts and stall detection.
 pub(crate) trait Scheduler: Debug + Send + Sync {
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
 
     fn spawn(&self, task: BoxFuture<'static, ()>);
 }
 
-/// The memory of all requests and responses in flight.
+/// The memory budget for all client requests and responses in flight, divided into pools.
 #[derive(Debug)]
 pub(crate) struct Budget {
     pub uploads: Arc<Pool>,
-    /// For one request of each connection that has nothing of `uploads`, which two clients on slow links may hold for long.
+    /// A reserve pool that admits one request from each connection that holds no upload memory. Without it, two clients
+    /// on slow links could hold all of `uploads` and block everyone else for a long time.
     newcomers: Arc<Pool>,
-    /// Bytes of requests that can't wait for `uploads`. It has what the other pools leave free.
+    /// The pool for request bodies that must not wait for `uploads`. It may use whatever memory the other pools leave
+    /// free.
     overflow: Arc<Pool>,
-    /// Decompressed requests, and decoded transactions with many operations. They wait for it after `uploads`.
+    /// The pool for decompressed requests, and for decoded transactions with many operations. A request acquires from
+    /// it after `uploads`.
     pub operations: Arc<Pool>,
     pub plans: Arc<Pool>,
     pub buffers: Arc<Pool>,
@@ -71,7 +78,7 @@ impl Budget {
         })
     }
 
-    /// The bytes that are reserved now, besides the connections' allowances.
+    /// Returns the bytes currently reserved in all pools, not counting the connections' private allowances.
     pub fn used(&self) -> usize {
         [
             &self.uploads,
@@ -87,7 +94,7 @@ impl Budget {
         .sum()
     }
 
-    /// Memory for the body of a request, if that takes no waiting.
+    /// Reserves `bytes` for the body of a request. Returns `None` if that would require waiting.
     pub fn try_upload(&self, connection: &Connection, bytes: usize) -> Option<Permit> {
         let fits = |used, capacity| self.uploads.held_by(connection) == 0 && used + bytes <= capacity;
         self.uploads
@@ -95,8 +102,9 @@ impl Budget {
             .or_else(|| self.newcomers.acquire_if(connection, bytes, fits))
     }
 
-    /// Memory for up to `count` renewals, and for how many. If it is short, that is only as many as the connection's allowance holds,
-    /// so that no renewal depends on another client.
+    /// Reserves memory for up to `count` lease renewals, and returns the number covered and the permit. If memory is
+    /// short, the number is limited to what fits in the connection's private allowance, so that a renewal never has to
+    /// wait for another client.
     pub async fn for_renewals(&self, connection: &Connection, count: usize) -> (usize, Permit) {
         if let Some(permit) = self.renewals.try_acquire(connection, count * RENEWAL_BYTES) {
             return (count, permit);
@@ -105,26 +113,30 @@ impl Budget {
         (count, Box::pin(self.renewals.acquire("", connection, count * RENEWAL_BYTES)).await)
     }
 
-    /// A buffer that a response can do without, so it leaves a quarter of the pool to those that can't.
+    /// Reserves an optional response buffer, without waiting. Returns `None` rather than use the last quarter of the
+    /// buffer pool, which is kept for responses that can't proceed without a buffer.
     pub fn spare(&self, connection: &Connection, bytes: usize) -> Option<Permit> {
         self.buffers.acquire_if(connection, bytes, |used, capacity| used + bytes <= capacity / 4 * 3)
     }
 
-    /// [`Self::spare`], but it leaves the connection's allowance to the pieces that the response still has to read.
+    /// Reserves an optional response buffer like [`Self::spare`], but only from the shared pool. The connection's
+    /// private allowance stays free for the chunks that the response has yet to read.
     pub fn spare_of_pool(&self, connection: &Connection, bytes: usize) -> Option<Permit> {
         let mut permit = self.spare(connection, bytes.max(ALLOWANCE_BYTES + 1))?;
         permit.shrink_to(bytes);
         Some(permit)
     }
 
-    /// Counts a part of a response that can't be made again later among the plans, whether or not they have room.
+    /// Counts `bytes` against the `plans` pool, even beyond its capacity, until the returned buffer is dropped. This is
+    /// for response data that can't be regenerated later.
     pub fn hold(&self, connection: &Connection, bytes: Bytes) -> Bytes {
         let Ok(held) =
             self.interned.hold(bytes, |bytes| Ok::<_, Infallible>(self.plans.force(connection, bytes)));
         held
     }
 
-    /// Memory for a request that can't wait. The more a connection holds, the more it must leave to others.
+    /// Reserves `bytes` for a request that must not wait, or fails with a "too many requests" error. The more a
+    /// connection already holds, the more it must leave free for others.
     pub fn borrow(&self, connection: &Connection, bytes: usize) -> Result<Permit, Refusal> {
         let others: usize =
             [&self.uploads, &self.plans, &self.buffers].into_iter().map(|pool| pool.used()).sum();

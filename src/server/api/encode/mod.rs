@@ -1,4 +1,5 @@
-//! Encodes the bodies of responses, large ones piece by piece. tonic would encode each message as a whole, into a buffer that its stream keeps.
+//! Encodes the bodies of gRPC responses for the adapters in `call`, and sends large messages in chunks. It replaces
+//! tonic's encoder, which would encode each message whole into a buffer that the stream then keeps.
 
 mod parts;
 mod pieces;
@@ -27,17 +28,18 @@ use super::{
 };
 use crate::wire::grpc::{COMPRESSION, PREFIX_BYTES};
 
-/// Smaller messages are encoded at once, and those of a stream are sent together until they have this size.
+/// Messages of at most this many bytes are encoded in one step. On a stream, such messages are batched until the batch
+/// reaches this size.
 const SMALL_BYTES: usize = 16 << 10;
 
-/// Encodes the response to one request.
+/// Encodes the response to one gRPC call, with gzip if `compresses` is set.
 pub(crate) struct Encoder {
     pub client: Client,
     pub compresses: bool,
 }
 
 impl Encoder {
-    /// The response with one message and the status OK.
+    /// Builds an HTTP response that carries one message, followed by the gRPC status OK.
     pub fn unary<A: Split>(self, (message, charge): Charged<A>) -> http::Response<Body> {
         let unread: usize = charge.iter().flat_map(|charge| &charge.remainders).map(Remainder::unread).sum();
         let bytes = message.encoded_len();
@@ -50,7 +52,8 @@ impl Encoder {
         grpc_response(Body::new(Small(Some(out.into()))))
     }
 
-    /// The response with these messages. `pace` follows what the client takes.
+    /// Builds an HTTP response that streams `messages`. If `pace` is given, it is advanced by the bytes that are handed
+    /// to the connection.
     pub fn stream<A: Split>(
         self,
         messages: impl Stream<Item = Result<Charged<A>, Status>> + Send + Unpin + 'static,
@@ -73,14 +76,15 @@ fn grpc_response(body: Body) -> http::Response<Body> {
     response
 }
 
-/// Appends a small message of so many `bytes`, with its prefix.
+/// Appends `message` to `out`, after its five-byte gRPC prefix. `bytes` is the message's encoded length.
 fn append(message: &impl Split, bytes: usize, out: &mut Vec<u8>) {
     out.push(0);
     out.extend_from_slice(&(bytes as u32).to_be_bytes());
     message.encode_raw(out);
 }
 
-/// An encoded message and the status OK. It is empty after the message, and None after the status.
+/// A response body of one pre-encoded message, followed by the status OK. The field is empty once the message has been
+/// sent, and `None` once the status has.
 struct Small(Option<Bytes>);
 
 impl hyper::body::Body for Small {
@@ -104,11 +108,12 @@ impl hyper::body::Body for Small {
 
 struct Encoding<S> {
     encoder: Encoder,
-    /// None after the last one.
+    /// The stream of messages to send, or `None` once it has ended or failed.
     messages: Option<S>,
-    /// The rest of a message. The next one is not requested before, so its source knows what the client has not taken.
+    /// The unsent chunks of the current large message. The next message is not polled until these are sent, so that its
+    /// producer sees the client's backpressure.
     large: Option<Pieces>,
-    /// None once it is sent.
+    /// The final gRPC status to send in the trailers, or `None` once it has been sent.
     status: Option<Result<(), Status>>,
     pace: Option<Arc<Pace>>,
 }
@@ -118,7 +123,8 @@ impl<A: Split, S: Stream<Item = Result<Charged<A>, Status>> + Unpin> Encoding<S>
         (self.messages, self.large, self.status) = (None, None, Some(Err(status)));
     }
 
-    /// Encodes the small messages that are ready, up to a large one.
+    /// Encodes the small messages that are ready into one buffer. Stops at the first large message, or when the batch
+    /// is full.
     fn gather(&mut self, context: &mut Context<'_>) -> Bytes {
         let (mut out, mut charges) = (Vec::new(), Vec::new());
         while let Some(messages) =
@@ -134,7 +140,8 @@ impl<A: Split, S: Stream<Item = Result<Charged<A>, Status>> + Unpin> Encoding<S>
         if charges.is_empty() { out.into() } else { Permit::tie(charges, out) }
     }
 
-    /// Appends a small message to `out` and returns its charge, or begins a large one.
+    /// Appends a small message to `out`, and returns its memory reservation. For a large message, starts chunked
+    /// encoding in `self.large` and returns `None`.
     fn add(
         &mut self,
         message: A,

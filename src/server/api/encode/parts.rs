@@ -1,4 +1,5 @@
-//! A large message as the parts that it is encoded from, piece by piece. Its key-values stay shared until their turn.
+//! Splits a large response message into parts that can be protobuf-encoded a chunk at a time. Key-values are not copied
+//! until their chunk is encoded. `pieces` sends the result as the client reads it.
 
 use std::{collections::VecDeque, vec};
 
@@ -21,25 +22,28 @@ use crate::{
     },
 };
 
-/// The number of the field `events` in a `WatchResponse`.
+/// The protobuf field number of `events` in a `WatchResponse`.
 const EVENTS: u8 = 11;
 
-/// Repeated fields come with their number.
+/// One section of a response message that has yet to be sent. The `u8` in a variant is the protobuf field number of its
+/// repeated key-values.
 enum Part {
     Encoded(Bytes),
     KeyValues(u8, vec::IntoIter<RawKeyValue>),
     Events(vec::IntoIter<Event>),
     Unread(u8, Remainder),
-    /// Events of which some have placeholders.
+    /// Watch events, some of which hold a placeholder for a previous key-value that must still be read from the
+    /// backend.
     Placeholders(vec::IntoIter<Event>),
 }
 
 #[derive(Default)]
 pub(crate) struct Parts {
     parts: VecDeque<Part>,
-    /// The length of the whole message.
+    /// The encoded length of the whole message, in bytes, including values that have not been read yet.
     pub(super) bytes: usize,
-    /// While the message is taken apart: the remainders of the operations to come, and how many have passed.
+    /// Used while the message is being split: the deferred values of the operations not yet visited. `operations`
+    /// counts those already visited.
     remainders: VecDeque<Remainder>,
     operations: usize,
 }
@@ -65,7 +69,8 @@ impl Parts {
         self.parts.push_front(Part::Encoded(bytes));
     }
 
-    /// Takes the next part, if it has to be read first.
+    /// If the next part consists of deferred values, removes it and returns its protobuf field number and the values to
+    /// read.
     pub(super) fn take_unread(&mut self) -> Option<(u8, Remainder)> {
         let Part::Unread(number, remainder) =
             self.parts.pop_front_if(|part| matches!(part, Part::Unread(..)))?
@@ -75,7 +80,8 @@ impl Parts {
         Some((number, remainder))
     }
 
-    /// If events with placeholders are next, reads the key-values of the first ones.
+    /// If the next part has watch events with placeholders, reads the real key-values for a first batch of those events
+    /// from `source`. Otherwise does nothing.
     pub(super) async fn replace_placeholders(&mut self, source: &dyn Source) -> Result<(), Refusal> {
         let Some(Part::Placeholders(rest)) = self.parts.front_mut() else { return Ok(()) };
         let (mut events, mut bytes) = (Vec::new(), 0);
@@ -100,7 +106,8 @@ impl Parts {
         Ok(())
     }
 
-    /// Encodes the next bytes, up to a part that has to be read.
+    /// Encodes and returns up to `bytes_max` more bytes of the message. Stops early at a part that must first be read
+    /// from the backend.
     pub(super) fn encode(&mut self, bytes_max: usize) -> Vec<u8> {
         let mut out = Vec::with_capacity(bytes_max);
         while out.len() < bytes_max {
@@ -143,7 +150,8 @@ impl Parts {
         }
     }
 
-    /// Adds the key-values of the next operation.
+    /// Adds the key-values of the response's next operation as the repeated field `number`, followed by that
+    /// operation's deferred values, if any.
     fn operation(&mut self, number: u8, kvs: Vec<RawKeyValue>) {
         self.push(
             message::encoded_len_repeated(number.into(), &kvs),
@@ -156,7 +164,8 @@ impl Parts {
     }
 }
 
-/// Encodes messages while they fit. Returns the parts of the first one that does not.
+/// Encodes `messages` into `out` as the repeated field `number`, while `out` stays within `bytes_max`. Returns the
+/// first message that does not fit, split into parts.
 fn fill(
     out: &mut Vec<u8>,
     bytes_max: usize,
@@ -174,7 +183,8 @@ fn fill(
     None
 }
 
-/// A message that may be large. The numbers are those of its fields in `proto/`.
+/// A response message that can be split into `Parts`, so that a large one is encoded in chunks. Implementations
+/// hard-code the field numbers from `proto/`.
 pub(crate) trait Split: Message + Sized + 'static {
     fn split(self, parts: &mut Parts) {
         parts.fields(&self);
@@ -269,7 +279,7 @@ impl Split for pb::WatchResponse {
     }
 }
 
-/// The length of an event's previous key-value, if the event has a placeholder for it.
+/// Returns the encoded length of a watch event's previous key-value, if the event holds only a placeholder for it.
 pub(crate) fn unread_bytes(event: &Event) -> Option<usize> {
     Places::stands_for(&event.prev_kv.as_ref()?.0)
 }

@@ -1,4 +1,5 @@
-//! Sends a large message as its client takes it. Each piece holds its permit until the socket has it.
+//! Sends a large response message in chunks, as fast as the client reads them, and reads deferred values from the
+//! backend along the way. Each chunk holds its permit from the memory budget until it has been written to the socket.
 
 use std::{
     io::Write as _,
@@ -23,40 +24,41 @@ use crate::{
     },
 };
 
-/// Two pieces fit into a connection's allowance.
+/// The size of one chunk of a large response, chosen so that two chunks fit in a connection's private allowance.
 pub(crate) const PIECE_BYTES: usize = ALLOWANCE_BYTES / 2;
 
-/// How much is read at once while there is memory to spare.
+/// How many bytes of deferred values are read from the backend at once, while the budget has memory to spare.
 const BATCH_BYTES: usize = 512 << 10;
 
-/// How long a large value waits for a buffer. It waits again, up to so many times, while its connection sends other responses, which
-/// then release their buffers.
+/// How long a large value waits for a buffer of its size. The wait is repeated, up to `BUFFER_WAITS_MAX` times, while
+/// the connection is still sending other responses, because those will release their buffers.
 const BUFFER_WAIT: Duration = Duration::from_millis(300);
 const BUFFER_WAITS_MAX: usize = 100;
 
-/// A connection that has so much gets only small pieces beyond a full pool, for messages that have waited in vain.
+/// Limits overdrafts of a full buffer pool. Once a connection holds this many bytes, its messages may exceed the pool
+/// only by `STARVED_PIECE_BYTES` at a time, and only after waiting `STARVED_AFTER` in vain.
 const OVERDRAFT_BYTES_MAX: usize = 2 << 20;
 const STARVED_PIECE_BYTES: usize = 8 << 10;
 const STARVED_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) type Pieces = BoxStream<'static, Result<Bytes, Status>>;
 
-/// What comes before a message.
+/// Returns the five-byte gRPC prefix for a message of length `bytes`. Fails if the length does not fit in 32 bits.
 fn prefix(is_compressed: bool, bytes: usize) -> Result<[u8; 5], Status> {
     let too_large = |_| Status::resource_exhausted(format!("grpc: message too large ({bytes} bytes)"));
     let [a, b, c, d] = u32::try_from(bytes).map_err(too_large)?.to_be_bytes();
     Ok([is_compressed.into(), a, b, c, d])
 }
 
-/// The pieces of a message with its prefix. A message can only be compressed as a whole. Without memory for that it is sent
-/// as it is, which gRPC allows for each message.
+/// Returns the stream of chunks for one message, starting with its gRPC prefix. Compression needs the whole message in
+/// memory. If the budget can't spare that, the message is sent uncompressed, which gRPC allows per message.
 pub(super) fn framed(
     mut parts: Parts,
     budget: &Arc<Budget>,
     charge: Charge,
     compresses: bool,
 ) -> Result<Pieces, Status> {
-    // More than an allowance, which the message's own pieces may need.
+    // Request more than the connection's allowance, which must stay free for the message's own chunks.
     let bytes =
         if parts.bytes > PIECE_BYTES / 2 { parts.bytes.max(ALLOWANCE_BYTES + 1) } else { parts.bytes };
     let Some(mut permit) = compresses.then(|| budget.spare(charge.connection(), bytes)).flatten() else {
@@ -83,7 +85,7 @@ pub(super) fn framed(
 
 #[allow(deprecated, reason = "madsim warns of blocking tasks, and runs them like any other")]
 async fn compress_apart(plain: Vec<u8>) -> Result<Bytes, Status> {
-    /// A compressor takes a thread, and a third of a megabyte.
+    /// Limits concurrent compressions, since each needs a thread and about a third of a megabyte.
     static THREADS: Semaphore = Semaphore::const_new(2);
     let thread = THREADS.acquire().await;
     let zipped = tokio::task::spawn_blocking(move || (compress(plain), thread).0).await;
@@ -114,7 +116,7 @@ fn pieces(mut parts: Parts, budget: Arc<Budget>, charge: Charge) -> Pieces {
         overdraft: Arc::new(Semaphore::new(1)),
     };
     Box::pin(try_stream! {
-        // The key-values in memory come before all that are unread.
+        // The key-values that are in memory precede all deferred values.
         let mut kept = Some(Arc::new(charge.take_kept())).filter(|permits| !permits.is_empty());
         while !parts.is_empty() {
             if let Some(source) = &charge.placeholders {
@@ -148,22 +150,26 @@ fn pieces(mut parts: Parts, budget: Arc<Budget>, charge: Charge) -> Pieces {
     })
 }
 
-/// The memory of a piece or a batch.
+/// The permits for one response chunk or one batch of values: the memory, and the message's overdraft token if the
+/// memory exceeds the pool.
 type Buffer = (Permit, Option<OwnedSemaphorePermit>);
 
-/// Gets the buffers of one message.
+/// Reserves buffer memory for the successive chunks of one response message.
 struct Buffers {
     budget: Arc<Budget>,
     connection: Connection,
-    /// Cleared while waiting for a large buffer is in vain.
+    /// Whether a large value should wait for a buffer of its full size. Cleared after such a wait times out, and set
+    /// again once the pool has spare memory.
     waits: bool,
     is_starved: bool,
-    /// For one piece beyond a full pool: the connection's allowance may be held by streams that its client does not read.
+    /// A token that lets one chunk at a time exceed a full pool. The connection's private allowance is not enough,
+    /// because streams that the client does not read may hold all of it.
     overdraft: Arc<Semaphore>,
 }
 
 impl Buffers {
-    /// The size and the memory of the next piece, of at most `bytes`.
+    /// Reserves memory for the next response chunk. Returns the granted size, which is at most `bytes`, and the
+    /// permits.
     async fn piece(&mut self, bytes: usize) -> (usize, Buffer) {
         let (pool, connection) = (&self.budget.buffers, &self.connection);
         let is_heavy = pool.held_by(connection) >= OVERDRAFT_BYTES_MAX;
@@ -184,7 +190,8 @@ impl Buffers {
         (bytes, (pool.force(connection, bytes), only))
     }
 
-    /// The size and the memory of the next read.
+    /// Reserves memory for the next backend read of the deferred values at `places`. Returns how many bytes to read,
+    /// and the permits.
     async fn batch(&mut self, places: &Places) -> (usize, Buffer) {
         let (pool, connection, field) = (&self.budget.buffers, &self.connection, places.next_field());
         let batch = places.unread().min(BATCH_BYTES).max(field);

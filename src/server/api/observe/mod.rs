@@ -1,4 +1,5 @@
-//! What the server records of its clients' requests.
+//! Observability for client requests. Handlers record each request's keys, bytes and stage timings in its context, and
+//! those records feed the usage statistics, distributed traces and the request log.
 //!
 //! ```text
 //!   handlers ──▶ the usage in a request's context ─┬─▶ accounts: load by caller and by prefix, slow requests

@@ -1,4 +1,5 @@
-//! Stands in for `spans` in a build without the feature `distributed-tracing`. Its types have no values.
+//! A stub that replaces `spans` under madsim and in builds without the `distributed-tracing` feature. Its types are
+//! uninhabited, so the router compiles unchanged and never traces a request.
 
 use std::sync::Arc;
 
@@ -6,17 +7,17 @@ use hyper::{HeaderMap, Uri};
 
 use crate::server::settings::Tracing;
 
-/// The exporter of traces, which this build lacks.
+/// An uninhabited stub for the trace exporter, which this build does not include.
 #[derive(Debug)]
 pub enum Spans {}
 
 impl Spans {
-    /// Fails.
+    /// Always returns an error, because this build does not support distributed tracing.
     pub fn start(_: &Tracing) -> Result<Arc<Self>, &'static str> {
         Err("this build lacks the Cargo feature \"distributed-tracing\"")
     }
 
-    /// Can't be called.
+    /// Unreachable in this build, because no `Spans` value can exist.
     pub fn stop(&self) {
         match *self {}
     }

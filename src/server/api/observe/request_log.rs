@@ -1,4 +1,5 @@
-//! The log's line for a request.
+//! Writes etcd's "request stats" log line for a finished request. `stopwatch` calls it for slow requests, and for all
+//! requests at the debug level.
 
 use std::time::Duration;
 
@@ -9,8 +10,8 @@ use tracing::Level;
 use super::request_summary;
 use crate::{go, server::api::RequestContext, wire::grpc::split_path};
 
-/// Logs a request with etcd's fields: as a warning if it was slow, and else for debugging. A number that is not known
-/// is -1. `first` has the first bytes of the request's body.
+/// Logs a finished request with etcd's fields: as a warning if it took longer than `expected`, and otherwise at the
+/// debug level. Unknown numbers are logged as -1. `first` is the start of the request's body.
 pub(in crate::server::api) fn log_stats(
     path: &str,
     context: &RequestContext,

@@ -1,4 +1,5 @@
-//! Summarizes a request for the log, in protobuf's text format, with each value replaced by its size.
+//! Summarizes a request for the request log and the list of slow requests. The summary is in protobuf's text format,
+//! with each value replaced by its size.
 
 use std::fmt::Write as _;
 
@@ -10,20 +11,20 @@ use crate::{
     wire::{DESCRIPTORS, grpc::PREFIX_BYTES},
 };
 
-/// The size of a request's message, by the first bytes of its body.
+/// Returns the length of a request's message, read from the gRPC prefix at the start of `body`.
 pub(in crate::server::api) fn size(body: &[u8]) -> Option<u32> {
     let length = body.get(1..PREFIX_BYTES)?;
     length.try_into().ok().map(u32::from_be_bytes)
 }
 
-/// The content of a request for keys, by the first bytes of its body. What is not among them is left out, and so is the
-/// content of all other requests, which may hold a password.
+/// Formats a `KV` request as text from `body`, the start of its body; fields beyond that are omitted. Returns `None`
+/// for a compressed request, and for other services, whose requests may contain a password.
 pub(in crate::server::api) fn content(service: &str, method: &str, body: &[u8]) -> Option<String> {
     let (0, message) = (*body.first()?, body.get(PREFIX_BYTES..)?) else { return None };
     let service = DESCRIPTORS.get_service_by_name(service).filter(|service| service.name() == "KV")?;
     let method = service.methods().find(|known| known.name() == method)?;
     let mut request = DynamicMessage::new(method.input());
-    // It fails if the message goes on in later frames. The fields before that are there.
+    // Decoding fails if the message continues in later frames, but keeps the fields read so far.
     let _ = request.merge(message);
     let mut text = String::new();
     write_fields(&request, &mut text);

@@ -1,5 +1,5 @@
-//! Exports traces to an OpenTelemetry collector: a span for each request, and in it one for each of its
-//! [stages](super::stage::Stage).
+//! Exports traces to an OpenTelemetry collector. The router starts a span for each sampled request, which gets a child
+//! span for each of the request's [stages](super::stage::Stage).
 #![allow(clippy::disallowed_types)] // spans carry the wall clock's time
 
 use std::{
@@ -37,7 +37,7 @@ use super::{
 };
 use crate::server::{net::Security, settings::Tracing};
 
-/// Makes spans of requests, and sends them to the collector from a thread of its own.
+/// Creates tracing spans for requests, and exports them to an OpenTelemetry collector from a background thread.
 #[derive(Debug)]
 pub struct Spans {
     tracer: SdkTracer,
@@ -46,7 +46,8 @@ pub struct Spans {
 }
 
 impl Spans {
-    /// Begins to send spans where `settings` say. The collector may come later. Needs the runtime.
+    /// Starts exporting spans to the collector configured in `settings`. It connects lazily, so the collector need not
+    /// be up yet. Must be called within a tokio runtime.
     pub fn start(settings: &Tracing) -> Result<Arc<Self>, ExporterBuildError> {
         let url = format!("http://{}", settings.address);
         let endpoint = Endpoint::from_shared(url.clone()).map_err(|error| {
@@ -70,13 +71,14 @@ impl Spans {
         Ok(Arc::new(Self { tracer, provider, parents: TraceContextPropagator::new() }))
     }
 
-    /// Sends what is left. Blocks for some seconds at most.
+    /// Flushes the remaining spans and shuts the exporter down. Blocks for a few seconds at most.
     pub fn stop(&self) {
-        // It has told the log itself if the collector is gone.
+        // The exporter has already logged it if the collector is unreachable.
         let _ = self.provider.shutdown();
     }
 
-    /// Begins the span of a request, if it is to be traced: because its client traces it, or by chance.
+    /// Starts the span for a request, or returns `None` if the request is not sampled. Sampling follows the client's
+    /// trace context if there is one, and otherwise the configured ratio.
     pub(in crate::server::api) fn begin(self: &Arc<Self>, uri: &Uri, headers: &HeaderMap) -> Option<Request> {
         let name = uri.path().trim_start_matches('/');
         let (service, method) = name.rsplit_once('/').unwrap_or_default();
@@ -98,14 +100,14 @@ impl Spans {
             stages: Arc::default(),
             started,
             since,
-            // Until there is an answer, only the client can end it.
+            // A request that ends before it has a response was cancelled by the client.
             code: Code::Cancelled,
         };
         sampled.then(request)
     }
 }
 
-/// A client's headers, of which `traceparent` names its own span.
+/// An adapter that lets OpenTelemetry extract the client's trace context (`traceparent`) from request headers.
 struct Headers<'h>(&'h HeaderMap);
 
 impl Extractor for Headers<'_> {
@@ -118,7 +120,8 @@ impl Extractor for Headers<'_> {
     }
 }
 
-/// A request that is traced. Its spans are sent when this is dropped.
+/// The tracing state of one sampled request. Dropping it ends the request's span, and emits a child span for each
+/// stage.
 pub(in crate::server::api) struct Request {
     spans: Arc<Spans>,
     span: Parent,
@@ -129,14 +132,15 @@ pub(in crate::server::api) struct Request {
 }
 
 impl Request {
-    /// Where the request's stages are noted.
+    /// Returns the trace in which the request's stages are recorded.
     pub fn trace(&self) -> Arc<Trace> {
         Arc::clone(&self.stages)
     }
 
-    /// Has the request end with the body of its response.
+    /// Attaches this span to the body of `response`, so that the span ends when the body is dropped, with the final
+    /// gRPC status.
     pub fn end_with(mut self, response: hyper::Response<Body>) -> hyper::Response<Body> {
-        // Without a message, the status is among the headers.
+        // A response without a message carries its status in the headers.
         self.note(response.headers());
         response.map(|body| self.wrap(body))
     }
@@ -179,7 +183,7 @@ impl Tap for Request {
     }
 }
 
-/// The collector, and whether the log knows that it is lost.
+/// Wraps the span exporter, to log once when exports to the collector start failing and once when they recover.
 #[derive(Debug)]
 struct Collector {
     exporter: SpanExporter,

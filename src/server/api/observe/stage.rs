@@ -1,33 +1,35 @@
-//! The names of the [stages](super::stages) of a request.
+//! Defines the [stages](super::stages) that a request passes through, and the `Trace` that records when it passed each.
+//! Exported spans and slow-request reports both use these names.
 #![allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
 
 use tokio::time::Instant;
 
 use crate::sync::{Mutex, lock};
 
-/// What a request has just been through.
+/// A stage in the processing of a request, as shown in traces and slow-request reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// The request has come in whole, and its turn has come.
+    /// Receiving the request. Ends when the whole request has arrived and has been admitted.
     Receive,
-    /// It was checked, and its client may ask for it.
+    /// Validating the request, and checking the client's credentials and permissions.
     Authorize,
-    /// It was encoded for the log and handed to raft.
+    /// Encoding a write as a log entry, and handing it to Raft.
     Propose,
-    /// A quorum has it on its disks.
+    /// Waiting until a quorum has persisted the write's log entry.
     Commit,
-    /// This member's backend has it.
+    /// Applying the committed entry to this member's backend.
     Apply,
-    /// A quorum has confirmed the leader, and this member has applied all that was committed.
+    /// The read barrier: waiting until a quorum has confirmed the leader, and this member has applied all committed
+    /// entries.
     Confirm,
-    /// The store was read.
+    /// Reading the requested data from the store.
     Read,
-    /// The client has the answer.
+    /// Sending the response to the client.
     Answer,
 }
 
 impl Stage {
-    /// What operators see.
+    /// Returns the stage's name as it appears in traces and slow-request reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Receive => "receive",
@@ -42,17 +44,17 @@ impl Stage {
     }
 }
 
-/// When a request has passed which stage.
+/// The stages that one traced request has completed, each with its completion time.
 #[derive(Debug, Default)]
 pub struct Trace(Mutex<Vec<(Stage, Instant)>>);
 
 impl Trace {
-    /// Notes that the request passed a stage.
+    /// Records that the request completed `stage` at the time `when`.
     pub fn passed(&self, stage: Stage, when: Instant) {
         lock(&self.0).push((stage, when));
     }
 
-    /// The stages that it has passed since it was last asked.
+    /// Removes and returns the stages recorded since the previous call, with their completion times.
     pub fn take(&self) -> Vec<(Stage, Instant)> {
         std::mem::take(&mut lock(&self.0))
     }

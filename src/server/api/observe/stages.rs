@@ -1,5 +1,6 @@
-//! The stages of a request: what it waited for, and how long. Whoever works on a request records each stage in its
-//! [usage](super::usage). The apply worker has no request at hand, so it records its stages here, by request id.
+//! Times the stages of a request: what it waited for, and for how long. Code that works on a request records each stage
+//! in the request's [usage](super::usage). The apply worker has no access to the request, so it records its stages
+//! here, by request id.
 //!
 //! ```text
 //!   write:  receive ─ authorize ─ propose ─ commit ─ apply ─ answer
@@ -22,21 +23,23 @@ use tokio::time::Instant;
 pub use super::stage::{Stage, Trace};
 use crate::sync::{Mutex, lock};
 
-/// The traced requests that are in the log, by their ids, for the worker that applies them.
+/// The registry through which the apply worker reports stage timings: the traces of proposed requests by request id,
+/// and the times of recent slow apply batches.
 #[derive(Debug, Default)]
 pub struct Logged {
     count: AtomicUsize,
     by_id: Mutex<BTreeMap<u64, Arc<Trace>>>,
-    /// When the last long apply batches began and ended, in microseconds of the member's clock.
+    /// The start and end times of the most recent slow apply batches, newest first, in microseconds of the member's
+    /// clock.
     long_runs: Mutex<VecDeque<Range<u64>>>,
 }
 
-/// An apply batch faster than this is reported under the stage `commit`, not `apply`.
+/// An apply batch that takes fewer microseconds than this is reported under the request stage `commit`, not `apply`.
 const LONG_RUN_MICROS: u64 = 5_000;
 const LONG_RUNS_MAX: usize = 8;
 
 impl Logged {
-    /// Notes when a batch of entries was applied.
+    /// Records the start and end time, in microseconds, of applying a batch of entries. Only slow batches are kept.
     pub(crate) fn ran(&self, micros: Range<u64>) {
         if micros.end >= micros.start + LONG_RUN_MICROS {
             let mut runs = lock(&self.long_runs);
@@ -45,7 +48,8 @@ impl Logged {
         }
     }
 
-    /// How much of a request's `wait` went into long apply batches: its own, or those before it.
+    /// Returns how much of a request's `wait`, an interval in microseconds, overlapped with slow apply batches: the
+    /// request's own batch, or earlier ones.
     pub(crate) fn apply_time(&self, wait: Range<u64>) -> Duration {
         if wait.end < wait.start + LONG_RUN_MICROS {
             return Duration::ZERO;
@@ -54,19 +58,22 @@ impl Logged {
         Duration::from_micros(lock(&self.long_runs).iter().map(overlap).sum())
     }
 
-    /// Has the commit and the apply of request `id` recorded in `trace`, until the result is dropped.
+    /// Registers `trace` to receive the commit and apply times of the request `id`, until the returned guard is
+    /// dropped.
     pub(crate) fn trace(&self, id: u64, trace: Arc<Trace>) -> Noted<'_> {
         lock(&self.by_id).insert(id, trace);
         self.count.fetch_add(1, Relaxed);
         Noted { logged: self, id }
     }
 
-    /// The time, if any request waits to be applied that is traced.
+    /// Returns the current time if a traced request is waiting to be applied, and otherwise `None`, without reading the
+    /// clock.
     pub fn now(&self) -> Option<Instant> {
         (self.count.load(Relaxed) > 0).then(Instant::now)
     }
 
-    /// Notes that requests were committed before `begun`, and are applied now.
+    /// Records in the traces of the requests `ids` that their commit stage ended at `begun`, and that their apply stage
+    /// ends now.
     pub fn applied(&self, begun: Instant, ids: impl Iterator<Item = u64>) {
         let by_id = lock(&self.by_id);
         let now = Instant::now();
@@ -77,7 +84,7 @@ impl Logged {
     }
 }
 
-/// A traced request in the log.
+/// A guard that keeps a proposed request's trace registered with the apply worker. Dropping it unregisters the trace.
 #[derive(Debug)]
 pub struct Noted<'l> {
     logged: &'l Logged,

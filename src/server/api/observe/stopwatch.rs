@@ -1,4 +1,5 @@
-//! Times a request, and reports a slow one to the log and to the accounts.
+//! Times each request for the router. A slow request is logged, and added to the list of slow requests in the usage
+//! statistics.
 #![allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
 
 use std::{
@@ -20,20 +21,21 @@ use super::{
 };
 use crate::{server::api::methods::Method, wire::grpc::split_path};
 
-/// A request with a larger response is timed until that has been sent.
+/// If a response is larger than this many bytes, the request's measured duration includes sending it.
 const LONG_RESPONSE_BYTES: u64 = 1 << 20;
 
-/// When a request arrived, and how long it may take.
+/// Times one request from its arrival, and reports the request if it turns out to be slow.
 #[derive(Clone)]
 pub(in crate::server::api) struct Stopwatch {
     pub uri: http::Uri,
     pub started: Instant,
-    /// A request that takes longer is slow.
+    /// The slow-request threshold: a request that takes longer is logged as slow. `Duration::MAX` disables the check.
     pub expected: Duration,
 }
 
 impl Stopwatch {
-    /// The handler has ended. That ends the request, unless its `response` is long.
+    /// Stops timing the request, now that its handler has finished. For a large or streamed `response`, wraps the body
+    /// instead, so that timing stops once the body has been sent.
     pub fn responded(&self, tab: &Tab, now: Instant, code: Code, response: Option<&mut Body>) {
         let context = tab.client.context();
         match response.filter(|_| code == Code::Ok && self.has_long_response(tab)) {
@@ -49,7 +51,8 @@ impl Stopwatch {
         }
     }
 
-    /// Whether the response has keys that may be read only while it is sent: it is large, or a stream.
+    /// Returns whether timing should include sending the response, because the response is large or streamed, and its
+    /// key-values may be read only as it is sent.
     fn has_long_response(&self, tab: &Tab) -> bool {
         let is_stream = || Method::find(self.uri.path()).is_some_and(|method| method.streaming != "unary");
         let usage = tab.client.usage();
@@ -73,12 +76,13 @@ impl Stopwatch {
     }
 }
 
-/// Stops a stopwatch when a response has been sent or broken off.
+/// A wrapper for a large or streamed response body that stops the request's `Stopwatch` once the body has been sent or
+/// aborted.
 struct LongResponse {
     stopwatch: Stopwatch,
     tab: Tab,
     first_bytes: Bytes,
-    /// The status with which the response has ended.
+    /// The final gRPC status code of the response, or `None` while it is still being sent.
     code: Option<Code>,
 }
 

@@ -1,20 +1,22 @@
-//! The counts and the size of a response of the KV service, for the debug log.
+//! Computes the counts and the size of a `KV` response, as etcd's "request stats" log line reports them. The handlers
+//! record them only if debug logging is enabled.
 
 use crate::wire::etcdserverpb as pb;
 
-/// What the debug log shows of a response.
+/// The counts and the size of a `KV` response, for the "request stats" line in the debug log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tally {
-    /// The puts that were requested, or the operations in the branch of a transaction that ran.
+    /// etcd's "request count" log field: 1 for a put, the number of operations in the executed branch for a
+    /// transaction, and otherwise 0.
     pub request_count: i64,
-    /// The keys that were found or deleted.
+    /// etcd's "response count" log field: the number of keys that a range found or a delete removed.
     pub response_count: i64,
     pub response_bytes: i64,
 }
 
-/// A response that etcd counts something of.
+/// A `KV` response for which etcd's request log reports a request count and a response count.
 pub(crate) trait Counted: prost::Message {
-    /// [`Tally::request_count`] and [`Tally::response_count`].
+    /// Returns the pair of [`Tally::request_count`] and [`Tally::response_count`] for this response.
     fn counts(&self) -> (i64, i64);
 }
 

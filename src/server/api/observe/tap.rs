@@ -1,4 +1,5 @@
-//! The one wrapper for the body of a response.
+//! A generic wrapper that observes the frames of a response body as they are sent. Usage accounting, request timing and
+//! tracing each implement `Tap`, instead of a whole HTTP body.
 
 use std::{
     pin::Pin,
@@ -9,12 +10,12 @@ use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use tonic::{Status, body::Body};
 
-/// What a poll of a body gives.
+/// The result of polling a response body for its next frame.
 pub(crate) type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
 
-/// Stands between a body and whoever sends it, and is dropped with that body.
+/// An observer that intercepts each poll of a response body, and is dropped together with that body.
 pub(crate) trait Tap: Send + Unpin + Sized + 'static {
-    /// Returns the body's next frame, which `poll` gets.
+    /// Calls `poll` to get the next frame of the wrapped body, observes the frame, and returns it.
     fn poll_frame(&mut self, poll: impl FnOnce() -> Polled) -> Polled;
 
     fn wrap(self, body: Body) -> Body {

@@ -1,8 +1,10 @@
-//! Measures how long clients' requests take, and how long it takes to send what watches find.
+//! A drop guard that records latency metrics: how long client requests take, and how long it takes to send watch
+//! responses.
 
 use crate::server::api::{LocalMember, Work};
 
-/// Measures work until this value is dropped. So a request whose client gives up counts, too.
+/// Times an operation, and records the duration in the member's metrics when dropped. So a request that the client
+/// cancels is measured too.
 pub(crate) struct RequestTimer<'m> {
     member: &'m dyn LocalMember,
     start: u64,
@@ -10,17 +12,17 @@ pub(crate) struct RequestTimer<'m> {
 }
 
 impl<'m> RequestTimer<'m> {
-    /// Starts to measure.
+    /// Starts timing `work` on the member's clock.
     pub fn start(member: &'m dyn LocalMember, work: Work) -> Self {
         Self { member, start: member.micros(), work }
     }
 
-    /// Starts to measure a request. It has failed unless [`Self::succeeded`] is called.
+    /// Starts timing a request of the type `kind`. It is recorded as failed unless [`Self::succeeded`] is called.
     pub fn request(member: &'m dyn LocalMember, kind: &'static str) -> Self {
         Self::start(member, Work::Request(kind, false))
     }
 
-    /// Ends the measurement of a request that succeeded.
+    /// Stops the timer, and records the request as successful.
     pub fn succeeded(mut self) {
         if let Work::Request(_, success) = &mut self.work {
             *success = true;

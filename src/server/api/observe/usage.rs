@@ -1,4 +1,5 @@
-//! What one request has used: its keys, its bytes and the time of each stage. The accounts, the log and traces are made from it.
+//! Defines `RequestUsage`, the record of one request's keys, bytes and stage timings. It lives in the request's
+//! context, and feeds the usage statistics, the request log and traces.
 #![allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
 
 use std::{sync::Arc, time::Duration};
@@ -16,7 +17,7 @@ use crate::{
     watch::{Frame, StreamId},
 };
 
-/// The stages in the order in which reads and writes pass them.
+/// All request stages, in the order in which reads and writes pass through them.
 const STAGES: [Stage; 8] = [
     Stage::Receive,
     Stage::Confirm,
@@ -28,61 +29,66 @@ const STAGES: [Stage; 8] = [
     Stage::Answer,
 ];
 
-/// The keys that a request is for.
+/// The key or key prefix that a request is attributed to in the usage statistics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Subject {
-    /// One key, or what all keys of a range begin with.
+    /// The request's key, or the common prefix of all keys in its range.
     pub start: Bytes,
     pub is_key: bool,
     pub writes: bool,
 }
 
-/// Small, because it has left the CPU's cache each time that its request goes on.
+/// The record of one request's user, keys, bytes and stage timings. It is kept small, because it has left the CPU cache
+/// each time the request resumes.
 #[derive(Debug, Default)]
 pub(crate) struct RequestUsage {
     pub user: String,
-    /// A hash of its token or its certificate's name.
+    /// A hash of the request's auth token, or else of its client certificate's common name.
     pub credentials: Option<u64>,
     pub subject: Option<Subject>,
     pub received: u64,
     pub sent: u64,
-    /// How many requests have come on a stream.
+    /// The number of requests on a watch or keep-alive stream that have not been added to the usage statistics yet.
     pub requests: u64,
-    /// The leases that were granted or renewed.
+    /// The leases that this request has granted or renewed, and that are not in the usage statistics yet.
     pub leases: Vec<LeaseId>,
     pub granted: bool,
-    /// The stream on which a watch was created.
+    /// The id of the watch stream, set when a watch is created on it so that the usage statistics record the stream's
+    /// owner.
     pub watches: Option<StreamId>,
-    /// Set for the few requests that are traced.
+    /// The trace that receives this request's stages, if the request was sampled for tracing.
     pub trace: Option<Arc<Trace>>,
-    /// Set at the log level `debug` only.
+    /// The response's counts and size for the request log. Set only if debug logging is enabled.
     pub tally: Option<Tally>,
-    /// The microseconds of each stage, at least one if it was passed; and when the last was passed.
+    /// The microseconds spent in each stage, indexed by `Stage`: 0 if the request never passed the stage, and otherwise
+    /// at least 1. `passed_micros` is when the latest stage ended.
     spent: [u32; STAGES.len()],
     passed_micros: u64,
     awaited: Option<Stage>,
 }
 
 impl RequestUsage {
-    /// The usage of a request that arrived at `micros` on the member's clock.
+    /// Creates the usage record for a request that arrived at `micros` on the member's clock.
     pub fn new(micros: u64, trace: Option<Arc<Trace>>) -> Self {
         Self { passed_micros: micros, trace, ..Self::default() }
     }
 
-    /// Ends the last stage, which is the one that was awaited, if any. Returns how long each took.
+    /// Ends the request's current stage at `micros`, and returns the duration of each stage that the request passed
+    /// through.
     pub fn stages(&mut self, micros: u64) -> Vec<(Stage, Duration)> {
         self.end_stage(self.current_or(Stage::Answer), micros);
         let stages = STAGES.map(|stage| (stage, Duration::from_micros(self.spent[stage as usize].into())));
         stages.into_iter().filter(|(_, took)| !took.is_zero()).collect()
     }
 
-    /// The stage that the request is in. That is `default` if it has been received, and awaits none.
+    /// Returns the stage that the request is in: the awaited one if any, `Receive` if the request is still being
+    /// received, and otherwise `default`.
     fn current_or(&self, default: Stage) -> Stage {
         let is_received = self.spent[Stage::Receive as usize] > 0;
         self.awaited.unwrap_or(if is_received { default } else { Stage::Receive })
     }
 
-    /// Ends the current stage at `micros`, and begins `stage`.
+    /// Ends the request's current stage at the time `micros`, and begins `stage`.
     pub fn begin(&mut self, stage: Stage, micros: u64) {
         self.passed(self.current_or(Stage::Authorize), micros, Some(stage));
     }
@@ -94,19 +100,21 @@ impl RequestUsage {
         self.awaited = None;
     }
 
-    /// The request has passed `stage` at `micros`. If it is to wait for the `next` one, it may end before it has passed that.
+    /// Records that the request completed `stage` at `micros`. `next` is the stage that it waits for next, which gets
+    /// the remaining time if the request ends early.
     pub fn passed(&mut self, stage: Stage, micros: u64, next: Option<Stage>) {
         self.end_stage(stage, micros);
         self.trace.iter().for_each(|trace| trace.passed(stage, Instant::now()));
         self.awaited = next;
     }
 
-    /// The request waits for `stage` now, and may end before it has passed it.
+    /// Records that the request is waiting for `stage`, which gets the remaining time if the request ends early.
     pub fn awaits(&mut self, stage: Stage) {
         self.awaited = Some(stage);
     }
 
-    /// The request was committed, and was applied at `micros`. The apply took `applying` of the time since its proposal.
+    /// Records that the request's write finished applying at `micros`. Of the time since the proposal, `applying` is
+    /// attributed to the apply stage, and the rest to the commit stage.
     pub fn applied(&mut self, micros: u64, applying: Duration) {
         self.end_stage(
             Stage::Commit,
@@ -115,12 +123,13 @@ impl RequestUsage {
         self.end_stage(Stage::Apply, micros);
     }
 
-    /// The request puts this key.
+    /// Attributes the request to a write of `key` in the usage statistics.
     pub fn put(&mut self, key: &Bytes) {
         self.subject = Some(Subject { start: key.clone(), is_key: true, writes: true });
     }
 
-    /// The request is for these keys. Only the first call counts.
+    /// Attributes the request to the common prefix of `range` in the usage statistics. Does nothing if the request
+    /// already has keys recorded.
     pub fn keys(&mut self, range: &KeyRange, writes: bool) {
         self.subject.get_or_insert_with(|| {
             let start = &range.start;
@@ -133,7 +142,8 @@ impl RequestUsage {
         });
     }
 
-    /// A frame of a watch stream is sent. Frames that leave together count for the key of their first event.
+    /// Records a watch response that is being sent on `stream`. Responses that are sent together are attributed to the
+    /// key of their first event.
     pub fn frame(&mut self, stream: StreamId, frame: &Frame) {
         if frame.created {
             (self.requests, self.watches) = (self.requests + 1, Some(stream));
@@ -149,14 +159,14 @@ impl RequestUsage {
         (self.leases, self.granted) = (vec![lease], true);
     }
 
-    /// A renewal is answered on a stream.
+    /// Counts one renewal on a keep-alive stream and, if the lease `exists`, records this client as its holder.
     pub fn renewed(&mut self, lease: LeaseId, exists: bool) {
         self.requests += 1;
         self.leases.extend(exists.then_some(lease));
     }
 }
 
-/// How many bytes all keys from `start` on and before `end` have in common.
+/// Returns the length of the prefix that all keys in the range `[start, end)` share.
 fn shared_by_range(start: &[u8], end: &[u8]) -> usize {
     let same = start.iter().zip(end).take_while(|(a, b)| a == b).count();
     let ends_prefix =

@@ -1,4 +1,5 @@
-//! Turns the v3 events of the prefix into the events of a v2 watch.
+//! Converts the v3 watch events under the emulation's prefix into v2 events, and selects those that a v2 watch should
+//! receive.
 
 use super::layout::{self, Layout};
 use crate::{
@@ -7,7 +8,7 @@ use crate::{
     watch::{Frame, WatchEvent},
 };
 
-/// One event for each revision of a frame that a v2 write has made.
+/// Converts a v3 watch response into v2 events: one for each revision in it that an emulated v2 write produced.
 pub(super) fn of_frame(layout: &Layout, frame: &Frame) -> Vec<Event> {
     let changes: Vec<(KeyValue, &WatchEvent)> =
         frame.events.iter().filter_map(|event| Some((event.kv.decode().ok()?, event))).collect();
@@ -28,7 +29,8 @@ pub(super) fn of_frame(layout: &Layout, frame: &Frame) -> Vec<Event> {
     changes.chunk_by(|(a, _), (b, _)| a.modified == b.modified).filter_map(event).collect()
 }
 
-/// Whether a watch gets an event: one of its node, one below it that is not hidden, or the deletion of a directory above.
+/// Returns whether the v2 `watch` should receive `event`. That is the case for the watched node, for a non-hidden
+/// descendant if the watch is recursive, and for the deletion of an ancestor directory.
 pub(super) fn concerns(watch: &Request, event: &Event) -> bool {
     let Some(node) = &event.node else { return false };
     node.key == watch.path
@@ -36,7 +38,7 @@ pub(super) fn concerns(watch: &Request, event: &Event) -> bool {
         || event.action == Action::Delete && node.dir && below(&node.key, &watch.path).is_some()
 }
 
-/// The rest of `path`, from a slash on, if it is below `directory`.
+/// If `path` is inside `directory`, returns the rest of the path, starting with its slash.
 fn below<'p>(directory: &str, path: &'p str) -> Option<&'p str> {
     path.strip_prefix(directory).filter(|rest| rest.starts_with('/'))
 }

@@ -1,4 +1,5 @@
-//! Names the in-order keys.
+//! Generates the names of in-order keys, which a `POST` to a directory creates in the emulated v2 API. A name consists
+//! of a timestamp and the member's id.
 
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
@@ -6,10 +7,12 @@ use time::{Duration, OffsetDateTime, macros::format_description};
 
 use crate::{types::NodeId, v2::Timestamp};
 
-/// The names that one member gives. They ascend, and no other member has them.
+/// Generates names for the v2 API's in-order keys. One member's names always ascend, and never collide with another
+/// member's.
 pub(super) struct InOrder {
     member: NodeId,
-    /// The time of the last name, in nanoseconds since 1970.
+    /// The earliest timestamp that the next in-order key name may have, in nanoseconds since the Unix epoch. It keeps
+    /// names ascending if the clock goes back.
     last: AtomicI64,
 }
 
@@ -18,7 +21,8 @@ impl InOrder {
         Self { member, last: AtomicI64::new(0) }
     }
 
-    /// A name begins with the time in Go's format, as etcd's do. So it sorts after those that etcd has given.
+    /// Returns the next name for an in-order key. Like etcd's names, it starts with the time in Go's format, so it
+    /// sorts after names that etcd generated earlier.
     pub fn name(&self, now: Timestamp) -> String {
         self.last.fetch_max(now.0, Relaxed);
         let time = OffsetDateTime::UNIX_EPOCH + Duration::nanoseconds(self.last.fetch_add(1, Relaxed));

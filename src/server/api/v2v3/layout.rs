@@ -1,4 +1,5 @@
-//! Where the nodes of the v2 API are among the v3 keys. It is etcd's layout, so each reads what the other wrote.
+//! Maps the nodes of the emulated v2 API to v3 keys. The layout is etcd's, so Kontiki and etcd can each read what the
+//! other wrote.
 //!
 //! ```text
 //! PREFIX/002/k//1/dir/       a directory; 002 is the number of elements in its path
@@ -6,7 +7,7 @@
 //! PREFIX/act                 the action of the last write, put in the same revision
 //! ```
 //!
-//! The children of a directory are one range, and so is each further level below it.
+//! The children of a directory form one key range, and so does each deeper level under it.
 
 use bytes::Bytes;
 
@@ -17,10 +18,11 @@ use crate::{
     v2::{self, Node},
 };
 
-/// How many elements a path may have: as many as etcd can write with its default of `--max-txn-ops`.
+/// The maximum number of elements in a v2 path. It equals the depth that etcd can write with its default
+/// `--max-txn-ops`.
 pub(super) const DEPTH_MAX: usize = 65;
 
-/// The v3 keys under one prefix. All paths are [clean](v2::clean).
+/// The mapping between v2 paths and the v3 keys under one prefix. All paths passed to it must be [clean](v2::clean).
 #[derive(Clone, Debug)]
 pub(super) struct Layout {
     pub prefix: String,
@@ -35,7 +37,7 @@ impl Layout {
         (self.key(depth(path), path) + "/").into()
     }
 
-    /// The nodes that are `levels` below a directory.
+    /// Returns the v3 key range of the nodes that are exactly `levels` levels below the directory `path`.
     pub fn below(&self, path: &str, levels: usize) -> KeyRange {
         starting_with(self.key(depth(path) + levels, path) + "/")
     }
@@ -48,7 +50,7 @@ impl Layout {
         starting_with(format!("{}/", self.prefix))
     }
 
-    /// The node that a key-value stands for; None for other keys.
+    /// Converts a v3 key-value to the v2 node that it stores. Returns `None` if the key does not represent a node.
     pub fn node(&self, kv: &KeyValue) -> Option<Node> {
         let key = String::from_utf8_lossy(kv.key.strip_prefix(self.prefix.as_bytes())?);
         let path = key.get("/000".len()..)?.strip_prefix("/k/")?;
@@ -58,7 +60,7 @@ impl Layout {
         Some(node)
     }
 
-    /// The nodes among stored key-values.
+    /// Decodes stored v3 key-values into v2 nodes, skipping keys that do not represent a node.
     pub fn nodes<'k>(&self, kvs: impl IntoIterator<Item = &'k KvBytes>) -> Result<Vec<Node>, Refusal> {
         let node =
             |kv: &KvBytes| kv.decode().map(|kv| self.node(&kv)).map_err(|_| Refusal::Corrupt).transpose();
@@ -79,7 +81,7 @@ pub(super) fn depth(path: &str) -> usize {
     path.matches('/').count()
 }
 
-/// Whether a path is a directory that always exists and has no key.
+/// Returns whether `path` is one of the v2 root directories, which always exist and have no v3 key.
 pub(super) fn is_root(path: &str) -> bool {
     matches!(path, "" | "/" | "/0" | v2::KEYS)
 }
@@ -88,7 +90,8 @@ pub(super) fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
 
-/// The v2 index of a revision. An empty v2 store is at 0, and an empty v3 store at 1.
+/// Converts a v3 revision to a v2 index, which is one less: an empty v2 store is at index 0, and an empty v3 store at
+/// revision 1.
 pub(super) fn index(revision: Revision) -> u64 {
     u64::try_from(revision.0 - 1).unwrap_or(0)
 }

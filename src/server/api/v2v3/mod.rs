@@ -1,7 +1,9 @@
-//! The v2 API over the v3 keys under a prefix (`--experimental-enable-v2v3`), as etcd 3.5 emulates it: without TTLs.
+//! Emulates the v2 API on the v3 keys under a prefix (`--experimental-enable-v2v3`), as etcd 3.5 does. TTLs are not
+//! supported.
 //!
-//! A write is one transaction (`write`), a read is linearizable and sees one revision, and a watch is a v3 watch of
-//! the whole prefix (`events`). All are made without a user, so they are refused while v3 authentication is on.
+//! A write is one v3 transaction (see `write`), a read is linearizable and sees a single revision, and a watch is a v3
+//! watch on the whole prefix (see `events`). All run without a user, so they are rejected while v3 authentication is
+//! enabled.
 
 mod events;
 mod in_order;
@@ -33,7 +35,7 @@ use crate::{
     watch::Create,
 };
 
-/// A v2 store in the v3 store of a member.
+/// An emulated v2 store whose nodes are v3 keys under a prefix.
 pub(crate) struct V2OverV3<M> {
     member: M,
     layout: Layout,
@@ -42,20 +44,23 @@ pub(crate) struct V2OverV3<M> {
 }
 
 impl<M: LocalMember + V2Api> V2OverV3<M> {
-    /// Ranges are charged to the budget of `services` while they are read.
+    /// Creates an emulated v2 store on the v3 keys under `prefix`. Its range reads count against the memory budget in
+    /// `services`.
     pub(crate) fn new(member: M, prefix: &str, services: Arc<Services>) -> Self {
         let in_order = InOrder::new(member.header().member);
         Self { member, layout: Layout { prefix: prefix.to_owned() }, services, in_order }
     }
 
-    /// A client without credentials, on a connection of its own.
+    /// Returns a `Client` with no credentials and a connection of its own, for one v3 operation on behalf of the v2
+    /// API.
     fn client(&self, skips_prefix_quotas: bool) -> Client {
         let mut context = RequestContext::new(Connection::default());
         context.skips_prefix_quotas = skips_prefix_quotas;
         Client::new(self.services.clone(), context)
     }
 
-    /// The nodes in a range at a revision, which is the current one if it is 0; and that revision.
+    /// Reads the v2 nodes stored in `range` at `revision`, where 0 means the current revision. Also returns the store's
+    /// current revision.
     async fn nodes(&self, range: KeyRange, revision: Revision) -> Result<(Vec<Node>, Revision), Refusal> {
         let request = RangeRequest { revision, ..RangeRequest::of(range) };
         let client = self.client(false);
@@ -82,7 +87,7 @@ impl<M: LocalMember + V2Api> V2OverV3<M> {
         let mut node =
             root.or(found.pop()).ok_or_else(|| v2::Error::new(ErrorCode::KEY_NOT_FOUND, path, index))?;
         if node.dir {
-            // The nodes below it, by their parents' paths.
+            // The directory's descendants, keyed by their parents' paths.
             let mut children = BTreeMap::<String, Vec<Node>>::new();
             for levels in 1.. {
                 let (nodes, _) = self.nodes(self.layout.below(path, levels), revision).await?;
@@ -105,7 +110,7 @@ impl<M: LocalMember + V2Api> V2OverV3<M> {
             quota::check(&self.member, quota::put(request.path.as_bytes(), request.value.as_bytes())).await?;
         }
 
-        // A deletion also puts the key of its action.
+        // A deletion also puts the key that records its action, so it is exempted from prefix quotas.
         let keys = [self.layout.file(&request.path), self.layout.directory(&request.path)];
         let deletes =
             request.method == Method::Delete && keys.iter().any(|key| self.member.stored_bytes(key) > 0);
@@ -122,7 +127,8 @@ impl<M: LocalMember + V2Api> V2OverV3<M> {
 
     async fn open_watch(&self, request: Request) -> Result<V2Watch, V2Error> {
         let start = if request.since == 0 { Revision(0) } else { layout::revision(request.since) };
-        // A v3 watch reports this only after it was created, when the response has its status already.
+        // Check for compaction first: a v3 watch reports it only after its creation, when the HTTP status is already
+        // sent.
         if self.nodes(KeyRange::single(self.layout.action()), start).await == Err(Refusal::Compacted) {
             let cause = format!("the requested history has been compacted [{}]", request.since);
             return Err(
@@ -146,7 +152,8 @@ impl<M: LocalMember + V2Api> V2OverV3<M> {
     }
 }
 
-/// Gives a directory its children, and these theirs.
+/// Builds the tree under `directory`, by recursively moving in the nodes from `children`, which is keyed by parent
+/// path.
 fn attach(directory: &mut Node, children: &mut BTreeMap<String, Vec<Node>>, sorted: bool) {
     directory.nodes = children.remove(&directory.key).unwrap_or_default();
     if sorted {
@@ -186,7 +193,7 @@ impl<M: LocalMember + V2Api> V2Api for V2OverV3<M> {
         V2Header { etcd_index: layout::index(self.member.header().revision), ..self.member.v2_header() }
     }
 
-    /// As in etcd, the emulation counts nothing.
+    /// Returns all zeros: as in etcd, the v2 emulation keeps no statistics.
     fn store_stats(&self) -> v2::Stats {
         v2::Stats::default()
     }

@@ -1,6 +1,7 @@
-//! Turns a v2 write into one v3 transaction, and its response into an event or an error.
+//! Translates a write of the emulated v2 API into one v3 transaction, and the transaction's response into a v2 event or
+//! error.
 //!
-//! The error codes are those of etcd's emulation, which are not always those of the v2 store.
+//! The error codes match etcd's emulation, which sometimes differs from the native v2 store.
 
 use std::iter;
 
@@ -18,19 +19,20 @@ use crate::{
     v2::{self, Action, ErrorCode, Event, Method, Node, Request},
 };
 
-/// What must hold for a write, and the error if it does not.
+/// A precondition of a v2 write: the v3 comparison that must hold, and the v2 error code to return if it does not.
 type Condition = (Compare, ErrorCode);
 
 pub(super) struct Write<'a> {
     layout: &'a Layout,
     request: &'a Request,
     action: Action,
-    /// The node that is written: the request's, or a new in-order key below it.
+    /// The path of the node to write: the request's path or, for a `POST`, a new in-order key under it.
     path: String,
 }
 
 impl<'a> Write<'a> {
-    /// Checks a request with a clean path. `in_order` gives the name for a `POST`.
+    /// Validates a v2 write request, whose path must already be normalized. For a `POST`, `in_order` supplies the name
+    /// of the key to create.
     pub fn new(
         layout: &'a Layout,
         request: &'a Request,
@@ -53,7 +55,8 @@ impl<'a> Write<'a> {
         Ok(Self { layout, request, action, path })
     }
 
-    /// If a condition fails, the transaction reads the key, and tests each condition by itself to tell which one it was.
+    /// Builds the v3 transaction for this v2 write. Its failure branch reads the key and retests each precondition
+    /// separately, to find out which one failed.
     pub fn transaction(&self) -> TxnRequest {
         let compare: Vec<Compare> = self.conditions().into_iter().map(|(compare, _)| compare).collect();
         let read = Op::Range(RangeRequest::of(KeyRange::single(self.layout.file(&self.path))));
@@ -64,7 +67,8 @@ impl<'a> Write<'a> {
         TxnRequest { compare, success, failure }
     }
 
-    /// Whether the node is a directory. Updates and comparisons are for keys, whatever the request says.
+    /// Returns whether this write targets a directory. Updates and compare operations always target keys, regardless of
+    /// the request's `dir` flag.
     fn is_directory(&self) -> bool {
         match self.action {
             Action::Set | Action::Create => self.request.dir,
@@ -118,7 +122,8 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// The first is that of the node itself, and returns the node as it was.
+    /// Returns the v3 operations that carry out this write. The first one puts or deletes the node itself, and returns
+    /// its previous state.
     fn changes(&self) -> Vec<Op> {
         let Self { layout, request, path, .. } = self;
         let key = if self.is_directory() { layout.directory(path) } else { layout.file(path) };
@@ -140,7 +145,7 @@ impl<'a> Write<'a> {
         changes
     }
 
-    /// Reads the response to [`Write::transaction`].
+    /// Converts the response to [`Write::transaction`] into the v2 event for this write, or the v2 error if it failed.
     pub fn outcome(&self, response: &TxnResponse) -> Result<Event, V2Error> {
         let index = layout::index(response.revision);
         let before = match response.responses.first() {
@@ -173,13 +178,14 @@ impl<'a> Write<'a> {
         node.dir = self.is_directory();
         node.value = (!deletes && !node.dir).then(|| self.request.value.clone());
         let mut event = Event::new(self.action, node, index);
-        // As in etcd, a deleted directory is only the previous node.
+        // As in etcd, a deleted directory appears only as the event's previous node.
         event.node.take_if(|node| deletes && node.dir);
         event.prev_node = before;
         Ok(event)
     }
 
-    /// The cause of a failed comparison. As in etcd, it has the key's v3 revision in place of its index.
+    /// Formats the `cause` text for a failed compare-and-swap or compare-and-delete. As in etcd, it shows the key's v3
+    /// revision instead of its v2 index.
     fn mismatch(&self, node: &Node) -> String {
         let Request { prev_value, prev_index, .. } = self.request;
         let (value, revision) = (node.value.as_deref().unwrap_or_default(), node.modified_index + 1);

@@ -1,7 +1,9 @@
-//! Merges the responses of a watch stream and of its mirror.
+//! Merges the responses of a local watch stream with those of its mirror at the relay target. This is a state machine
+//! without I/O, which the parent module drives.
 //!
-//! A watch and its twin each deliver all events from their start on, in order, and the twin starts at the first revision that the
-//! client lacks. So the client gets each revision once and in order if it is taken from whichever has it first.
+//! A local watch and its mirrored watch each deliver all events from their start revision, in order, and the mirrored
+//! watch starts at the first revision that the client lacks. So taking each revision from whichever stream has it first
+//! gives the client every revision exactly once, in order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -18,22 +20,25 @@ use crate::{
     },
 };
 
-/// A mirror is behind if it has no progress for so many ticks.
+/// The mirror at the relay target counts as behind once a progress request to it has gone unanswered for this many
+/// ticks.
 const BEHIND_TICKS: u32 = 3;
 
 struct Watch {
-    /// The encoded request, which takes less memory than the decoded one.
+    /// The watch's `WatchCreateRequest`, kept encoded because that takes less memory.
     create: Box<[u8]>,
     fragment: bool,
-    /// The first revision that the client lacks, by the responses of this watch alone.
+    /// The first revision that the client has not received, judging only by this watch's own responses and not by
+    /// stream-wide progress notifications.
     next: i64,
-    /// How many bookmarks the stream had before this watch.
+    /// How many stream-wide progress notifications had been seen when this watch was created. Only later ones apply to
+    /// it.
     bookmarks: u64,
-    /// The id of its latest twin.
+    /// The watch id, at the relay target, of the most recent mirrored watch for this watch.
     twin: Option<i64>,
 }
 
-/// The progress of the whole stream.
+/// The stream-wide progress notifications (bookmarks) seen on a watch stream: how many, and the latest revision.
 #[derive(Clone, Copy, Default)]
 struct Bookmarks {
     count: u64,
@@ -41,31 +46,35 @@ struct Bookmarks {
 }
 
 impl Watch {
-    /// The first revision that the client lacks.
+    /// Returns the first revision that the client has not received for this watch, taking stream-wide progress
+    /// notifications into account.
     fn next(&self, bookmarks: Bookmarks) -> i64 {
         if bookmarks.count > self.bookmarks { self.next.max(bookmarks.revision + 1) } else { self.next }
     }
 }
 
-/// The watches of an open mirror.
+/// The state of an open mirror: the stream at the relay target, and its mirrored watches.
 struct Twins {
     requests: UnboundedSender<pb::WatchRequest>,
-    /// By the id of each live twin, that of its watch.
+    /// Maps the id of each live mirrored watch at the relay target to the id of the client's watch.
     watches: BTreeMap<i64, i64>,
-    /// The twins whose creation is not confirmed, in order.
+    /// The ids of the mirrored watches whose creation the relay target has not confirmed yet, in request order.
     creating: VecDeque<i64>,
-    /// For how many ticks a request for progress has been open since a twin was last confirmed.
+    /// For how many ticks a progress request to the relay target has gone unanswered, or `None` if there is none. The
+    /// count restarts when a mirrored watch is created or cancelled.
     awaits_progress: Option<u32>,
-    /// The stand-in's revision, and the latest start of a twin. There is no progress while that is in the future.
+    /// The highest revision that the relay target has reported. `last_start` is the highest start revision of a
+    /// mirrored watch; the target reports no progress while that is in its future.
     revision: i64,
     last_start: i64,
-    /// Whether the watches were permitted to a user. If not, a client that the stand-in denies may only have to log in.
+    /// Whether the watches were authorized for a specific user. If not, a denial by the relay target may only mean that
+    /// the client has to log in, and is not final.
     are_authorized: bool,
 }
 
 impl Twins {
     fn send(&self, request: RequestUnion) {
-        // If the mirror has ended, its responses say so.
+        // If the mirror has closed, its response stream reports that.
         let _ = self.requests.send(pb::WatchRequest { request_union: Some(request) });
     }
 
@@ -77,31 +86,36 @@ impl Twins {
     }
 }
 
-/// Whether the client waits for the stream's progress.
+/// The state of the client's request for a stream-wide progress notification.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Progress {
     NotAsked,
-    /// The member's own stream has the client's request.
+    /// The client's progress request was passed to the local watch stream, which will respond to it.
     Passed,
-    /// The merge must get it.
+    /// The client is waiting for a progress notification, which the merge must obtain from either the local stream or
+    /// the mirror.
     Owed,
 }
 
 pub(super) struct Merge {
     watches: BTreeMap<i64, Watch>,
-    /// The watches that a stand-in has revoked, and that the member's own stream still has.
+    /// The ids of the watches that the relay target has cancelled for lost permissions, but that still exist on the
+    /// local stream.
     revoked: BTreeSet<i64>,
-    /// The watches that were requested, each with the value of `mirrored` at that time.
+    /// The watches whose creation the local stream has not confirmed yet, in order. Each has the newest revision known
+    /// from the relay target at the time of its request.
     creating: VecDeque<(Watch, i64)>,
     bookmarks: Bookmarks,
-    /// The newest revision that the client has had from a stand-in, and from anywhere.
+    /// The newest revision that the client may have seen through a relay target. `newest` is the newest from any
+    /// source.
     mirrored: i64,
     newest: i64,
-    /// Whether the member's own stream is in the middle of a response.
+    /// Whether the local stream is partway through a fragmented response, which responses from the relay target must
+    /// not interrupt.
     in_fragments: bool,
     fragment_bytes_max: usize,
     progress: Progress,
-    /// Asks the member's own stream for its progress; and whether such a request is open.
+    /// Sends a progress request to the local watch stream. `has_asked` is set while such a request is outstanding.
     ask: UnboundedSender<()>,
     has_asked: bool,
     twins: Option<Twins>,
@@ -139,17 +153,19 @@ impl Merge {
         }
     }
 
-    /// Whether each watch has a twin.
+    /// Returns whether every watch on the stream has a mirrored watch at the relay target.
     pub fn is_covered(&self) -> bool {
         self.twins.as_ref().is_some_and(|twins| twins.watches.len() == self.watches.len())
     }
 
-    /// Whether it takes a response of the mirror now, and whether it needs ticks even without a stand-in.
+    /// Returns two flags: whether the merge can accept a response from the mirror now, and whether it needs ticks even
+    /// without a relay target, because it owes the client a progress notification.
     pub fn wants(&self) -> (bool, bool) {
         (self.twins.is_some() && !self.in_fragments, self.progress == Progress::Owed)
     }
 
-    /// Returns the requests for a new mirror, which come with the next tick. None if one is open, or there is no watch.
+    /// Starts a mirror, and returns the channel of watch requests to send to the relay target; the next tick fills it.
+    /// Returns `None` if a mirror is already open, or there are no watches.
     pub fn open(&mut self, are_authorized: bool) -> Option<UnboundedReceiver<pb::WatchRequest>> {
         (self.twins.is_none() && !self.watches.is_empty()).then(|| {
             let (requests, receiver) = mpsc::unbounded_channel();
@@ -170,7 +186,8 @@ impl Merge {
         self.twins = None;
     }
 
-    /// Creates the twins that are missing, and asks for progress.
+    /// Runs the periodic work: creates any missing mirrored watches at the relay target, and requests progress
+    /// notifications.
     pub fn tick(&mut self) {
         if !self.is_covered() && self.progress == Progress::Owed {
             self.ask_local();
@@ -190,24 +207,26 @@ impl Merge {
         })
     }
 
-    /// The stand-in has this revision. The member's own may be older than writes that the client has seen done.
+    /// Records the relay target's current revision, so that new watches start after it. This member's own revision may
+    /// be older than writes that the client has seen complete.
     pub fn set_now(&mut self, revision: i64) {
         (self.mirrored, self.newest) = (self.mirrored.max(revision), self.newest.max(revision));
     }
 
-    /// Asks the member's own stream for its progress, unless that is done.
+    /// Sends a progress request to the local watch stream, unless one is already outstanding.
     pub fn ask_local(&mut self) {
         if self.begins_to_ask() {
             let _ = self.ask.send(());
         }
     }
 
-    /// [`Self::ask_local`] for a caller that sends the request itself, if this returns true.
+    /// Marks a progress request to the local watch stream as outstanding. Returns `true` if the caller must send that
+    /// request, and `false` if one was outstanding already.
     pub fn begins_to_ask(&mut self) -> bool {
         self.progress != Progress::Passed && !std::mem::replace(&mut self.has_asked, true)
     }
 
-    /// Notes a request of the client. Returns whether the member's own stream gets it.
+    /// Records a watch request from the client. Returns whether it should be passed on to the local watch stream.
     pub fn request(&mut self, request: &pb::WatchRequest) -> bool {
         match &request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
@@ -227,7 +246,8 @@ impl Merge {
         true
     }
 
-    /// What the client gets of a response of the member's own stream.
+    /// Processes a response from the local watch stream, and returns what to send to the client, if anything. An error
+    /// means that the stream must fail, so that the client resumes on a new one.
     pub fn local(&mut self, mut response: pb::WatchResponse) -> Result<Option<pb::WatchResponse>, Refusal> {
         self.in_fragments = response.fragment;
         if response.created {
@@ -246,7 +266,8 @@ impl Merge {
         Ok(Some(response))
     }
 
-    /// What the client gets of a response of the mirror.
+    /// Processes a response from the mirror at the relay target, and returns the responses to send to the client: none,
+    /// one, or several fragments.
     pub fn mirrored(&mut self, mut response: pb::WatchResponse) -> Vec<pb::WatchResponse> {
         let (is_covered, revision) = (self.is_covered(), revision_of(&response));
         let Some(twins) = &mut self.twins else { return Vec::new() };
@@ -258,7 +279,7 @@ impl Merge {
                 && let Some(id) = twins.watches.remove(&watch_id)
             {
                 twins.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
-                // Final, as at any member: a later twin would get the events that follow the revocation.
+                // A revocation is final, as on any member: a later mirrored watch would get the events that follow it.
                 if twins.are_authorized && response.cancel_reason == REVOKED {
                     self.watches.remove(&id);
                     self.revoked.insert(id);
@@ -269,7 +290,7 @@ impl Merge {
             twins.awaits_progress = None;
             if is_covered && twins.creating.is_empty() {
                 self.mirrored = self.mirrored.max(revision);
-                // The client must not get a second response when the member's own stream gives one, too.
+                // The client must not get a second progress response when the local stream sends one too.
                 self.has_asked |= self.progress == Progress::Passed;
                 return self.bookmark(response, true).into_iter().collect();
             }
@@ -301,7 +322,8 @@ impl Merge {
         {
             twins.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
         }
-        // The member lacks only revisions that the client has had, so the client can resume on a new stream.
+        // This member lacks only revisions that the client has already received, so the client can resume on a new
+        // stream.
         let is_past =
             self.mirrored > 0 && (1..=watch.next(self.bookmarks)).contains(&response.compact_revision);
         if is_past { Err(Refusal::Timeout) } else { Ok(()) }
@@ -318,7 +340,7 @@ impl Merge {
         twins.last_start = twins.last_start.max(start_revision);
         twins.watches.insert(watch_id, id);
         twins.creating.push_back(watch_id);
-        // A response must come whole: the mirror may end at any time.
+        // Disable fragmentation: the mirror may close at any time, so each response must arrive whole.
         twins.send(RequestUnion::CreateRequest(pb::WatchCreateRequest {
             watch_id,
             start_revision,
@@ -327,8 +349,9 @@ impl Merge {
         }));
     }
 
-    /// Takes the progress of all watches, which the merge may have asked for on its `own`. Clients resume from the last that they
-    /// get, so it must not be older than an event that they have.
+    /// Processes a stream-wide progress notification, and returns it if the client should get it. `is_own` is set if
+    /// the merge requested it rather than the client. One that is older than an event already sent is withheld, because
+    /// clients resume from the latest notification.
     fn bookmark(&mut self, response: pb::WatchResponse, is_own: bool) -> Option<pb::WatchResponse> {
         let (revision, is_wanted) = (revision_of(&response), !is_own || self.progress != Progress::NotAsked);
         if revision >= self.bookmarks.revision {
@@ -342,7 +365,8 @@ impl Merge {
         is_wanted.then_some(response)
     }
 
-    /// Events or progress of one watch, without what the client has had.
+    /// Removes from one watch's response the events that the client has already received. Returns `None` if no new
+    /// events or progress remain.
     fn unsent(&mut self, mut response: pb::WatchResponse) -> Option<pb::WatchResponse> {
         let Some(watch) = self.watches.get_mut(&response.watch_id) else {
             return (!self.revoked.contains(&response.watch_id)).then_some(response);

@@ -1,12 +1,12 @@
-//! Keeps a watch stream going while its member is stuck.
+//! Keeps a watch stream delivering events while its member is stalled, by running the same watches at the relay target.
 //!
 //! ```text
-//!   client ◀── merge ◀─┬─ the member's own stream, which creates and permits all watches
-//!                      └─ its *mirror*: a stream at the relay target, with a twin of each watch
+//!   client ◀── merge ◀─┬─ the local stream, which creates and authorizes all watches
+//!                      └─ its *mirror*: a stream at the relay target, with a mirrored watch for each local one
 //! ```
 //!
-//! The client sees no change, so it need not know how to resume. The mirror may fail or be dropped at any time: the member's own
-//! stream then delivers the rest, as late as it would have anyway.
+//! The client sees no change, so it does not need to know how to resume. The mirror may fail or be dropped at any time:
+//! the local stream then delivers the remaining events, as late as it would have anyway.
 
 mod merge;
 #[cfg(test)]
@@ -53,18 +53,21 @@ use crate::{
     },
 };
 
-/// The wait for the member's own progress: the twin of a quiet watch must not start at a revision that is compacted.
+/// How long to wait for the local watch stream's progress notification before opening its mirror at the relay target.
+/// Without it, a quiet watch could be mirrored from a revision that is already compacted.
 const PROGRESS_WAIT: Duration = Duration::from_millis(100);
 
-/// So often a mirror is asked for its progress, and what it lacks is tried again.
+/// How often the mirror of a watch stream at the relay target is asked for progress, and any missing mirrored watches
+/// are created again.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// So long a mirror stays closed after it was behind.
+/// How long to wait before reopening the mirror of a watch stream, after it was closed for falling behind.
 const PAUSE: Duration = Duration::from_secs(20);
 
 type Responses = Messages<Charged<pb::WatchResponse>>;
 
-/// Serves a watch stream on this member, and mirrors it while the member is stalled.
+/// Serves a watch stream on this member. While the member is stalled, the same watches also run at the relay target,
+/// and the events from both are merged.
 pub(super) fn serve(
     method: &'static Method,
     call: Call,
@@ -100,7 +103,8 @@ enum Step {
 }
 
 impl Mirror {
-    /// The responses for the client, given those of the member's own stream.
+    /// Returns the response stream for the client: the `local` watch responses, merged with those from the relay target
+    /// while this member is stalled.
     fn responses(self, mut local: Responses) -> Responses {
         Box::pin(try_stream! {
             let member = self.client.member();
@@ -132,7 +136,7 @@ impl Mirror {
                         }
                     }
                     Step::Mirrored(ended) => {
-                        // A response that is too large would come again.
+                        // Don't reopen after a response that was too large: it would only be sent again.
                         target.take_if(|_| matches!(&ended, Some(Err(status)) if status.code() == Code::OutOfRange));
                         mirror = self.close();
                     }
@@ -141,7 +145,7 @@ impl Mirror {
                         lock(&self.merge).ask_local();
                         tick = member.sleep(PROGRESS_WAIT);
                     }
-                    // The client or the link can't take all events, and Raft may need that link.
+                    // The client or the link can't keep up with the events, and Raft may need that link.
                     Step::Tick if lock(&self.merge).is_mirror_behind() => {
                         mirror = self.close();
                         tick = member.sleep(PAUSE);
@@ -157,13 +161,14 @@ impl Mirror {
         })
     }
 
-    /// None if the member has no memory to spare.
+    /// Reserves memory for a watch response from the relay target. Returns `None` if the budget has none to spare.
     fn charge(&self, response: &pb::WatchResponse) -> Option<Box<Charge>> {
         let charge = self.client.charge();
         charge.keep(response.encoded_len(), usize::MAX).then(|| Box::new(charge))
     }
 
-    /// Opens the mirror, unless it is open or there is no watch.
+    /// Opens a watch stream at `target` that mirrors the local one, and returns its responses. Returns `None` if a
+    /// mirror is already open, or there are no watches.
     fn open(&self, target: &Target, users: &AuthStore) -> Option<Messages<pb::WatchResponse>> {
         let user = self.watcher.user.get();
         let mut requests = lock(&self.merge).open(users.enabled() && user.is_some())?;
@@ -171,7 +176,8 @@ impl Mirror {
             .map(|request| Ok::<_, Infallible>(Frame::data(framed(&request.encode_to_vec()))));
         let mut request = http::Request::new(Body::new(StreamBody::new(frames)));
         *request.uri_mut() = http::Uri::from_static(self.path);
-        // Watches outlive their token, so the twins go by the user's name. At the relay target, that may be a later user's.
+        // Watches outlive their token, so the mirror authenticates by user name. The digest rules out a later user of
+        // that name.
         if let Some(user) = user {
             request.extensions_mut().insert(CommonName(user.as_str().into()));
             request.extensions_mut().insert(headers::Extra {
@@ -193,7 +199,8 @@ impl Mirror {
     }
 }
 
-/// The client's requests that the member's own stream gets.
+/// Filters the client's watch requests on their way to the local stream, and records them in `merge`. A create request
+/// is held back until it is safe to serve, given what this member has relayed.
 fn passed(
     requests: Messages<pb::WatchRequest>,
     client: Client,
@@ -209,13 +216,15 @@ fn passed(
             if let Some(RequestUnion::CreateRequest(create)) = &request.request_union
                 && let Some(target) = condition.target
             {
-                // This request must go first: there is no progress while a watch starts in the member's future.
+                // Request progress first: none is reported while a watch starts at a revision that this member has not
+                // reached.
                 if lock(&merge).begins_to_ask() {
                     yield progress_request();
                 }
                 let checks_users = condition.delay >= Delay::Stuck || !floor.is_reached();
                 let probed = if create.start_revision == 0 || checks_users { target.probe(None).await } else { None };
-                // Outdated users must not decide. A client that can log in opens a new stream, which is relayed.
+                // Stale users and roles must not authorize a watch. A client that can log in opens a new stream, which
+                // is relayed.
                 if checks_users && probed.as_ref().and_then(|probed| probed.auth_revision) != client.member().auth_revision() {
                     if condition.relays_logins {
                         Err(Refusal::Timeout)?;
@@ -223,7 +232,8 @@ fn passed(
                     let recovered = conditions.wait_for(|condition| condition.delay < Delay::Stuck).await.map(drop);
                     recovered.map_err(|_| Refusal::Stopped)?;
                 } else {
-                    // The relay target has the same users, and says where the watch begins.
+                    // The relay target has the same users and roles, and its revision determines where the watch
+                    // starts.
                     is_vouched = probed.is_some();
                 }
                 probed.inspect(|probed| lock(&merge).set_now(probed.revision.0));
@@ -240,7 +250,8 @@ fn passed(
     }
 }
 
-/// Each change of the relay target for mirrors.
+/// Yields the relay target to mirror watches from, each time it may have changed. `None` means that mirroring should
+/// stop.
 fn changes(mut conditions: Conditions) -> impl Stream<Item = Option<Arc<Target>>> {
     stream! {
         let mut had_target = false;

@@ -1,4 +1,6 @@
-//! Two real hubs at any distance from each other, a mirror that comes and goes, and a client that must not notice.
+//! Tests `Merge` with two real watch hubs, one local and one at the relay target, which may be at any revisions. A
+//! property test opens and closes the mirror at random, and a model client checks that it receives every event exactly
+//! once, in order.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,7 +23,8 @@ use crate::{
 const KEYS: [&str; 3] = ["a", "b", "c"];
 const LAST: i64 = 60;
 
-/// The keys take turns, and each revision has two events.
+/// Returns the test's fixed event history for the revisions `from..=to`. Each revision has two events for one key, and
+/// the revisions rotate through `KEYS`.
 fn events(from: i64, to: i64) -> Vec<Event> {
     let event = |main: i64, sub| {
         let key = KEYS[main as usize % KEYS.len()];
@@ -48,7 +51,7 @@ impl History for Past {
     }
 }
 
-/// A member with one stream, and the responses that are in flight.
+/// A test model of one member: its watch hub, one open stream, and the responses that are in flight on that stream.
 struct Side(Hub, StreamId, VecDeque<pb::WatchResponse>);
 
 impl Side {
@@ -79,7 +82,7 @@ impl Side {
 #[derive(Default)]
 struct Client {
     creating: VecDeque<pb::WatchCreateRequest>,
-    /// By watch: the revision of the last event, and those of the events that are due.
+    /// For each watch id: the revision of the last event received, and the revisions of the events still expected.
     watches: BTreeMap<i64, (i64, VecDeque<i64>)>,
     in_fragments_of: Option<i64>,
     has_asked: bool,
@@ -131,10 +134,12 @@ enum Step {
     Close,
     Now(i64),
     Tick,
-    /// A member applies so many revisions, takes a request, and sends a response.
+    /// The local member applies this many revisions, handles one queued request, and sends one response. `Mirror` does
+    /// the same for the relay target.
     Local(i64),
     Mirror(i64),
-    /// The stand-in, or else the member, revokes the watches of a key.
+    /// Revokes the permission for the watches on the key with this index in `KEYS`: at the relay target if the flag is
+    /// set and a mirror exists, and otherwise locally.
     Revoke(bool, usize),
 }
 

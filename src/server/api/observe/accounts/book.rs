@@ -1,4 +1,5 @@
-//! All accounts of a member.
+//! Defines `Accounts`, the member-wide store of usage statistics: recent load, slow requests, and the clients behind
+//! leases and watch streams. All connections write to it, and `inspect` reads it.
 #![allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
 
 use std::{
@@ -23,29 +24,29 @@ use crate::{
     watch::StreamId,
 };
 
-/// Load is counted in windows of this length. A report has the current one and the one before it.
+/// The length of the time windows in which load is counted. A report covers the current window and the previous one.
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// How many slow requests are kept.
+/// How many of the most recent slow requests are kept for reports.
 pub(crate) const SLOW_MAX: usize = 100;
 
 #[derive(Debug)]
 pub(crate) struct Accounts {
     load: Mutex<Windows>,
-    /// The newest first.
+    /// The most recent slow requests, newest first.
     pub(super) slow: Mutex<VecDeque<Slow>>,
     pub(super) holders: Mutex<Holders>,
-    /// Each open stream that has had a watch: its caller, and when it was opened.
+    /// For each open watch stream that has created a watch: the client that opened the stream, and when.
     pub(super) streams: Mutex<BTreeMap<StreamId, (Arc<Caller>, Instant)>>,
 }
 
 #[derive(Debug)]
 struct Windows {
     current: Window,
-    /// When it began.
+    /// When the current load window began.
     since: Instant,
     previous: Option<Window>,
-    /// The failed requests of all windows so far.
+    /// The number of failed requests since the member started, across all windows.
     errors: u64,
 }
 
@@ -79,12 +80,12 @@ impl Accounts {
         load.current.add(caller, subject, counts);
     }
 
-    /// How many requests have failed since the start.
+    /// Returns how many client requests have failed since the member started.
     pub fn errors(&self) -> u64 {
         lock(&self.load).errors
     }
 
-    /// The load of the last windows, and how long they have lasted.
+    /// Returns the load in the previous and current time windows, oldest first, and the total time that they cover.
     pub fn load(&self, now: Instant) -> (Vec<Load>, Duration) {
         let mut load = lock(&self.load);
         load.advance(now);
@@ -92,17 +93,18 @@ impl Accounts {
         (load.previous.iter().chain([&load.current]).map(Window::report).collect(), period)
     }
 
-    /// The last slow requests, the newest first.
+    /// Returns the most recent slow requests, newest first.
     pub fn slow(&self) -> Vec<Slow> {
         lock(&self.slow).iter().cloned().collect()
     }
 
-    /// Who granted or renewed a lease last, of this member's clients.
+    /// Returns the client that most recently granted or renewed `lease` through this member, if that is still recorded.
     pub fn holder(&self, lease: LeaseId) -> Option<Holder> {
         lock(&self.holders).get(lease)
     }
 
-    /// The caller of a watch stream, and when it was opened. None for a stream that the member has opened itself.
+    /// Returns the client that opened a watch stream, and when. Returns `None` for a stream that the member opened
+    /// internally.
     pub fn stream(&self, stream: StreamId) -> Option<(Arc<Caller>, Instant)> {
         lock(&self.streams).get(&stream).cloned()
     }

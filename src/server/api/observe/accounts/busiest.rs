@@ -1,4 +1,5 @@
-//! Counts by caller, for the busiest callers.
+//! A bounded table of request counts per caller, which each load window keeps for its users and for its clients. When
+//! the table is full, the less busy half is merged into a single total.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,7 +10,7 @@ const CALLERS_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct Busiest {
     by_id: BTreeMap<u64, (Arc<Caller>, Counts)>,
-    /// The sum of those that had to make room.
+    /// The summed counts of the callers that were evicted from the table when it was full.
     rest: Counts,
 }
 
@@ -34,7 +35,7 @@ impl Busiest {
     }
 }
 
-/// The middle one of some values. A full table drops what is not above it.
+/// Returns the median of `values`, which must not be empty. A full statistics table evicts the entries at or below it.
 pub(super) fn median<T: Ord + Copy>(mut values: Vec<T>) -> T {
     let middle = values.len() / 2;
     *values.select_nth_unstable(middle).1

@@ -1,6 +1,7 @@
-//! Who sends a request, as the accounts name them.
+//! Defines `Caller`, the identity under which usage statistics group requests: user, client host and user agent. It
+//! also truncates client-supplied text for those statistics.
 
-/// Where a name or a summary is cut.
+/// The number of characters to which names and request summaries are truncated in the usage statistics.
 const TEXT_CHARS_MAX: usize = 200;
 
 pub(super) fn cut(text: &str) -> String {
@@ -10,13 +11,14 @@ pub(super) fn cut(text: &str) -> String {
     }
 }
 
-/// All connections of one user from one host and program.
+/// A client as the usage statistics identify it. All connections with the same user, host and user agent count as one
+/// caller.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Caller {
     pub user: String,
     pub host: String,
     pub agent: String,
-    /// Hashes of the user's whole name, and of all three.
+    /// A hash of the untruncated user name. `id` is a hash of the user, host and user agent together.
     pub(super) user_id: u64,
     pub(super) id: u64,
 }

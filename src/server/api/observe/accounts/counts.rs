@@ -1,24 +1,26 @@
-//! What is counted of requests.
+//! The counters that usage statistics keep for each caller and key prefix: requests by kind, errors, and bytes received
+//! and sent.
 
 use std::ops::AddAssign;
 
-/// These bytes weigh as much as one request.
+/// The weight of one request, in bytes, when requests and transferred bytes are combined to rank callers and prefixes
+/// by load.
 pub(crate) const REQUEST_BYTES: u64 = 4096;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
-    /// Requests that read keys, that write keys, and all others.
+    /// The number of requests that read keys. `writes` counts those that write keys, and `others` all the rest.
     pub reads: u64,
     pub writes: u64,
     pub others: u64,
-    /// Those among them that failed.
+    /// The number of failed requests. These are also included in `reads`, `writes` or `others`.
     pub errors: u64,
     pub received: u64,
     pub sent: u64,
 }
 
 impl Counts {
-    /// Roughly what they cost, to tell who is busy.
+    /// Returns a rough cost of the counted requests, in bytes, which is used to rank callers and prefixes by load.
     pub fn weight(&self) -> u64 {
         (self.reads + self.writes + self.others) * REQUEST_BYTES + self.received + self.sent
     }

@@ -1,4 +1,5 @@
-//! Remembers who holds the leases that were granted or renewed last.
+//! Records which client last granted or renewed each lease, so that `inspect` can show who holds it. The table is
+//! bounded: when it is full, the least recently seen half is dropped.
 #![allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -13,7 +14,7 @@ const LEASES_MAX: usize = 65_536;
 #[derive(Clone, Debug)]
 pub(crate) struct Holder {
     pub caller: Arc<Caller>,
-    /// When the lease was first seen, and when last.
+    /// When this member first saw a grant or renewal of the lease. `seen` is the time of the latest one.
     pub since: Instant,
     pub seen: Instant,
 }
@@ -22,7 +23,8 @@ pub(crate) struct Holder {
 pub(super) struct Holders(BTreeMap<LeaseId, Holder>);
 
 impl Holders {
-    /// `caller` has renewed or `granted` a lease. An id can be granted again after its lease has ended.
+    /// Records that `caller` has renewed `lease`, or has been granted it if `granted` is set. A grant resets the entry,
+    /// because an id can be reused after its lease expires or is revoked.
     pub fn note(&mut self, lease: LeaseId, caller: &Arc<Caller>, granted: bool, now: Instant) {
         if let Some(holder) = self.0.get_mut(&lease).filter(|_| !granted) {
             holder.seen = now;

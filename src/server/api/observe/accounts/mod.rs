@@ -1,13 +1,16 @@
-//! Accounts for the requests of this member's clients: by prefix, user and client, in bounded memory.
+//! Usage accounting: statistics on this member's client requests by key prefix, user and client, kept in bounded
+//! memory. The router feeds it, and Kontiki's own services in `inspect` report from it.
 //!
 //! ```text
 //!   handler ─ usage ─▶ Tab (a request) ─▶ Account (a connection) ─▶ Accounts: two windows of load, slow requests,
 //!                                                                             who holds leases and watch streams
 //! ```
 //!
-//! Totals, users and clients are counted exactly. Under much load, prefixes are estimated from a sample of the requests.
+//! Totals, users and clients are counted exactly. Under heavy load, the counts by prefix are estimated from a sample of
+//! the requests.
 //!
-//! Left out: the v2 API, and the size of the store (`inspect` counts that in the key index).
+//! Requests to the v2 API are not counted. Neither is the size of the store, which `inspect` computes from the key
+//! index.
 
 mod book;
 mod busiest;

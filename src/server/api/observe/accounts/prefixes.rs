@@ -1,7 +1,8 @@
-//! Counts by prefix, in a tree of bounded size.
+//! Request counts by key prefix, kept for each load window in a tree of bounded size.
 //!
-//! A node includes all below it. So when the tree is full and its lighter half is dropped, their counts stay in their
-//! ancestors. A node that is dropped and comes back lacks what it had before, which was little.
+//! A node's counts include those of its descendants. So when the tree is full and its less busy half is pruned, the
+//! pruned counts remain in the ancestors. A node that is pruned and later recreated starts from zero, which loses only
+//! a small count.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ const NODES_MAX: usize = 1024;
 #[derive(Debug, Default)]
 pub(super) struct Prefixes {
     root: Node,
-    /// How many are below the root.
+    /// The number of nodes in the prefix tree, excluding the root.
     nodes: usize,
 }
 
@@ -24,7 +25,7 @@ pub(super) struct Prefixes {
 struct Node {
     counts: Counts,
     is_key: bool,
-    /// By the bytes that they add to this node's prefix.
+    /// The child nodes, keyed by the bytes that each appends to this node's prefix.
     children: BTreeMap<Box<[u8]>, Node>,
 }
 
@@ -35,7 +36,7 @@ impl Prefixes {
         let whole = (*is_key && start.len() <= KEY_BYTES_MAX).then_some((start.len(), true));
         for (end, is_key) in prefix_ends(start, 0).map(|end| (end, false)).chain(whole) {
             let part = &start[std::mem::replace(&mut from, end)..end];
-            // A key that ends as a prefix does counts as that prefix.
+            // A key that ends at a prefix boundary is counted as that prefix.
             if part.is_empty() {
                 break;
             }
@@ -63,7 +64,7 @@ impl Prefixes {
 }
 
 impl Node {
-    /// Visits this node, which has `prefix`, and all below it.
+    /// Calls `each` with the full prefix of this node and of every descendant. `prefix` is this node's own prefix.
     fn visit(&self, prefix: &mut Vec<u8>, each: &mut impl FnMut(&[u8], &Self)) {
         each(prefix, self);
         for (part, child) in &self.children {
@@ -73,7 +74,7 @@ impl Node {
         }
     }
 
-    /// Drops the nodes below this one that weigh at most `light`, and returns how many are left.
+    /// Prunes the descendants whose weight is at most `light`, and returns how many descendants remain.
     fn prune(&mut self, light: u64) -> usize {
         self.children.retain(|_, child| child.counts.weight() > light);
         self.children.values_mut().map(|child| 1 + child.prune(light)).sum()

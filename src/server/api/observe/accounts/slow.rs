@@ -1,4 +1,5 @@
-//! A slow request, as it is kept.
+//! The record of one slow request. `stopwatch` creates it, and `Accounts` keeps the most recent ones for `inspect` to
+//! report.
 #![allow(clippy::disallowed_types, reason = "wall-clock time, for display only")]
 
 use std::{
@@ -11,7 +12,8 @@ use tonic::Code;
 use super::caller::{Caller, cut};
 use crate::server::api::Stage;
 
-/// A request that took longer than expected.
+/// The record of a request that exceeded the slow-request threshold: what it was, who sent it, and how long each stage
+/// took.
 #[derive(Clone, Debug)]
 pub(crate) struct Slow {
     pub method: String,

@@ -1,4 +1,5 @@
-//! Takes the usage of a request, and of its response's body, into the accounts.
+//! Transfers each request's recorded usage into the member's usage statistics (`Accounts`). The router does this when
+//! the handler returns; for a streamed response, a wrapper around the body continues as frames are sent.
 #![allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
 
 use std::{
@@ -30,14 +31,14 @@ use crate::{
     watch::StreamId,
 };
 
-/// The accounts, for one connection.
+/// One connection's handle to the member's usage statistics. It caches the identity of the connection's client.
 #[derive(Debug)]
 pub(in crate::server::api) struct Account {
     accounts: Arc<Accounts>,
     remote: Option<SocketAddr>,
-    /// That of its first request.
+    /// The `User-Agent` header of the connection's first request.
     agent: OnceLock<String>,
-    /// The credentials and the caller of its last request.
+    /// The credentials hash and the resolved caller of the connection's previous request.
     last: Mutex<(Option<u64>, Option<Arc<Caller>>)>,
 }
 
@@ -50,15 +51,15 @@ impl Account {
         Arc::clone(&self.accounts)
     }
 
-    /// Opens the tab of a request.
+    /// Starts usage accounting for a request on this connection.
     pub fn open(self: &Arc<Self>, headers: &HeaderMap, client: Client) -> Tab {
         let agent = || headers.get(USER_AGENT).map(|agent| cut(&String::from_utf8_lossy(agent.as_bytes())));
         self.agent.get_or_init(|| agent().unwrap_or_default());
         Tab { account: Arc::clone(self), client }
     }
 
-    /// Runs `with` on the caller of a request. One that ends before its user is looked up, at the quota or without a quorum, is
-    /// known by the credentials of the request before it.
+    /// Calls `with` on the caller that a request is attributed to. A request that fails before its user is resolved,
+    /// such as on a quota or without a quorum, is attributed to the previous request's user if the credentials match.
     fn as_caller<T>(&self, usage: &RequestUsage, with: impl FnOnce(&Arc<Caller>) -> T) -> T {
         let ((credentials, last), user) = (&mut *lock(&self.last), usage.user.as_str());
         let (user_id, is_same) = (xxh3_64(user.as_bytes()), *credentials == usage.credentials);
@@ -74,7 +75,7 @@ impl Account {
     }
 }
 
-/// What is noted of a request and not in the accounts yet.
+/// A handle that transfers one request's recorded usage into the member's usage statistics.
 #[derive(Clone)]
 pub(in crate::server::api) struct Tab {
     account: Arc<Account>,
@@ -82,7 +83,7 @@ pub(in crate::server::api) struct Tab {
 }
 
 impl Tab {
-    /// Adds the request to the slow ones, with its caller and its stages.
+    /// Fills in the caller and stage timings of `slow`, and adds it to the member's list of recent slow requests.
     pub fn was_slow(&self, slow: Slow) {
         let (ended, usage) = (self.client.member().micros(), &mut *self.client.usage());
         let caller = self.account.as_caller(usage, Arc::clone);
@@ -92,10 +93,11 @@ impl Tab {
         last.push_front(slow);
     }
 
-    /// Counts the request. Returns the tab if the bytes of its response are still to be [counted](Tab::count).
+    /// Adds the request to the usage statistics when its handler finishes with `code`. Returns `self` if the size of
+    /// the response is not known yet, and must be counted with [`Tab::count`].
     pub fn answered(self, now: Instant, code: Code) -> Option<Self> {
         let mut usage = self.client.usage();
-        // The later requests of a stream are no stages of this one.
+        // Later requests on a stream must not add stages to this request's trace.
         usage.trace = None;
         let mut counts = Counts { errors: (code != Code::Ok).into(), ..Counts::default() };
         match &usage.subject {
@@ -105,7 +107,8 @@ impl Tab {
         }
         let is_open = code == Code::Ok && usage.sent == 0;
         self.settle(&mut usage, now, counts);
-        // The key shares the buffer of the request, which must not live for as long as a client takes to read the response.
+        // Copy the key: it shares the request's buffer, which must not stay alive while a slow client reads the
+        // response.
         let subject = usage.subject.take().filter(|_| is_open);
         usage.subject = subject
             .map(|subject| Subject { start: bytes::Bytes::copy_from_slice(&subject.start), ..subject });
@@ -113,7 +116,8 @@ impl Tab {
         is_open.then_some(self)
     }
 
-    /// Adds `counts`, and all that was noted since the last time.
+    /// Adds `counts` to the usage statistics, along with the bytes, stream requests and leases that `usage` has
+    /// accumulated since the previous call.
     fn settle(&self, usage: &mut RequestUsage, now: Instant, mut counts: Counts) {
         let accounts = &self.account.accounts;
         counts.others += std::mem::take(&mut usage.requests);
@@ -129,7 +133,8 @@ impl Tab {
         usage.leases.clear();
     }
 
-    /// Counts the bytes of a response as they are sent, and the further requests of a stream.
+    /// Wraps a response body so that its bytes are added to the usage statistics as they are sent, along with any
+    /// further requests on the stream.
     pub fn count(self, body: Body) -> Body {
         let (has_subject, opened) = (self.client.usage().subject.is_some(), self.client.services().now());
         Accounted { tab: self, has_subject, opened, stream: None }.wrap(body)
@@ -138,10 +143,11 @@ impl Tab {
 
 struct Accounted {
     tab: Tab,
-    /// Whether all of the response is for the keys of the request. Else each frame may name its own.
+    /// Whether the whole response is attributed to the keys in the request. Otherwise each frame may be attributed to
+    /// its own key, as on a watch stream.
     has_subject: bool,
     opened: Instant,
-    /// The watch stream that this is.
+    /// The id of the watch stream that this response body carries, once a watch has been created on it.
     stream: Option<StreamId>,
 }
 

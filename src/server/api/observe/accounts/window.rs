@@ -1,24 +1,29 @@
-//! The load of some seconds.
+//! The request load in one time window: totals, and counts by key prefix, user and client. `Accounts` keeps the current
+//! window and the previous one.
 
 use std::sync::Arc;
 
 use super::{busiest::Busiest, caller::Caller, counts::Counts, prefixes::Prefixes};
 use crate::server::api::observe::usage::Subject;
 
-/// So many requests for keys of a window are all counted for their prefixes. Of further ones, one in [`SAMPLE`] is.
+/// How many key requests per window are counted exactly in the statistics by prefix. After that, one in [`SAMPLE`] is
+/// counted, and scaled up.
 const EXACT_MAX: u64 = 4096;
 const SAMPLE: u64 = 32;
 
-/// A request with more bytes is always counted.
+/// A request that transfers more than this many bytes bypasses sampling, and is always counted in the statistics by
+/// prefix.
 const LARGE_BYTES: u64 = 64 << 10;
 
-/// What a window has counted.
+/// A report of the request load in one time window.
 #[derive(Debug)]
 pub(crate) struct Load {
     pub total: Counts,
-    /// Each prefix or whole key, whether it is a key, and the counts of all that begins with it.
+    /// One entry per prefix or full key: its bytes, whether it is a full key, and the counts for all keys that start
+    /// with it.
     pub prefixes: Vec<(Vec<u8>, bool, Counts)>,
-    /// The users' names are those of their callers. None stands for all that were too small to be kept.
+    /// The counts per user; only the `user` field of each `Caller` is meaningful. The `None` entry sums the users that
+    /// were too lightly loaded to be tracked individually.
     pub users: Vec<(Option<Arc<Caller>>, Counts)>,
     pub clients: Vec<(Option<Arc<Caller>>, Counts)>,
 }
@@ -29,7 +34,7 @@ pub(super) struct Window {
     prefixes: Prefixes,
     users: Busiest,
     clients: Busiest,
-    /// How many counts had keys.
+    /// How many requests for keys this window has seen. It drives the sampling for the statistics by prefix.
     keyed: u64,
 }
 
@@ -40,11 +45,11 @@ impl Window {
         self.clients.add(caller.id, caller, counts);
         let Some(subject) = subject else { return };
         self.keyed += 1;
-        // A few large responses can be most of the bytes, so none of them is left to chance.
+        // A few large responses can make up most of the bytes, so they are never sampled.
         if self.keyed <= EXACT_MAX || counts.received + counts.sent > LARGE_BYTES {
             self.prefixes.add(subject, counts);
         } else if xxhash_rust::xxh3::xxh3_64(&self.keyed.to_le_bytes()).is_multiple_of(SAMPLE) {
-            // By a hash, because clients repeat their requests in cycles.
+            // Sample by a hash of the counter, because clients repeat their requests in cycles.
             self.prefixes.add(subject, counts.times(SAMPLE));
         }
     }
@@ -67,7 +72,7 @@ mod tests {
         for n in 0..200_000 {
             let caller = Arc::new(Caller { id: n, user_id: n, ..Caller::default() });
             window.add(&caller, Some(&subject(format!("/many/{n}/key"))), read);
-            // It begins when all tables are full.
+            // The heavy client starts only once all statistics tables are full.
             if n >= 100_000 && n % 4 == 0 {
                 window.add(&heavy, Some(&subject("/late/hot".into())), read);
             }
