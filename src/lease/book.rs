@@ -1,4 +1,5 @@
-//! The replicated part: leases and the keys attached to them.
+//! The replicated lease state: each lease with its TTL and attached keys. The state machine updates it as it applies
+//! entries, and the leases are stored in the backend.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,28 +13,28 @@ use crate::{
     types::LeaseId,
 };
 
-/// A lease.
+/// The replicated state of a lease: its TTL, its last checkpoint and its attached keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lease {
     /// The TTL that was granted, in seconds.
     pub ttl: i64,
-    /// How many seconds were left at the leader's last checkpoint; 0 for all of them.
+    /// The remaining TTL in seconds at the last lease checkpoint. 0 means the full TTL.
     pub remaining: i64,
     keys: BTreeSet<Bytes>,
 }
 
 impl Lease {
-    /// How many seconds a new leader gives the lease.
+    /// Returns the seconds that a new leader gives the lease: the checkpointed remaining TTL, or else the full TTL.
     pub fn left(&self) -> i64 {
         if self.remaining > 0 { self.remaining } else { self.ttl }
     }
 
-    /// The keys attached to it, in order.
+    /// Returns the keys attached to the lease, in ascending order.
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.keys.iter()
     }
 
-    /// The first attached key that is not before `start`.
+    /// Returns the first attached key that is greater than or equal to `start`.
     pub(crate) fn key_from(&self, start: &Bytes) -> Option<&Bytes> {
         self.keys.range::<Bytes, _>(start..).next()
     }
@@ -43,19 +44,20 @@ impl Lease {
     }
 }
 
-/// All leases. Every change is also written to a batch, so that [`Book::load`] restores the same leases. It does not
-/// restore their keys, because each key-value names its lease.
+/// The replicated table of all leases. Every change is also written to a backend batch, so that [`Book::load`] restores
+/// the same leases. Attached keys are not stored with a lease, because each key-value record has its lease id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Book {
     leases: BTreeMap<LeaseId, Lease>,
-    /// Keys that name a lease which does not exist. Tables that etcd has made may have some. If a lease with that id is
-    /// granted, it gets them, as it would after a restart: else members would differ.
+    /// Keys that refer to a lease that does not exist, by lease id. A database written by etcd may contain such keys.
+    /// If that id is granted later, the keys are attached to the lease, as they would be after a restart; otherwise
+    /// members would diverge.
     strays: BTreeMap<LeaseId, BTreeSet<Bytes>>,
 }
 
 impl Book {
-    /// Reads the leases from the tables, without their keys. The caller then calls [`Book::bind`] for each current key
-    /// that names a lease.
+    /// Reads the leases from the backend, without their keys. The caller then calls [`Book::bind`] for each current key
+    /// that has a lease id.
     pub fn load(tables: &impl Tables) -> Result<Self, Fault> {
         let mut book = Self::default();
         tables.scan(Table::Lease, b"", None, &mut |key, value| match (
@@ -71,7 +73,8 @@ impl Book {
         Ok(book)
     }
 
-    /// Attaches a current key to the lease that it names. If the lease does not exist, the key stays, as in etcd.
+    /// Attaches a key that was loaded from the backend to its lease. If the lease does not exist, the key is kept, as
+    /// in etcd.
     pub fn bind(&mut self, lease: LeaseId, key: Bytes) {
         match self.leases.get_mut(&lease) {
             Some(lease) => lease.keys.insert(key),
@@ -79,7 +82,7 @@ impl Book {
         };
     }
 
-    /// Grants a lease. The TTL is taken as it is; only one below 1 counts as 1.
+    /// Grants a lease, writes it to `batch`, and returns the granted TTL in seconds. A TTL below 1 is raised to 1.
     pub fn grant(&mut self, id: LeaseId, ttl: i64, batch: &mut Batch) -> Result<i64, Refusal> {
         if id == LeaseId(0) {
             return Err(Refusal::LeaseNotFound);
@@ -104,8 +107,8 @@ impl Book {
         Ok(lease.keys.into_iter().collect())
     }
 
-    /// Sets how many seconds a lease has left; 0 for all. If the lease does not exist, returns false and changes
-    /// nothing.
+    /// Records a lease checkpoint: `remaining` is the remaining TTL in seconds, or 0 for the full TTL. Returns false
+    /// and changes nothing if the lease does not exist.
     pub fn checkpoint(&mut self, id: LeaseId, remaining: i64, batch: &mut Batch) -> bool {
         let Some(lease) = self.leases.get_mut(&id) else { return false };
         lease.remaining = remaining.clamp(0, lease.ttl);
@@ -118,28 +121,28 @@ impl Book {
         self.leases.get(&id)
     }
 
-    /// All leases by id.
+    /// Returns all leases, in order of id.
     pub fn iter(&self) -> impl Iterator<Item = (LeaseId, &Lease)> {
         self.leases.iter().map(|(id, lease)| (*id, lease))
     }
 
-    /// The leases from `first` on, by id.
+    /// Returns the leases whose id is at least `first`, in order of id.
     pub(crate) fn iter_from(&self, first: LeaseId) -> impl Iterator<Item = (LeaseId, &Lease)> {
         self.leases.range(first..).map(|(id, lease)| (*id, lease))
     }
 
-    /// All leases, each with the seconds granted and the seconds left at the last checkpoint. A new
-    /// [`Expirer`](super::Expirer) starts from these.
+    /// Returns each lease's id, granted TTL and checkpointed remaining TTL, in seconds. A new
+    /// [`Expirer`](super::Expirer) is built from these.
     pub fn seconds(&self) -> impl Iterator<Item = (LeaseId, i64, i64)> {
         self.leases.iter().map(|(&id, lease)| (id, lease.ttl, lease.remaining))
     }
 
-    /// How many leases there are.
+    /// Returns the number of leases.
     pub fn len(&self) -> usize {
         self.leases.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no leases.
     pub fn is_empty(&self) -> bool {
         self.leases.is_empty()
     }

@@ -1,22 +1,23 @@
-//! etcd's row of a lease. Its key is the lease's id, 8 bytes big endian. Its value is `leasepb.Lease` (id 1, TTL 2,
-//! remaining TTL 3, all varints, zeros left out).
+//! Encodes and decodes the backend row of a lease, in etcd's format. The key is the lease id as 8 big-endian bytes. The
+//! value is a `leasepb.Lease` message: field 1 is the id, 2 the TTL and 3 the remaining TTL, all varints that are
+//! omitted if zero.
 
 use crate::{
     types::LeaseId,
     varint::{put_varint, take_varint},
 };
 
-/// The key of a lease's row.
+/// Returns the backend key of a lease: its id in big-endian order.
 pub(super) fn key(id: LeaseId) -> [u8; 8] {
     id.0.to_be_bytes()
 }
 
-/// Reads the id from a row's key.
+/// Parses the lease id from a backend key. Returns `None` unless the key has 8 bytes.
 pub(super) fn parse_key(key: &[u8]) -> Option<LeaseId> {
     Some(LeaseId(i64::from_be_bytes(key.try_into().ok()?)))
 }
 
-/// The value of a lease's row.
+/// Encodes a lease as a `leasepb.Lease` message, the value of its backend row.
 pub(crate) fn encode(id: LeaseId, ttl: i64, remaining: i64) -> Vec<u8> {
     let mut out = Vec::with_capacity(24);
     for (tag, value) in [(1u8, id.0), (2, ttl), (3, remaining)] {
@@ -28,8 +29,8 @@ pub(crate) fn encode(id: LeaseId, ttl: i64, remaining: i64) -> Vec<u8> {
     out
 }
 
-/// Decodes a row's value into id, TTL and remaining TTL. Skips fields with other numbers. None if the bytes are
-/// something else.
+/// Decodes a `leasepb.Lease` message into id, TTL and remaining TTL, skipping unknown fields. Returns `None` if the
+/// bytes are malformed.
 pub(crate) fn decode(mut bytes: &[u8]) -> Option<(LeaseId, i64, i64)> {
     let (mut id, mut ttl, mut remaining) = (0, 0, 0);
     while !bytes.is_empty() {

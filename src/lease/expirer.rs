@@ -1,37 +1,42 @@
-//! The leader's clock for leases.
+//! Tracks lease expiry on the leader. The node asks the [`Expirer`] which revocations and lease checkpoints to propose,
+//! and passes renewals to it.
 
 use crate::lease::LeaseChange;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::types::{Instant, LeaseId};
 
-/// How fast expired leases are revoked.
+/// The settings of an [`Expirer`]: the rate limit for revocations, lease checkpoints, and the minimum TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExpirerOptions {
-    /// The length of a window, in milliseconds. The caller calls [`Expirer::due`] about once in each.
+    /// The length of the window over which revocations are rate-limited, in milliseconds. [`Expirer::due`] should be
+    /// called about once per window.
     pub window_ms: u64,
-    /// How many revocations may be proposed in one window.
+    /// The maximum number of lease revocations proposed within one rate-limit window (`window_ms`).
     pub window_revokes_max: usize,
     /// After this many milliseconds, a revocation that has not been applied is proposed again.
     pub retry_ms: u64,
-    /// If there are at least [`ExpirerOptions::spread_leases_min`] leases, a new leader lets at most this many expire
-    /// in any second.
+    /// The maximum number of leases that a new leader schedules to expire within any one second. It applies only if
+    /// there are at least [`ExpirerOptions::spread_leases_min`] leases.
     pub spread_per_second_max: usize,
-    /// From this many leases on, a new leader spreads their expiry.
+    /// The number of leases at or above which a new leader spreads their expiry times, so that they don't all expire at
+    /// once.
     pub spread_leases_min: usize,
-    /// How often the remaining TTL of a long lease is checkpointed, in milliseconds; None for never.
+    /// The interval between checkpoints of a lease's remaining TTL, in milliseconds. `None` disables lease checkpoints.
     pub checkpoint_ms: Option<u64>,
-    /// How many leases one checkpoint holds at most.
+    /// The maximum number of leases in one lease checkpoint entry.
     pub checkpoint_leases_max: usize,
-    /// The smallest TTL, in seconds. Members of etcd log a smaller one as it was asked for, and raise it when they apply it.
+    /// The minimum lease TTL, in seconds. The expirer raises smaller TTLs, because etcd members log the TTL as
+    /// requested and raise it only when they apply the entry.
     pub ttl_min: i64,
-    /// How old the `now` of a caller may be, in milliseconds. Leases last so much longer, because none may end before
-    /// its time.
+    /// How far the `now` that callers pass may lag behind the real time, in milliseconds. It is added to the expiry
+    /// time of each grant and renewal, so that no lease expires early.
     pub slack_ms: u64,
 }
 
 impl Default for ExpirerOptions {
-    /// etcd's values: 500 revocations each half second, retried after 3 s, 750 a second spread from 1000 leases on.
+    /// Returns etcd's values: at most 500 revocations per half second, retried after 3 s. With 1000 leases or more, a
+    /// new leader spreads expiry to 750 leases per second.
     fn default() -> Self {
         Self {
             window_ms: 500,
@@ -50,13 +55,14 @@ impl Default for ExpirerOptions {
 /// The result of a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renewal {
-    /// The lease has its whole TTL again, in seconds.
+    /// The lease was renewed. The value is its full TTL, in seconds.
     Renewed(i64),
-    /// The same, but the log holds a checkpoint with less time. Answer the client only after a checkpoint of 0 has been
-    /// applied. Otherwise the next leader would end the lease too early.
+    /// The lease was renewed to this TTL in seconds, but the log may hold a lease checkpoint with less time. Respond to
+    /// the client only after a checkpoint of 0 (the full TTL) has been applied, or the next leader would expire the
+    /// lease too early.
     AfterCheckpoint(i64),
-    /// The lease has expired, and its revocation is under way. Until that has been applied, nobody may hear that the
-    /// lease is gone: its keys are still there, and if the leader changes first, it has its whole TTL again.
+    /// The lease has expired, but its revocation has not been applied yet. Until then, no client may be told that the
+    /// lease is gone: its keys still exist, and a leader change would restore its TTL.
     Ending,
     /// There is no such lease.
     NotFound,
@@ -66,13 +72,13 @@ pub enum Renewal {
 struct Clock {
     ttl: i64,
     expiry: Instant,
-    /// When to look at the lease again: at its expiry, or when its revocation must be proposed again.
+    /// When [`Expirer::due`] next returns the lease: at its expiry, or when its revocation must be proposed again.
     wake: Instant,
-    /// Whether its revocation has been proposed.
+    /// Whether the lease's revocation has been proposed.
     ending: bool,
-    /// Whether the log holds a checkpoint of the lease.
+    /// Whether the log may hold a checkpoint that gives the lease less than its full TTL.
     checkpointed: bool,
-    /// Whether a pause of the leader has extended the lease since its last renewal.
+    /// Whether the lease has been extended after a pause of the leader's process since it was last renewed.
     extended: bool,
     /// When the lease is checkpointed next.
     checkpoint: Option<Instant>,
@@ -84,7 +90,8 @@ impl Clock {
     }
 }
 
-/// When each lease expires, on one leader in one term. Only a leader has an expirer.
+/// Tracks when each lease expires, and schedules revocations and lease checkpoints. Only the leader has an expirer, and
+/// it builds one for each term.
 #[derive(Clone, Debug)]
 pub struct Expirer {
     options: ExpirerOptions,
@@ -97,9 +104,9 @@ pub struct Expirer {
 }
 
 impl Expirer {
-    /// The expirer of a new leader. `leases` are all leases, each with the seconds granted and the seconds left at the
-    /// last checkpoint (0 for none). Each lasts as long as it has left, and `extend_ms` (the election timeout) longer.
-    /// If many leases would end together, their ends are spread.
+    /// Creates the expirer of a new leader. `leases` yields each lease's id, granted TTL and checkpointed remaining TTL
+    /// (0 if none), in seconds. Each lease expires after its remaining or full TTL plus `extend_ms` (the election
+    /// timeout). If many leases would expire together, their expiry times are spread.
     pub fn new(
         options: ExpirerOptions,
         leases: impl Iterator<Item = (LeaseId, i64, i64)>,
@@ -129,8 +136,8 @@ impl Expirer {
         expirer
     }
 
-    /// Sorts leases by their expiry. If there are many, each ends at least a second after the one that is `spread_per_second_max`
-    /// places before it.
+    /// Sorts `leases` by expiry time, the first field. If there are at least `spread_leases_min`, delays them so that
+    /// at most `spread_per_second_max` expire within any second.
     fn spread(&self, leases: &mut [(Instant, LeaseId, i64, bool)]) {
         leases.sort_unstable();
         let ExpirerOptions { spread_leases_min, spread_per_second_max, .. } = self.options;
@@ -141,9 +148,11 @@ impl Expirer {
         }
     }
 
-    /// The leader was paused from `paused` until `now`. As with [`Expirer::new`], each lease that had not expired before lasts for
-    /// its TTL and `extend_ms` longer. One with a checkpoint gets only the time that it had left. Until a lease is renewed, further
-    /// pauses only stop its clock, or else they could keep the lease of a dead client for ever.
+    /// Extends the leases after the leader's process was paused from `paused` until `now`.
+    ///
+    /// As in [`Expirer::new`], each lease that had not expired before the pause gets its full TTL plus `extend_ms`. A
+    /// checkpointed lease gets the time that it had left plus `extend_ms`. Until a lease is renewed, further pauses add
+    /// only their own duration; otherwise they could keep a dead client's lease alive forever.
     pub(crate) fn extend_after_pause(&mut self, paused: Instant, now: Instant, extend_ms: u64) {
         let living = self.clocks.iter().filter(|(_, clock)| !clock.ending && clock.expiry > paused);
         let extended = living.map(|(id, clock)| {
@@ -162,7 +171,7 @@ impl Expirer {
         }
     }
 
-    /// Records a change of a lease that has been applied.
+    /// Updates the expiry schedule for a grant, revocation or lease checkpoint that has been applied.
     pub fn applied(&mut self, change: LeaseChange, now: Instant) {
         match change {
             LeaseChange::Granted(id, ttl) => {
@@ -197,8 +206,8 @@ impl Expirer {
         if clock.checkpointed { Renewal::AfterCheckpoint(clock.ttl) } else { Renewal::Renewed(clock.ttl) }
     }
 
-    /// The leases whose revocation must be proposed now: at most `max`, and in one window at most as many as
-    /// configured. A lease that is not revoked in time is returned again.
+    /// Returns the expired leases whose revocation must be proposed now: at most `max`, and at most
+    /// `window_revokes_max` per window. A lease that is not revoked within `retry_ms` is returned again.
     pub fn due(&mut self, now: Instant, max: usize) -> Vec<LeaseId> {
         if now.since(self.window) >= self.options.window_ms {
             self.window = now;
@@ -235,7 +244,7 @@ impl Expirer {
             }
             self.checkpoints.remove(&(at, id));
             let Some(clock) = self.clocks.get(&id) else { continue };
-            // Round up, because the next leader must not end the lease before its time.
+            // Round up, because the next leader must not expire the lease early.
             let remaining = clock.expiry.since(now).div_ceil(1000) as i64;
             if !clock.ending && remaining > 0 && remaining < clock.ttl {
                 checkpoints.push((id, remaining));
@@ -250,7 +259,8 @@ impl Expirer {
         checkpoints
     }
 
-    /// Plans the next checkpoint of a lease. Only leases that last longer than the interval get one.
+    /// Schedules the next checkpoint of a lease, if checkpoints are enabled and its TTL is longer than the checkpoint
+    /// interval.
     fn plan_checkpoint(&mut self, id: LeaseId, now: Instant) {
         let Some(interval) = self.options.checkpoint_ms else { return };
         let Some(clock) = self.clocks.get_mut(&id) else { return };
@@ -261,7 +271,8 @@ impl Expirer {
         }
     }
 
-    /// How many whole seconds a lease has left; 0 if it has expired and is not revoked yet; None if it does not exist.
+    /// Returns the whole seconds that a lease has left: 0 if it has expired but is not revoked yet, `None` if it does
+    /// not exist.
     pub fn remaining(&self, id: LeaseId, now: Instant) -> Option<i64> {
         let clock = self.clocks.get(&id)?;
         Some((clock.expiry.since(now.after(self.options.slack_ms)) / 1000) as i64)
@@ -288,7 +299,8 @@ impl Expirer {
         self.check();
     }
 
-    /// Panics unless just these leases, by id and with their granted seconds, have clocks, and the queues follow the clocks.
+    /// Panics unless the expirer tracks exactly `leases` (id and granted TTL in seconds, in order of id), and its
+    /// expiry and checkpoint queues match the per-lease state.
     #[cfg(feature = "internals")]
     pub(crate) fn audit(&self, leases: impl Iterator<Item = (LeaseId, i64)>) {
         let (clocks, leases) =
@@ -299,7 +311,8 @@ impl Expirer {
         assert_eq!(self.checkpoints, checkpoints.collect(), "derived/expiry");
     }
 
-    /// A lease that is not looked at would never end.
+    /// Asserts that the queues have the right lengths for the number of leases. A lease missing from the expiry queue
+    /// would never expire.
     fn check(&self) {
         assert!(self.wakes.len() == self.clocks.len(), "lease count differs from expiry queue length");
         assert!(self.checkpoints.len() <= self.clocks.len(), "more checkpoints scheduled than leases");

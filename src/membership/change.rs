@@ -1,62 +1,64 @@
-//! Changes of the configuration, as entries of the log carry them.
+//! Configuration changes as they appear in Raft log entries: etcd's `ConfChange` and `ConfChangeV2`. Each committed
+//! change is applied both to the roster and to Raft's configuration.
 
 use bytes::Bytes;
 
 use crate::types::NodeId;
 
-/// What one step of a change does to one member.
+/// The operation that one step of a configuration change performs on a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeKind {
-    /// Makes it a voter.
+    /// Adds the member as a voter, or promotes it if it is a learner.
     AddVoter,
-    /// Takes it out.
+    /// Removes the member from the configuration.
     Remove,
-    /// Leaves the configuration as it is: the roster's data of the member change.
+    /// Updates the member's peer URLs in the roster. Raft's configuration does not change.
     Update,
-    /// Makes it a learner.
+    /// Adds the member as a learner, or demotes it if it is a voter.
     AddLearner,
 }
 
-/// One step of a change.
+/// One step of a configuration change: an operation on a single member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeStep {
-    /// What it does.
+    /// The operation to perform on the member.
     pub kind: ChangeKind,
-    /// To whom; node 0 makes the step a no-op.
+    /// The member that the step affects. Id 0 makes the step a no-op.
     pub node: NodeId,
 }
 
-/// How a change of several steps goes through a joint configuration.
+/// Whether a configuration change uses a joint configuration, and how that is left. This is etcd's
+/// `ConfChangeTransition`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Transition {
-    /// Joint only if there is more than one step; left by itself.
+    /// Uses a joint configuration only if the change has more than one step, and leaves it automatically.
     #[default]
     Auto,
-    /// Joint, left by itself.
+    /// Always uses a joint configuration, and leaves it automatically.
     JointImplicit,
-    /// Joint, left by an explicit (empty) change.
+    /// Always uses a joint configuration, which lasts until an empty change is applied.
     JointExplicit,
 }
 
 /// A change of the configuration. In the log, `Single` is etcd's `ConfChange` and `Joint` its `ConfChangeV2`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// One step; what etcd's servers write.
+    /// A change of one step. This is the only kind that etcd servers write.
     Single {
-        /// The proposer's id of the request; 0 for bootstrap entries.
+        /// The request id that the proposer assigned, or 0 for bootstrap entries.
         id: u64,
-        /// The step.
+        /// The operation, and the member that it affects.
         step: ChangeStep,
-        /// The roster's part, opaque to raft: etcd's JSON.
+        /// The member's attributes for the roster, as etcd's JSON. Raft does not interpret them.
         context: Bytes,
     },
-    /// Any number of steps; none at all leaves a joint configuration.
+    /// A change of any number of steps. With no steps and [`Transition::Auto`], it leaves the joint configuration.
     Joint {
-        /// How it goes.
+        /// Whether the change uses a joint configuration, and how that is left.
         transition: Transition,
-        /// The steps.
+        /// The operations on members, applied in order.
         steps: Vec<ChangeStep>,
-        /// The roster's part, opaque to raft.
+        /// The `context` field of etcd's `ConfChangeV2`. Raft does not interpret it.
         context: Bytes,
     },
 }

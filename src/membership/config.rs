@@ -1,4 +1,5 @@
-//! Voters, learners and joint configurations, and the legal ways from one to the next.
+//! Raft's configuration: the sets of voters and learners, including joint configurations. It validates and applies
+//! configuration changes for `raft`, and asserts that the quorums of consecutive configurations overlap.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ use crate::types::NodeId;
 /// Why a change can't be made to a configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ConfigError {
-    /// Only a configuration that is not joint can be changed.
+    /// The configuration is joint, and must be left before another change is made.
     #[error("already in a joint configuration; leave it first")]
     Joint,
     /// There is no joint configuration to leave.
@@ -19,19 +20,22 @@ pub enum ConfigError {
     /// More than one voter would change without a joint configuration in between.
     #[error("more than one voter would change at once without a joint configuration")]
     TooManyVoters,
-    /// Nobody could decide anything any more.
+    /// The configuration would have no voters, so nothing could be committed.
     #[error("no voter would be left")]
     NoVoters,
-    /// A member is listed in parts that exclude each other, or a part is there that needs another.
+    /// This member is in sets that exclude each other, is in `learners_next` without being an outgoing voter, or has id
+    /// 0.
     #[error("the configuration is inconsistent at member {0}")]
     Contradiction(NodeId),
 }
 
-/// Who votes and who learns. While `outgoing` holds anybody it is joint: elections and commits need a majority
-/// of `incoming` and one of `outgoing` (Raft section 6).
+/// Raft's sets of voters and learners. The configuration is joint while `outgoing` is not empty: elections and commits
+/// then need both a majority of `incoming` and a majority of `outgoing` (Raft paper, section 6).
 ///
-/// Invariants: a learner is no voter of either half; those of `learners_next` are voters of `outgoing` and not
-/// of `incoming`; without `outgoing` there are no `learners_next` and no `auto_leave`.
+/// Invariants:
+/// - A learner is in neither `incoming` nor `outgoing`.
+/// - Every member of `learners_next` is in `outgoing` and not in `incoming`.
+/// - If `outgoing` is empty, `learners_next` is empty and `auto_leave` is false.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Configuration {
     incoming: BTreeSet<NodeId>,
@@ -42,8 +46,8 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// A configuration of these parts, if they agree with each other. All parts may be empty: a member that
-    /// joins knows nobody.
+    /// Creates a configuration, or fails if the sets contradict each other. All sets may be empty, because a joining
+    /// member starts without knowing any members.
     pub fn new(
         incoming: BTreeSet<NodeId>,
         outgoing: BTreeSet<NodeId>,
@@ -56,7 +60,7 @@ impl Configuration {
         Ok(config)
     }
 
-    /// A configuration of voters alone.
+    /// Creates a configuration that has these voters, has no learners, and is not joint.
     pub fn of_voters(voters: impl IntoIterator<Item = NodeId>) -> Self {
         Self { incoming: voters.into_iter().collect(), ..Self::default() }
     }
@@ -87,52 +91,52 @@ impl Configuration {
         Ok(())
     }
 
-    /// The voters; of the half to come while it is joint.
+    /// Returns the voters. In a joint configuration, these are the voters of the new configuration.
     pub fn incoming(&self) -> &BTreeSet<NodeId> {
         &self.incoming
     }
 
-    /// The voters of the half to be left; empty unless joint.
+    /// Returns the voters of the old configuration while the configuration is joint, and otherwise an empty set.
     pub fn outgoing(&self) -> &BTreeSet<NodeId> {
         &self.outgoing
     }
 
-    /// The learners.
+    /// Returns the learners, which receive the log but do not vote.
     pub fn learners(&self) -> &BTreeSet<NodeId> {
         &self.learners
     }
 
-    /// Who becomes a learner when the joint configuration is left.
+    /// Returns the outgoing voters that become learners when the joint configuration is left.
     pub fn learners_next(&self) -> &BTreeSet<NodeId> {
         &self.learners_next
     }
 
-    /// Whether the leader leaves the joint configuration by itself.
+    /// Whether the leader leaves the joint configuration automatically, without an explicit change.
     pub fn auto_leave(&self) -> bool {
         self.auto_leave
     }
 
-    /// Whether it is joint.
+    /// Whether this is a joint configuration, with both incoming and outgoing voters.
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Whether `id` votes in either half.
+    /// Whether `id` is an incoming or outgoing voter.
     pub fn is_voter(&self, id: NodeId) -> bool {
         self.incoming.contains(&id) || self.outgoing.contains(&id)
     }
 
-    /// Whether `id` is a learner now.
+    /// Whether `id` is a learner. Members of `learners_next` do not count.
     pub fn is_learner(&self, id: NodeId) -> bool {
         self.learners.contains(&id)
     }
 
-    /// Whether `id` is in it at all.
+    /// Whether `id` is a voter or a learner.
     pub fn contains(&self, id: NodeId) -> bool {
         self.is_voter(id) || self.is_learner(id)
     }
 
-    /// Everybody in it, ascending, each once.
+    /// Returns the ids of all voters and learners, in ascending order and without duplicates.
     pub fn members(&self) -> impl Iterator<Item = NodeId> + use<> {
         let mut all = self.voters();
         all.extend(&self.learners);
@@ -140,17 +144,18 @@ impl Configuration {
         all.into_iter()
     }
 
-    /// The voters of both halves, each once.
+    /// Returns the union of the incoming and outgoing voters.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.incoming.union(&self.outgoing).copied().collect()
     }
 
-    /// What counts as a quorum of it.
+    /// Returns the quorum rule of the configuration, for counting votes and computing the commit index.
     pub fn quorum(&self) -> JointQuorum<'_> {
         JointQuorum { incoming: &self.incoming, outgoing: &self.outgoing }
     }
 
-    /// The configuration after `change`, as every member works it out when it applies the entry.
+    /// Returns the configuration that results from `change`. Every member computes the same result when it applies the
+    /// entry.
     pub fn apply(&self, change: &Change) -> Result<Self, ConfigError> {
         let next = self.next(change)?;
         assert!(next.check().is_ok(), "valid change produced an invalid configuration");
@@ -158,8 +163,9 @@ impl Configuration {
         Ok(next)
     }
 
-    /// Whether this is a step that keeps quorums together: to or from a joint configuration with the same half, or of
-    /// one voter at most.
+    /// Whether the quorums of this configuration and `next` are sure to intersect. That holds when entering a joint
+    /// configuration keeps the voters as `outgoing`, when leaving one keeps `incoming`, and otherwise when at most one
+    /// voter differs.
     fn overlaps(&self, next: &Self) -> bool {
         match (self.is_joint(), next.is_joint()) {
             (false, true) => next.outgoing == self.incoming,
@@ -180,8 +186,8 @@ impl Configuration {
         }
     }
 
-    /// Changes at most one voter, and any number of learners, in one go: any two majorities of before and
-    /// after overlap (thesis section 4.1).
+    /// Applies `steps` without a joint configuration. They may change any number of learners but at most one voter, so
+    /// that every majority before the change overlaps every majority after it (Raft thesis, section 4.1).
     pub fn simple(&self, steps: &[ChangeStep]) -> Result<Self, ConfigError> {
         if self.is_joint() {
             return Err(ConfigError::Joint);
@@ -199,7 +205,8 @@ impl Configuration {
         Ok(next)
     }
 
-    /// Goes to the joint configuration between this one and the one after `steps`.
+    /// Returns the joint configuration whose outgoing voters are the current voters, and whose incoming voters result
+    /// from `steps`.
     pub fn enter_joint(&self, auto_leave: bool, steps: &[ChangeStep]) -> Result<Self, ConfigError> {
         if self.is_joint() {
             return Err(ConfigError::Joint);
@@ -213,7 +220,8 @@ impl Configuration {
         Ok(next)
     }
 
-    /// Drops the outgoing half.
+    /// Returns the configuration after leaving the joint one: the outgoing voters are dropped, and `learners_next`
+    /// become learners.
     pub fn leave_joint(&self) -> Result<Self, ConfigError> {
         if !self.is_joint() {
             return Err(ConfigError::NotJoint);
@@ -238,7 +246,7 @@ impl Configuration {
             }
             ChangeKind::AddLearner => {
                 self.forget(id);
-                // One that still votes in the outgoing half can't be a learner before that half is left.
+                // An outgoing voter can't become a learner until the joint configuration is left.
                 if self.outgoing.contains(&id) {
                     self.learners_next.insert(id);
                 } else {

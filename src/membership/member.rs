@@ -1,29 +1,32 @@
-//! A member of the cluster, as its roster and etcd's JSON know it.
+//! Defines [`Member`], the description of one cluster member. The roster stores it, and it corresponds to etcd's member
+//! JSON.
 
 use crate::types::NodeId;
 
 /// A member of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
+    /// The member's id.
     pub id: NodeId,
-    /// Its name; empty until it has started and said so. Most initial members have theirs from the start.
+    /// The member's name. It is empty until the member has started and published it, except that most initial members
+    /// have a name from the bootstrap.
     pub name: String,
-    /// Where its peers reach it, sorted.
+    /// The URLs at which peers reach the member, sorted.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it; empty until it has said so.
+    /// The URLs at which clients reach the member. Empty until the member has published them.
     pub client_urls: Vec<String>,
-    /// Whether it is a learner.
+    /// Whether the member is a learner rather than a voter.
     pub learner: bool,
 }
 
 impl Member {
-    /// Whether it has a name. One that was added has none until it has started; an initial member may have one before.
+    /// Whether the member counts as started, which means that it has a name. An added member gets its name when it
+    /// starts, but an initial member may have one earlier.
     pub fn is_started(&self) -> bool {
         !self.name.is_empty()
     }
 
-    /// Whether it has published client URLs, which proves that it has taken part.
+    /// Whether the member has published its client URLs, which proves that it has participated in the cluster.
     pub fn has_published(&self) -> bool {
         !self.client_urls.is_empty()
     }

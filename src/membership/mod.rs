@@ -1,4 +1,6 @@
-//! Who votes, who learns, and what a quorum of them is.
+//! Cluster membership, free of I/O. `raft` builds on the configuration (voters and learners) and its quorums, and the
+//! state machine keeps the roster (the members' ids, names and URLs). [`managed`] has the decisions of managed
+//! membership.
 
 mod change;
 mod config;

@@ -1,7 +1,8 @@
-//! Majorities of one configuration and of joint ones.
+//! Quorum arithmetic for simple and joint configurations. `raft` uses it to count votes and to compute the commit
+//! index.
 //!
-//! An empty half agrees to everything. So a configuration that is not joint, whose outgoing half is empty, needs no
-//! case of its own. If both halves are empty, every vote is won; raft lets nobody campaign there.
+//! An empty voter set agrees to everything, so a configuration that is not joint, whose outgoing set is empty, needs no
+//! special case. If both sets are empty, every vote is won; Raft lets no member campaign in such a configuration.
 
 use std::collections::BTreeSet;
 
@@ -12,33 +13,36 @@ pub(crate) const fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// How a vote stands.
+/// The outcome of counting the votes received so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoteResult {
-    /// A quorum agreed.
+    /// A quorum has voted yes.
     Won,
-    /// No quorum can agree any more.
+    /// So many voters have voted no that a quorum of yes votes is impossible.
     Lost,
-    /// It is open.
+    /// The outcome depends on voters that have not voted yet.
     Pending,
 }
 
-/// The quorums of a configuration: a majority of each half.
+/// The quorum rule of a Raft configuration: a majority of the incoming voters and, if it is joint, also a majority of
+/// the outgoing voters.
 #[derive(Clone, Copy, Debug)]
 pub struct JointQuorum<'a> {
-    /// The voters, of the half to come while joint.
+    /// The voters. In a joint configuration, these are the voters of the new configuration.
     pub incoming: &'a BTreeSet<NodeId>,
-    /// The voters of the half to be left; empty unless joint.
+    /// The voters of the old configuration while the configuration is joint, and otherwise empty.
     pub outgoing: &'a BTreeSet<NodeId>,
 }
 
 impl JointQuorum<'_> {
-    /// The largest value that a quorum has reached, where `reached` says how far each voter is.
+    /// Returns the highest index that a quorum has reached, where `reached` gives each voter's match index. Returns
+    /// `u64::MAX` if there are no voters.
     pub fn committed_index(&self, reached: impl Fn(NodeId) -> Index) -> Index {
         self.reached_by_quorum(|id| reached(id).0).map_or(Index(u64::MAX), Index)
     }
 
-    /// As [`Self::committed_index`], for any ordered measure; None if there are no voters at all.
+    /// Returns the highest value that a quorum has reached, where `reached` gives each voter's value. Returns `None` if
+    /// there are no voters.
     pub fn reached_by_quorum<T: Ord + Copy>(&self, reached: impl Fn(NodeId) -> T) -> Option<T> {
         match (majority_reached(self.incoming, &reached), majority_reached(self.outgoing, &reached)) {
             (Some(a), Some(b)) => Some(a.min(b)),
@@ -46,7 +50,7 @@ impl JointQuorum<'_> {
         }
     }
 
-    /// How a vote stands, where `vote` gives what each voter said, if anything.
+    /// Counts an election. `vote` returns each voter's yes or no, or `None` if it has not voted.
     pub fn vote_result(&self, vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
         match (majority_vote(self.incoming, &vote), majority_vote(self.outgoing, &vote)) {
             (VoteResult::Lost, _) | (_, VoteResult::Lost) => VoteResult::Lost,

@@ -1,8 +1,8 @@
-//! Compares members' URLs by the addresses that they lead to, as etcd does at a bootstrap, a join and a restore.
+//! Compares members' URLs by the addresses that they resolve to, as etcd does at a bootstrap, a join and a restore.
 //!
 //! The I/O layer looks up the names that [`names_to_resolve`] returns. As in etcd, `localhost` is not looked up, so it
-//! equals no address. etcd compares the first address of each name; here any common address will do, because resolvers
-//! differ in their order.
+//! equals no IP address. etcd compares only the first address of each name. Here any common address is a match, because
+//! resolvers order addresses differently.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,10 +12,12 @@ use crate::go::{
     quote_list,
 };
 
-/// For each host name, its IP addresses or why it has none. A name that is missing equals only itself.
+/// The results of DNS lookups: for each host name, its IP addresses or the lookup error. A name that is not in the map
+/// matches only itself.
 pub(crate) type Resolved = BTreeMap<String, Result<Vec<String>, String>>;
 
-/// The host names in two lists of URLs, if their addresses decide whether the lists are equal.
+/// Returns the host names that must be resolved to decide whether two URL lists are equal. It is empty if the lists
+/// differ in length.
 pub(crate) fn names_to_resolve(these: &[Url], those: &[Url]) -> BTreeSet<String> {
     if these.len() != those.len() {
         return BTreeSet::new();
@@ -25,7 +27,7 @@ pub(crate) fn names_to_resolve(these: &[Url], those: &[Url]) -> BTreeSet<String>
     urls.map(Url::host).filter(|host| parse_ip(host).is_none()).map(str::to_owned).collect()
 }
 
-/// Checks that two lists of URLs lead to the same places. The error says how they differ, in etcd's words.
+/// Checks that two URL lists resolve to the same addresses. The error describes the difference, with etcd's message.
 pub(crate) fn compare(these: &[Url], those: &[Url], resolved: &Resolved) -> Result<(), String> {
     if these.len() != those.len() {
         return Err(format!("len({}) != len({})", quote_list(these), quote_list(those)));
@@ -43,7 +45,8 @@ pub(crate) fn compare(these: &[Url], those: &[Url], resolved: &Resolved) -> Resu
     }
 }
 
-/// The URLs of each list that have no counterpart in the other. Equal addresses are paired first.
+/// Pairs up equivalent URLs of the two lists, and returns the URLs of each list that are left over. Identical addresses
+/// are paired before those that only resolve to the same address.
 fn unpaired<'a>(these: &'a [Url], those: &'a [Url], resolved: &Resolved) -> (Vec<&'a Url>, Vec<&'a Url>) {
     let same_text = |a: &Url, b: &Url| a.address() == b.address();
     let same_place = |a: &Url, b: &Url| match (places(a, resolved), places(b, resolved)) {
@@ -61,12 +64,12 @@ fn unpaired<'a>(these: &'a [Url], those: &'a [Url], resolved: &Resolved) -> (Vec
     (these, those)
 }
 
-/// Whether a URL's address is compared as it is written.
+/// Whether the URL's address is compared literally, without a DNS lookup. That holds for Unix sockets and `localhost`.
 fn is_literal(url: &Url) -> bool {
     url.scheme().is_unix() || url.host() == "localhost"
 }
 
-/// Each `address:port` that a URL leads to, in one spelling.
+/// Returns each `address:port` that `url` resolves to, in canonical form. Fails for an invalid port or a failed lookup.
 fn places(url: &Url, resolved: &Resolved) -> Result<Vec<String>, String> {
     if is_literal(url) {
         return Ok(vec![url.address().into()]);
@@ -88,7 +91,8 @@ mod tests {
         Url::parse_list(text).expect("valid URLs")
     }
 
-    /// `tests/go/names` has recorded the verdicts of etcd's `netutil.URLStringsEqual`, with these hosts in DNS.
+    /// Compares with the results of etcd's `netutil.URLStringsEqual`, which `tests/go/names` recorded with the same DNS
+    /// entries.
     #[test]
     fn lists_are_equal_if_they_are_for_etcd() {
         let hosts = [

@@ -1,11 +1,11 @@
-//! The cluster's members with their ids, names and URLs: what etcd's servers replicate beside raft's
+//! The roster: the cluster's members with their ids, names and URLs. As in etcd, it is replicated in addition to Raft's
 //! configuration.
 //!
-//! A [`Roster`] is a replicated state machine of its own: committed configuration changes go through
-//! [`Roster::apply_change`], which decides the same on every member, and their effects go into the tables
-//! `Members`, `MembersRemoved` and `Cluster` in etcd's form. Before a change is proposed, the leader asks
-//! [`Roster::may_add`] and its like whether it is safe: that depends on who is reachable and may differ from
-//! member to member, so it is never asked when applying.
+//! A [`Roster`] is a replicated state machine of its own. Committed configuration changes go through
+//! [`Roster::apply_change`], which has the same result on every member, and writes to the backend tables `Members`,
+//! `MembersRemoved` and `Cluster` in etcd's format. Before a change is proposed, the leader checks that it is safe with
+//! [`Roster::may_add`], [`Roster::may_remove`] or [`Roster::may_promote`]. These checks depend on which peers are
+//! reachable, which differs between members, so they never run when a change is applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,21 +21,21 @@ use crate::{
 
 /// The key of the cluster's version in [`Table::Cluster`].
 const VERSION_KEY: &[u8] = b"clusterVersion";
-/// The key of the downgrade in [`Table::Cluster`].
+/// The key in [`Table::Cluster`] of the downgrade state: the target version, and whether the downgrade is enabled.
 const DOWNGRADE_KEY: &[u8] = b"downgrade";
-/// What a removed member's id leads to in [`Table::MembersRemoved`].
+/// The value stored under a removed member's id in [`Table::MembersRemoved`].
 const REMOVED_VALUE: &[u8] = b"removed";
 
 impl Member {
-    /// A member that is there from the cluster's start: its id follows from its URLs and the cluster's token,
-    /// so that all members compute the same.
+    /// Creates an initial member of a new cluster. Its id is derived from its peer URLs and the cluster token, so that
+    /// all members compute the same id.
     pub fn initial(name: &str, peer_urls: &[String], token: &str) -> Self {
         let peer_urls = sorted(peer_urls);
         Self { id: member_id(&peer_urls, token), name: name.into(), peer_urls, ..Self::default() }
     }
 
-    /// A member that is added to a running cluster at `unix_seconds`, which makes its id differ from that of an
-    /// earlier member with the same URLs. It has no name before it has started.
+    /// Creates a member to add to a running cluster. Its id is derived from its peer URLs and the time `unix_seconds`,
+    /// so that it differs from that of an earlier member with the same URLs. It has no name until it starts.
     ///
     /// Fails with [`Refusal::BadMemberUrls`] unless `peer_urls` is a list of valid URLs.
     pub fn added(peer_urls: &[String], unix_seconds: u64, learner: bool) -> Result<Self, Refusal> {
@@ -44,7 +44,7 @@ impl Member {
         Ok(Self { id, peer_urls, learner, ..Self::default() })
     }
 
-    /// The change that adds it to a running cluster.
+    /// Returns the configuration change that adds this member to a running cluster. `request` is the request id.
     pub fn to_add(&self, request: u64) -> Change {
         let kind = if self.learner { ChangeKind::AddLearner } else { ChangeKind::AddVoter };
         self.change(request, kind)
@@ -56,20 +56,21 @@ impl Member {
     }
 }
 
-/// The change that takes a member out.
+/// Returns the configuration change that removes the member `node`. `request` is the request id.
 pub fn removal(request: u64, node: NodeId) -> Change {
     let step = ChangeStep { kind: ChangeKind::Remove, node };
     Change::Single { id: request, step, context: Bytes::new() }
 }
 
-/// The change that makes a learner a voter.
+/// Returns the configuration change that promotes the learner `node` to a voter. `request` is the request id.
 pub fn promotion(request: u64, node: NodeId) -> Change {
     let member = Member { id: node, ..Member::default() };
     let step = ChangeStep { kind: ChangeKind::AddVoter, node };
     Change::Single { id: request, step, context: json::context(&member, true).into() }
 }
 
-/// The change that gives a member other peer URLs. They are taken as they are: etcd does not look at them.
+/// Returns the configuration change that replaces the peer URLs of the member `node`. As in etcd, the URLs are not
+/// validated.
 pub fn update(request: u64, node: NodeId, peer_urls: &[String]) -> Change {
     let member = Member { id: node, peer_urls: peer_urls.to_vec(), ..Member::default() };
     member.change(request, ChangeKind::Update)
@@ -81,8 +82,8 @@ fn sorted(urls: &[String]) -> Vec<String> {
     urls
 }
 
-/// etcd's id of a member: the first 8 bytes of SHA-1 over its sorted URLs and a salt, the cluster's token or
-/// the second at which it was added.
+/// Computes a member id as etcd does: the first 8 bytes of the SHA-1 of the sorted peer URLs and `salt`. The salt is
+/// the cluster token, or the Unix time at which the member was added.
 fn member_id(sorted_urls: &[String], salt: &str) -> NodeId {
     let mut hash = Sha1::new();
     for url in sorted_urls {
@@ -92,7 +93,7 @@ fn member_id(sorted_urls: &[String], salt: &str) -> NodeId {
     NodeId(first_u64(&hash.finalize()))
 }
 
-/// etcd's id of a cluster: the first 8 bytes of SHA-1 over its first members' ids in order.
+/// Computes a cluster id as etcd does: the first 8 bytes of the SHA-1 of the initial members' ids, in ascending order.
 fn cluster_id(members: &BTreeMap<NodeId, Member>) -> ClusterId {
     let mut hash = Sha1::new();
     for id in members.keys() {
@@ -105,25 +106,25 @@ fn first_u64(hash: &[u8]) -> u64 {
     hash.iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 
-/// Why a new cluster can't be started with the members that were named.
+/// Why a cluster can't be bootstrapped with the given initial members.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BootstrapError {
-    /// Two members have the same URLs.
+    /// Two members have the same peer URLs, and so would both get this id.
     #[error("member exists with identical ID {0}")]
     SameId(NodeId),
-    /// One would have the id that means nobody.
+    /// A member would get id 0, which is reserved to mean "no member".
     #[error("cannot use 0 as member id")]
     NobodysId,
 }
 
-/// Who is reachable, as the leader's links see it.
+/// The peers to which the leader is connected, as input to the safety checks before a membership change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Connectivity {
-    /// This member.
+    /// The id of the local member.
     pub local: NodeId,
     /// The peers that are connected now.
     pub connected: BTreeSet<NodeId>,
-    /// Those of them that have been so for [`HEALTHY_AFTER_MS`].
+    /// The peers that have been connected for at least [`HEALTHY_AFTER_MS`].
     pub healthy: BTreeSet<NodeId>,
 }
 
@@ -131,13 +132,14 @@ pub struct Connectivity {
 pub const HEALTHY_AFTER_MS: u64 = 5_000;
 
 impl Connectivity {
-    /// How many of `members` are healthy; this one always is.
+    /// Returns how many of `members` are healthy. The local member always counts as healthy.
     fn healthy_among<'a>(&self, members: impl Iterator<Item = &'a Member>) -> usize {
         members.filter(|member| member.id == self.local || self.healthy.contains(&member.id)).count()
     }
 }
 
-/// The cluster's members, those that were removed, the cluster's version, and the downgrade that is under way.
+/// The replicated membership state: the cluster's members, the removed ids, the cluster version, and the target of a
+/// downgrade in progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
     pub(super) members: BTreeMap<NodeId, Member>,
@@ -147,7 +149,7 @@ pub struct Roster {
 }
 
 impl Roster {
-    /// The members of a new cluster: each name's peer URLs, and the cluster's token.
+    /// Creates the roster of a new cluster from each initial member's name and peer URLs, and the cluster token.
     pub fn initial(cluster: &BTreeMap<String, Vec<String>>, token: &str) -> Result<Self, BootstrapError> {
         let mut members = BTreeMap::new();
         for (name, peer_urls) in cluster {
@@ -163,24 +165,25 @@ impl Roster {
         Ok(Self { members, ..Self::default() })
     }
 
-    /// The same members before anybody knows their names. Each tells its own when it takes part.
+    /// Returns the roster with all member names cleared. Each member then publishes its own name when it starts.
     pub fn without_names(mut self) -> Self {
         self.members.values_mut().for_each(|member| member.name.clear());
         self
     }
 
-    /// The id of the cluster that starts with these members. It stays, whoever comes and goes.
+    /// Returns the id of a cluster that is bootstrapped with these members. Later membership changes do not change a
+    /// cluster's id.
     pub fn initial_cluster_id(&self) -> ClusterId {
         cluster_id(&self.members)
     }
 
-    /// What a new cluster's log begins with: a change for each member in order of id. The first has index 1,
-    /// all have term 1, and all are committed.
+    /// Returns the configuration changes that begin a new cluster's log: one that adds each member, in order of id.
+    /// They are stored from index 1 with term 1, and are all committed.
     pub fn bootstrap_changes(&self) -> Vec<Change> {
         self.members.values().map(|member| member.change(0, ChangeKind::AddVoter)).collect()
     }
 
-    /// The roster that the tables hold.
+    /// Reads the roster from the backend.
     pub fn load(tables: &impl Tables) -> Result<Self, Fault> {
         let mut roster = Self::default();
         tables.scan(Table::Members, b"", None, &mut |key, value| match json::member(value) {
@@ -208,7 +211,7 @@ impl Roster {
         Ok(roster)
     }
 
-    /// Puts all of it into a batch: for tables that hold nothing of it yet.
+    /// Writes the whole roster to `batch`, for a backend that holds no roster yet.
     pub fn store(&self, batch: &mut Batch) {
         for member in self.members.values() {
             put_member(member, batch);
@@ -229,7 +232,7 @@ impl Roster {
         self.members.values()
     }
 
-    /// A member.
+    /// Returns the member with this id, if it is in the cluster.
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.members.get(&id)
     }
@@ -245,51 +248,51 @@ impl Roster {
         self.members.values().filter(|member| !member.learner)
     }
 
-    /// Whether a member was removed. Its id never comes back.
+    /// Whether the member `id` was removed from the cluster. A removed id is never reused.
     pub fn is_removed(&self, id: NodeId) -> bool {
         self.removed.contains(&id)
     }
 
-    /// Whether the removed member `me` may stop, when the peers in `aware` have turned it away.
+    /// Whether the removed member `me` may stop, given that the peers in `aware` have rejected it as removed.
     ///
-    /// A voter that has not heard of the removal still counts `me`, and may need it for a quorum. So a member that has
-    /// applied its removal stays until each quorum has a voter that knows. One that has not applied it may have a list of long
-    /// ago, and takes the word of one voter.
+    /// A voter that has not learned of the removal still counts `me`, and may need it for a quorum. So a member that
+    /// has applied its own removal keeps running until every quorum contains a voter that knows of it. A member that
+    /// has not applied its removal may have a long-outdated member list, so one voter's rejection is enough.
     pub fn may_leave(&self, me: NodeId, aware: &BTreeSet<NodeId>) -> bool {
         let voters = aware.iter().filter(|id| self.member(**id).is_none_or(|peer| !peer.learner)).count();
         let needed = if self.is_removed(me) { self.voters().count().div_ceil(2) } else { 1 };
         voters >= needed
     }
 
-    /// The ids that were removed.
+    /// Returns the ids of the members that were removed from the cluster.
     pub fn removed(&self) -> impl Iterator<Item = NodeId> {
         self.removed.iter().copied()
     }
 
-    /// The version that all members speak, as `3.5.0`; None until the leader has decided.
+    /// Returns the cluster version, such as `3.5.0`, or `None` until the leader has set it.
     pub fn version(&self) -> Option<&str> {
         self.version.as_deref()
     }
 
-    /// Sets the version that all members speak.
+    /// Sets the cluster version, and writes it to `batch`.
     pub fn set_version(&mut self, version: &str, batch: &mut Batch) {
         self.version = Some(version.into());
         batch.put(Table::Cluster, VERSION_KEY, version.to_owned());
     }
 
-    /// The version that the cluster is to go down to, if a downgrade is under way.
+    /// Returns the target version of the downgrade in progress, if there is one.
     pub fn downgrade_target(&self) -> Option<&str> {
         self.downgrade.as_deref()
     }
 
-    /// Begins a downgrade, or ends it.
+    /// Enables or cancels a downgrade to the version `target`, and writes that to `batch`.
     pub fn set_downgrade(&mut self, target: &str, enabled: bool, batch: &mut Batch) {
         self.downgrade = enabled.then(|| target.to_owned());
         batch.put(Table::Cluster, DOWNGRADE_KEY, json::downgrade_row(target, enabled));
     }
 
-    /// Takes in what a member says of itself. False, and nothing happens, if there is no such member: it may
-    /// have been removed since it spoke.
+    /// Stores the name and client URLs that a member has published. Returns false and changes nothing if the member
+    /// does not exist; it may have been removed since it proposed them.
     pub fn set_attributes(
         &mut self,
         id: NodeId,
@@ -304,15 +307,14 @@ impl Roster {
         true
     }
 
-    /// Whether a committed change would be taken; the same on each member.
-    ///
-    /// `learners_max` must be the same on each member, too.
+    /// Checks whether applying `change` would succeed, without applying it. The result is the same on every member,
+    /// provided that `learners_max` is.
     pub fn check(&self, change: &Change, learners_max: usize) -> Result<(), Refusal> {
         self.action(change, learners_max).map(|_| ())
     }
 
-    /// Applies a committed change, and returns the members after it, or why it was refused, and the change that
-    /// raft is to apply: a refused one does nothing there, since its node is 0.
+    /// Applies a committed configuration change. Returns the resulting members or the reason for a rejection, and the
+    /// change to pass to Raft. A rejected change is passed on with member id 0, which makes it a no-op.
     pub fn apply_change(
         &mut self,
         change: &Change,
@@ -328,12 +330,12 @@ impl Roster {
         }
     }
 
-    /// What a change does to the roster.
+    /// Validates `change` against the roster, and returns the update that it requires.
     fn action(&self, change: &Change, learners_max: usize) -> Result<Action, Refusal> {
         let (step, context) = match change {
             Change::Single { step, context, .. } => (*step, context),
-            // etcd writes none, and its steps would each want a context. Raft may still leave a joint
-            // configuration with one.
+            // etcd writes no joint changes, and each step would need its own context. Raft may still propose an empty
+            // one to leave a joint configuration.
             Change::Joint { steps, .. } if steps.is_empty() => return Ok(Action::Nothing),
             Change::Joint { .. } => return Err(Refusal::NotCapable),
         };
@@ -347,7 +349,7 @@ impl Roster {
                 match (promote, step.kind) {
                     (false, kind) => self.addition(member, kind, learners_max),
                     (true, ChangeKind::AddVoter) => self.promotion(id),
-                    // Raft would make a learner of who is a voter here.
+                    // Raft would make the member a learner, while the roster would make it a voter.
                     (true, ChangeKind::AddLearner | ChangeKind::Remove | ChangeKind::Update) => {
                         Err(Refusal::MemberNotLearner)
                     }
@@ -366,7 +368,8 @@ impl Roster {
         }
     }
 
-    /// The member that a change carries. etcd panics on one that it can't read; we refuse the change.
+    /// Parses the JSON context of a configuration change into the member and whether it is a promotion. Rejects a
+    /// context that is malformed, on which etcd would panic, or that describes a member other than `id`.
     fn context(&self, id: NodeId, context: &[u8]) -> Result<(Member, bool), Refusal> {
         match json::parse_context(context) {
             Ok((member, promote)) if member.id == id => Ok((member, promote)),
@@ -384,7 +387,7 @@ impl Roster {
             return Err(Refusal::MemberExists);
         }
         self.check_urls(&member, None)?;
-        // Raft's part decides; the two never differ in what etcd writes.
+        // The kind of the step overrides the JSON. The two always agree in entries that etcd writes.
         member.learner = kind == ChangeKind::AddLearner;
         let learners = self.members.values().filter(|member| member.learner).count();
         if member.learner && learners >= learners_max {
@@ -393,7 +396,7 @@ impl Roster {
         Ok(Action::Add(member))
     }
 
-    /// No two members may share a peer URL.
+    /// Fails if one of `member`'s peer URLs is already used by a member other than `except`.
     fn check_urls(&self, member: &Member, except: Option<NodeId>) -> Result<(), Refusal> {
         let others = self.members.values().filter(|other| Some(other.id) != except);
         let taken: BTreeSet<&String> = others.flat_map(|other| &other.peer_urls).collect();
@@ -424,7 +427,7 @@ impl Roster {
                 member.learner = false;
                 member
             }
-            // etcd 3.5 up to .30 makes a voter of a learner here, in its list though not in raft.
+            // etcd up to 3.5.30 turns a learner into a voter here, in its member list but not in Raft.
             Action::Update(id, peer_urls) => {
                 let member = self.members.get_mut(&id).expect("validated member is missing");
                 member.peer_urls = peer_urls;
@@ -435,7 +438,7 @@ impl Roster {
     }
 }
 
-/// What a change that passed its checks does.
+/// The update to the roster that a validated configuration change makes.
 enum Action {
     Nothing,
     Add(Member),
@@ -444,14 +447,14 @@ enum Action {
     Update(NodeId, Vec<String>),
 }
 
-/// What the leader asks before it proposes a change, while `--strict-reconfig-check` is on.
+/// The safety checks that the leader runs before it proposes a membership change, if `--strict-reconfig-check` is on.
 impl Roster {
-    /// Whether a member may be added: enough voters must have started, and be reachable, for a quorum of the grown
-    /// cluster.
+    /// Checks that adding a member is safe: enough voters must have started, and be reachable, to form a quorum of the
+    /// enlarged cluster.
     pub fn may_add(&self, learner: bool, connectivity: &Connectivity) -> Result<(), Refusal> {
         let (voters, started) = self.count_voters(None);
         if !learner {
-            // One that grows to two is let through, or a restored cluster could never grow.
+            // Growing from one voter to two is allowed, or a restored cluster could never grow.
             let lone = voters == 1 && started == 1;
             if !lone && started < majority(voters + 1) {
                 return Err(Refusal::NotEnoughStartedMembers);
@@ -463,8 +466,8 @@ impl Roster {
         Ok(())
     }
 
-    /// Whether a member may be removed: what stays must have a quorum of started voters, and taking out a
-    /// reachable voter must leave a reachable quorum. Learners may always go.
+    /// Checks that removing the member `id` is safe: a quorum of the remaining voters must have started, and removing a
+    /// reachable voter must leave a reachable quorum. A learner may always be removed.
     pub fn may_remove(&self, id: NodeId, connectivity: &Connectivity) -> Result<(), Refusal> {
         if self.members.get(&id).is_some_and(|member| member.learner) {
             return Ok(());
@@ -473,7 +476,7 @@ impl Roster {
         if started < majority(voters) {
             return Err(Refusal::NotEnoughStartedMembers);
         }
-        // One that is down is in no quorum that its removal could break.
+        // A member that is down is not part of any working quorum, so its removal breaks none.
         if id != connectivity.local && !connectivity.connected.contains(&id) {
             return Ok(());
         }
@@ -485,21 +488,22 @@ impl Roster {
         Ok(())
     }
 
-    /// Whether a learner may be promoted: counted as a started voter, there must be a quorum of such.
+    /// Checks that promoting a learner is safe: the started voters, counting the promoted learner as one, must form a
+    /// quorum.
     pub fn may_promote(&self) -> Result<(), Refusal> {
         let (voters, started) = self.count_voters(None);
         if started + 1 < majority(voters + 1) { Err(Refusal::NotEnoughStartedMembers) } else { Ok(()) }
     }
 
-    /// How many voters there are beside `except`, and how many of them have started.
+    /// Returns the number of voters other than `except`, and how many of those have started.
     fn count_voters(&self, except: Option<NodeId>) -> (usize, usize) {
         let voters = || self.voters().filter(|member| Some(member.id) != except);
         (voters().count(), voters().filter(|member| member.is_started()).count())
     }
 }
 
-/// Whether a learner has caught up with the leader, so that it may be promoted. As in etcd, nine tenths of the leader's log
-/// are enough. `known` says how far each member's log is known to reach.
+/// Whether a learner has caught up enough to be promoted. As in etcd, 90 % of the leader's log is enough. `known` has
+/// each member's match index.
 pub fn has_caught_up(learner: NodeId, leader: NodeId, known: &BTreeMap<NodeId, Index>) -> bool {
     let reached = |member| known.get(&member).map_or(0, |index| index.0);
     reached(learner) * 10 >= reached(leader) * 9
@@ -511,14 +515,14 @@ pub(crate) fn have_quorum_without<'m>(id: NodeId, members: impl IntoIterator<Ite
     voters.iter().filter(|member| member.id != id).count() >= majority(voters.len())
 }
 
-/// The change with its effects on raft taken out.
+/// Returns a version of `change` that is a no-op for Raft, for a change that the roster has rejected.
 fn neutralized(change: &Change) -> Change {
     match change {
         Change::Single { id, step, context } => {
             let step = ChangeStep { kind: step.kind, node: NodeId(0) };
             Change::Single { id: *id, step, context: context.clone() }
         }
-        // A joint change of no steps would leave a joint configuration, one of steps enter it.
+        // Even with node 0, a `Joint` change could enter or leave a joint configuration, so use a `Single` one.
         Change::Joint { .. } => {
             let step = ChangeStep { kind: ChangeKind::Update, node: NodeId(0) };
             Change::Single { id: 0, step, context: Bytes::new() }
@@ -533,7 +537,7 @@ fn put_member(member: &Member, batch: &mut Batch) {
     batch.put(Table::Members, hex_key(member.id), row);
 }
 
-/// etcd's key of a member: its id in lowercase hex, not padded.
+/// Returns a member's backend key as etcd writes it: the id in lowercase hex, not padded.
 fn hex_key(id: NodeId) -> String {
     id.to_string()
 }

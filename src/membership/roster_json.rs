@@ -1,17 +1,17 @@
-//! etcd's JSON of a member: in a configuration change's context, in the table of members, and between members. And of a
-//! downgrade.
+//! etcd's JSON encodings of a member and of a downgrade, which the roster reads and writes. The member JSON appears in
+//! the context of configuration changes, in the backend's `Members` table, and in responses between peers.
 
 use serde::{Deserialize, Serialize};
 
 use super::Member;
 use crate::{go, types::NodeId};
 
-/// A member as etcd writes it. The order of the fields is etcd's, and so is what is left out when it is empty.
+/// A cluster member in etcd's JSON format. The field order, and which empty fields are omitted, match etcd's.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberJson {
     id: u64,
-    /// An empty list is `null`, and always written.
+    /// The member's peer URLs. The field is always written, as `null` if the list is empty.
     #[serde(rename = "peerURLs")]
     peer_urls: Option<Vec<String>>,
     #[serde(rename = "isLearner", skip_serializing_if = "is_false")]
@@ -53,29 +53,30 @@ fn is_false(value: &bool) -> bool {
     !value
 }
 
-/// None for an empty list.
+/// Returns a copy of `list`, or `None` if it is empty.
 pub(super) fn filled(list: &[String]) -> Option<Vec<String>> {
     (!list.is_empty()).then(|| list.to_vec())
 }
 
-/// A member's JSON; `promote` marks the context of a learner's promotion.
+/// Encodes `member` as etcd's JSON. `promote` sets `isPromote`, which marks a configuration change as a learner's
+/// promotion.
 pub(super) fn context(member: &Member, promote: bool) -> String {
     go::json(&MemberJson { promote, ..member.into() })
 }
 
-/// A member from the table of members.
+/// Parses a member's JSON, as stored in the backend's `Members` table.
 pub(super) fn member(bytes: &[u8]) -> Result<Member, serde_json::Error> {
     parse_context(bytes).map(|(member, _)| member)
 }
 
-/// A member from a change's context, and whether it is a promotion.
+/// Parses the JSON context of a configuration change. Returns the member, and whether the change is a promotion.
 pub(super) fn parse_context(bytes: &[u8]) -> Result<(Member, bool), serde_json::Error> {
     let json: MemberJson = serde_json::from_slice(bytes)?;
     let promote = json.promote;
     Ok((json.into(), promote))
 }
 
-/// A downgrade in the table of the cluster.
+/// The downgrade state in etcd's JSON format, as stored in the backend's `Cluster` table.
 #[derive(Serialize, Deserialize)]
 struct DowngradeJson {
     #[serde(rename = "target-version")]
@@ -83,13 +84,13 @@ struct DowngradeJson {
     enabled: bool,
 }
 
-/// The target of the downgrade that a row speaks of, if it is under way.
+/// Parses the stored downgrade state. Returns the target version if the downgrade is enabled.
 pub(super) fn downgrade(row: &[u8]) -> Result<Option<String>, serde_json::Error> {
     let json: DowngradeJson = serde_json::from_slice(row)?;
     Ok(json.enabled.then_some(json.target))
 }
 
-/// The row of a downgrade.
+/// Encodes the downgrade state as the JSON that is stored in the backend.
 pub(super) fn downgrade_row(target: &str, enabled: bool) -> String {
     go::json(&DowngradeJson { target: target.to_owned(), enabled })
 }

@@ -1,4 +1,4 @@
-//! The roster as the JSON of etcd's v2 store, which `.snap` files and raft's snapshot messages carry.
+//! Converts the roster to and from the JSON of etcd's v2 store, which `.snap` files and Raft's snapshot messages carry.
 //!
 //! ```text
 //! /0/members/<hex id>/raftAttributes   {"peerURLs":[…],"isLearner":true}
@@ -24,7 +24,8 @@ struct Store<Root> {
     current_version: u32,
 }
 
-/// The root without the clients' keys, which may be too deep to parse by recursion.
+/// The root of a v2 store, parsed only for the membership directory `/0`. The clients' keys are skipped, because they
+/// may be nested too deeply to parse recursively.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct ClusterOnly {
@@ -37,7 +38,8 @@ struct ClusterChild {
     cluster: Option<Node>,
 }
 
-/// A file (no children) or a directory. The indices count the v2 API's requests and mean nothing here.
+/// A node of etcd's v2 store: a directory, or a file if `children` is `None`. The roster ignores the index fields,
+/// which count v2 API requests.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Node {
@@ -71,7 +73,7 @@ struct Attributes {
     client_urls: Option<Vec<String>>,
 }
 
-/// The zero time of Go.
+/// Returns Go's zero time, the expiry time of a v2 node that never expires.
 fn never() -> String {
     "0001-01-01T00:00:00Z".into()
 }
@@ -97,13 +99,13 @@ impl Node {
 }
 
 impl Roster {
-    /// The roster as a snapshot of etcd's v2 store.
+    /// Encodes the roster as a JSON snapshot of etcd's v2 store that has no client keys.
     pub fn to_snapshot(&self) -> Vec<u8> {
         let root = Node::dir("/", [self.node(), Node::dir("/1", [])]);
         go::json(&Store { root, current_version: 2 }).into_bytes()
     }
 
-    /// The JSON of the directory `/0` in such a snapshot.
+    /// Encodes the roster as the JSON of the v2 store's membership directory, `/0`.
     pub(crate) fn to_snapshot_node(&self) -> String {
         go::json(&self.node())
     }
@@ -122,7 +124,7 @@ impl Roster {
         Node::dir("/0", tree)
     }
 
-    /// The roster from a snapshot of etcd's v2 store; an error says what is wrong with it.
+    /// Reads the roster from a JSON snapshot of etcd's v2 store. The error describes what is malformed.
     pub fn from_snapshot(bytes: &[u8]) -> Result<Self, String> {
         let store: Store<ClusterOnly> = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         let tree = store.root.children.and_then(|root| root.cluster).ok_or("v2 store has no /0 node")?;

@@ -1,7 +1,7 @@
-//! URLs of members and listeners, with etcd's rules and sentences.
+//! Parses and validates the URLs of members and listeners, with etcd's rules and error messages.
 //!
-//! A URL here names where to connect and nothing else: a scheme of four, then a host and a port, or the path of a
-//! unix socket.
+//! Such a URL only says where to connect: one of the schemes `http`, `https`, `unix` and `unixs`, then either a host
+//! and port or the path of a Unix socket.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use thiserror::Error;
 
 use crate::go::{self, net::split_host_port};
 
-/// How the other end is spoken to.
+/// The scheme of a member or listener URL, which selects TCP or a Unix socket, with or without TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[allow(missing_docs)]
 pub enum Scheme {
@@ -34,49 +34,49 @@ impl Scheme {
         known.into_iter().find(|scheme| name == scheme.name())
     }
 
-    /// Whether it goes over TLS.
+    /// Whether the scheme uses TLS.
     pub const fn is_tls(self) -> bool {
         matches!(self, Self::Https | Self::Unixs)
     }
 
-    /// Whether it goes over a unix socket, whose path is all that is behind `//`.
+    /// Whether the scheme uses a Unix socket. The socket's path is everything after `//` in the URL.
     pub const fn is_unix(self) -> bool {
         matches!(self, Self::Unix | Self::Unixs)
     }
 }
 
-/// Where to connect or listen. Ordered and shown as its text.
+/// A validated URL to connect to or listen on. It is ordered and displayed by its normalized text.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Url {
     scheme: Scheme,
     /// `host:port`, or a socket's path, without escapes.
     address: String,
-    /// The whole URL in Go's spelling.
+    /// The whole URL, formatted as Go's `net/url` formats it.
     text: String,
 }
 
-/// Why a text is no such URL; etcd's sentences, with the text.
+/// Why a string is not a valid member or listener URL. The messages are etcd's, and include the rejected string.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum UrlError {
-    /// It is no URL at all.
+    /// The string can't be parsed as a URL. The fields are the string and the reason.
     #[error("parse {}: {}", go::quote(.0.as_bytes()), .1)]
     Syntax(String, String),
-    /// Its scheme is none of the four.
+    /// The URL's scheme is not `http`, `https`, `unix` or `unixs`.
     #[error("URL scheme must be http, https, unix, or unixs: {0}")]
     Scheme(String),
-    /// There is no port, or no host and port to tell apart.
+    /// The URL's address has no port, or can't be split into host and port.
     #[error("URL address does not have the form \"host:port\": {0}")]
     HostPort(String),
-    /// It goes on behind the port.
+    /// The URL has a path after the port.
     #[error("URL must not contain a path: {0}")]
     Path(String),
-    /// A list of URLs holds none.
+    /// The list of URLs is empty.
     #[error("no valid URLs given")]
     Empty,
 }
 
 impl Url {
-    /// Reads a URL, white space around it apart.
+    /// Parses and validates a URL, ignoring surrounding whitespace.
     pub fn parse(text: &str) -> Result<Self, UrlError> {
         let text = text.trim();
         let url = go::url::parse(text).map_err(|why| UrlError::Syntax(text.into(), why))?;
@@ -90,14 +90,14 @@ impl Url {
         Ok(Self { scheme, address: url.host + &url.path, text: url.text })
     }
 
-    /// Reads URLs with commas between them, and sorts them as etcd does.
+    /// Parses a comma-separated list of URLs, and sorts it as etcd does.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, UrlError> {
         let mut urls = text.split(',').map(Self::parse).collect::<Result<Vec<_>, _>>()?;
         urls.sort();
         Ok(urls)
     }
 
-    /// How the other end is spoken to.
+    /// Returns the URL's scheme.
     pub fn scheme(&self) -> Scheme {
         self.scheme
     }
@@ -107,7 +107,7 @@ impl Url {
         &self.address
     }
 
-    /// `host:port`, without a user that may stand before it.
+    /// Returns `host:port`, without any `user@` prefix.
     pub fn host_port(&self) -> &str {
         &self.address
     }
@@ -141,7 +141,8 @@ impl Ord for Url {
     }
 }
 
-/// A list of URLs as members carry it: at least one, each valid, in etcd's spelling and sorted.
+/// Validates a member's URLs, and returns them formatted as etcd formats them, and sorted. Fails if the list is empty
+/// or a URL is invalid.
 pub fn normalize(urls: &[String]) -> Result<Vec<String>, UrlError> {
     if urls.is_empty() {
         return Err(UrlError::Empty);
@@ -158,7 +159,8 @@ mod tests {
     use super::*;
     use crate::membership::Roster;
 
-    /// `tests/go/names` has recorded what etcd makes of each text: an error, or its spelling, address and ids.
+    /// Compares with etcd's result for each input, as recorded by `tests/go/names`: either an error, or the normalized
+    /// URL, its address, and the derived member and cluster ids.
     #[test]
     fn urls_and_ids_are_those_of_etcd() {
         let cases = include_str!("../../tests/fixtures/names/urls.jsonl");
@@ -166,7 +168,7 @@ mod tests {
         for line in cases.lines() {
             let case: Vec<String> = serde_json::from_str(line).unwrap();
             match (Url::parse(&case[0]), &case[1..]) {
-                // Go has many texts for a malformed IP address, and leaves a fragment out of most errors.
+                // Go has many messages for a malformed IP address, and omits the URL's fragment from most errors.
                 (Err(UrlError::Syntax(_, why)), [error]) => {
                     assert!(error.contains(why.trim_end_matches("unable to parse IP")), "{line}: {why}");
                 }

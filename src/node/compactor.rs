@@ -1,44 +1,47 @@
-//! `--auto-compaction-mode` and `--auto-compaction-retention`: when to compact, and up to where.
+//! Decides when to compact the key-value history automatically, and to which revision, as set by
+//! `--auto-compaction-mode` and `--auto-compaction-retention`.
 //!
-//! Every member keeps its samples; only a leader proposes, so that a new leader knows the past.
+//! Only the leader proposes compactions, but every member samples the revision, so that a new leader already knows what
+//! it was at earlier times.
 
 use std::{collections::VecDeque, time::Duration};
 
 use crate::types::{Instant, Revision};
 
-/// What history is kept without anybody asking.
+/// How much of the key-value history automatic compaction keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Retention {
-    /// All of it.
+    /// Keep the whole history: automatic compaction is off.
     #[default]
     All,
-    /// What is younger.
+    /// Keep the revisions that are younger than this duration.
     Period(Duration),
-    /// So many revisions.
+    /// Keep this many of the most recent revisions.
     Revisions(i64),
 }
 
-/// etcd looks that often at the number of revisions.
+/// The interval between automatic compactions with [`Retention::Revisions`], in milliseconds, as in etcd.
 const REVISIONS_EVERY_MS: u64 = 5 * 60 * 1000;
 
-/// History that is kept for longer than this is cut once in so long.
+/// The longest interval between automatic compactions with [`Retention::Period`], in milliseconds. A shorter retention
+/// period is its own interval.
 const PERIOD_MAX_MS: u64 = 60 * 60 * 1000;
 
-/// How many samples are taken between two cuts.
+/// How many times the store's revision is sampled between two automatic compactions.
 const SAMPLES: u64 = 10;
 
-/// Says when to compact.
+/// Decides when an automatic compaction is due, and to which revision.
 #[derive(Debug)]
 pub struct Compactor {
     retention: Retention,
-    /// What the revision was when, oldest first.
+    /// The store's revision at each sampling time, oldest first.
     samples: VecDeque<(Instant, Revision)>,
     next_cut: Instant,
     cut: Revision,
 }
 
 impl Compactor {
-    /// One that starts at `now`.
+    /// Creates a compactor whose first compaction interval starts at `now`.
     pub fn new(retention: Retention, now: Instant) -> Self {
         let mut compactor = Self { retention, samples: VecDeque::new(), next_cut: now, cut: Revision(0) };
         compactor.next_cut = now.after(compactor.cut_every_ms().unwrap_or(0));
@@ -53,12 +56,13 @@ impl Compactor {
         }
     }
 
-    /// How often [`Compactor::look`] wants to be called; None for never.
+    /// Returns the interval at which to call [`Compactor::look`], or `None` if automatic compaction is off.
     pub fn every(&self) -> Option<Duration> {
         self.cut_every_ms().map(|ms| Duration::from_millis(ms / SAMPLES))
     }
 
-    /// Looks at the store's revision; the revision to compact to, if it is time and this member leads.
+    /// Samples the store's current `revision`. Returns the revision to compact to, if a compaction is due and this
+    /// member is the leader.
     pub fn look(&mut self, now: Instant, revision: Revision, leads: bool) -> Option<Revision> {
         let every = self.cut_every_ms()?;
         let target = match self.retention {
@@ -67,7 +71,7 @@ impl Compactor {
             Retention::Period(period) => {
                 self.samples.push_back((now, revision));
                 let period = period.as_millis() as u64;
-                // The newest sample that is old enough is what may go.
+                // The compaction target is the newest sample that is at least `period` old.
                 while self.samples.get(1).is_some_and(|(then, _)| now.since(*then) >= period) {
                     self.samples.pop_front();
                 }

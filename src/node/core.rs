@@ -1,4 +1,4 @@
-//! The node itself.
+//! Implements [`Node`]: passes the driver's events to Raft, and turns Raft's output into effects and client responses.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -33,63 +33,64 @@ use crate::{
     types::{Index, Instant, LeaseId, NodeId, Term},
 };
 
-/// A member's decisions. See the module.
+/// A member's pure core: Raft, pending requests and lease expiry. `W` is the caller's handle for a request's response.
 pub struct Node<W> {
     options: NodeOptions,
     raft: Raft,
     now: Instant,
     lead: Lead,
-    /// Since when that leader is known.
+    /// When this member learned who the current leader is.
     led_since: Option<Instant>,
-    /// Waits for a leader, or for the change before it.
+    /// The commands, with their request ids, that Raft has not accepted yet, for example because there is no leader.
     unproposed: VecDeque<(u64, Payload)>,
     unproposed_changes: VecDeque<(u64, Payload)>,
     forwarded: ForwardedProposals,
     proposals: Proposals<W>,
-    /// Whether a waiter has left. Its proposal is then withdrawn, unless raft has it already.
+    /// Returns whether a waiter's client has gone. Its proposal is then dropped, unless Raft has accepted it already.
     is_abandoned: fn(&W) -> bool,
     reads: Reads<W>,
     transfers: Vec<Transfer<W>>,
-    /// When this member last began a transfer because its removal was proposed.
+    /// When this member last started a leadership transfer because its own removal was proposed.
     removal_transfer: Option<Instant>,
     etcd: mixed::EtcdMembers,
     retries: retry::Retries,
     successors: priority::Successors,
-    /// Answers of a leader that was removed, which wait until the others know of that.
+    /// The responses that a removed leader holds back until a quorum of the other members knows of its removal.
     farewells: Vec<(W, Result<Answer, Refusal>)>,
     leases: Leases<W>,
-    /// A hard state with nothing but a new commit index, which is not worth a write of its own: it goes with the
-    /// next one, or at the next tick.
+    /// A hard state in which only the commit index changed. It needs no WAL write of its own, so it is saved with the
+    /// next write, or at the next tick.
     unsaved: Option<HardState>,
-    /// A snapshot that the log is to name before it is installed.
+    /// A received snapshot, and the WAL write that must record it before it is installed.
     installing: Option<(PersistId, Snapshot)>,
     log: LogPolicy,
     state_hashes: StateHashes,
-    /// This leader's own state is not the quorum's: it goes on to hand over.
+    /// Whether this leader's state hash differs from the quorum's, so that it must transfer leadership at the next
+    /// tick.
     unfit: bool,
-    /// When members whose state differs were last reported.
+    /// When each member was last reported as corrupt because its state hash differs.
     accused: BTreeMap<NodeId, Instant>,
-    /// Peers whose snapshots are being built, each with what was applied when that began. Raft asks again and again until
-    /// one is there, which may take long: once is enough.
+    /// The peers for which a snapshot is being built, each with the applied index when the build began. Raft repeats
+    /// its request during a long build, and this prevents a second one.
     building: BTreeMap<NodeId, Index>,
-    /// How many snapshots that came in are still being checked.
+    /// The number of received snapshots that are still being verified.
     looked_at: usize,
     effects: Vec<Effect<W>>,
 }
 
-/// What a node starts from besides raft's own state.
+/// The initial state of a [`Node`], other than Raft's restored state.
 #[derive(Debug, Default)]
 pub struct Start {
-    /// The time.
+    /// The time at which the node starts.
     pub now: Instant,
-    /// All leases, with seconds granted and remaining.
+    /// Each lease's id, granted TTL and checkpointed remaining TTL (0 if none), in seconds.
     pub leases: Vec<(LeaseId, i64, i64)>,
-    /// The newest checkpoint.
+    /// The log index of the newest checkpoint, up to which the backend has been flushed.
     pub checkpointed: Index,
 }
 
 impl<W> Node<W> {
-    /// A node that goes on from what its disk holds.
+    /// Creates a node from the state that was recovered from disk. Fails if the restored Raft state is inconsistent.
     pub fn new(options: NodeOptions, restored: Restored, start: Start) -> Result<Self, RestoreError> {
         let log = LogPolicy::restored(start.checkpointed, &restored);
         let raft = Raft::new(options.raft, restored)?;
@@ -124,12 +125,12 @@ impl<W> Node<W> {
         })
     }
 
-    /// Raft's state, to look at.
+    /// Returns the Raft state machine, for reading its status.
     pub fn raft(&self) -> &Raft {
         &self.raft
     }
 
-    /// Takes an event. What comes of it is handed out by [`Node::poll`]; many events may come before it.
+    /// Processes one event. [`Node::poll`] returns the resulting effects, and may be called once for a batch of events.
     pub fn step(&mut self, event: Event<W>) {
         match event {
             Event::Tick(now) => self.tick(now),
@@ -144,7 +145,7 @@ impl<W> Node<W> {
             }
             Event::SnapshotBuilt { to, snapshot } => {
                 self.building.remove(&to);
-                // If it could not be made, raft asks again after an election timeout.
+                // If the build failed, Raft requests another after an election timeout.
                 let built = snapshot.map(|snapshot| self.raft.step(Input::SnapshotBuilt { to, snapshot }));
                 if built.is_some_and(|taken| taken.is_err()) {
                     self.effects.push(Effect::Unsent(to));
@@ -156,7 +157,7 @@ impl<W> Node<W> {
         }
     }
 
-    /// Hands out what is to be done, in order.
+    /// Returns the effects of all events since the last call, in the order in which the driver must carry them out.
     pub fn poll(&mut self) -> Vec<Effect<W>> {
         if self.is_alone() {
             self.input(Input::Campaign);
@@ -165,7 +166,7 @@ impl<W> Node<W> {
         if let Some(id) = self.reads.ask(self.now, self.options.read_retry_ms)
             && self.raft.step(Input::Read(id)).is_err()
         {
-            // Asked again when there is a leader, or after the retry time.
+            // The read index is requested again when there is a leader, or after the retry interval.
             self.reads.refused(id);
         }
         while let Some(ready) = self.raft.poll_ready() {
@@ -180,18 +181,18 @@ impl<W> Node<W> {
         std::mem::take(&mut self.effects)
     }
 
-    /// Reports that the process of the current leader has ended.
+    /// Tells the node that the current leader's process has exited, so that it need not wait for the election timeout.
     #[doc(hidden)]
     pub fn leader_gone(&mut self) {
         self.raft.leader_gone();
     }
 
-    /// The bytes of the committed entries that are in memory.
+    /// Returns the size in bytes of the committed entries that are still in memory.
     pub(crate) fn log_bytes(&self) -> u64 {
         self.log.bytes_held()
     }
 
-    /// Whether it follows nobody and nobody else could ever lead: there is no timeout to wait for.
+    /// Whether this member is the only voter and has no leader, so that it can campaign without waiting for a timeout.
     fn is_alone(&self) -> bool {
         let follows_nobody = self.raft.role() == RoleKind::Follower && self.raft.leader().is_none();
         follows_nobody && self.raft.configuration().voters().into_iter().eq([self.raft.id()])
@@ -202,14 +203,14 @@ impl<W> Node<W> {
     }
 
     fn input(&mut self, input: Input) {
-        // Raft ignored the input for any other reason: nothing has changed.
+        // Any other error means that Raft ignored the input, and nothing has changed.
         if let Err(diverged @ StepError::Diverged { .. }) = self.raft.step(input) {
             self.effects.push(Effect::Diverged(diverged));
         }
     }
 
-    /// Gives raft what a driver reports of work that raft asked for. It can't be refused: then the driver has lost
-    /// count.
+    /// Tells Raft that work is complete, such as a log write. Panics if Raft rejects it, which would be a bug in the
+    /// driver.
     fn done(&mut self, input: Input) {
         let taken = self.raft.step(input);
         assert!(taken.is_ok(), "raft rejected a completion: {taken:?}");
@@ -217,7 +218,7 @@ impl<W> Node<W> {
 
     fn message(&mut self, message: Message) {
         let Some(message) = self.sift(message) else { return };
-        // A snapshot comes with its body, as an event of its own. Without one there is nothing to install.
+        // A usable snapshot arrives with its body, as `Event::SnapshotReceived`. A bare message has nothing to install.
         if matches!(message.body, Body::Snapshot(_)) {
             return;
         }
@@ -261,12 +262,12 @@ impl<W> Node<W> {
     }
 
     fn look_at_leases(&mut self) {
-        // A leader that has just stepped down knows no more when leases end: its successor extends them.
+        // A leader that has just stepped down must not expire leases, because its successor extends them.
         let term = self.raft.term();
         let Some(expirer) = self.leases.expirer().filter(|_| self.raft.role() == RoleKind::Leader) else {
             return;
         };
-        // A renewal that came in time must not lose its lease while it waits for a slow disk or quorum.
+        // A renewal that arrived in time must not lose its lease while it waits for a slow disk or quorum.
         for lease in self.reads.renewals() {
             expirer.renew(lease, self.now);
         }
@@ -279,8 +280,8 @@ impl<W> Node<W> {
         }
     }
 
-    /// Tells of members whose state is not the quorum's; a leader that is one of them hands over, once its alarm
-    /// is on its way.
+    /// On the leader, reports the members whose state hash differs from the quorum's. If the leader itself differs, it
+    /// transfers leadership one tick later, after its alarm has been proposed.
     fn compare_state_hashes(&mut self) {
         if !self.leads() {
             return;
@@ -314,7 +315,7 @@ impl<W> Node<W> {
             Request::AsLeader { term, payload } => {
                 let payload = Payload::Command(payload);
                 if self.leads() && self.raft.term() == term && (self.options.accepts)(&payload).is_ok() {
-                    // What raft has no room for now is due again later.
+                    // If Raft has no capacity for the command, it becomes due again later.
                     let _ = self.raft.step(Input::Propose(vec![payload]));
                 }
             }
@@ -399,8 +400,8 @@ impl<W> Node<W> {
         let (snapshots, mut messages): (Vec<_>, Vec<_>) =
             messages.into_iter().partition(|m| matches!(m.body, Body::Snapshot(_)));
         self.effects.extend(snapshots.into_iter().map(Effect::SendSnapshot));
-        // While a snapshot that came in is checked, appends may not fit this member's log. They will once it is
-        // installed. If the leader heard of a rejection, it would build another snapshot.
+        // While a received snapshot is being verified, appends may not match this member's log, but they will once it
+        // is installed. A rejection would make the leader build another snapshot.
         if self.looked_at > 0 {
             messages.retain(|m| !matches!(m.body, Body::AppendRejected { .. }));
         }
@@ -426,7 +427,8 @@ impl<W> Node<W> {
         }
     }
 
-    /// Notices changes of leadership: a leader knows when leases end, a transfer may be over.
+    /// Handles a change of term or leader: retries reads, fails pending lease requests, and completes leadership
+    /// transfers.
     fn note_lead(&mut self) {
         let lead = Lead { term: self.raft.term(), leader: self.raft.leader() };
         if lead == self.lead {
@@ -438,13 +440,13 @@ impl<W> Node<W> {
                 self.led_since = Some(self.now);
             }
         }
-        // Their clients must get to the next leader in time, also if this member's disk hangs.
+        // Clients with lease requests must reach the next leader in time, even if this member's disk hangs.
         for reader in self.reads.deposed(self.leads().then_some(lead.term)) {
             self.effects.push(Effect::Answer(reader.waiter, Err(Refusal::NotLeader)));
         }
         self.lead = lead;
         self.effects.push(Effect::Lead(lead));
-        // Term and leader have changed. So if this member leads, it has just begun to.
+        // The term or the leader has changed. So if this member leads, it has just been elected.
         for waiter in self.leases.follow() {
             self.effects.push(Effect::Answer(waiter, Err(Refusal::NotLeader)));
         }
@@ -458,8 +460,8 @@ impl<W> Node<W> {
         }
     }
 
-    /// Extends the leases as a new leader does, if the tick that was `due` comes an election timeout late: while the process was paused,
-    /// no client could renew.
+    /// Extends all leases as a new leader would, if the tick scheduled for `due` is at least an election timeout late.
+    /// The process was then paused, so no client could renew.
     pub(crate) fn extend_leases_after_pause(&mut self, due: Instant, now: Instant) {
         let election_ms = self.options.election_ms();
         if let Some(expirer) = self.leases.expirer().filter(|_| now.since(due) >= election_ms) {
@@ -467,14 +469,14 @@ impl<W> Node<W> {
         }
     }
 
-    /// A leader knows when leases end once it has applied an entry of its term, and so all that came before: what an
-    /// earlier leader told a client about a lease may rest on an entry that was not applied here yet.
+    /// Starts lease expiry on a leader once it has applied an entry of its own term, and so all earlier entries. What a
+    /// previous leader told a client about a lease may depend on one of those.
     fn lead_leases(&mut self) {
         let knows_all = self.raft.term_at(self.raft.applied()) == Some(self.raft.term());
         if !self.leads() || !knows_all || self.leases.expirer().is_some() {
             return;
         }
-        // Between two ticks the time is that of the first.
+        // The node's clock advances only at ticks, so it may lag by one tick.
         let options = ExpirerOptions { slack_ms: self.options.tick_ms, ..self.options.expirer };
         self.leases.lead(options, self.options.election_ms(), self.now, !self.has_etcd_members());
     }
@@ -491,7 +493,7 @@ impl<W> Node<W> {
         let LogId { index, .. } = snapshot.meta.last;
         let to = self.raft.id();
         self.input(Input::Receive(Message { from, to, term, body: Body::Snapshot(snapshot) }));
-        // Whether raft took it shows in its log, which then starts behind it.
+        // If Raft accepted the snapshot, its log starts right after the snapshot's index.
         if self.raft.first_index() != index.next() || self.raft.applied() >= index {
             self.effects.push(Effect::Discard(index));
         }
@@ -553,7 +555,7 @@ impl<W> Node<W> {
                 }
                 Purpose::Renew(..) => Err(Refusal::NotLeader),
                 Purpose::Remaining(lease, term) => {
-                    // Part of this millisecond has passed: even a new lease has less than its whole time left.
+                    // Part of this millisecond has passed, so even a new lease has less than its full TTL left.
                     let now = self.now.after(1);
                     self.leading_in(term).map(|e| Answer::Lease(e.remaining(lease, now)))
                 }
@@ -572,14 +574,15 @@ impl<W> Node<W> {
         }
     }
 
-    /// The leases' clock, if this member has led ever since `term`.
+    /// Returns the lease expirer if this member is still the leader of `term` and has one, or else `NotLeader`.
     fn leading_in(&mut self, term: Term) -> Result<&mut Expirer, Refusal> {
         let leads = self.leads() && self.raft.term() == term;
         self.leases.expirer().filter(|_| leads).ok_or(Refusal::NotLeader)
     }
 
     fn keep_log_short(&mut self) {
-        // In term 1 there is nothing but the initial members. A snapshot of that term is how a start knows a restored member.
+        // Term 1 has only the initial members' entries. Startup recognizes a restored member by a snapshot of that
+        // term.
         let applied = self.raft.applied();
         let elected = self.raft.term_at(applied) > Some(Term(1));
         if elected && self.log.checkpoint_due(applied, &self.options) {

@@ -1,4 +1,4 @@
-//! What a node wants done.
+//! The outputs of a node: the actions that its driver must carry out, and the responses to client requests.
 
 use std::collections::BTreeMap;
 
@@ -9,107 +9,113 @@ use crate::{
     types::{Index, LeaseId, NodeId, Revision, Term},
 };
 
-/// What a node wants done, in the order given.
+/// An action that the node needs its driver to carry out. Effects must be carried out in the order in which they are
+/// returned.
 #[derive(Debug)]
 pub enum Effect<W> {
-    /// Append to the log; answered by [`super::Event::Persisted`] once it is durable.
+    /// Write to the WAL. The driver reports [`super::Event::Persisted`] once the write is durable.
     Persist(Persist),
-    /// Apply committed entries; answered by [`super::Event::Applied`].
+    /// Apply these committed entries. The driver reports the result as [`super::Event::Applied`].
     Apply(Vec<Entry>),
-    /// Replace all state by the snapshot, whose body came with it; answered by [`super::Event::Applied`].
+    /// Replace the whole state machine with this received snapshot. The driver reports the result as
+    /// [`super::Event::Applied`].
     Install(Snapshot),
-    /// A snapshot was not wanted: its body can go.
+    /// Delete the body of the received snapshot at this index, because Raft did not accept it.
     Discard(Index),
-    /// Send messages; any may be lost.
+    /// Send these Raft messages to peers. Any of them may be lost.
     Send(Vec<Message>),
-    /// Send a snapshot with its body; answered by [`super::Event::SnapshotSent`].
+    /// Send this snapshot message, with the snapshot's body, to a peer. The driver reports
+    /// [`super::Event::SnapshotSent`].
     SendSnapshot(Message),
-    /// The snapshot that was made for a peer is not sent: its body can go.
+    /// Delete the body of the snapshot that was built for this peer, because it will not be sent.
     Unsent(NodeId),
-    /// Make a snapshot of the applied state for a peer; answered by [`super::Event::SnapshotBuilt`].
+    /// Build a snapshot of the applied state for this peer. The driver reports [`super::Event::SnapshotBuilt`].
     BuildSnapshot(NodeId),
-    /// Flush the backend, write a snapshot file, let the log before it go; answered by a report's `flushed`.
+    /// Take a checkpoint: flush the backend, write a snapshot file, and release the WAL before it. The driver reports
+    /// completion in [`super::Report::flushed`].
     Checkpoint,
-    /// Propose the revocation of leases that have run out in this term.
+    /// Propose revoking these expired leases, provided that this member is still the leader of this term.
     RevokeLeases(Term, Vec<LeaseId>),
-    /// Propose, in this term, how many seconds leases have left; 0 stands for all that were granted. A follower of
-    /// etcd asks for this, too, only with 0.
+    /// Propose, in this term, a lease checkpoint with each lease's remaining TTL in seconds. 0 means the full TTL, and
+    /// clears the checkpoint. A member that follows an etcd leader also emits this effect, but only with 0.
     CheckpointLeases(Term, Vec<(LeaseId, i64)>),
-    /// Answer a client.
+    /// Send this result to the client that waits on `W`.
     Answer(W, Result<Answer, Refusal>),
-    /// Who leads has changed.
+    /// The term or the leader has changed.
     Lead(Lead),
-    /// As this term's leader has found, the member's state is not the quorum's: propose etcd's CORRUPT alarm for
-    /// it, unless it is raised. Comes again while that is so.
+    /// As the leader of this term, the node has found that this member's state hash differs from the quorum's. Propose
+    /// etcd's CORRUPT alarm for the member, unless it is raised already. The effect repeats while the difference lasts.
     Corrupt(Term, NodeId),
-    /// The leader sent an entry that this member's log could not hold, or that it could not read again: it did not take
-    /// it. Comes again while the leader sends it.
+    /// The node dropped an append from this leader, because the entry at this index could not be stored in the log or
+    /// decoded again. The effect repeats as long as the leader resends the entry.
     Unfit(NodeId, Index),
-    /// Stop: another member's committed log is not this one's.
+    /// Stop the member, because the leader's log conflicts with entries that this member has committed.
     Diverged(StepError),
 }
 
-/// A write to the log.
+/// One write to the WAL: an optional snapshot record, then entries, then an optional hard state.
 #[derive(Debug, Default)]
 pub struct Persist {
-    /// What its completion is called. None for one that nobody waits for: a commit index alone need not be durable.
+    /// The id to report in [`super::Event::Persisted`] once the write is durable. `None` if the write only updates the
+    /// commit index, which need not be durable.
     pub id: Option<PersistId>,
-    /// A snapshot to name first, from a peer.
+    /// A snapshot received from a peer, to record in the WAL before `entries`.
     pub snapshot: Option<Snapshot>,
-    /// Entries to append, replacing those from the first one's index on.
+    /// The entries to append. They replace any existing entries from the first one's index on.
     pub entries: Vec<Entry>,
-    /// The hard state after them.
+    /// The Raft hard state to write after the entries.
     pub hard: Option<HardState>,
 }
 
-/// What a client gets.
+/// The successful result of a [`super::Request`].
 #[derive(Debug)]
 pub enum Answer {
-    /// A command's reply, and the store's revision when it had been applied.
+    /// The result of an applied command, and the store's revision after it was applied.
     Applied(Reply, Revision),
-    /// What is applied here is fresh.
+    /// The read index has been applied on this member, so a local read is linearizable.
     Fresh,
-    /// A lease's seconds left; None if there is no such lease.
+    /// The lease's remaining TTL in seconds, or `None` if the lease does not exist.
     Lease(Option<i64>),
-    /// The seconds of each lease renewed; None for one that is not there. 0 for one that is over and still there: it is to
-    /// be asked for again, as only its revocation in the log ends it.
+    /// The TTL in seconds of each renewed lease, or `None` if the lease does not exist. 0 means that the lease has
+    /// expired but its revocation has not been applied yet; the caller must retry, because only that revocation is
+    /// final.
     Leases(Vec<Option<i64>>),
-    /// All leases, those that end first first.
+    /// The ids of all leases, in order of expiry, earliest first.
     LeaseOrder(Vec<LeaseId>),
-    /// The last index known to be in each member's log.
+    /// Each member's match index: the last index that the leader knows to be in its log.
     Progress(BTreeMap<NodeId, Index>),
-    /// What raft knows.
+    /// The member's Raft status.
     Status(Box<Status>),
-    /// Leadership has moved.
+    /// The requested transferee is the leader.
     Transferred,
 }
 
-/// What raft knows, for operators.
+/// A member's Raft status, as reported to operators.
 #[derive(Clone, Debug)]
 pub struct Status {
-    /// What this member is.
+    /// The member's Raft role.
     pub role: RoleKind,
-    /// Its term.
+    /// The member's current Raft term.
     pub term: Term,
-    /// Who leads in it, if known.
+    /// The leader of the current term, if known.
     pub leader: Option<NodeId>,
-    /// Its commit index.
+    /// The member's commit index.
     pub commit: Index,
-    /// Its applied index.
+    /// The member's applied index.
     pub applied: Index,
-    /// Whom it voted for in its term.
+    /// The candidate that the member voted for in the current term, if any.
     pub vote: Option<NodeId>,
-    /// To whom it is handing the leadership over.
+    /// The target of the leadership transfer in progress, if any.
     pub transferee: Option<NodeId>,
-    /// Where it stands with each member, itself included; empty unless it leads.
+    /// The replication progress of each member, including this one. Empty unless this member is the leader.
     pub peers: PeerStatuses,
 }
 
 /// This member's view of the current leadership.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lead {
-    /// The term.
+    /// The current Raft term.
     pub term: Term,
-    /// Its leader, if known.
+    /// The leader of `term`, if known.
     pub leader: Option<NodeId>,
 }

@@ -1,4 +1,5 @@
-//! What a node is told.
+//! The inputs of a node: the events that its driver passes in, including client requests and the apply worker's
+//! reports.
 
 use bytes::Bytes;
 
@@ -10,140 +11,145 @@ use crate::{
     types::{Index, Instant, LeaseId, NodeId, Term},
 };
 
-/// What a node is told. `W` is whoever waits for an answer: opaque, handed back with it.
+/// An input to a node. `W` is an opaque handle for a waiting client, which the node returns with the response.
 #[derive(Debug)]
 pub enum Event<W> {
-    /// Time has passed; comes once a tick.
+    /// A clock tick, with the current time.
     Tick(Instant),
-    /// A peer's message.
+    /// A Raft message from a peer.
     Message(Message),
-    /// A peer's link is down: a message to it was dropped.
+    /// A message to this peer was dropped, because the link to it is down.
     Unreachable(NodeId),
-    /// A snapshot went out whole, or did not.
+    /// Sending a snapshot to a peer has finished or failed.
     SnapshotSent {
         /// The peer that the snapshot was sent to.
         to: NodeId,
-        /// Whether the other end took it.
+        /// Whether the peer accepted the whole snapshot.
         ok: bool,
     },
-    /// A snapshot came in, and its body is being looked at, which may take long. [`Event::SnapshotReceived`] or
-    /// [`Event::SnapshotUnfit`] follows.
+    /// A snapshot has arrived from a peer, and its body is being verified, which may take a long time.
+    /// [`Event::SnapshotReceived`] or [`Event::SnapshotUnfit`] follows.
     SnapshotArrived,
-    /// A snapshot that came in is of no use.
+    /// The snapshot announced by [`Event::SnapshotArrived`] turned out to be unusable.
     SnapshotUnfit,
-    /// A snapshot came in with its body, which is durable and whole.
+    /// A snapshot has arrived from a peer, and its body is complete and durable.
     SnapshotReceived {
-        /// Who sent it.
+        /// The peer that sent the snapshot.
         from: NodeId,
-        /// Its term.
+        /// The Raft term of the message that carried the snapshot.
         term: Term,
-        /// What raft is to know of it.
+        /// The snapshot's metadata for Raft, without the body.
         snapshot: Snapshot,
     },
-    /// The snapshot that [`super::Effect::BuildSnapshot`] asked for; None if it could not be made.
+    /// The result of [`super::Effect::BuildSnapshot`].
     SnapshotBuilt {
         /// The peer that needs the snapshot.
         to: NodeId,
-        /// The snapshot.
+        /// The snapshot's metadata, or `None` if it could not be built.
         snapshot: Option<Snapshot>,
     },
-    /// The log has this write, and all before it, durable.
+    /// The WAL write with this id, and all earlier ones, are durable.
     Persisted(PersistId),
-    /// The applier did something.
+    /// Entries were applied, a snapshot was installed, or a checkpoint has completed.
     Applied(Report),
-    /// A client's.
+    /// A request from a client, or from one of the member's own tasks.
     Request(Request<W>),
 }
 
-/// What a client wants of the node.
+/// A request to the node from a client, or from one of the member's own tasks. `W` is an opaque handle for the
+/// response.
 #[derive(Debug)]
 pub enum Request<W> {
-    /// Puts a command into the log and waits for its reply.
+    /// Proposes a command, and responds with its result once it is applied.
     Propose {
-        /// The command's id, which is also in its bytes.
+        /// The request id, which is also encoded in `payload`.
         id: u64,
         /// The encoded command.
         payload: Bytes,
         /// Opaque handle of the caller, returned with the response.
         waiter: W,
     },
-    /// Puts a command of the leader's own into the log, if this member still leads in `term`: a follower's would be
-    /// forwarded, and end a lease that its new leader has renewed.
+    /// Proposes a command of the leader's own, but only if this member is still the leader of `term`. A follower would
+    /// forward the command, and so could revoke a lease that the new leader has renewed.
     AsLeader {
-        /// The term in which the leader found it due.
+        /// The term in which the leader decided to propose the command.
         term: Term,
         /// The encoded command.
         payload: Bytes,
     },
-    /// Puts a configuration change into the log and waits for its reply.
+    /// Proposes a configuration change, and responds with its result once it is applied.
     Change {
-        /// The change's id.
+        /// The request id of the configuration change.
         id: u64,
-        /// The change.
+        /// The configuration change to propose.
         change: Change,
         /// Opaque handle of the caller, returned with the response.
         waiter: W,
     },
-    /// Waits until what this member has applied is not older than the request.
+    /// Waits until this member has applied every write that completed before the request, so that a local read is
+    /// linearizable.
     Read {
         /// Opaque handle of the caller, returned with the response.
         waiter: W,
     },
-    /// Renews leases; only a leader can.
+    /// Renews leases. Fails unless this member is the leader.
     RenewLeases {
         /// The leases whose TTL starts over.
         leases: Vec<LeaseId>,
         /// Opaque handle of the caller, returned with the response.
         waiter: W,
     },
-    /// Asks for a lease's remaining seconds; only a leader knows.
+    /// Returns a lease's remaining TTL in seconds. Fails unless this member is the leader.
     LeaseRemaining {
         /// The lease to look up.
         lease: LeaseId,
         /// Opaque handle of the caller, returned with the response.
         waiter: W,
     },
-    /// Asks in which order the leases end; only a leader knows.
+    /// Returns all leases in order of expiry. Fails unless this member is the leader.
     LeaseOrder {
         /// Opaque handle of the caller, returned with the response.
         waiter: W,
     },
-    /// Asks how far each member has come; only a leader knows.
+    /// Returns each member's match index. Fails unless this member is the leader.
     Progress {
         /// Opaque handle of the caller, returned with the response.
         waiter: W,
     },
-    /// Asks what raft knows, for operators.
+    /// Returns this member's Raft status, for operators.
     Status {
         /// Opaque handle of the caller, returned with the response.
         waiter: W,
     },
-    /// Hands leadership over; only a leader can.
+    /// Transfers leadership to another voter. Fails unless this member is the leader.
     Transfer {
-        /// The transferee.
+        /// The voter that is to become the leader.
         to: NodeId,
         /// Opaque handle of the caller, returned with the response.
         waiter: W,
     },
 }
 
-/// What the applier did with a run of entries, or a snapshot.
+/// The outcome of applying a batch of entries, installing a snapshot or taking a checkpoint, as reported to the node.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// The last entry applied.
+    /// The index of the last applied entry, or 0 if the report is only about a checkpoint.
     pub index: Index,
-    /// The state hash there.
+    /// The state hash after applying the entry at `index`.
     pub state_hash: Option<StateHash>,
-    /// The state hashes on the way there at which members' state hashes meet.
+    /// The state hashes at each multiple of `STATE_HASH_EVERY` in this batch of entries. Members compare their hashes
+    /// at these indices.
     pub state_hashes: Vec<StateHash>,
-    /// What became of requests.
+    /// The results of the applied requests, each with its request id.
     pub replies: Vec<Replied>,
-    /// What became of leases.
+    /// The lease grants, revocations and checkpoints that were applied.
     pub leases: Vec<LeaseChange>,
-    /// The configuration changes among the entries, in order, made void where the roster refused them.
+    /// The applied configuration changes with their indices, in order. A change that the roster rejected is replaced by
+    /// a no-op.
     pub changes: Vec<(Index, Change)>,
-    /// All leases with TTL and remaining seconds, when a snapshot replaced them.
+    /// After a snapshot was installed, each lease's id, granted TTL and checkpointed remaining TTL, in seconds.
+    /// Otherwise `None`.
     pub leases_replaced: Option<Vec<(LeaseId, i64, i64)>>,
-    /// The index up to which the backend has been flushed, when it has been.
+    /// After a checkpoint, the index up to which the backend has been flushed. Otherwise `None`.
     pub flushed: Option<Index>,
 }

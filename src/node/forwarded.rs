@@ -1,4 +1,5 @@
-//! Proposals forwarded by peers, queued while this member cannot accept them.
+//! A bounded queue for the proposals that peers have forwarded to this member. The node keeps them here while Raft
+//! can't accept them, instead of dropping them.
 
 use std::collections::VecDeque;
 
@@ -12,7 +13,7 @@ use crate::{
 /// it times out.
 #[derive(Debug, Default)]
 pub(super) struct ForwardedProposals {
-    /// Each with its deadline, in deadline order.
+    /// The queued `Propose` messages, each with its deadline, in deadline order.
     messages: VecDeque<(Instant, Message)>,
     bytes: usize,
 }
@@ -27,7 +28,8 @@ impl ForwardedProposals {
         }
     }
 
-    /// Whether a command waits. No later command may enter the log before it: its client may have given up, and written again.
+    /// Whether a command, as opposed to a configuration change, is queued. No later command may enter the log before
+    /// it, because its client may have given up and sent a newer write.
     pub fn has_commands(&self) -> bool {
         self.messages.iter().any(|(_, message)| !proposes_change(message))
     }
@@ -50,7 +52,7 @@ pub(super) fn proposes_change(message: &Message) -> bool {
     matches!(&message.body, Body::Propose { payloads } if payloads.iter().any(|payload| matches!(payload, Payload::Change(_))))
 }
 
-/// The memory that a message takes, roughly: an empty payload takes some, too.
+/// Estimates the memory that a message uses, in bytes. Even an empty payload counts.
 fn size(message: &Message) -> usize {
     let Body::Propose { payloads } = &message.body else { return size_of::<Message>() };
     payloads.iter().map(|payload| size_of::<Payload>() + payload.size()).sum()

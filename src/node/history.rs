@@ -1,7 +1,9 @@
-//! The identity of a history, and what a member concludes from its peers' identities.
+//! Identifies the cluster's history (its sequence of committed entries), and decides what a member does if its peers
+//! have a different history id.
 //!
-//! A cluster's id follows from its flags. So a cluster that is bootstrapped or restored again has the same id, and goes
-//! through the same terms and indices with other entries. Raft would splice the two logs, or overwrite one.
+//! The cluster id is derived from flags. So a cluster that is bootstrapped or restored again has the same id, and
+//! passes through the same terms and indices with different entries. Without a history id, Raft would splice the two
+//! logs or overwrite one.
 
 use std::fmt;
 
@@ -13,35 +15,38 @@ use crate::{
     types::{NodeId, Revision},
 };
 
-/// Where a history began: the store's revision then, and a hash of its first command. Each has 32 bits, and is 0 while
-/// it is unknown.
+/// The part of a history id that changes with each bootstrap or restore. The high 32 bits are the store's revision when
+/// the history began, and the low 32 bits are a hash of its first command. Each half is 0 while it is unknown.
 ///
 /// The revision is known before the first command. It keeps a member that has just bootstrapped or restored from
-/// applying the log of a history that began with other data.
+/// applying the log of a history that began with different data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Origin(pub u64);
 
 impl Origin {
-    /// Of a history that begins at this revision, and has no command yet.
+    /// Returns the origin of a history that begins at `revision` and has no command yet.
     pub const fn at(revision: Revision) -> Self {
         Self((revision.0 as u64) << 32)
     }
 
-    /// Whether both know a part, and differ in it. Such members exchange no Raft messages.
+    /// Whether the two origins differ in a half (revision or command hash) that both know. Members with contradicting
+    /// origins exchange no Raft messages.
     pub fn contradicts(self, other: Self) -> bool {
         let differ = |own: u32, its: u32| own != 0 && its != 0 && own != its;
         differ((self.0 >> 32) as u32, (other.0 >> 32) as u32) || differ(self.0 as u32, other.0 as u32)
     }
 }
 
-/// Identifies one sequence of committed entries.
+/// Identifies a cluster's history, its sequence of committed entries. Unlike the cluster id, it changes with each
+/// bootstrap, restore or `--force-new-cluster`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HistoryId {
-    /// Changes with each bootstrap and restore.
+    /// The part of the id that changes with each bootstrap or restore.
     pub origin: Origin,
-    /// How often a new cluster was forced since. That removes all other members, which keeps the branches apart.
+    /// How many times `--force-new-cluster` was used since the bootstrap or restore. Forcing removes all other members,
+    /// which keeps the branches of the history apart.
     pub forks: u64,
-    /// Drawn at the last fork.
+    /// A random number chosen at the last `--force-new-cluster`, or 0 if there was none.
     pub branch: u64,
 }
 
@@ -50,13 +55,14 @@ impl HistoryId {
         Self { origin, forks: 0, branch: 0 }
     }
 
-    /// The history whose first command is applied to a store at `revision`. A command has a request id, which is
-    /// random, or etcd's time of startup.
+    /// Returns the id of the history whose first command is `command`, applied to a store at `revision`. The command
+    /// differs between bootstraps because it contains a request id, which is random or, from etcd, based on the startup
+    /// time.
     pub fn of_first_command(revision: Revision, command: &[u8]) -> Self {
         Self::new(Origin(Origin::at(revision).0 | u64::from((xxh3_64(command) as u32).max(1))))
     }
 
-    /// The reverse of `Display`.
+    /// Parses a history id in its `Display` format. Returns `None` if the text is malformed.
     pub fn parse(text: &str) -> Option<Self> {
         let hex = |text| u64::from_str_radix(text, 16).ok();
         match text.split('-').collect::<Vec<_>>()[..] {
@@ -68,7 +74,7 @@ impl HistoryId {
         }
     }
 
-    /// The history that `--force-new-cluster` begins.
+    /// Returns the id of the history that `--force-new-cluster` branches off from this one.
     pub const fn forked(self, random: u64) -> Self {
         Self { forks: self.forks.saturating_add(1), branch: random, ..self }
     }
@@ -83,36 +89,40 @@ impl fmt::Display for HistoryId {
     }
 }
 
-/// What one applied state says about a member's past.
+/// What an applied state records about one member: the history id, the applied index, and whether the member has
+/// published itself. A member compares its own record with the cluster's to detect a different history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Past {
-    /// None if the state's owner has not learned the identity, or runs a release without identities.
+    /// The history id, or `None` if the member that holds the state has not learned it yet, or runs a release without
+    /// history ids.
     pub history: Option<HistoryId>,
     pub applied: u64,
     /// Whether the member has published its client URLs.
     pub published: bool,
 }
 
-/// How a cluster's present state relates to a member's past.
+/// How the cluster's current state relates to the history that a member has stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Relation {
     Continues,
-    /// The state is of the history that the member's was forced from, or its owner has not learned of the fork yet.
+    /// The cluster's state belongs to the history from which this member was forced, or the peer that reported it has
+    /// not learned of the `--force-new-cluster` yet.
     BeforeFork,
-    /// The state is of another history. The text has the evidence.
+    /// The cluster's state belongs to a different history. The message describes the evidence.
     Other(String),
 }
 
 impl Past {
-    /// Whether both have applied one log to different data: they were restored to different revisions, and connected before
-    /// they could show that. A quorum then confirms both states, so neither proves the other wrong.
+    /// Whether two members have applied the same log to different data: they were restored to different revisions, and
+    /// connected before they could detect that. A quorum then confirms both states, so neither proves the other wrong.
     pub fn shares_only_log(&self, other: &Self) -> bool {
         let origins = self.history.zip(other.history).map(|(own, its)| (own.origin.0, its.origin.0));
         origins.is_some_and(|(own, its)| own != its && own as u32 == its as u32)
     }
 
-    /// Compares a member's own past with a state that a quorum has confirmed as the newest afterwards.
+    /// Compares this member's own record with the cluster's. `present` must come from a state that a quorum confirmed
+    /// as the newest after `self` was read.
     pub fn relation_to(&self, present: &Self) -> Relation {
         match self.history.zip(present.history) {
             Some((own, its)) if own.origin != its.origin || own.forks == its.forks && own != its => {
@@ -131,15 +141,17 @@ impl Past {
     }
 }
 
-/// What follows for a member from the peers that have another origin.
+/// What a member does when some of its peers belong to a different cluster history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Standoff {
-    /// The member goes on without those peers.
+    /// The member continues, and ignores the peers that have a different history.
     Ignores,
-    /// Its other voters can't be a quorum. Unless a leader shows that they are outdated, it stops.
+    /// The voters that share the member's history are too few for a quorum. The member stops, unless a leader shows
+    /// that its list of voters is outdated.
     LacksQuorum,
-    /// It has a quorum, but more members than it has voters count it to their cluster: it has bootstrapped again from flags
-    /// that don't name them. It must stay down, or it would serve until they reach it again.
+    /// The member has a quorum, but the peers that count it as part of a different history outnumber its own voters: it
+    /// has bootstrapped again from flags that omit them. It must stay down, or it would serve clients until those peers
+    /// reach it again.
     Outnumbered,
 }
 

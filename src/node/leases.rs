@@ -1,4 +1,5 @@
-//! Leases as a member knows them, and a leader's renewals that wait for the log.
+//! The node's copy of the lease table, from which a new leader builds its `Expirer`. On the leader, it also holds back
+//! renewals until the lease's checkpoint has been cleared in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,26 +8,27 @@ use crate::{
     types::{Instant, LeaseId},
 };
 
-/// The seconds of each lease of a renewal, as in [`super::Answer::Leases`].
+/// The TTL in seconds for each lease of a renewal request, as in [`super::Answer::Leases`].
 type Renewed = Vec<Option<i64>>;
 
-/// All leases, and on a leader their clock and the renewals that wait.
+/// The node's copy of the lease table. On the leader, it also has the expirer and the renewals that wait for a log
+/// entry.
 pub(super) struct Leases<W> {
-    /// All: seconds granted, seconds left at the last checkpoint (0 for none).
+    /// Each lease's granted TTL and checkpointed remaining TTL (0 if none), in seconds.
     all: BTreeMap<LeaseId, (i64, i64)>,
-    /// Those that have a checkpoint.
+    /// The leases that have a checkpointed remaining TTL.
     checkpointed: BTreeSet<LeaseId>,
-    /// When they end; a leader's alone.
+    /// Tracks when each lease expires. Only a leader has an expirer.
     expirer: Option<Expirer>,
-    /// Renewals that wait, because a checkpoint in the log still says that the lease has less time left. If they were
-    /// answered now, the next leader could end the lease before the time that the client was told.
+    /// The renewals that wait because a lease checkpoint in the log still gives the lease less time. If they were
+    /// answered now, the next leader could expire the lease sooner than the client was told.
     held: Vec<Held<W>>,
 }
 
 struct Held<W> {
     waiter: W,
     leases: Vec<(LeaseId, Option<i64>)>,
-    /// The leases whose checkpoints are still to be undone.
+    /// The leases whose checkpoints must be cleared before the renewal is answered.
     awaited: BTreeSet<LeaseId>,
     deadline: Instant,
 }
@@ -37,29 +39,30 @@ impl<W> Held<W> {
     }
 }
 
-/// What comes of a renewal.
+/// The result of a renewal request: an immediate response, or lease checkpoints to clear first.
 pub(super) struct Outcome<W> {
-    /// Who gets an answer at once.
+    /// The waiter and its response, if the renewal can be answered immediately.
     pub answer: Option<(W, Renewed)>,
-    /// Checkpoints to be undone: to be proposed as having 0 seconds left, which stands for all.
+    /// The lease checkpoints to propose before responding. Each has 0 seconds, which restores the full TTL.
     pub undo: Vec<(LeaseId, i64)>,
 }
 
 impl<W> Leases<W> {
-    /// All leases, with seconds granted and remaining.
+    /// Creates the table from each lease's id, granted TTL and checkpointed remaining TTL, in seconds.
     pub fn new(all: Vec<(LeaseId, i64, i64)>) -> Self {
         let checkpointed = all.iter().filter(|(_, _, left)| *left > 0).map(|(id, ..)| *id).collect();
         let all = all.into_iter().map(|(id, ttl, left)| (id, (ttl, left))).collect();
         Self { all, checkpointed, expirer: None, held: Vec::new() }
     }
 
-    /// A snapshot brought other leases.
+    /// Replaces all leases with those of an installed snapshot. Panics if this member has an expirer, as only a leader
+    /// does.
     pub fn replace(&mut self, all: Vec<(LeaseId, i64, i64)>) {
         assert!(self.expirer.is_none(), "leases reloaded from a snapshot on an active leader");
         Self { all: self.all, checkpointed: self.checkpointed, .. } = Self::new(all);
     }
 
-    /// Panics unless these are the leases that are known, and those that a leader lets expire.
+    /// Panics unless the lease table, and on a leader the expirer, hold exactly the leases in `all`.
     #[cfg(feature = "internals")]
     pub fn audit(&self, all: Vec<(LeaseId, i64, i64)>) {
         let fresh = Self::new(all);
@@ -69,37 +72,38 @@ impl<W> Leases<W> {
         }
     }
 
-    /// How many requests for renewals wait until a checkpoint is cleared.
+    /// Returns the number of renewal requests that wait for a lease checkpoint to be cleared.
     #[cfg(feature = "internals")]
     pub fn held_renewals(&self) -> usize {
         self.held.len()
     }
 
-    /// The leases that have a checkpoint.
+    /// Returns the leases that have a checkpointed remaining TTL.
     pub fn checkpointed(&self) -> impl Iterator<Item = LeaseId> {
         self.checkpointed.iter().copied()
     }
 
-    /// This member leads from now on: each lease lasts as long as it has left, and `extend_ms` more. If the checkpoints are
-    /// not `trusted`, each has its whole TTL left.
+    /// Starts lease expiry on a new leader: each lease expires after its remaining TTL plus `extend_ms`. Unless lease
+    /// checkpoints are `trusted`, every lease gets its full TTL.
     pub fn lead(&mut self, options: ExpirerOptions, extend_ms: u64, now: Instant, trusted: bool) {
         let left = |ttl, left| if trusted || left == 0 { left } else { ttl };
         let leases = self.all.iter().map(|(&id, &(ttl, checkpoint))| (id, ttl, left(ttl, checkpoint)));
         self.expirer = Some(Expirer::new(options, leases, extend_ms, now));
     }
 
-    /// It leads no more: who waited for a renewal.
+    /// Stops lease expiry after a leadership change. Returns the waiters of the pending renewals, which the caller must
+    /// fail.
     pub fn follow(&mut self) -> Vec<W> {
         self.expirer = None;
         std::mem::take(&mut self.held).into_iter().map(|held| held.waiter).collect()
     }
 
-    /// The leader's clock.
+    /// Returns the expirer, or `None` unless this member is a leader that has started lease expiry.
     pub fn expirer(&mut self) -> Option<&mut Expirer> {
         self.expirer.as_mut()
     }
 
-    /// What has been applied; the renewals that this answers.
+    /// Records an applied lease change. Returns the pending renewals that it completes, each with its response.
     pub fn applied(&mut self, change: LeaseChange, now: Instant) -> Vec<(W, Renewed)> {
         match change {
             LeaseChange::Granted(id, ttl) => {
@@ -128,7 +132,8 @@ impl<W> Leases<W> {
         }
     }
 
-    /// Nothing of `lease` has to be undone any more.
+    /// Records that `lease` no longer has a checkpoint to clear, and returns the renewals that this completes. `gone`
+    /// means that the lease was revoked.
     fn settle(&mut self, lease: LeaseId, gone: bool) -> Vec<(W, Renewed)> {
         for held in &mut self.held {
             held.awaited.remove(&lease);
@@ -142,7 +147,7 @@ impl<W> Leases<W> {
         self.held.extract_if(.., |held| held.awaited.is_empty()).map(Held::answer).collect()
     }
 
-    /// Renews leases, on a leader. One that is over stays so, though its revocation may not have been applied yet.
+    /// Renews leases on the leader. An expired lease stays expired, even if its revocation has not been applied yet.
     pub fn renew(&mut self, leases: &[LeaseId], waiter: W, deadline: Instant, now: Instant) -> Outcome<W> {
         let mut awaited = BTreeSet::new();
         let mut renewed = Vec::with_capacity(leases.len());
@@ -167,7 +172,7 @@ impl<W> Leases<W> {
         Outcome { answer: None, undo }
     }
 
-    /// Takes the renewals whose time is up.
+    /// Removes the pending renewals whose deadline has passed, and returns their waiters.
     pub fn expire(&mut self, now: Instant) -> Vec<W> {
         self.held.extract_if(.., |held| held.deadline <= now).map(|held| held.waiter).collect()
     }

@@ -1,32 +1,36 @@
-//! A member's decisions: raft, who waits for what, when to snapshot, which leases end, what is too much.
+//! The decision logic of a member, built around `raft`. It tracks pending requests and their timeouts, rejects requests
+//! under overload, and decides when to checkpoint and which leases expire.
 //!
-//! [`Node`] is a pure machine: [`Node::step`] takes an [`Event`] with the time in it, [`Node::poll`] hands out
-//! [`Effect`]s. A driver only carries: log writes to the disk and their completion back, committed entries to
-//! the applier and its report back, messages to peers, answers to clients.
+//! [`Node`] is a pure state machine: [`Node::step`] accepts an [`Event`] (time arrives as a tick event), and
+//! [`Node::poll`] returns [`Effect`]s. The driver in `server::member` only does the I/O: it passes log writes to the
+//! disk and committed entries to the apply worker, reports their completion, and sends messages to peers and responses
+//! to clients.
 //!
 //! ```text
-//!   clients ── Propose, Read, RenewLeases ─▶ ┌──────┐ ── Persist ──▶ log      ── Persisted ──┐
-//!   peers ──── Message ────────────────────▶ │ Node │ ── Apply ────▶ applier  ── Applied ────┤
-//!   clock ──── Tick ───────────────────────▶ │ raft │ ── Send ─────▶ peers                   │
-//!                                            └──▲───┘ ── Answer ───▶ clients                 │
-//!                                               └────────────────────────────────────────────┘
+//!   clients ── Propose, Read, RenewLeases ─▶ ┌──────┐ ── Persist ──▶ log          ── Persisted ──┐
+//!   peers ──── Message ────────────────────▶ │ Node │ ── Apply ────▶ apply worker ── Applied ────┤
+//!   clock ──── Tick ───────────────────────▶ │ raft │ ── Send ─────▶ peers                       │
+//!                                            └──▲───┘ ── Answer ───▶ clients                     │
+//!                                               └────────────────────────────────────────────────┘
 //! ```
 //!
 //! Invariants:
-//! - An entry is handed to the applier only when it is committed and this member's log has it durable, so the
-//!   backend never outruns the log.
-//! - A snapshot is installed only after the log names it; entries behind it come after the installation.
-//! - A waiter gets exactly one answer: its reply, a refusal, or a time-out.
-//! - A read is answered only when the applied index has reached the index that the leader confirmed after the
-//!   read had come in.
-//! - A lease is renewed only by a leader that has confirmed its leadership after the renewal came in, and only
-//!   when everything committed up to then has been applied here: a renewal after a revocation fails.
-//! - A renewal is answered only when no checkpoint in the log says that the lease has less time left. So the next
-//!   leader keeps to what the client was told.
-//! - Members whose state differs are found by the leader, from the hashes that heartbeats carry; a quorum decides
-//!   whose state is the cluster's, and the others are reported.
+//! - An entry goes to the apply worker only when it is committed and durable in this member's log, so the backend is
+//!   never ahead of the log.
+//! - A snapshot is installed only after the log has recorded it, and later entries are applied only after the
+//!   installation.
+//! - Each waiter gets exactly one response: its result, an error, or a timeout.
+//! - A read is answered only when the applied index has reached the read index that the leader confirmed after the read
+//!   arrived.
+//! - A lease is renewed only by a leader that has confirmed its leadership after the renewal arrived, and only when it
+//!   has applied everything committed up to then. So a renewal that follows a revocation fails.
+//! - A renewal is answered only when no lease checkpoint in the log gives the lease less time. So the next leader
+//!   honors the TTL that the client was told.
+//! - The leader finds members whose state differs, from the state hashes that heartbeats carry. A quorum decides which
+//!   state is the cluster's, and the members that differ from it are reported.
 //!
-//! What it leaves out: what entries mean (`state`), bytes (`wire`), files (`storage`), time and links (`runtime`).
+//! Other modules handle the meaning of entries (`state`), encodings (`wire`), files (`storage`), and the clock and peer
+//! links (`runtime`).
 
 mod compactor;
 mod core;

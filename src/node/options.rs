@@ -1,4 +1,4 @@
-//! A node's limits and periods, in one place.
+//! Defines [`NodeOptions`], the limits and timeouts of a node. The server derives them from the member's settings.
 
 use crate::{
     error::Refusal,
@@ -6,41 +6,44 @@ use crate::{
     raft::{Payload, RaftOptions},
 };
 
-/// A node's limits and periods. Times are in milliseconds.
+/// The limits and timeouts of a node. Times are in milliseconds.
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
-    /// Raft's own.
+    /// The options for the Raft state machine.
     pub raft: RaftOptions,
-    /// Whether the log can hold a payload and be read again, or why not. Asked about all that is to enter it.
+    /// Checks that a payload can be stored in the log and decoded again. The node calls it for every proposal, and for
+    /// every entry from a leader.
     pub accepts: fn(&Payload) -> Result<(), Refusal>,
-    /// How long a tick is.
+    /// The interval between Raft ticks, in milliseconds.
     pub tick_ms: u64,
-    /// How long a proposal or a read may wait: etcd's 5 s and two election timeouts.
+    /// How long a proposal or a read may wait before it fails, in milliseconds. As in etcd, this is 5 s plus two
+    /// election timeouts.
     pub request_timeout_ms: u64,
-    /// After how long an unanswered read round is asked anew.
+    /// How long to wait for a read index before requesting it again, in milliseconds.
     pub read_retry_ms: u64,
-    /// How far the applied index may lag the commit index before proposals are refused (etcd: 5,000).
+    /// The maximum number of committed but unapplied entries, above which proposals are rejected. etcd uses 5,000.
     pub apply_lag_max: u64,
-    /// How many proposals may wait at once.
+    /// The maximum number of pending proposals. Further ones are rejected.
     pub proposals_max: usize,
-    /// How many reads may wait at once.
+    /// The maximum number of pending linearizable reads. Further ones are rejected.
     pub reads_max: usize,
-    /// Entries between checkpoints (`--snapshot-count`).
+    /// The number of applied entries that triggers a checkpoint of the backend (`--snapshot-count`).
     pub snapshot_entries: u64,
-    /// Bytes of entries between checkpoints, so that large values do not pile up in the log.
+    /// The size in bytes of applied entries that triggers a checkpoint of the backend, so that large values do not pile
+    /// up in the WAL.
     pub snapshot_bytes: u64,
-    /// Entries kept in memory behind the applied index for followers that lag.
+    /// How many applied entries are kept in memory, so that slow followers can catch up without a snapshot.
     pub catchup_entries: u64,
-    /// Bytes of entries kept in memory behind the applied index.
+    /// How many bytes of applied entries are kept in memory, so that slow followers can catch up without a snapshot.
     pub catchup_bytes: u64,
-    /// How many of its own state hashes a member remembers, to compare with its peers' that lag.
+    /// How many of its own past state hashes a member keeps, to compare with those of lagging peers.
     pub state_hashes_max: usize,
-    /// How fast leases end.
+    /// The settings for lease expiry on the leader.
     pub expirer: ExpirerOptions,
 }
 
 impl NodeOptions {
-    /// An election timeout in milliseconds.
+    /// Returns the election timeout in milliseconds.
     pub fn election_ms(&self) -> u64 {
         self.raft.election_ticks * self.tick_ms
     }

@@ -1,20 +1,21 @@
-//! What the entries that a leader has not applied yet do to leases.
+//! Keeps a leader from proposing a lease revocation or checkpoint that conflicts with entries it has not applied yet.
 //!
-//! A leader decides by what it has applied that a lease has expired, or how much time it has left. Its entry goes behind
-//! all others, and names the lease only by its id. If those others revoke the lease and grant the id again, the entry
-//! would hit the new lease. So the leader proposes nothing for such an id. If the lease is still there when these
-//! entries are applied, it is due again.
+//! A leader decides from its applied state that a lease has expired, or how much time it has left. The entry that it
+//! proposes follows all unapplied entries, and names the lease only by id. If those entries revoke the lease and grant
+//! the same id again, the leader's entry would hit the new lease. So the leader proposes nothing for such an id. If the
+//! old lease still exists after those entries are applied, it becomes due again.
 
 use std::collections::BTreeSet;
 
 use crate::{state::Command, types::LeaseId};
 
-/// See the module.
+/// The lease changes in a leader's unapplied entries, which determine whether it may propose a revocation or checkpoint
+/// for a lease.
 #[derive(Debug, Default)]
 pub(crate) struct PendingLeases {
-    /// The ids that are revoked, and then granted again.
+    /// The lease ids that unapplied entries revoke and then grant again.
     replaced: BTreeSet<LeaseId>,
-    /// The leases whose checkpoints are cleared.
+    /// The leases whose checkpoints are cleared by unapplied entries.
     cleared: BTreeSet<LeaseId>,
 }
 
@@ -33,13 +34,15 @@ impl PendingLeases {
         pending
     }
 
-    /// Whether the expiry of a lease may be proposed now.
+    /// Whether revoking the expired lease `id` may be proposed. It may not if unapplied entries revoke the lease and
+    /// grant its id again.
     pub fn may_revoke(&self, id: LeaseId) -> bool {
         !self.replaced.contains(&id)
     }
 
-    /// Keeps those of the seconds `left` that may be proposed as checkpoints. A member of etcd that leads later would renew a
-    /// lease only to its checkpoint, and so end it early. So unless `all_run_kontiki`, checkpoints are only cleared.
+    /// Filters `left` (lease ids with remaining seconds) to the lease checkpoints that may be proposed. Unless
+    /// `all_run_kontiki`, only those that clear a checkpoint (0 seconds) are kept: a later etcd leader would renew a
+    /// lease only to its checkpoint, and so expire it early.
     pub fn retain_checkpoints(
         left: &mut Vec<(LeaseId, i64)>,
         all_run_kontiki: bool,
@@ -51,8 +54,9 @@ impl PendingLeases {
         });
     }
 
-    /// Whether a lease's remaining time may be proposed now. Not behind an entry that clears its checkpoint: once that
-    /// is applied, renewals are answered without the log, and the new checkpoint would take them back.
+    /// Whether a checkpoint of the lease's remaining TTL may be proposed. It must not follow an unapplied entry that
+    /// clears the checkpoint: once that is applied, renewals are answered without the log, and the new checkpoint would
+    /// undo them.
     fn may_checkpoint(&self, id: LeaseId) -> bool {
         self.may_revoke(id) && !self.cleared.contains(&id)
     }
@@ -64,7 +68,7 @@ mod tests {
 
     const ID: LeaseId = LeaseId(7);
 
-    /// Whether the lease may be revoked, and checkpointed, behind these commands.
+    /// Returns whether lease `ID` may be revoked, and whether it may be checkpointed, while `commands` are unapplied.
     fn behind(commands: &[&Command]) -> (bool, bool) {
         let pending = PendingLeases::of(commands.iter().copied().cloned());
         assert!(pending.may_checkpoint(LeaseId(8)));
@@ -75,7 +79,7 @@ mod tests {
     fn an_id_that_is_granted_again_is_left_alone() {
         let (revoke, grant) = (Command::LeaseRevoke { id: ID }, Command::LeaseGrant { id: ID, ttl: 5 });
         assert_eq!(behind(&[&revoke, &grant]), (false, false));
-        // Who keeps asking for an id that is taken does not keep its lease alive.
+        // A client that keeps requesting an id that is in use must not keep that lease alive.
         assert_eq!(behind(&[&grant, &revoke]), (true, true));
     }
 

@@ -1,4 +1,5 @@
-//! When to checkpoint, and how much of the log to keep in memory.
+//! Decides when the node takes a checkpoint (a flush of the backend that lets the WAL be trimmed), and how many applied
+//! entries stay in memory so that slow followers can catch up without a snapshot.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,43 +10,49 @@ use crate::{
     types::{Index, Instant, NodeId},
 };
 
-/// Watches the log grow and says when to cut it back.
+/// Tracks the growth of the Raft log, and decides when to checkpoint the backend and when to drop entries from memory.
 #[derive(Debug)]
 pub(super) struct LogPolicy {
-    /// The last checkpoint, and whether one is under way.
+    /// The log index of the last completed checkpoint of the backend.
     checkpointed: Index,
     running: bool,
-    /// Set if the WAL has more entries since the last checkpoint than a start has loaded, so that their bytes are not known.
+    /// Whether a checkpoint is due regardless of size, because startup loaded only some of the WAL's entries since the
+    /// last checkpoint, so that their total size is unknown.
     is_overdue: bool,
-    /// Bytes handed to the applier so far, and so far at the last checkpoint.
+    /// The running total of entry bytes passed to the apply worker.
     bytes: u64,
     bytes_checkpointed: u64,
-    /// Ends of the runs handed to the applier, with `bytes` there: where memory can be cut.
+    /// The last index of each apply batch in memory, with the value of `bytes` after it. The log is compacted only at
+    /// these indices.
     runs: VecDeque<(Index, u64)>,
-    /// Entries up to here are no longer in memory.
+    /// The index up to which entries have been dropped from memory.
     dropped: Index,
     bytes_dropped: u64,
-    /// Members that a snapshot brings up to date, each with the last entry that it has, or will have by the snapshot, and
-    /// with until when the entries behind that are kept for it. Without them it would need the next snapshot.
+    /// The members that are catching up from a snapshot. Each has the last index that it holds or will get from the
+    /// snapshot, and the time until which later entries are kept for it. Without those entries it would need another
+    /// snapshot.
     behind: BTreeMap<NodeId, (Index, Instant)>,
-    /// The last entry of the slowest follower that answers and takes entries. A few large entries must not cost it a
-    /// snapshot, so the limit of bytes is as wide for it as for those `behind`.
+    /// The match index of the slowest follower in the `Replicate` state. A few large entries must not force a snapshot
+    /// on it, so it gets the same raised byte limit as a member that catches up from a snapshot.
     slowest: Option<Index>,
 }
 
-/// For this long after a snapshot has been sent, entries are kept for its receiver; as long as in etcd.
+/// How long after sending a snapshot the leader keeps the following entries for its receiver, in milliseconds, as in
+/// etcd.
 const CATCH_UP_MS: Knob<u64> = Knob::new("policy.catch_up_ms", 30_000, 500..=10_000);
 
-/// For a member that catches up, so many times the usual bytes are kept at most.
+/// The factor by which the entries in memory may exceed `catchup_bytes` while a lagging member still needs them.
 pub(crate) const CATCH_UP_SHARE: u64 = 8;
 
-/// About how much memory an entry takes besides its bytes.
+/// The estimated memory overhead of a log entry beyond its payload, in bytes.
 const ENTRY_BYTES: u64 = 100;
 
-/// At most about so many entries are cut at once, as nobody else has the node meanwhile.
+/// The approximate maximum number of entries dropped from memory at once. It bounds the time for which the node is
+/// blocked.
 const CUT_MAX: Knob<u64> = Knob::new("policy.cut_max", 10_000, 1..=16);
 
-/// Memory is cut in steps of this share of what is kept, so that it is not cut at each entry.
+/// The in-memory log is compacted only when it exceeds its limit by more than `1 / SLACK` of the limit, so that it is
+/// not compacted after every entry.
 const SLACK: u64 = 4;
 
 impl LogPolicy {
@@ -64,7 +71,8 @@ impl LogPolicy {
         }
     }
 
-    /// The policy after a start. The entries that were applied before it count, too, or the log would grow with each restart.
+    /// Creates the policy at startup. Entries applied before the restart count towards the next checkpoint, or the WAL
+    /// would grow with each restart.
     pub fn restored(checkpointed: Index, restored: &Restored) -> Self {
         let base = restored.snapshot.last.index;
         let mut policy = Self { checkpointed, is_overdue: base > checkpointed, ..Self::new(base) };
@@ -74,19 +82,19 @@ impl LogPolicy {
         policy
     }
 
-    /// A run of entries of so many bytes went to the applier.
+    /// Records that a batch of entries, ending at index `last` and of size `bytes`, was passed to the apply worker.
     pub fn handed(&mut self, last: Index, bytes: u64) {
         assert!(self.runs.back().is_none_or(|(before, _)| *before < last), "apply batches are out of order");
         self.bytes += bytes;
         self.runs.push_back((last, self.bytes));
     }
 
-    /// The bytes of the committed entries that are in memory.
+    /// Returns the size in bytes of the committed entries that are still in memory.
     pub fn bytes_held(&self) -> u64 {
         self.bytes - self.bytes_dropped
     }
 
-    /// Whether to checkpoint now; the caller does if so.
+    /// Returns whether a checkpoint is due. If so, the caller must start one, and no other is due until it completes.
     pub fn checkpoint_due(&mut self, applied: Index, options: &NodeOptions) -> bool {
         let entries = applied.0.saturating_sub(self.checkpointed.0);
         let bytes = self.bytes - self.bytes_checkpointed;
@@ -104,7 +112,7 @@ impl LogPolicy {
         self.bytes_checkpointed = self.bytes;
     }
 
-    /// All before `index` was replaced by a snapshot.
+    /// Records that an installed snapshot has replaced the log up to `index`.
     pub fn installed(&mut self, index: Index) {
         self.checkpointed(index);
         self.runs.clear();
@@ -112,12 +120,14 @@ impl LogPolicy {
         self.bytes_dropped = self.bytes;
     }
 
-    /// A snapshot of what is applied now, or later, is to be made for a member.
+    /// Records that a snapshot at `applied` or later is being built for the member `to`, so that the entries after it
+    /// are kept in memory.
     pub fn snapshot_wanted(&mut self, to: NodeId, applied: Index, now: Instant) {
         self.behind.insert(to, (applied, now.after(CATCH_UP_MS.get())));
     }
 
-    /// Looks how far the members are that catch up. `peers` is empty unless this member leads.
+    /// Updates from the followers' replication progress which entries must stay in memory. `peers` returns an empty map
+    /// unless this member is the leader.
     pub fn look_at_peers(&mut self, peers: impl FnOnce() -> PeerStatuses, now: Instant) {
         let peers = peers();
         let following = peers.values().filter(|peer| peer.state == PeerState::Replicate);
@@ -132,7 +142,7 @@ impl LogPolicy {
         });
     }
 
-    /// Up to where entries can leave memory, if that is worth it.
+    /// Returns the index up to which the caller must drop entries from memory, or `None` if no compaction is due.
     pub fn compact_to(&mut self, applied: Index, options: &NodeOptions) -> Option<Index> {
         let entries = applied.0.saturating_sub(self.dropped.0);
         let bytes = self.bytes - self.bytes_dropped;
@@ -214,7 +224,8 @@ mod tests {
         assert_eq!(cut(PeerState::Probe), (Some(Index(5)), 100_000));
     }
 
-    /// What a member needs behind its snapshot stays, while that is bearable; later it goes piece by piece.
+    /// The entries that a member needs after its snapshot stay in memory, within the limits of time and size.
+    /// Afterwards they are dropped in chunks.
     #[test]
     fn a_member_that_catches_up_is_waited_for() {
         let options = NodeOptions { catchup_bytes: 1_000_000, ..options() };
@@ -232,19 +243,19 @@ mod tests {
         let mut policy = LogPolicy::new(Index(0));
         policy.snapshot_wanted(to, Index(0), Instant(0));
         assert!(grown(&mut policy, 50_000).is_empty());
-        // It has taken the snapshot, and needs what is behind it.
+        // The member has installed the snapshot, and needs the entries after it.
         policy.look_at_peers(
             || [(to, status(PeerState::Replicate, 20_000))].into(),
             Instant(CATCH_UP_MS.get() - 1),
         );
         assert_eq!(grown(&mut policy, 50_000), [10_000, 20_000]);
-        // It takes too long.
+        // The member takes too long to catch up.
         policy.look_at_peers(|| [(to, status(PeerState::Probe, 20_000))].into(), Instant(CATCH_UP_MS.get()));
         assert_eq!(grown(&mut policy, 50_000), [30_000, 40_000, 49_990]);
         // Too much would be kept.
         policy.snapshot_wanted(to, Index(50_000), Instant(0));
         assert_eq!(grown(&mut policy, 200_000).last(), Some(&120_790));
-        // This member leads no more.
+        // This member is no longer the leader.
         policy.look_at_peers(PeerStatuses::default, Instant(0));
         assert_eq!(grown(&mut policy, 200_000).last(), Some(&199_990));
     }
@@ -266,7 +277,8 @@ mod tests {
         ]
     }
 
-    /// All runs since the last snapshot, each with its end and its bytes, and what the policy has said.
+    /// A reference model of `LogPolicy`. It keeps the last index and size of every apply batch since the last snapshot,
+    /// and the decisions made so far.
     #[derive(Default)]
     struct Model {
         runs: Vec<(u64, u64)>,
@@ -288,7 +300,8 @@ mod tests {
             self.runs.iter().filter(|(last, _)| *last > index).map(|(_, bytes)| bytes).sum()
         }
 
-        /// Once a quarter too much is held, all goes but the runs that both limits keep.
+        /// Returns the expected compaction index. Once a limit is exceeded by more than a quarter, all batches are
+        /// dropped except those within both limits.
         fn compact_to(&self) -> Option<Index> {
             if self.applied - self.dropped <= 10 && self.bytes_behind(self.dropped) <= 100 {
                 return None;

@@ -1,21 +1,23 @@
-//! The state machine of self-repair. Its rule: what a member does by itself never leaves the cluster worse off than
-//! stopping would.
+//! The state machine of self-repair: what a member may still do once it knows that its data is damaged, and what ends
+//! that condition. `server::integrity` carries out the repair. The rule is that nothing a member does by itself leaves
+//! the cluster worse off than stopping would.
 //!
-//! | [`Condition`] | the member | votes, acknowledges, serves | is a source | leaves it by |
+//! | [`Condition`] | the member | votes, acknowledges, serves | supplies snapshots for repairs | ended by |
 //! |---|---|---|---|---|
-//! | `Sound` | knows of no damage | yes | yes | a finding |
-//! | `LogDamaged` | has a damaged WAL, and all its entries in memory or in the backend | yes | yes | a checkpoint |
-//! | `Damaged` | has a file that fails its checksum | yes | no | withdrawing, once the others can do without it |
-//! | `Withdrawn` | has stopped for such damage | no | no | a repair; without a source, a start from its own files |
-//! | `Unreadable` | has files that a start refuses | no | no | a repair |
-//! | `Outvoted` | has other data than a majority | no | no | a repair, or an operator |
+//! | `Sound` | knows of no damage | yes | yes | finding damage |
+//! | `LogDamaged` | has a damaged WAL, but all its entries are in memory or in the backend | yes | yes | a checkpoint |
+//! | `Damaged` | has a file that fails its checksum | yes | no | stopping, once the others can do without it |
+//! | `Withdrawn` | has stopped because of such damage | no | no | a repair; if no peer supplies a snapshot, a start from its own files |
+//! | `Unreadable` | has files that startup rejects | no | no | a repair |
+//! | `Outvoted` | has data that differs from a majority's | no | no | a repair, or an operator |
 //! | `LostEntries` | lacks entries that it has acknowledged | no | no | a repair, or an operator |
-//! | `OtherHistory` | has no common past with its peers | no | no | an operator |
-//! | `Replacing` | has begun to move its files aside | no | no | the end of that repair |
+//! | `OtherHistory` | has a different cluster history from its peers | no | no | an operator |
+//! | `Replacing` | has begun to move its files aside | no | no | completing that repair |
 //!
-//! Time ends only `Withdrawn`, which is no safety condition: a start checks the WAL, and a checksum keeps each read right.
-//! A condition that leads to a repair is stored. Those from `LostEntries` on are stored without one, too: the files don't
-//! show them, and a start that did not know of them could lose writes.
+//! Only `Withdrawn` ends by waiting. It is not needed for safety, because startup checks the WAL and checksums protect
+//! each read. A condition that leads to a repair is stored on disk. `LostEntries`, `OtherHistory` and `Replacing` are
+//! stored even if no repair follows: the data files don't reveal them, and a start that did not know of them could lose
+//! writes.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +27,8 @@ use crate::{
     types::NodeId,
 };
 
-/// What a member knows about its own data, from the best to the worst. The module has the meanings.
+/// What a member knows about the integrity of its own data, ordered from best to worst. It determines whether the
+/// member may vote and serve, and whether it needs a repair. The module's documentation describes each variant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Condition {
@@ -41,38 +44,38 @@ pub(crate) enum Condition {
     Replacing,
 }
 
-/// What changes a [`Condition`].
+/// An event that can change a member's data integrity [`Condition`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RepairEvent {
-    /// A pass of the scrubber has ended, with or without damage in each part.
+    /// A scrubber pass has finished. `log` and `backend` say whether it found damage in the WAL and in the backend.
     Scrubbed { log: bool, backend: bool },
-    /// A checkpoint has made the damaged part of the WAL needless.
+    /// A checkpoint has completed, so the damaged part of the WAL is no longer needed.
     Checkpointed,
-    /// The member is in this condition at least.
+    /// Damage was found that puts the member in this condition, unless it is in a worse one already.
     Found(Condition),
-    /// A process has started, and has read the stored condition.
+    /// The process has started, and has read the condition that was stored on disk.
     Started,
     /// An operator has started the member with `--force-new-cluster`.
     Forced,
-    /// No member has given a snapshot for a while.
+    /// No peer has supplied a snapshot for the repair in time.
     NoSource,
-    /// A snapshot of the member's own history is on its disk.
+    /// A snapshot for the repair, from the member's own cluster history, has been downloaded to its disk.
     Fetched,
-    /// That snapshot has taken the place of the member's files.
+    /// The downloaded snapshot has replaced the member's data files, which completes the repair.
     Replaced,
 }
 
 impl Condition {
-    /// The condition of the member `me`, which has lost entries that it had acknowledged to `leader`.
+    /// Returns the condition of the member `me` after it has lost entries that it had acknowledged to `leader`.
     pub fn after_lost_entries(me: NodeId, leader: NodeId, members: &[Member]) -> Self {
         let voters: Vec<_> =
             members.iter().filter(|member| !member.learner).map(|member| member.id).collect();
-        // Of two voters, the other has each committed entry, and no election is won without its vote.
+        // With two voters, the other one has every committed entry, and no election is won without its vote.
         let is_harmless = voters.len() == 2 && voters.contains(&me) && voters.contains(&leader);
         if is_harmless { Self::Withdrawn } else { Self::LostEntries }
     }
 
-    /// The condition after `event`. `repairs` is `--auto-repair`.
+    /// Returns the condition after `event`. `repairs` is the value of `--auto-repair`.
     pub fn after(self, event: RepairEvent, repairs: bool) -> Self {
         match (self, event) {
             (_, RepairEvent::Found(found)) => self.max(found),
@@ -84,7 +87,8 @@ impl Condition {
             (Self::LogDamaged, RepairEvent::Checkpointed)
             | (Self::Withdrawn, RepairEvent::NoSource)
             | (Self::Replacing, RepairEvent::Replaced) => Self::Sound,
-            // The log keeps all promises. The member finds the same again, and exits or raises CORRUPT.
+            // No vote or acknowledged entry was lost. The member finds the same problem again, and exits or raises
+            // CORRUPT.
             (Self::Withdrawn | Self::Outvoted, RepairEvent::Started) if !repairs => Self::Sound,
             (_, RepairEvent::Forced) if self != Self::Replacing => Self::Sound,
             (_, RepairEvent::Fetched) if self.needs_snapshot() => Self::Replacing,
@@ -102,23 +106,24 @@ impl Condition {
         self <= Self::LogDamaged
     }
 
-    /// Whether a snapshot from another member ends the condition.
+    /// Whether the member is out of service in a way that a snapshot from another member can repair.
     pub fn needs_snapshot(self) -> bool {
         !self.takes_part() && self != Self::OtherHistory
     }
 
-    /// Whether a start that did not know of the condition could lose acknowledged writes.
+    /// Whether the condition must be stored on disk, because a restart that did not know of it could lose acknowledged
+    /// writes.
     pub fn must_be_stored(self) -> bool {
         self >= Self::LostEntries
     }
 }
 
-/// What a damaged member has heard of another voter.
+/// The health of another voter, as seen by a damaged member that must decide whether it can stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PeerHealth {
-    /// The voter is healthy, and can give a snapshot.
+    /// The voter is healthy, and can supply a snapshot for a repair.
     Source,
-    /// The voter is connected, and runs etcd or a release without repairs.
+    /// The voter is connected, but can't supply a repair, because it runs etcd or an older Kontiki release.
     Connected,
     Damaged,
     /// The voter is connected, but has not applied the committed entries in time.
@@ -126,22 +131,26 @@ pub(crate) enum PeerHealth {
     Unreachable,
 }
 
-/// What a running member does in [`Condition::Damaged`].
+/// What a running member does about its damaged data in [`Condition::Damaged`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Remedy {
     Withdraw,
-    /// The member goes on serving, for this reason.
+    /// The member keeps serving despite the damage. The message says why it can't stop yet.
     Wait(&'static str),
-    /// The other voters can never be a quorum, so only an operator can help, by following this advice.
+    /// The other voters can never form a quorum without this member, so only an operator can help. The message is the
+    /// advice.
     Alarm(&'static str),
 }
 
-/// A snapshot can't be saved from a damaged backend, and none can be sent to a new member.
+/// The advice to the operator when no voter has intact, up-to-date data. It recommends `utl salvage`, because a damaged
+/// backend can neither save a snapshot nor send one to a new member.
 const SALVAGE: &str = "No voter has intact data that are up to date. Stop all members, write a backup with `kontiki utl salvage`, \
      which reports what is lost, and restore all members from that backup";
 
 impl Remedy {
-    /// Decides for the member `me` of a cluster with so many `voters`. Damaged members withdraw in the order of their ids.
+    /// Decides whether the damaged member `me` stops, waits or raises an alarm. `voters` is the number of voters,
+    /// `others` has the other voters' health, and `repairs` is `--auto-repair`. Several damaged members stop in the
+    /// order of their ids.
     pub fn of(me: NodeId, voters: usize, others: &[(NodeId, PeerHealth)], repairs: bool) -> Self {
         let stays = |(id, health): &&(NodeId, PeerHealth)| match health {
             PeerHealth::Source | PeerHealth::Connected => true,
@@ -202,7 +211,8 @@ mod tests {
         assert_eq!(ended.collect::<Vec<_>>(), [Withdrawn]);
     }
 
-    /// `*` is the member that decides. The others are a source, connected, damaged, lagging, or unreachable (`-`).
+    /// Each case has one character per voter: `*` is the damaged member that decides, and the others can supply a
+    /// snapshot (`s`), or are connected (`c`), damaged (`d`), lagging (`l`) or unreachable (`-`).
     #[test]
     fn a_damaged_member_withdraws_only_if_the_others_keep_a_quorum() {
         for (voters, repairs, expected) in [

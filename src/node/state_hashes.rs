@@ -1,8 +1,10 @@
-//! Whose state differs: the members' state hashes at the same index, compared by the leader.
+//! Detects members whose state has diverged. The leader compares the state hashes in heartbeat responses with its own
+//! at the same index, and the node reports the members that differ from a quorum.
 //!
-//! A hash chains all that was applied before it, so two members that agree at an index have agreed ever since
-//! their last snapshot, and two that differ stay so. Members' runs of entries end anywhere; their state hashes meet at
-//! multiples of [`STATE_HASH_EVERY`](crate::state::STATE_HASH_EVERY), and at the last index while nothing is written.
+//! A state hash covers everything applied before it. So two members that agree at an index have agreed ever since their
+//! last snapshot, and two that differ keep differing. Apply batches end at different indices on different members, so
+//! hashes are compared at multiples of [`STATE_HASH_EVERY`](crate::state::STATE_HASH_EVERY), and at the last index
+//! while the cluster is idle.
 
 use std::collections::BTreeMap;
 
@@ -12,39 +14,41 @@ use crate::{
     types::{Index, NodeId},
 };
 
-/// Own state hashes, and what peers say of theirs.
+/// This member's recent state hashes and, on the leader, those that its peers have reported, for detecting divergence.
 #[derive(Debug, Default)]
 pub(super) struct StateHashes {
-    /// This member's, where others' can meet them.
+    /// This member's state hashes, at the indices for which peers may report theirs.
     own: BTreeMap<Index, u64>,
-    /// Its newest, and whether a tick has passed since.
+    /// This member's state hash at its applied index. `rested` says whether a tick has passed since it was computed.
     last: Option<StateHash>,
     rested: bool,
-    /// The newest that each peer has told this leader of, and what came of the last comparison.
+    /// The newest state hash that each peer has reported to this leader, and the result of that peer's last comparison.
     heard: BTreeMap<NodeId, (StateHash, Option<Verdict>)>,
-    /// For how many comparisons in a row some members differed and silent members could have decided who is right.
+    /// The number of consecutive comparisons in which hashes differed, but members that have not reported could still
+    /// decide which state has a quorum.
     undecided: u64,
-    /// The last index at which each peer's was not as the own one.
+    /// For each peer, the last index at which its state hash differed from this member's.
     mismatches: BTreeMap<NodeId, Index>,
     /// Whether a quorum shares a state, as of the last comparison in which some members differed.
     has_majority: bool,
 }
 
-/// After so many comparisons the leader no longer waits for members that have been silent since some differ. They may
-/// be down.
+/// The number of comparisons, one per tick, for which the leader waits for missing state hashes after a mismatch. It
+/// then decides without those members, which may be down.
 const UNDECIDED_MAX: u64 = 20;
 
 #[derive(Clone, Copy, Debug)]
 enum Verdict {
-    /// It was as the own one at this index.
+    /// The peer's state hash matched this member's at this index.
     Agrees(Index),
-    /// It is not, from this index on.
+    /// The peer's state hash has differed from this member's since this index.
     Differs(Index),
 }
 
 impl StateHashes {
-    /// Entries were applied: state hashes at the indices where members' state hashes meet, and the one at the end.
-    /// Gives the one that peers are to be told.
+    /// Records the state hashes of an apply batch: `meeting` are those at multiples of `STATE_HASH_EVERY`, and `last`
+    /// is the one at its end. Keeps at most `max` hashes. Returns the hash that heartbeats should carry next, if that
+    /// changes.
     pub fn applied(
         &mut self,
         meeting: &[StateHash],
@@ -59,12 +63,13 @@ impl StateHashes {
         meeting.last().copied()
     }
 
-    /// All state was replaced.
+    /// Forgets all state hashes, because an installed snapshot has replaced the state.
     pub fn replaced(&mut self) {
         *self = Self::default();
     }
 
-    /// A tick has passed. Gives the state hash that peers are to be told if nothing was applied since the last one.
+    /// Advances by one tick. If nothing was applied since the previous tick, returns the hash at the applied index,
+    /// once, for heartbeats to carry.
     pub fn tick(&mut self, max: usize) -> Option<StateHash> {
         let rested = std::mem::replace(&mut self.rested, true);
         let last = self.last.filter(|state_hash| rested && !self.own.contains_key(&state_hash.index))?;
@@ -84,13 +89,13 @@ impl StateHashes {
         }
     }
 
-    /// What was heard was heard as another term's leader.
+    /// Forgets the peers' state hashes, which were reported to this member as the leader of an earlier term.
     pub fn forget_peers(&mut self) {
         self.heard.clear();
         self.mismatches.clear();
     }
 
-    /// A peer told of its state hash.
+    /// Records the state hash that a peer reported in a heartbeat response.
     pub fn heard(&mut self, from: NodeId, state_hash: StateHash) {
         let verdict = match self.heard.get(&from) {
             // Heartbeats may come out of order.
@@ -101,25 +106,27 @@ impl StateHashes {
         self.heard.insert(from, (state_hash, verdict));
     }
 
-    /// For a member that [`Self::differing`] has just named: an index at which its state is not the one that a quorum
-    /// shares. None if there is no such quorum.
+    /// For a member that [`Self::differing`] has just returned, returns an index at which its state hash differs from
+    /// the one that a quorum shares. Returns `None` if no state has a quorum.
     pub fn outvoted_at(&self, member: NodeId) -> Option<Index> {
         let at = self.mismatches.get(&member).or_else(|| self.mismatches.values().max());
         at.copied().filter(|_| self.has_majority)
     }
 
-    /// Whether some peers' state hashes have been compared, and all were as the own ones.
+    /// Whether at least one peer's state hash has been compared with this member's, and each peer's last comparison
+    /// matched.
     pub fn agree(&self) -> bool {
         let mut verdicts = self.heard.values().filter_map(|(_, verdict)| *verdict).peekable();
         verdicts.peek().is_some() && verdicts.all(|verdict| matches!(verdict, Verdict::Agrees(_)))
     }
 
-    /// Whose state differs from a quorum's, as far as is known: peers, or `me`.
+    /// Compares the reported state hashes, and returns the members that are known to differ from a quorum: either
+    /// peers, or the leader `me`. If no state can have a quorum, the leader's state counts as correct.
     pub fn differing(&mut self, me: NodeId, config: &Configuration) -> Vec<NodeId> {
         self.heard.retain(|id, _| config.contains(*id));
         self.mismatches.retain(|id, _| config.contains(*id));
         for (id, (state_hash, verdict)) in &mut self.heard {
-            // Where there is no own state hash (yet), what the last comparison said stands.
+            // If this member has no hash at that index (yet), the result of the last comparison stands.
             if let Some(hash) = self.own.get(&state_hash.index) {
                 self.mismatches.extend((*hash != state_hash.hash).then_some((*id, state_hash.index)));
                 *verdict = Some(match verdict {
@@ -172,9 +179,9 @@ impl StateHashes {
             self.undecided += 1;
             return Vec::new();
         }
-        // No state has a quorum. If the hashes are of different indices, the states may still turn out to be one. If
-        // they are of one index, they are not. Then the leader's state counts, as in etcd: it is better to stop the
-        // others than to go on with several states.
+        // No state has a quorum. If the differing hashes are from different indices, those states may still turn out to
+        // be equal. If they are from one index, they are not. Then the leader's state counts, as in etcd: it is better
+        // to stop the others than to continue with several states.
         let mut indices =
             differing.iter().filter(|(id, _)| config.is_voter(*id)).map(|(_, state_hash)| state_hash.index);
         let first = indices.next();

@@ -1,4 +1,6 @@
-//! What a member concludes from the members' digests of the same moment: whether its contents are the majority's.
+//! Decides what follows from comparing the members' data. For a consistency check, it decides whether a member's digest
+//! is the majority's. For a differing state hash, it decides whether the leader raises an alarm or leaves the choice to
+//! the member.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +13,12 @@ use crate::{
 /// What the leader does about a member whose state hash differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HashMismatch {
-    /// It reports to the member that a quorum has outvoted it at this index. The member chooses a repair or an alarm.
+    /// The leader tells the member that its state differs from a quorum's at this index. The member then chooses
+    /// between a repair and an alarm.
     Outvoted(Index),
-    /// It raises CORRUPT for the member.
+    /// The leader raises the CORRUPT alarm for the member.
     Alarm,
-    /// Nothing: the member has that alarm.
+    /// The leader does nothing, because the member already has a CORRUPT alarm.
     Known,
 }
 
@@ -29,21 +32,22 @@ impl HashMismatch {
     }
 }
 
-/// A member's conclusion about itself.
+/// A member's conclusion about its own data, after comparing its digest with the other members' in a consistency check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// A quorum has its contents.
+    /// A quorum has the same digest as this member.
     Agreed,
-    /// A quorum has other contents.
+    /// A quorum agrees on a digest that differs from this member's.
     Outvoted,
-    /// Voters differ, and no contents have a quorum. The members that have not answered may still make one.
+    /// The voters' digests differ, and none has a quorum. The members that have not responded may still complete one.
     Split,
-    /// Nothing differs among the voters, but too few have answered.
+    /// No conclusion is possible, usually because the digests agree so far, but too few voters have responded.
     Unknown,
 }
 
 impl Verdict {
-    /// Judges `me` by the digests of the members that have answered, its own included.
+    /// Returns the verdict on the data of member `me`, given the digests of all members that have responded, including
+    /// its own.
     pub fn of(me: NodeId, config: &Configuration, digests: &BTreeMap<NodeId, u64>) -> Self {
         let Some(own) = digests.get(&me) else { return Self::Unknown };
         let has_quorum = |digest: &u64| {
@@ -61,14 +65,15 @@ impl Verdict {
         }
     }
 
-    /// Whether the member acts on this verdict now. A voter that was silent may be back for the next check and decide a
-    /// split, so CORRUPT is raised only if `all_responded`, or at the third of the `splits` in a row.
+    /// Whether the member acts on this verdict now. A voter that did not respond may decide a split at the next
+    /// consistency check, so a split raises CORRUPT only if `all_responded`, or if it is at least the third in a row,
+    /// as counted by `splits`.
     pub fn is_settled(self, all_responded: bool, splits: u32) -> bool {
         self != Self::Split || all_responded || splits > 2
     }
 
-    /// Whether all `digests` are equal, and their members are a quorum with those that are too `damaged` to make a digest.
-    /// No better copy can be had then, so damaged members may repair themselves from these contents.
+    /// Whether all `digests` are equal, and their members form a quorum together with those that are too `damaged` to
+    /// compute a digest. No better copy is available then, so damaged members may repair themselves from this data.
     pub fn is_unopposed(config: &Configuration, digests: &BTreeMap<NodeId, u64>, damaged: &[NodeId]) -> bool {
         let responds = |id| Some(digests.contains_key(&id) || damaged.contains(&id));
         digests.values().min() == digests.values().max()
@@ -80,7 +85,8 @@ impl Verdict {
 mod tests {
     use super::*;
 
-    /// Member 1 judges. Each member has a letter for its digest, or `-` for silence; a learner's is a capital.
+    /// Each case has one character per member: a letter for its digest (uppercase for a learner), or `-` for no
+    /// response. The verdict is that of the first member.
     #[test]
     fn only_a_quorum_of_voters_decides() {
         for (members, expected) in [

@@ -1,4 +1,5 @@
-//! Who waits for what: proposals by id, reads by round and by index.
+//! The node's pending client requests: proposals that wait to be applied, and linearizable reads that wait for a read
+//! index and then for that index to be applied. Reads are batched into rounds that share one read index request.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +8,11 @@ use crate::{
     types::{Index, Instant, LeaseId, NodeId, Term},
 };
 
-/// Proposals that wait for their reply.
+/// The proposals whose clients wait for the result of applying them, by request id.
 #[derive(Debug)]
 pub(super) struct Proposals<W> {
     by_id: BTreeMap<u64, Proposal<W>>,
-    // Ids in the order of their deadlines: all wait equally long, so a queue is enough.
+    // Request ids in deadline order. All have the same timeout, so a queue is enough.
     deadlines: std::collections::VecDeque<(Instant, u64)>,
 }
 
@@ -19,7 +20,7 @@ pub(super) struct Proposals<W> {
 struct Proposal<W> {
     waiter: W,
     since: Instant,
-    /// The only term in which the payload can enter the log, if that is known.
+    /// The only term in which the proposal can enter the log, if that is known, and its payload for a retry.
     bound: Option<(Term, Payload)>,
 }
 
@@ -34,8 +35,8 @@ impl<W> Proposals<W> {
         self.by_id.len()
     }
 
-    /// Waits for `id` until `deadline`, which never goes back. The one that waited under the same id, if any, is
-    /// handed back.
+    /// Registers `waiter` for the request `id` until `deadline`, which must not be earlier than any previous deadline.
+    /// Returns the waiter that was registered under the same id before, if any.
     #[must_use]
     pub fn insert(&mut self, id: u64, waiter: W, now: Instant, deadline: Instant) -> Option<W> {
         let last = self.deadlines.back();
@@ -48,7 +49,8 @@ impl<W> Proposals<W> {
         self.by_id.entry(id).and_modify(|proposal| proposal.bound = Some((term, payload)));
     }
 
-    /// Takes the payloads that are bound to terms before `term`, by id. Their waiters stay.
+    /// Removes and returns the request id and payload of each proposal that could enter the log only in a term before
+    /// `term`. The waiters stay registered.
     pub fn unbind_before(&mut self, term: Term) -> Vec<(u64, Payload)> {
         let all = self.by_id.iter_mut();
         all.filter_map(|(id, proposal)| Some((*id, proposal.bound.take_if(|(its, _)| *its < term)?.1)))
@@ -67,11 +69,12 @@ impl<W> Proposals<W> {
         self.by_id.remove(&id).map(|proposal| proposal.waiter)
     }
 
-    /// Takes those whose time is up, with their ids and when they came.
+    /// Removes the proposals whose deadline has passed, and returns each one's request id, waiter and arrival time.
     pub fn expire(&mut self, now: Instant) -> Vec<(u64, W, Instant)> {
         let mut out = Vec::new();
         while let Some(&(deadline, id)) = self.deadlines.front() {
-            // What was answered long ago goes too, so that the queue is not longer than what waits for long.
+            // Also pop the requests that were answered already, so that only a long-pending request makes the queue
+            // grow.
             if deadline > now && self.by_id.contains_key(&id) {
                 break;
             }
@@ -84,14 +87,14 @@ impl<W> Proposals<W> {
     }
 }
 
-/// What a read is for, once it is known to be fresh.
+/// What the node does for a linearizable read once its read index has been applied.
 #[derive(Debug)]
 pub(super) enum Purpose {
-    /// The client reads by itself.
+    /// Notify the waiter, which then reads the store itself.
     Read,
-    /// Renew the leases, if this member still leads in the term.
+    /// Renew these leases, if this member is still the leader of this term.
     Renew(Vec<LeaseId>, Term),
-    /// Tell the lease's remaining time, likewise.
+    /// Report the lease's remaining TTL, if this member is still the leader of this term.
     Remaining(LeaseId, Term),
 }
 
@@ -102,14 +105,15 @@ pub(super) struct Reader<W> {
     pub deadline: Instant,
 }
 
-/// Reads: those that came in while a round is under way form the next round.
+/// The pending linearizable reads, batched into rounds that share one read index request. Reads that arrive while a
+/// round is in flight form the next round.
 #[derive(Debug)]
 pub(super) struct Reads<W> {
-    /// Came in after the newest round had started.
+    /// The reads that arrived after the current read index request was made, and wait for the next one.
     next: Vec<Reader<W>>,
-    /// The round under way, with when it was last asked.
+    /// The batch of reads whose read index request is in flight, if any.
     round: Option<Round<W>>,
-    /// Confirmed; wait for the applied index.
+    /// The reads that have their read index and wait for it to be applied, keyed by that index.
     confirmed: BTreeMap<Index, Vec<Reader<W>>>,
     count: usize,
     ids: u64,
@@ -117,9 +121,10 @@ pub(super) struct Reads<W> {
 
 #[derive(Debug)]
 struct Round<W> {
-    /// All ids under which it was asked: any answer serves, each was asked after the readers had come.
+    /// The ids of all read index requests made for this round, including retries. A response to any of them is valid,
+    /// because each was made after the round's reads arrived.
     ids: Vec<ReadId>,
-    /// None to ask at once.
+    /// When the read index was last requested, or `None` if it must be requested again immediately.
     asked: Option<Instant>,
     readers: Vec<Reader<W>>,
 }
@@ -140,8 +145,8 @@ impl<W> Reads<W> {
         self.next.push(reader);
     }
 
-    /// The id to ask raft under now, if there is something to ask: a new round, or an old one unanswered for
-    /// `retry_ms`.
+    /// Returns the id of a read index request to make now: for a new round of reads, or to retry one that has had no
+    /// response for `retry_ms`. Returns `None` if no request is due.
     pub fn ask(&mut self, now: Instant, retry_ms: u64) -> Option<ReadId> {
         let due = match &self.round {
             None => !self.next.is_empty(),
@@ -165,28 +170,29 @@ impl<W> Reads<W> {
         Some(id)
     }
 
-    /// Raft lost the question, with its leader: it is asked anew at once.
+    /// Records that Raft dropped the read index request `id` because the leader changed. If it was the latest request,
+    /// it is retried immediately.
     pub fn dropped(&mut self, id: ReadId) {
         if let Some(round) = self.round.as_mut().filter(|r| r.ids.last() == Some(&id)) {
             round.asked = None;
         }
     }
 
-    /// Raft did not take the question: it is asked anew after the retry time.
+    /// Records that Raft rejected the read index request `id`. It is retried after the retry interval.
     pub fn refused(&mut self, id: ReadId) {
         if let Some(round) = &mut self.round {
             round.ids.retain(|asked| *asked != id);
         }
     }
 
-    /// There is another leader: what is under way is asked anew at once.
+    /// Makes the read index request in flight due again immediately. Called when there is a new leader.
     pub fn ask_again(&mut self) {
         if let Some(round) = &mut self.round {
             round.asked = None;
         }
     }
 
-    /// The leader confirmed the round `id`, which may be read from `index` on.
+    /// Records the read index for the request `id`. The reads of that round can be served once `index` is applied.
     pub fn confirm(&mut self, id: ReadId, index: Index) {
         if self.round.as_ref().is_some_and(|r| r.ids.contains(&id))
             && let Some(round) = self.round.take()
@@ -195,7 +201,7 @@ impl<W> Reads<W> {
         }
     }
 
-    /// The leases of the renewals that wait.
+    /// Returns the leases of all pending renewal requests.
     pub fn renewals(&self) -> impl Iterator<Item = LeaseId> {
         let asked = self.round.iter().flat_map(|round| &round.readers);
         let readers = self.next.iter().chain(asked).chain(self.confirmed.values().flatten());
@@ -206,7 +212,7 @@ impl<W> Reads<W> {
         leases.copied()
     }
 
-    /// Takes the readers that `applied` suffices for.
+    /// Removes and returns the reads whose read index is at most `applied`.
     pub fn ready(&mut self, applied: Index) -> Vec<Reader<W>> {
         let mut out = Vec::new();
         while let Some(entry) = self.confirmed.first_entry() {
@@ -220,12 +226,13 @@ impl<W> Reads<W> {
         out
     }
 
-    /// Takes those whose time is up.
+    /// Removes and returns the reads whose deadline has passed.
     pub fn expire(&mut self, now: Instant) -> Vec<Reader<W>> {
         self.take_if(|reader| reader.deadline <= now)
     }
 
-    /// Takes the readers that need a leader, unless they came in the term in which this member is `leading`.
+    /// Removes and returns the lease requests that this member can no longer serve as leader. `leading` is the term
+    /// that it leads, if any; requests from that term stay.
     pub fn deposed(&mut self, leading: Option<Term>) -> Vec<Reader<W>> {
         self.take_if(|reader| match reader.purpose {
             Purpose::Read => false,
@@ -254,7 +261,7 @@ impl<W> Reads<W> {
     }
 }
 
-/// A hand-over of leadership that somebody waits for.
+/// A requested leadership transfer whose caller waits for it to complete.
 #[derive(Debug)]
 pub(super) struct Transfer<W> {
     pub to: NodeId,
@@ -304,7 +311,7 @@ mod tests {
         reads.ask_again();
         let fourth = ask(&mut reads, 1000).expect("another leader");
         assert_eq!(ask(&mut reads, 1499), None);
-        // Any answer serves, but there is none to what was refused; who came later waits for the next round.
+        // A response to any request of the round counts, except to a rejected one. Later reads wait for the next round.
         reads.confirm(third, Index(3));
         assert!(ready(&mut reads, 9).is_empty());
         reads.confirm(first, Index(3));
@@ -355,10 +362,10 @@ mod tests {
         assert_eq!(proposals.take(2), None);
         assert_eq!(proposals.expire(Instant(9)), []);
         assert_eq!(proposals.expire(Instant(10)), [(1, "first", Instant(0))]);
-        // At the time of the one that it replaced; both came from one client with one id.
+        // The second waiter expires at the deadline of the one that it replaced; both came from one client with one id.
         assert_eq!(proposals.expire(Instant(15)), [(3, "second", Instant(6))]);
         assert_eq!((proposals.len(), proposals.expire(Instant(99))), (0, vec![]));
-        // What was answered leaves the queue although its time has not come.
+        // An answered proposal leaves the queue before its deadline.
         assert_eq!(proposals.insert(5, "answered", Instant(20), Instant(30)), None);
         assert_eq!(proposals.take(5), Some("answered"));
         assert_eq!((proposals.expire(Instant(20)), proposals.deadlines.len()), (vec![], 0));

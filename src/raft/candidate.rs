@@ -1,10 +1,12 @@
-//! Elections (Raft section 5.2), asked about beforehand (thesis section 9.6).
+//! The candidate and pre-candidate roles: elections (Raft section 5.2), and the pre-vote that precedes them (thesis
+//! section 9.6).
 //!
-//! A candidate sends its requests only after its own vote and its log are durable. If it crashed before, it might
-//! come back with less log, campaign in the same term again, and win with votes that it got for the longer one.
+//! A candidate sends its vote requests only after its own vote and its log are durable. Otherwise it could crash,
+//! restart with a shorter log, campaign in the same term again, and win with votes that it got for the longer log.
 //!
-//! A vote takes an fsync, which may outlast any timeout. So a candidate that times out goes on counting the votes of its
-//! term while it asks about the next one. Its term, vote and log are unchanged, so by the paper it is still a candidate.
+//! A vote takes an fsync, which may outlast any timeout. So a candidate that times out keeps counting the votes of its
+//! term while it runs a pre-vote for the next term. Its term, vote and log are unchanged, so by the paper it is still a
+//! candidate.
 
 use std::collections::BTreeMap;
 
@@ -19,56 +21,60 @@ use crate::{
 
 type Votes = BTreeMap<NodeId, bool>;
 
-/// Asks whether it would win.
+/// The state of a member that is collecting pre-votes, to learn whether it could win an election in the next term.
 #[derive(Debug)]
 pub(super) struct PreCandidate {
     votes: Votes,
-    /// Its campaign in the current term, if that has timed out undecided.
+    /// This member's election in the current term, if that has timed out undecided. Late votes for it still count.
     pub undecided: Option<Candidate>,
 }
 
 impl PreCandidate {
-    /// Asks the others.
+    /// Starts a pre-vote by sending requests to the other voters. `undecided` is this member's timed-out election in
+    /// the current term, if any.
     pub fn ask(common: &mut Common, undecided: Option<Candidate>) -> Self {
         let (term, last) = (next_term(common.term), common.log.last());
         request_votes(common, term, true, last, false);
         Self { votes: BTreeMap::from([(common.id(), true)]), undecided }
     }
 
-    /// An answer came. A grant names the term that it is for; a refusal comes in the voter's own.
+    /// Records a pre-vote response. A grant carries the future term that it is for, while a rejection carries the
+    /// voter's own term.
     pub fn answered(&mut self, common: &Common, from: NodeId, term: Term, granted: bool) {
         if !granted || term == next_term(common.term) {
             self.votes.entry(from).or_insert(granted);
         }
     }
 
-    /// What comes of the votes so far.
+    /// Counts the pre-votes so far, and returns whether to start the election, give up or keep waiting.
     pub fn count(&self, common: &Common) -> Next {
         count(common, &self.votes, Next::Campaign)
     }
 }
 
-/// Campaigns in a term of its own.
+/// The state of a member that has incremented its term and is collecting votes to become the leader.
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
     votes: Votes,
-    /// The log that it campaigns with.
+    /// The last entry of the log with which the candidate campaigns.
     last: LogId,
-    /// Whether the leader told it to.
+    /// Whether the campaign is part of a leadership transfer.
     transfer: bool,
-    /// Whether the requests are out, and its own vote counts.
+    /// Whether the candidate's own vote is durable and counted, and its vote requests have been sent.
     asked: bool,
 }
 
 impl Candidate {
-    /// Enters the next term with its own vote; `transfer` if the leader hands over.
+    /// Enters the next term, and votes for this member. `transfer` is true if the campaign is part of a leadership
+    /// transfer.
     pub fn new(common: &mut Common, transfer: bool) -> Self {
         assert!(common.members.is_voter(common.id()), "non-voter is campaigning");
         common.enter(next_term(common.term), Some(common.id()));
         Self { votes: BTreeMap::new(), last: common.log.last(), transfer, asked: false }
     }
 
-    /// A write is durable. If its own vote is, that counts, and the others are asked.
+    /// Handles a completed log write. Once the candidate's own vote and log are durable, counts that vote and sends the
+    /// vote requests.
     pub fn persisted(&mut self, common: &mut Common) -> Next {
         if self.asked || !common.promises_kept(self.last.index) {
             return Next::Stay;
@@ -81,14 +87,15 @@ impl Candidate {
         self.count(common)
     }
 
-    /// An answer came. Nobody has been asked before its own vote is durable.
+    /// Records a vote response. It is ignored if it is from another term, or if no requests have been sent yet because
+    /// the candidate's own vote is not durable.
     pub fn answered(&mut self, common: &Common, from: NodeId, term: Term, granted: bool) {
         if term == common.term && self.asked {
             self.votes.entry(from).or_insert(granted);
         }
     }
 
-    /// What comes of the votes so far.
+    /// Counts the votes so far, and returns whether to become the leader, give up or keep waiting.
     pub fn count(&self, common: &Common) -> Next {
         count(common, &self.votes, Next::Lead)
     }

@@ -1,4 +1,5 @@
-//! What raft does not take at its word: stored logs and peers' messages.
+//! Validates the data that Raft can't trust: the log restored from disk, and messages from peers. `Raft` runs these
+//! checks before it uses either, so that bad input is an error and not a failed assertion.
 
 use super::{Body, Entry, LogId, Message, RestoreError};
 use crate::{
@@ -6,15 +7,16 @@ use crate::{
     types::{Index, NodeId, Term},
 };
 
-/// Above any term or index that a cluster can reach; a message with more is malformed, and adding to one with
-/// less never overflows.
+/// The highest term or index that a message may carry. No cluster can reach it, and adding to a number up to it can't
+/// overflow.
 const NUMBER_MAX: u64 = u64::MAX / 4;
 
-/// A message's term is ahead of this member's by at most this. Elections take more than a century to get there; a
-/// forged message that went further could bring the cluster to the end of all terms, where nobody can be elected.
+/// How far a message's term may be ahead of this member's. Real elections would need more than a century to get that
+/// far. Without the limit, a forged message could use up all terms, so that no leader could be elected.
 const TERMS_AHEAD_MAX: u64 = 1 << 32;
 
-/// The end of a log of these entries, if it is one log.
+/// Checks that `entries` follow `base` without gaps or decreasing terms, and returns the term and index of the last
+/// entry.
 pub(super) fn check_log(base: LogId, entries: &[Entry]) -> Result<LogId, RestoreError> {
     entries.iter().try_fold(base, |last, entry| {
         if entry.index != last.index.next() || entry.term < last.term {
@@ -24,10 +26,11 @@ pub(super) fn check_log(base: LogId, entries: &[Entry]) -> Result<LogId, Restore
     })
 }
 
-/// Why member `own`, in `term` and among `members`, does not listen to a message, however sound it may be in itself.
+/// Returns why the member `own` ignores a well-formed message, given its current `term` and configuration: the term is
+/// too far ahead, or the sender is invalid or unknown. Returns `None` if the message is acceptable.
 ///
-/// A leader or a candidate may be a member that this one has not heard of yet. Who answers, or wants something from the
-/// leader, is known to whom it writes.
+/// A leader or candidate may be a member that this one has not learned of yet. A member that responds, or requests
+/// something from the leader, is known to its recipient.
 pub(super) fn stranger(
     message: &Message,
     own: NodeId,
@@ -40,7 +43,7 @@ pub(super) fn stranger(
     let from = message.from;
     let known = members.contains(from) || members.members().next().is_none();
     match &message.body {
-        // On the wire, its sender is the member that is to lead.
+        // The wire format carries the transferee in the sender field.
         Body::TransferLeader { .. } => None,
         _ if from == own || from == NodeId(0) => Some("sender ID is zero or this member's own"),
         Body::Append { .. }
@@ -48,7 +51,7 @@ pub(super) fn stranger(
         | Body::Snapshot(_)
         | Body::Vote { .. }
         | Body::ReadIndexReply { .. } => None,
-        // A member that was removed a moment ago still answers, which does no harm in this term.
+        // A member that was just removed may still respond, which does no harm in this term.
         Body::AppendAccepted { .. } | Body::AppendRejected { .. } | Body::HeartbeatReply { .. }
             if message.term <= term =>
         {
@@ -64,7 +67,8 @@ pub(super) fn stranger(
     }
 }
 
-/// What no correct member would send, whatever its state.
+/// Returns why a message is malformed regardless of the receiver's state, or `None` if a correct member could have sent
+/// it.
 pub(super) fn defect(term: Term, body: &Body) -> Option<&'static str> {
     if term.0 > NUMBER_MAX {
         return Some("term is out of range");

@@ -1,4 +1,5 @@
-//! What all roles have in common: who this member is, its term, vote, log and configuration, and what it says.
+//! The Raft state that all roles share: the member's id, term, vote, log, configuration and election timer. It also
+//! decides who gets a vote, and holds back messages until the state that they rely on is durable.
 
 use super::{
     Body, HardState, LogId, Message, Payload, RaftOptions, Ready, RestoreError, Restored, Snapshot,
@@ -9,35 +10,38 @@ use crate::{
     types::{Index, NodeId, Term},
 };
 
-/// A slow disk stretches a wait for peers to at most this many election timeouts.
+/// The maximum wait for peers' responses, in election timeouts, when a slow disk or a backoff after failed elections
+/// extends it.
 const STRETCH_MAX: u64 = 6;
 
-/// So many setbacks may be split votes, which need no backoff.
+/// The number of failed campaigns after which a candidate without pre-vote begins to back off. The first few may be
+/// split votes, which need no backoff.
 const SETBACKS_FREE: u64 = 3;
 
-/// What a role wants this member to be after an input.
+/// The role transition that a role requests after handling an input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub(super) enum Next {
-    /// What it is.
+    /// Keep the current role.
     Stay,
-    /// A follower that knows no leader.
+    /// Become a follower with no known leader.
     Follow,
-    /// A candidate: it would win.
+    /// Become a candidate, because the pre-vote was won.
     Campaign,
-    /// The leader: it has won.
+    /// Become the leader, because the election was won.
     Lead,
 }
 
-/// A message that promises what is not durable yet.
+/// A message that is held back until the term, vote and log entries that it relies on are durable.
 #[derive(Debug)]
 struct Withheld {
-    /// The log must be durable up to here, besides term and vote.
+    /// The index up to which the log must be durable before the message is sent. The term and vote must be durable,
+    /// too.
     log: Index,
     message: Message,
 }
 
-/// See the module.
+/// The Raft state that all roles share: term, vote, log, configuration, election timer and pending output.
 #[derive(Debug)]
 pub(super) struct Common {
     pub options: RaftOptions,
@@ -45,31 +49,35 @@ pub(super) struct Common {
     pub vote: Option<NodeId>,
     pub log: Log,
     pub members: Configuration,
-    /// The entry or snapshot that `members` is of.
+    /// The index of the entry or snapshot from which the configuration in `members` comes.
     pub members_index: Index,
-    /// Ticks since the leader was heard of or the campaign began, and when that is too many.
+    /// The election timer: the ticks since the leader was last heard from or the campaign began. It expires at
+    /// `timeout`.
     pub elapsed: u64,
     pub timeout: u64,
     random: u64,
-    /// Without pre-vote: how many of its campaigns since the last leader got a refusal or a late vote, and the term of
-    /// the last of them. It backs off by them, because each campaign ends the election of members with slower disks.
+    /// Without pre-vote, the number of this member's campaigns since the last leader that got a rejection or a late
+    /// vote, and the term of the last such campaign. The member backs off by this count, because each of its campaigns
+    /// aborts the elections of members with slower disks.
     pub setbacks: (u64, Term),
-    /// How far the log is known to be that of this term's leader.
+    /// The index up to which the log is known to match that of the current term's leader.
     pub verified: Index,
-    /// The term in which the commit index went up last: the leader of each later term has all up to it.
+    /// The term in which the commit index last advanced. The leader of every later term has all entries up to the
+    /// commit index.
     pub commit_term: Term,
     pub questions: u64,
     pub nonce: u64,
     pub state_hash: Option<StateHash>,
-    /// Whether some peers run etcd, which responds to no heartbeat during an fsync.
+    /// Whether some peers run etcd, which does not respond to heartbeats during an fsync.
     pub etcd_peers: bool,
     withheld: Vec<Withheld>,
-    /// What the next [`Ready`] holds already.
+    /// The output collected so far for the next [`Ready`].
     pub out: Ready,
 }
 
 impl Common {
-    /// What a member starts with.
+    /// Builds the state from what was restored from disk. Fails if the log, the hard state and the applied index are
+    /// inconsistent.
     pub fn new(options: RaftOptions, restored: Restored) -> Result<Self, RestoreError> {
         assert!(options.id != NodeId(0), "member ID is zero");
         assert!(options.heartbeat_ticks > 0 && options.heartbeat_ticks < options.election_ticks);
@@ -85,16 +93,16 @@ impl Common {
                 return Err(RestoreError::Short { last: last.index, what, index });
             }
         }
-        // An entry of a newer term than the hard state's is from a write that was cut off between the two. A vote
-        // given in that term would have been durable before it was sent, so there was none.
+        // An entry with a newer term than the hard state's comes from a write that was interrupted between the two. A
+        // vote in that term would have been durable before it was sent, so none was sent.
         if hard.term < last.term {
             hard = HardState { term: last.term, vote: None, commit: hard.commit };
         }
         let commit = hard.commit.max(applied);
         let mut log = Log::new(base, entries, hard, commit, applied);
-        // A leader proposes a change only after it has applied the one before. So what lies before a change is
-        // committed up to the last change there, even if the write that said so is lost; a member that did not
-        // know could win an election in a configuration that the cluster has left.
+        // A leader proposes a change only after it has applied the previous one. So the log is committed up to its
+        // second-to-last change, even if the write of that commit index was lost. A member that did not infer this
+        // could win an election in a configuration that the cluster has left.
         if let [.., before_last, _] = log.changes(commit, last.index)[..] {
             log.commit_to(before_last);
         }
@@ -132,7 +140,7 @@ impl Common {
         self.options.id
     }
 
-    /// The hard state as it is in memory.
+    /// Returns the current term, vote and commit index, which may not be durable yet.
     pub fn hard_state(&self) -> HardState {
         HardState { term: self.term, vote: self.vote, commit: self.log.commit() }
     }
@@ -142,7 +150,7 @@ impl Common {
         self.log.term_at(self.log.commit()) == Some(self.term)
     }
 
-    /// Starts the wait for the next campaign anew, with new jitter (Raft section 5.2).
+    /// Restarts the election timer with a new random timeout (Raft section 5.2).
     pub fn restart_timer(&mut self) {
         self.elapsed = 0;
         self.timeout =
@@ -158,8 +166,9 @@ impl Common {
             return false;
         }
         self.elapsed += 1;
-        // Votes take an fsync. The jitter grows, too: candidates that are less than an fsync apart split the vote again.
-        // Without pre-vote all members wait so, or one that can't win would end each term and leave the others in step.
+        // Votes take an fsync, so scale the timeout. The jitter grows, too: candidates less than an fsync apart split
+        // the vote again. Without pre-vote all members wait longer, or one that can't win would end each term and keep
+        // the others in lockstep.
         let is_electing = self.log.last().term < self.term;
         let stretched = is_electing && (self.vote == Some(self.id()) || !self.options.pre_vote);
         let election = self.options.election_ticks;
@@ -168,7 +177,8 @@ impl Common {
         self.elapsed >= if stretched { self.timeout * wait / election } else { self.timeout }
     }
 
-    /// A voter has responded to a campaign of this member.
+    /// Records a vote response for the election backoff. Without pre-vote, a rejection or a response from an earlier
+    /// term counts as a failed campaign, once per term.
     pub fn note_vote(&mut self, term: Term, granted: bool) {
         let is_setback = term < self.term || term == self.term && !granted;
         if is_setback && !self.options.pre_vote && term > self.setbacks.1 {
@@ -176,46 +186,50 @@ impl Common {
         }
     }
 
-    /// Without pre-vote: whether its vote for a candidate is still being synced. Entering that one's next term would
-    /// drop the vote, and the candidate would never learn that it gives up too soon.
+    /// Whether, without pre-vote, this member's vote for `candidate` is still being synced. Entering that candidate's
+    /// next term would drop the vote, and the candidate would never learn that it times out too soon.
     pub fn owes_vote(&self, candidate: NodeId) -> bool {
         !self.options.pre_vote && self.vote == Some(candidate) && !self.promises_kept(Index(0))
     }
 
-    /// How many ticks to wait for peers that sync before they respond: an election timeout, or more if this member's
-    /// disk is slow, as theirs may be. A peer may have to finish another fsync first; the third is a margin.
+    /// Returns how many ticks to wait for peers that must fsync before they respond: three times this member's own
+    /// write latency, as theirs may be similar, but between one and `STRETCH_MAX` election timeouts. The factor allows
+    /// for an earlier fsync at the peer, and a margin.
     pub fn sync_timeout(&self) -> u64 {
         let election = self.options.election_ticks;
         (3 * self.log.write_ticks()).clamp(election, STRETCH_MAX * election)
     }
 
-    /// Whether a log write is out for so long that another member had better lead.
+    /// Whether a log write has been pending for more than `persist_ticks_max` ticks, so that another member should
+    /// lead.
     pub fn disk_is_stuck(&self) -> bool {
         self.log.oldest_write() > self.options.persist_ticks_max
     }
 
-    /// Whether this member may ask for votes.
+    /// Whether this member may campaign: it is a voter, has no committed configuration change or snapshot left to
+    /// apply, and its disk has not stalled.
     pub fn may_campaign(&self) -> bool {
-        // A configuration that is committed but not applied yet may have other quorums than the one known.
+        // A configuration that is committed but not applied yet may have different quorums from the current one.
         let unapplied_change = !self.log.changes(self.log.applied(), self.log.commit()).is_empty();
         let unapplied_snapshot = self.log.applied() < self.log.base().index || self.log.installing();
         let voter = self.members.is_voter(self.options.id);
         voter && !unapplied_change && !unapplied_snapshot && !self.disk_is_stuck()
     }
 
-    /// Goes to a newer term, with this vote in it. Nothing happens in the same term.
+    /// Advances to a newer `term`, with `vote` as this member's vote in it. Does nothing if `term` is the current term.
     pub fn enter(&mut self, term: Term, vote: Option<NodeId>) {
         assert!(term >= self.term, "term regressed");
         if term > self.term {
             self.term = term;
             self.vote = vote;
             self.verified = Index(0);
-            // Promises to the leaders and candidates of older terms; they may as well have been lost.
+            // These are responses to leaders and candidates of older terms. Dropping them is the same as losing them.
             self.withheld.clear();
         }
     }
 
-    /// Raises the commit index, if it is a raise: this term's leader has the entry there.
+    /// Advances the commit index to `index`, if that is higher. The current term's leader must have the same entry at
+    /// `index`.
     pub fn commit_to(&mut self, index: Index) {
         if index > self.log.commit() {
             self.log.commit_to(index);
@@ -223,7 +237,7 @@ impl Common {
         }
     }
 
-    /// Takes over a snapshot of this term's leader, and its configuration.
+    /// Replaces the log and the configuration with a snapshot from the current term's leader.
     pub fn restore(&mut self, snapshot: Snapshot) {
         assert!(snapshot.meta.last.index > self.members_index, "configuration index regressed");
         assert!(snapshot.meta.config.contains(self.id()), "snapshot's configuration lacks this member");
@@ -236,14 +250,16 @@ impl Common {
         self.send_in(self.term, to, body);
     }
 
-    /// Sends with another term than this member's: 0, or that of a pre-vote.
+    /// Queues a message with an explicit term, which may differ from this member's: 0, or the future term of a
+    /// pre-vote.
     pub fn send_in(&mut self, term: Term, to: NodeId, body: Body) {
         let message = Message { from: self.options.id, to, term, body };
         self.check_sent(&message);
         self.out.messages.push(message);
     }
 
-    /// A message says only what is true, and promises only what would be true after a crash.
+    /// Asserts that an outgoing message is consistent with this member's state, and that every vote or acknowledgement
+    /// in it would survive a crash.
     fn check_sent(&self, Message { from, to, term, body }: &Message) {
         let log = &self.log;
         let voted_for = |id: &NodeId| *term == self.term && log.vote_durable(*term, Some(*id));
@@ -286,24 +302,24 @@ impl Common {
         }
     }
 
-    /// Passes proposals on to the leader.
+    /// Forwards proposals to the leader `to`.
     pub fn send_proposals(&mut self, to: NodeId, payloads: Vec<Payload>) {
         self.send_in(Term(0), to, Body::Propose { payloads });
     }
 
-    /// Sends once term and vote are durable, and the log up to `log`.
+    /// Sends a message as soon as the term, the vote, and the log up to index `log` are durable.
     pub fn send_when_durable(&mut self, to: NodeId, log: Index, body: Body) {
         let message = Message { from: self.options.id, to, term: self.term, body };
         if self.promises_kept(log) {
             self.send_latest(message);
         } else if self.withheld.last().is_none_or(|held| held.message != message) {
-            // While a disk is stuck the leader's probes all have the same answer, which is kept once.
+            // While the disk is stalled, all of the leader's probes get the same response, so keep only one.
             self.withheld.push(Withheld { log, message });
         }
     }
 
-    /// Sends a message. If it accepts all that the message before it accepts, it takes that one's place: one write
-    /// often makes several acceptances true.
+    /// Queues a message. An `AppendAccepted` replaces the one queued just before it if it acknowledges at least as
+    /// much, because one log write often completes several appends.
     fn send_latest(&mut self, message: Message) {
         self.check_sent(&message);
         let accepted = |message: &Message| match message.body {
@@ -320,12 +336,12 @@ impl Common {
         self.out.messages.push(message);
     }
 
-    /// Whether term, vote, and the log up to `log` are durable.
+    /// Whether the current term and vote, and the log up to index `log`, are durable.
     pub fn promises_kept(&self, log: Index) -> bool {
         self.log.durable() >= log && self.log.vote_durable(self.term, self.vote)
     }
 
-    /// Sends what waited for a write that is durable now.
+    /// Sends the held-back messages whose term, vote and entries have become durable.
     pub fn send_withheld(&mut self) {
         let (kept, withheld): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.withheld).into_iter().partition(|held| self.promises_kept(held.log));
@@ -336,8 +352,8 @@ impl Common {
         }
     }
 
-    /// Answers a candidate (Raft sections 5.2 and 5.4.1), or one that asks whether to become one; `leader` is whom this
-    /// member follows.
+    /// Responds to a vote or pre-vote request (Raft sections 5.2 and 5.4.1). `leader` is this member's current leader,
+    /// if any, and `last` is the candidate's last entry.
     pub fn answer_candidate(
         &mut self,
         leader: Option<NodeId>,
@@ -364,12 +380,13 @@ impl Common {
         self.send_when_durable(from, Index(0), Body::VoteReply { pre, granted: true });
     }
 
-    /// Whether a candidate whose log ends with `last` has all entries that may be committed because this member holds
-    /// them.
+    /// Whether a candidate whose log ends with `last` has every entry that may have been committed with the help of
+    /// this member's copy.
     ///
-    /// For a voter that is its whole log. For a member whose copies do not count it is what it knows to be committed:
-    /// behind that it may hold entries that nobody else will ever see, from when it led. A candidate that does not know
-    /// yet that this member votes no more may need its vote, or there would never be a leader again.
+    /// For a voter, those are all entries of its log. For a member whose copies do not count towards commits, they are
+    /// only the entries that it knows to be committed: after those, it may hold entries from when it was the leader
+    /// that no other member will ever see. A candidate that does not know yet that this member is no longer a voter may
+    /// need its vote, or no leader could ever be elected again.
     fn has_what_counts(&self, candidate: NodeId, last: LogId) -> bool {
         if last >= self.log.last() {
             return true;
@@ -377,20 +394,21 @@ impl Common {
         if self.may_count(candidate) {
             return false;
         }
-        // The candidate has the committed entries if a leader that had them made its last entry, or if that entry is in
-        // this log, too, and not before them. The terms of the committed entries themselves do not tell: an older
-        // leader's entry may have been committed after a later leader had put another one in its place elsewhere.
+        // The candidate has the committed entries if its last entry was created by a leader that had them, or if that
+        // entry is also in this log, at or after the commit index. The terms of the committed entries themselves prove
+        // nothing: an older leader's entry may have been committed after a later leader had put a different entry at
+        // that index elsewhere.
         let commit = self.log.commit();
         last >= LogId { term: self.commit_term, index: commit }
             || last.index >= commit && self.log.term_at(last.index) == Some(last.term)
     }
 
-    /// Whether an entry may be committed because this member holds it: if it votes, or if a change in its log may have
-    /// given it a vote.
+    /// Whether this member's copy of an entry may have counted towards a commit: it is a voter, or a configuration
+    /// change in its log may have made it one.
     ///
-    /// Where the candidate was the only voter before such a change, nothing was committed without the candidate. It may
-    /// have lost entries that it had sent before they were durable; this member, which can't campaign before it knows
-    /// the change to be committed, must not hold that against it.
+    /// The exception is when `candidate` was the only voter before that change, because then nothing was committed
+    /// without the candidate. The candidate may have lost entries that it had sent before they were durable. This
+    /// member must not reject it for that, since it can't campaign itself until it knows that the change is committed.
     fn may_count(&self, candidate: NodeId) -> bool {
         let own = self.options.id;
         if self.members.is_voter(own) || self.members.members().next().is_none() {
@@ -408,7 +426,8 @@ impl Common {
     }
 }
 
-/// A step of splitmix64: even seeds that differ by one bit give unrelated numbers.
+/// Advances the SplitMix64 generator in `state`, and returns its next number. Even seeds that differ in one bit give
+/// unrelated numbers.
 fn next_random(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mut mixed = *state;

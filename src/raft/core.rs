@@ -1,4 +1,5 @@
-//! The member itself: the way in and out, and which role it has.
+//! Implements [`Raft`], the entry point of the state machine. It validates each input, handles term changes, dispatches
+//! to the current role, switches roles, and assembles each `Ready`.
 
 mod failover;
 mod status;
@@ -23,20 +24,21 @@ use crate::{
     types::{Index, NodeId, Term},
 };
 
-/// A member of a raft cluster. See the module for how it is driven.
+/// The Raft state machine of one member. A driver passes inputs to [`Self::step`], and carries out the work that
+/// [`Self::poll_ready`] returns.
 #[derive(Debug)]
 pub struct Raft {
     common: Common,
     role: Role,
     reported: Standing,
     failover: Option<failover::Failover>,
-    /// The leader priorities other than 0, this member's included.
+    /// Each member's `--leader-priority`, including this member's. Members that are not in the map have priority 0.
     priorities: BTreeMap<NodeId, i64>,
 }
 
 impl Raft {
-    /// A follower with what its disk holds. A new cluster's first entries (its members, as changes at term 1) go
-    /// into `restored` too, committed, once they are on the disk.
+    /// Creates a follower from the state on its disk. To bootstrap a cluster, first write the initial members to disk
+    /// as committed configuration changes of term 1, then pass those entries in `restored`.
     pub fn new(options: RaftOptions, restored: Restored) -> Result<Self, RestoreError> {
         let common = Common::new(options, restored)?;
         let reported = Standing { term: common.term, role: RoleKind::Follower, leader: None };
@@ -49,7 +51,7 @@ impl Raft {
         })
     }
 
-    /// Takes one input. An error says that it had no effect; what is to be done is in [`Self::poll_ready`].
+    /// Processes one input. An error means that the input was ignored. [`Self::poll_ready`] returns the resulting work.
     pub fn step(&mut self, input: Input) -> Result<(), StepError> {
         let before = self.hard_state();
         let result = self.take(input);
@@ -57,7 +59,8 @@ impl Raft {
         result
     }
 
-    /// What holds after every input (Raft figure 3), whoever sent it.
+    /// Asserts Raft's local invariants (figure 3 of the paper) after an input, whatever its source. `before` is the
+    /// hard state before the input.
     fn check(&self, before: HardState) {
         let (now, common) = (self.hard_state(), &self.common);
         let last = common.log.last();
@@ -114,8 +117,8 @@ impl Raft {
         Ok(())
     }
 
-    /// What is to be done now; None if nothing. To be asked after every input, or after a batch of them: what
-    /// goes to a peer is made up here, so a batch makes fewer and larger messages.
+    /// Returns the pending work, or `None` if there is none. Call it after every input, or after a batch of inputs:
+    /// appends are assembled here, so a batch produces fewer and larger messages.
     pub fn poll_ready(&mut self) -> Option<Ready> {
         let common = &mut self.common;
         match &mut self.role {
@@ -194,9 +197,10 @@ impl Raft {
             return Err(StepError::OutOfOrder("applied an uncommitted configuration change"));
         }
         self.common.members_index = index;
-        // A change that is illegal here is so on every member, as all have the same configuration here.
+        // A change that is invalid here is invalid on every member, as all have the same configuration at this index.
         let changed = self.common.members.apply(change).map(|members| self.common.members = members);
-        // A leader may commit more now, even if the configuration is as it was. Who campaigns may have won by it.
+        // A leader may now commit more, even if the configuration is unchanged. A candidate may have won with the new
+        // quorum.
         let next = match &mut self.role {
             Role::Follower(_) => Next::Stay,
             Role::PreCandidate(candidate) => candidate.count(&self.common),
@@ -225,7 +229,7 @@ impl Raft {
         }
     }
 
-    /// A peer asks for a read index. If this is no leader (any more) the peer will ask again.
+    /// Handles a peer's read index request. A member that is not the leader drops it, and the peer retries.
     fn read_for_peer(&mut self, from: NodeId, context: Bytes) -> Result<(), StepError> {
         match &mut self.role {
             Role::Leader(leader) => leader.read(&mut self.common, Asker::Peer { from, context }),
@@ -286,7 +290,8 @@ impl Raft {
         self.dispatch(from, term, body)
     }
 
-    /// Takes note of a newer term. False if the message is to be ignored.
+    /// Handles a message from a newer term, which usually makes this member a follower in that term. Returns false if
+    /// the message must be ignored.
     fn enter_newer(&mut self, from: NodeId, term: Term, body: &Body) -> bool {
         match body {
             Body::Vote { pre, last: _, transfer } => {
@@ -300,7 +305,7 @@ impl Raft {
                     self.make_way(from, term);
                 }
             }
-            // It has the term that this member would campaign in.
+            // A granted pre-vote carries the term that this member would campaign in, so don't enter it yet.
             Body::VoteReply { pre: true, granted: true } => {}
             Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot(_) => self.follow(term, Some(from)),
             Body::VoteReply { .. }
@@ -316,12 +321,12 @@ impl Raft {
         true
     }
 
-    /// Enters a candidate's term. This member's wait for its own campaign goes on; only a vote for the candidate starts
-    /// it anew (Raft section 5.2). Otherwise candidates that can't win could keep a member with the newest log and a
-    /// slow clock from campaigning for good.
+    /// Enters a candidate's term as a follower, without resetting the election timer. Only granting the vote resets it
+    /// (Raft section 5.2). Otherwise candidates that can't win could forever keep a member with the newest log and a
+    /// slow clock from campaigning.
     ///
-    /// A candidate that had its vote in vain may hear nothing, and ask in every term. Then the timeout is drawn again,
-    /// since a long one would never run out.
+    /// A candidate that got this member's vote and still did not win may be unable to receive messages, and so request
+    /// votes in every term. In that case a new random timeout is chosen, because a long one would never expire.
     fn make_way(&mut self, candidate: NodeId, term: Term) {
         let (elapsed, timeout) = (self.common.elapsed, self.common.timeout);
         let asks_again = self.common.vote == Some(candidate) && self.leader().is_none();
@@ -335,8 +340,9 @@ impl Raft {
         }
     }
 
-    /// Whether a leader was heard of within an election timeout, so that candidates are ignored. If the leader itself
-    /// asks for votes, it leads no more, and there is nothing to wait for.
+    /// Whether `check_quorum` requires ignoring `candidate`, because this member leads or has heard from a leader
+    /// within an election timeout. A vote request from that leader itself is not ignored, since it shows that the
+    /// leader has stepped down.
     fn hears_leader_other_than(&self, candidate: NodeId) -> bool {
         self.common.options.check_quorum
             && match &self.role {
@@ -349,14 +355,14 @@ impl Raft {
             }
     }
 
-    /// Tells a member that is behind which term it is. Without that, a leader of an older term and a member that
-    /// went ahead of it while it was cut off would never listen to each other again.
+    /// Responds to a leader or candidate of an older term, so that it learns the current term. Otherwise an old leader
+    /// and a member that advanced its term while partitioned would ignore each other forever.
     fn answer_older(&mut self, from: NodeId, body: &Body) {
         match body {
             Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot(_) => {
                 self.common.send(from, Body::AppendAccepted { matched: Index(0) });
             }
-            // A candidate with the longer log and the lower term can only win after it took over this term.
+            // A candidate with a longer log but a lower term can win only after it has caught up to this term.
             Body::Vote { pre, last: _, transfer: _ } => {
                 self.common.send(from, Body::VoteReply { pre: *pre, granted: false });
             }
@@ -372,7 +378,8 @@ impl Raft {
         }
     }
 
-    /// Gives a message of this term, or of a pre-vote, to the role that it is for. Others ignore it.
+    /// Passes a message of the current term, or a pre-vote message, to the current role. A message that is meant for
+    /// another role is ignored.
     fn dispatch(&mut self, from: NodeId, term: Term, body: Body) -> Result<(), StepError> {
         if matches!(body, Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot(_)) {
             self.hear_leader(from)?;
@@ -399,7 +406,7 @@ impl Raft {
                 follower.answered(common, index, &context);
                 Next::Stay
             }
-            // Only the leader may say so.
+            // Only the leader may send `TimeoutNow`.
             (Role::Follower(_), Body::TimeoutNow) if leader.is_none_or(|leader| leader == from) => {
                 self.campaign(true);
                 return Ok(());
@@ -438,7 +445,8 @@ impl Raft {
         Ok(())
     }
 
-    /// A message of this term's leader came: follow it.
+    /// Handles a message from the current term's leader: follows `from`, and resets the election timer. Fails if the
+    /// term already has a different leader.
     fn hear_leader(&mut self, from: NodeId) -> Result<(), StepError> {
         let second = StepError::Malformed { from, what: "two leaders in the same term" };
         match &self.role {
@@ -452,7 +460,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Starts a campaign, if this member may; `transfer` if the leader hands over, which needs no asking.
+    /// Starts a pre-vote or an election, if this member may campaign. `transfer` is true for a leadership transfer,
+    /// which skips the pre-vote.
     fn campaign(&mut self, transfer: bool) {
         if matches!(self.role, Role::Leader(_)) || !self.common.may_campaign() {
             return;
@@ -467,7 +476,7 @@ impl Raft {
         self.turn(next);
     }
 
-    /// Does what a role wants.
+    /// Performs the role transition that the current role has requested.
     fn turn(&mut self, next: Next) {
         match next {
             Next::Stay => {}
@@ -483,13 +492,15 @@ impl Raft {
         }
     }
 
-    /// Becomes a follower, or follows someone else; a newer term forgets the vote and all promises of the older.
+    /// Becomes a follower of `leader` in `term`. Entering a newer term clears the vote, and drops the messages that
+    /// were waiting for a log write.
     fn follow(&mut self, term: Term, leader: Option<NodeId>) {
         self.common.enter(term, None);
         self.become_role(Role::Follower(Follower::of(leader)));
     }
 
-    /// Takes a new role; reads that wait in the old one fail, as its leader was what they relied on.
+    /// Switches to `role`, and restarts the election timer. The reads pending in the old role are dropped, because they
+    /// relied on its leader.
     fn become_role(&mut self, role: Role) {
         let dropped = &mut self.common.out.reads_dropped;
         match std::mem::replace(&mut self.role, role) {

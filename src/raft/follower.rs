@@ -1,4 +1,5 @@
-//! What a follower does: it takes the leader's entries, and forwards what only a leader can do.
+//! The follower role. It accepts the leader's entries, heartbeats and snapshots, and forwards proposals, read index
+//! requests and transfer requests to the leader.
 
 use bytes::Bytes;
 
@@ -12,7 +13,8 @@ use crate::types::{Index, NodeId, Term};
 #[derive(Debug, Default)]
 pub(super) struct Follower {
     pub leader: Option<NodeId>,
-    /// Ticks since this leader first contradicted a committed entry, if it has agreed with none since.
+    /// The ticks since the current leader first sent an entry that conflicts with a committed one. `None` if it has
+    /// not, or if its log has since matched up to the commit index.
     contradicted: Option<u64>,
     reads: Questions,
 }
@@ -22,7 +24,8 @@ impl Follower {
         Self { leader, ..Self::default() }
     }
 
-    /// A tick has passed, of which `ticks_max` are too many for an answer to a read.
+    /// Advances the follower's timers by one tick. A read index request that has had no response for `ticks_max` ticks
+    /// becomes due again.
     pub fn tick(&mut self, ticks_max: u64) {
         self.contradicted = self.contradicted.map(|ticks| ticks + 1);
         self.reads.tick(ticks_max);
@@ -47,7 +50,8 @@ impl Follower {
             return Ok(());
         }
         let last = entries.last().map_or(prev.index, |entry| entry.index);
-        // A reply would repeat an earlier one. If that was lost, the leader probes until an append commits nothing new.
+        // The reply would repeat an earlier one. If that was lost, the leader keeps probing, and an append that commits
+        // nothing new gets a reply.
         let only_commits =
             entries.is_empty() && last <= common.verified && commit.min(last) > common.log.commit();
         common.log.merge(entries, common.verified).map_err(|index| self.contradicted(common, from, index))?;
@@ -59,16 +63,17 @@ impl Follower {
         if only_commits {
             return Ok(());
         }
-        // What is committed here is in the leader's log, whatever this append reaches.
+        // Locally committed entries are in the leader's log, even if this append ends before them.
         let matched = last.max(common.log.commit());
         common.send_when_durable(from, matched, Body::AppendAccepted { matched });
         Ok(())
     }
 
-    /// What to make of a message that contradicts the entry at `index`.
+    /// Returns the error for a message that conflicts with the entry at `index`: `Diverged` if the leader has kept
+    /// conflicting for an election timeout, and otherwise `Contradicted`.
     ///
-    /// Anybody may send one such message. A leader that has shown that it has the entry did not; and one that has
-    /// really another goes on to contradict, and never agrees.
+    /// A single such message may be forged, and must be if the leader has already shown that it has the entry. A leader
+    /// that really has a different entry keeps conflicting, and never matches.
     fn contradicted(&mut self, common: &Common, from: NodeId, index: Index) -> StepError {
         let new = index > common.verified;
         if new && *self.contradicted.get_or_insert(0) >= common.options.election_ticks {
@@ -82,7 +87,8 @@ impl Follower {
         let last = common.log.last();
         let verified = if last.term == common.term { last.index } else { common.verified };
         common.commit_to(commit.min(verified));
-        // Where the logs may differ, another hash would pass for damage, and a repair would hide that they have diverged.
+        // If the logs may differ, send no hash: a mismatch would look like damage, and a repair would hide the
+        // divergence.
         let state = common.state_hash.filter(|_| verified >= common.log.commit());
         common.send(from, Body::HeartbeatReply { context, state });
     }
@@ -95,7 +101,7 @@ impl Follower {
     ) -> Result<(), StepError> {
         assert!(self.leader == Some(from), "snapshot from a non-leader");
         let last = snapshot.meta.last;
-        // One at a time: the sender counts a snapshot as lost in time, and probes anyway.
+        // Install one snapshot at a time. The leader eventually treats this one as lost, and probes anyway.
         if common.log.installing() {
             return Ok(());
         }
@@ -112,7 +118,7 @@ impl Follower {
         common.verified = common.verified.max(last.index);
         common.commit_term = common.term;
         if known {
-            // The log has all that the snapshot covers; so it is committed.
+            // The log already has all entries that the snapshot covers, so just commit them.
             common.commit_to(last.index);
         } else {
             common.restore(snapshot);
@@ -123,15 +129,15 @@ impl Follower {
         Ok(())
     }
 
-    /// Passes proposals on, if need be to where they come from: their sender may have been elected since. They don't go
-    /// back and forth, as each member on their way knows a newer term than the one before it.
+    /// Forwards proposals to the leader, even if they came from that member, which may have been elected since. They
+    /// can't loop, because each member that forwards them knows a newer term than the one before it.
     pub fn propose(&mut self, common: &mut Common, payloads: Vec<Payload>) -> Result<(), StepError> {
         let leader = self.leader.ok_or(StepError::ProposalDropped(Dropped::NoLeader))?;
         common.send_proposals(leader, payloads);
         Ok(())
     }
 
-    /// Passes on the wish that `target` may lead.
+    /// Forwards to the leader a request to transfer leadership to `target`.
     pub fn transfer(&mut self, common: &mut Common, target: NodeId) -> Result<(), StepError> {
         let to = self.leader.ok_or(StepError::ProposalDropped(Dropped::NoLeader))?;
         common.send(to, Body::TransferLeader { target });
@@ -149,7 +155,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Puts the next question to the leader, if reads wait and none is under way.
+    /// Sends a read index request to the leader, if reads are waiting and no request is in flight, or if the last
+    /// request is overdue.
     pub fn ask_due_reads(&mut self, common: &mut Common) {
         if let Some(leader) = self.leader
             && self.reads.due()
@@ -161,13 +168,15 @@ impl Follower {
         }
     }
 
-    /// The leader has answered a question.
+    /// Handles the leader's response to a read index request, and outputs `index` for all reads that the request
+    /// covers.
     pub fn answered(&mut self, common: &mut Common, index: Index, context: &Bytes) {
         let ids = self.reads.answered(context);
         common.out.reads.extend(ids.into_iter().map(|id| (id, index)));
     }
 
-    /// The reads that wait, when there is another leader.
+    /// Consumes the follower and returns its pending reads, which the caller drops because the role or leader has
+    /// changed.
     pub fn into_reads(self) -> impl Iterator<Item = ReadId> {
         self.reads.into_all()
     }

@@ -1,25 +1,28 @@
-//! How long a peer takes to acknowledge entries. That is all a leader can know of the peer's disk, and it needs no
-//! message that etcd lacks.
+//! Measures how long a peer takes to acknowledge entries. A leader whose disk has stalled uses this to find a faster
+//! voter to step down for. It is all that a leader can know about a peer's disk, and needs no message that etcd lacks.
 
 use crate::types::Index;
 
-/// A wait is remembered for at least this many election timeouts, and at most for twice as many.
+/// The length of a latency measurement window, in election timeouts. A measurement is remembered for one to two
+/// windows.
 const WINDOW_ELECTIONS: u64 = 5;
 
-/// Times one entry after another, in ticks, and keeps the longest recent wait.
+/// Tracks the longest recent time, in ticks, that a peer took to acknowledge an entry. It times one entry at a time.
 #[derive(Debug, Default)]
 pub(super) struct Latency {
-    /// The entry that is being timed, and for how long the peer has lacked it.
+    /// The index of the entry whose acknowledgement is being timed. `waited` counts the ticks so far.
     awaited: Index,
     waited: u64,
-    /// The longest wait in the current window, and in the one before.
+    /// The longest wait for an acknowledgement in the current window, in ticks. `longest_before` is that of the
+    /// previous window.
     longest: u64,
     longest_before: u64,
     window_ticks: u64,
 }
 
 impl Latency {
-    /// A tick has passed. The peer has acknowledged up to `matched`, and the leader's log ends at `last`.
+    /// Advances the measurement by one tick. `matched` is the peer's match index, and `last` is the leader's last
+    /// index.
     pub fn tick(&mut self, matched: Index, last: Index, election_ticks: u64) {
         if matched >= self.awaited {
             (self.awaited, self.waited) = (last, 0);
@@ -32,7 +35,7 @@ impl Latency {
         self.longest = self.longest.max(self.waited);
     }
 
-    /// The longest recent wait, which may not be over yet.
+    /// Returns the longest recent wait for an acknowledgement, in ticks, including a wait that is still going on.
     pub fn worst(&self) -> u64 {
         self.longest.max(self.longest_before)
     }

@@ -1,4 +1,5 @@
-//! What a leader does: it replicates, commits, confirms reads, hands over, and steps down when it must.
+//! The leader role. It replicates and commits entries, confirms read indices, transfers leadership, and steps down when
+//! it loses its quorum, is removed, or its disk stalls. `progress` tracks each peer, and `reads` the pending reads.
 
 use std::collections::BTreeMap;
 
@@ -16,11 +17,11 @@ use crate::{
     types::{Index, NodeId},
 };
 
-/// How many times faster a voter must be for its leader to step down. Equal disks can differ by a factor of two, when
-/// an entry just misses an fsync on one of them.
+/// How many times faster a voter must acknowledge entries than the leader's stalled write has taken, for the leader to
+/// step down for it. Equal disks can differ by a factor of two, when an entry just misses an fsync on one of them.
 const FASTER_BY: u64 = 4;
 
-/// Who is to lead next.
+/// A leadership transfer in progress: the transferee, and the ticks since the transfer began.
 #[derive(Debug)]
 struct Transfer {
     target: NodeId,
@@ -29,31 +30,32 @@ struct Transfer {
 
 #[derive(Debug)]
 pub(super) struct Leader {
-    /// The other members.
+    /// The replication progress of each of the other members.
     peers: BTreeMap<NodeId, Progress>,
     rounds: Rounds,
     transfer: Option<Transfer>,
-    /// No change of the configuration is proposed before this entry is applied: the last change, or what the
-    /// log ended with when this member was elected, as there may be changes in it.
+    /// The index that must be applied before another configuration change is proposed. It is that of the last change
+    /// or, after an election, the end of the inherited log, which may contain changes.
     last_change: Index,
-    /// If it votes no more: its last entry.
+    /// If this leader is no longer a voter, the index of the empty entry that it appended on learning that. It steps
+    /// down once that entry is committed.
     farewell: Option<Index>,
     since_heartbeat: u64,
     since_quorum: u64,
 }
 
-/// What the next append to a peer is.
+/// What the leader sends to a peer next.
 enum Plan {
     Nothing,
     Snapshot,
-    /// Entries from `next` on, or none.
+    /// Send an append: with the entries from the peer's next index on, or empty if `entries` is false.
     Append {
         entries: bool,
     },
 }
 
 impl Leader {
-    /// The winner of an election.
+    /// Creates the state of a newly elected leader, and appends the empty entry that begins its term.
     pub fn elected(common: &mut Common) -> Self {
         assert!(common.vote == Some(common.id()), "leader lacks its own vote");
         let unapplied = common.log.changes(common.members_index, common.log.commit());
@@ -72,22 +74,23 @@ impl Leader {
             since_heartbeat: 0,
             since_quorum: 0,
         };
-        // Entries of older terms commit only behind one of this term (Raft section 5.4.2).
+        // Entries of older terms are committed only along with an entry of this term (Raft section 5.4.2).
         leader.append(common, Payload::Empty);
         leader
     }
 
-    /// To whom it hands over.
+    /// Returns the target of the leadership transfer in progress, if any.
     pub fn transferee(&self) -> Option<NodeId> {
         self.transfer.as_ref().map(|transfer| transfer.target)
     }
 
-    /// Whether it votes no more, and waits until others know.
+    /// Whether this leader is no longer a voter, and keeps leading only until a quorum of the remaining voters knows
+    /// that.
     pub fn is_leaving(&self) -> bool {
         self.farewell.is_some()
     }
 
-    /// The reads of its own clients that wait, when it leads no more.
+    /// Consumes the leader state when it steps down, and returns the pending reads of this member's own clients.
     pub fn into_reads(self) -> impl Iterator<Item = ReadId> {
         self.rounds.into_own()
     }
@@ -108,7 +111,8 @@ impl Leader {
             peer.latency.tick(peer.matched, common.log.last().index, common.options.election_ticks);
         }
         if let Some(transferee) = self.faster_voter(common) {
-            // Nobody else is elected while this member sends heartbeats, and the transferee need not wait for its timeout.
+            // Step down, as no other member is elected while this one sends heartbeats. `TimeoutNow` spares the
+            // transferee its timeout.
             common.send(transferee, Body::TimeoutNow);
             return Next::Follow;
         }
@@ -149,7 +153,8 @@ impl Leader {
         self.hand_over_if_ready(common);
     }
 
-    /// Asks again for snapshots that are neither built nor refused, and gives up on those not reported.
+    /// Advances the snapshot timers. Requests a snapshot again every election timeout until it is built or has failed,
+    /// and gives up on one that is not reported within `snapshot_ticks_max`.
     fn tick_snapshots(&mut self, common: &mut Common) {
         for (id, peer) in &mut self.peers {
             peer.snapshot_rest = peer.snapshot_rest.saturating_sub(1);
@@ -169,7 +174,8 @@ impl Leader {
         self.since_heartbeat = 0;
         let context = self.rounds.context(common.term);
         let commit = common.log.commit_told();
-        // No further than the peer is known to hold: it can't tell whether the rest is the leader's.
+        // Send no commit index beyond the peer's match index: the peer can't tell whether its later entries are the
+        // leader's.
         let beats: Vec<_> = self.peers.iter().map(|(id, peer)| (*id, peer.matched.min(commit))).collect();
         for (id, commit) in beats {
             let state = common.state_hash;
@@ -197,9 +203,9 @@ impl Leader {
         Ok(())
     }
 
-    /// Whether a change may enter the log now. One at a time, each after the one before was applied; and none
-    /// before an entry of this term is committed, or two leaders might each commit one without the other's quorum
-    /// (thesis section 4.1 as corrected).
+    /// Whether a configuration change may be appended now. The previous change must have been applied, and an entry of
+    /// this term committed. Without the latter, two leaders might each commit a change without the other's quorum (Raft
+    /// thesis, section 4.1, as corrected).
     pub fn takes_changes(&self, common: &Common) -> bool {
         self.last_change <= common.log.applied() && common.committed_in_term()
     }
@@ -212,8 +218,8 @@ impl Leader {
         Ok(())
     }
 
-    /// Takes a peer's proposals, with an empty entry in place of each change that can't be made now. The peer hears no
-    /// error: the empty entry tells it that the change was refused.
+    /// Appends a peer's forwarded proposals, and replaces each configuration change that can't be made now with an
+    /// empty entry. The peer gets no error; the empty entry is the only sign that the change was rejected.
     pub fn propose_for_peer(
         &mut self,
         common: &mut Common,
@@ -248,16 +254,16 @@ impl Leader {
         let next = common.log.last().index.next();
         self.peers.retain(|id, _| common.members.contains(*id));
         for id in common.members.members().filter(|id| *id != own) {
-            // A new member counts as heard of, or the next check of the quorum might come before it can answer.
+            // A new member starts as recently active, because the next quorum check might come before it can respond.
             self.peers.entry(id).or_insert_with(|| Progress::new(next, true));
         }
         if self.transferee().is_some_and(|target| !common.members.is_voter(target)) {
             self.transfer = None;
         }
-        // A leader that votes no more leads on until a quorum of the new configuration holds an entry that it
-        // appended only now (thesis section 4.2.2 has it step down at once, but there a change takes effect when
-        // it is appended). With that entry comes the commit index: so each member that can win the next election
-        // knows that the change is committed, and does not wait for the vote of one that may be switched off.
+        // A leader that is no longer a voter keeps leading until a quorum of the new configuration holds an entry that
+        // it appends now. (In thesis section 4.2.2 it steps down at once, but there a change takes effect when it is
+        // appended.) That entry carries the commit index with it. So every member that can win the next election knows
+        // that the change is committed, and does not wait for the vote of a member that may be shut down.
         if common.members.is_voter(own) {
             self.farewell = None;
         } else if self.farewell.is_none() {
@@ -268,8 +274,9 @@ impl Leader {
         self.advance_commit(common)
     }
 
-    /// Commits what a quorum holds durably, if it is of this term (Raft section 5.4.2, figure 8), and what lies before
-    /// it; but nothing behind a change of the configuration that is not applied here, as other quorums count there.
+    /// Advances the commit index to the highest entry that a quorum holds durably, if that entry is of the current term
+    /// (Raft section 5.4.2, figure 8). It never advances past a configuration change that is not applied here, because
+    /// different quorums apply after that change. Returns `Next::Follow` if a removed leader may now step down.
     pub fn advance_commit(&mut self, common: &mut Common) -> Next {
         let own = common.id();
         let durable = common.log.durable();
@@ -296,7 +303,8 @@ impl Leader {
         Next::Stay
     }
 
-    /// A client or a peer wants to read.
+    /// Handles a read index request from a local client or a peer. Replies immediately if the peer and this leader form
+    /// a quorum, and otherwise queues the read for a round of heartbeats.
     pub fn read(&mut self, common: &mut Common, asker: Asker) -> Result<(), StepError> {
         // The peer confirms this leader by accepting the reply: see "Why reads are linearizable" in the module `raft`.
         if let Asker::Peer { from, context } = &asker
@@ -313,7 +321,8 @@ impl Leader {
         Ok(())
     }
 
-    /// Opens a round for the reads that wait, unless one is under way (the next heartbeat opens the next).
+    /// Starts a round of heartbeats to confirm the waiting reads, unless a round is in flight. In that case, the next
+    /// periodic heartbeat starts one at the latest.
     pub fn open_due_round(&mut self, common: &mut Common) {
         let due = !self.rounds.waiting.is_empty() && self.rounds.idle();
         if due && common.committed_in_term() {
@@ -385,7 +394,8 @@ impl Leader {
         peer.rejected(prev, common.log.agree_at_most(hint.index, hint.term).index);
     }
 
-    /// Sends to each peer what it lacks, as far as its pace allows.
+    /// Sends each peer the entries or the commit index that it lacks, as far as flow control allows. Requests a
+    /// snapshot for a peer that needs compacted entries.
     pub fn send_appends(&mut self, common: &mut Common) {
         let (base, commit) = (common.log.base().index, common.log.commit_told());
         for (&id, peer) in &mut self.peers {
@@ -425,7 +435,7 @@ impl Leader {
         if self.transferee() == Some(target) {
             return Ok(());
         }
-        // A new request replaces the one before. To name the leader itself cancels the transfer.
+        // A new request replaces the previous one. Naming the leader itself cancels the transfer.
         self.transfer = None;
         if target == common.id() {
             return Ok(());
@@ -438,8 +448,9 @@ impl Leader {
         Ok(())
     }
 
-    /// The voter to step down for, if this member's disk is stuck: one that has synced what this member still waits for,
-    /// and has been much faster with all recent entries. Of several, the one with the highest match index.
+    /// Returns the voter to step down for if this leader's disk has stalled. The voter must have synced the entries
+    /// that the leader still waits for, and have been much faster with all recent entries. Of several, the one with the
+    /// highest match index is chosen.
     fn faster_voter(&self, common: &Common) -> Option<NodeId> {
         // If every quorum includes this member, the next leader would wait for the same disk.
         let others = |id| Some(id != common.id());
@@ -455,7 +466,8 @@ impl Leader {
         faster.max_by_key(|(_, peer)| peer.matched).map(|(id, _)| *id)
     }
 
-    /// Tells the transferee to campaign once it has the whole log; again with each heartbeat, as messages get lost.
+    /// Sends `TimeoutNow` to the transferee once it has the whole log. This is repeated with each heartbeat, because
+    /// messages may be lost.
     fn hand_over_if_ready(&self, common: &mut Common) {
         let Some(target) = self.transferee() else { return };
         assert!(common.members.is_voter(target) && target != common.id(), "transferee is not another voter");
@@ -499,12 +511,12 @@ impl Leader {
                 *sent = None;
                 peer.snapshot_failed(common.options.election_ticks);
             }
-            // Its answer, or that to a heartbeat, is awaited before the next try.
+            // Wait for the peer's response to the snapshot, or to a heartbeat, before the next attempt.
             peer.probe(true);
         }
     }
 
-    /// Where it stands with each member, itself included.
+    /// Returns the replication progress of each member, including the leader itself.
     pub fn statuses(&self, common: &Common) -> PeerStatuses {
         let mut all: PeerStatuses = self.peers.iter().map(|(id, peer)| (*id, peer.status())).collect();
         let own = PeerStatus {
@@ -521,7 +533,7 @@ impl Leader {
     }
 }
 
-/// Whether this member and `peer` are a quorum.
+/// Whether this member and `peer` together form a quorum.
 fn makes_quorum(common: &Common, peer: NodeId) -> bool {
     common.members.quorum().vote_result(|id| Some(id == peer || id == common.id())) == VoteResult::Won
 }
@@ -540,7 +552,7 @@ fn plan(peer: &Progress, log: &Log, full: bool) -> Plan {
         Pace::Probe { .. } | Pace::Replicate { .. } if behind => Plan::Snapshot,
         Pace::Probe { waiting: false, empty } => Plan::Append { entries: news && !empty },
         Pace::Replicate { .. } if news && !full => Plan::Append { entries: true },
-        // All appends of a full pipeline may be lost. An empty append behind them finds out.
+        // All appends of a full pipeline may have been lost. An empty append after them detects that.
         Pace::Replicate { .. } if peer.poke => Plan::Append { entries: false },
         Pace::Replicate { .. } if peer.sent_commit < log.commit_told() && !full => {
             Plan::Append { entries: false }

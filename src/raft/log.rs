@@ -1,4 +1,6 @@
-//! The log in memory: entries behind a base, and how far each of them has come.
+//! The Raft log in memory: the entries after the last compaction (`base`), and the indices up to which they have been
+//! written, committed and applied. All roles share it, and it produces the log writes and the committed entries of each
+//! `Ready`.
 //!
 //! ```text
 //!   base      applied   handed     durable      offered          last
@@ -6,9 +8,10 @@
 //!                          handed <= min(commit, durable)
 //! ```
 //!
-//! `offered` went to the disk, `durable` came back. A write that is under way remembers how far it reaches
-//! (`covers`), and a truncation cuts that back for all writes at once: so its acknowledgement never vouches for
-//! an entry that was overwritten in the meantime, even if the very same entry came back since.
+//! Entries up to `offered` have been passed to the disk, those up to `durable` acknowledged by it, and those up to
+//! `handed` passed to the state machine. Each write in flight records the last index that it `covers`, and a truncation
+//! lowers that for all writes at once. So an acknowledgement never counts for an entry that was overwritten in the
+//! meantime, even if the very same entry was appended again since.
 
 use std::collections::VecDeque;
 
@@ -18,27 +21,28 @@ use crate::{
     types::{Index, NodeId, Term},
 };
 
-/// What an entry costs besides its payload, so that empty ones are not free.
+/// The bytes that size limits count for each entry in addition to its payload, so that empty entries count, too.
 const ENTRY_OVERHEAD: usize = 24;
 
 impl Entry {
-    /// The bytes that limits count for it.
+    /// Returns the entry's size in bytes for Raft's limits: its payload plus a fixed overhead.
     pub fn size(&self) -> usize {
         ENTRY_OVERHEAD + self.payload.size()
     }
 }
 
-/// A write that the disk has not acknowledged.
+/// A log write that the disk has not acknowledged yet.
 #[derive(Clone, Copy, Debug)]
 struct Write {
     id: PersistId,
     term: Term,
     vote: Option<NodeId>,
-    /// Entries (or the snapshot) up to here are durable with it, as the log is now.
+    /// The index up to which the log is durable once this write completes. It is lowered if the log is truncated
+    /// meanwhile.
     covers: Index,
-    /// The commit index that is durable with it.
+    /// The commit index that is durable once this write completes.
     commit: Index,
-    /// When it was handed out, by [`Log::clock`].
+    /// The value of [`Log::clock`], in ticks, when the write was issued.
     since: u64,
 }
 
@@ -46,33 +50,33 @@ struct Write {
 pub(super) struct Log {
     base: LogId,
     entries: VecDeque<Entry>,
-    /// Of all entries, and of those that are not committed.
+    /// The total size of the entries in memory, in bytes.
     bytes: usize,
     uncommitted_bytes: usize,
     offered: Index,
     durable: Index,
     commit: Index,
-    /// The commit index that a restart would know of.
+    /// The commit index that is known to be durable, and so would survive a restart.
     commit_durable: Index,
-    /// The newest committed change of the configuration.
+    /// The index of the newest committed configuration change.
     change: Index,
     handed: Index,
     applied: Index,
-    /// A snapshot to be handed out for installation.
+    /// A received snapshot that has not been returned to the driver yet.
     snapshot: Option<Snapshot>,
-    /// The newest snapshot that was received and is not durable.
+    /// The index of the received snapshot that is not durable yet, if any.
     installing: Option<Index>,
     writes: VecDeque<Write>,
     last_id: PersistId,
     clock: u64,
-    /// How many ticks the last acknowledgement took.
+    /// How many ticks the most recently acknowledged write took.
     last_write: u64,
-    /// The hard state as last handed out, and the part of it that is durable.
+    /// The hard state that was last passed to the driver for writing. It may not be durable yet.
     written: HardState,
     durable_vote: (Term, Option<NodeId>),
 }
 
-/// What a write consists of.
+/// The contents of one log write, which become the fields of the same names in a `Ready`.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
     pub hard: Option<HardState>,
@@ -82,7 +86,8 @@ pub(super) struct Batch {
 }
 
 impl Log {
-    /// A log of durable entries that follow each other and the base.
+    /// Creates the log from restored `entries`, which must directly follow `base` without gaps. All of them are treated
+    /// as durable.
     pub fn new(base: LogId, entries: Vec<Entry>, hard: HardState, commit: Index, applied: Index) -> Self {
         let mut log = Self {
             base,
@@ -113,7 +118,7 @@ impl Log {
         log
     }
 
-    /// What holds after every change of the log.
+    /// Asserts the invariants between the log's indices and sizes. It is called after the log changes.
     fn check(&self) {
         let last = self.last().index;
         assert_eq!(last.0 - self.base.index.0, self.entries.len() as u64, "gap in the log");
@@ -145,8 +150,9 @@ impl Log {
         self.commit
     }
 
-    /// The commit index as others may hear of it. A change of the configuration counts only when it would after a restart,
-    /// too: a member that is removed ends when it hears of that, and then nobody could tell this one, nor vote for it.
+    /// Returns the commit index that may be sent to peers. It covers a configuration change only once this member would
+    /// still know after a restart that the change is committed. A removed member exits when it learns of that commit,
+    /// and could then neither tell this member about it again nor vote for it.
     pub fn commit_told(&self) -> Index {
         if self.change > self.commit_durable { self.change.prev() } else { self.commit }
     }
@@ -188,7 +194,8 @@ impl Log {
         self.entries.get(usize::try_from(at).ok()?)
     }
 
-    /// Entries from `from` up to and with `to`, at most `bytes_max` of them or one. `from` is behind the base.
+    /// Returns the entries from `from` to `to` inclusive, limited to `bytes_max` bytes but at least one entry. Panics
+    /// if `from` has been compacted.
     pub fn slice(&self, from: Index, to: Index, bytes_max: usize) -> Vec<Entry> {
         assert!(from > self.base.index, "slice starts at a compacted index");
         let mut size = 0;
@@ -209,7 +216,7 @@ impl Log {
         self.entries.iter().skip(self.applied().0.saturating_sub(self.base.index.0) as usize)
     }
 
-    /// The indices of changes of the configuration in (`after`, `to`].
+    /// Returns the indices of the configuration changes in the range (`after`, `to`].
     pub fn changes(&self, after: Index, to: Index) -> Vec<Index> {
         let from = after.max(self.base.index);
         self.entries
@@ -220,7 +227,7 @@ impl Log {
             .collect()
     }
 
-    /// The change of the configuration at `index`, if there is one.
+    /// Returns the configuration change in the entry at `index`, if it holds one.
     pub fn change_at(&self, index: Index) -> Option<&Change> {
         match self.get(index).map(|entry| &entry.payload) {
             Some(Payload::Change(change)) => Some(change),
@@ -228,8 +235,9 @@ impl Log {
         }
     }
 
-    /// The last place at or before `index` with a term of at most `term`: where two logs may still agree, seen
-    /// from the one that lacks the other's (`index`, `term`). The term is 0 where it is no longer known.
+    /// Returns the last entry at or before `index` whose term is at most `term`. That is the highest point at which
+    /// this log can match a log that has the entry (`index`, `term`). The returned term is 0 if the entry has been
+    /// compacted.
     pub fn agree_at_most(&self, index: Index, term: Term) -> LogId {
         let mut at = index.min(self.last().index);
         while at > self.base.index {
@@ -250,9 +258,11 @@ impl Log {
         self.entries.push_back(entry);
     }
 
-    /// Takes a leader's entries: skips those that are here, and drops what conflicts with the first that is not
-    /// (Raft figure 2). They begin at or before the log's end + 1. Err(index) is where they contradict what is
-    /// committed, or what the leader has sent before, up to `verified`; then nothing was changed.
+    /// Merges a leader's entries into the log: skips those already present, truncates the log at the first conflict,
+    /// and appends the rest (Raft figure 2). The entries must start at or before the last index + 1.
+    ///
+    /// Fails with the conflicting index, and changes nothing, if they conflict with a committed entry or with one up to
+    /// `verified`, which this leader has sent before.
     pub fn merge(&mut self, entries: Vec<Entry>, verified: Index) -> Result<(), Index> {
         let known =
             |entry: &Entry| entry.index < self.base.index || self.term_at(entry.index) == Some(entry.term);
@@ -279,7 +289,8 @@ impl Log {
         self.cut_back(first.prev());
     }
 
-    /// What lies behind `keep` in this log has been replaced, on the disk and in all writes under way.
+    /// Records that the entries after `keep` were replaced, so that they no longer count as written or durable, even
+    /// when a write in flight completes.
     fn cut_back(&mut self, keep: Index) {
         self.offered = self.offered.min(keep);
         self.durable = self.durable.min(keep);
@@ -288,7 +299,7 @@ impl Log {
         }
     }
 
-    /// Raises the commit index, if it is a raise.
+    /// Advances the commit index to `index`, if that is higher.
     pub fn commit_to(&mut self, index: Index) {
         assert!(index <= self.last().index, "commit index is beyond the last index");
         while self.commit < index {
@@ -320,7 +331,7 @@ impl Log {
         self.check();
     }
 
-    /// Drops entries up to `index`, which are applied.
+    /// Drops the entries up to `index` from memory. They must have been applied.
     pub fn compact(&mut self, index: Index) {
         assert!(index <= self.applied, "compacting unapplied entries");
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= index) {
@@ -331,7 +342,8 @@ impl Log {
         self.check();
     }
 
-    /// Whether the state machine may have got this far.
+    /// Advances the applied index. Returns false and changes nothing if `index` is below the applied index, or beyond
+    /// the entries that were passed to the state machine.
     pub fn applied_to(&mut self, index: Index) -> bool {
         let possible = index >= self.applied && index <= self.handed;
         if possible {
@@ -341,8 +353,9 @@ impl Log {
         possible
     }
 
-    /// The next entries to apply: committed and durable, each given once. A change of the configuration waits until it is
-    /// durable, too, that it is committed.
+    /// Returns the next entries to apply, up to `bytes_max` bytes but at least one. They are committed and durable, and
+    /// each is returned only once. A configuration change is held back until the commit index that covers it is
+    /// durable, too.
     pub fn take_committed(&mut self, bytes_max: usize) -> Vec<Entry> {
         let to = self.commit.min(self.durable);
         if to <= self.handed {
@@ -360,7 +373,8 @@ impl Log {
         entries
     }
 
-    /// The next write, if anything changed since the last.
+    /// Returns the snapshot, entries and hard state that must be written since the last call. The batch is empty if
+    /// nothing has changed.
     pub fn take_batch(&mut self, term: Term, vote: Option<NodeId>) -> Batch {
         let hard = HardState { term, vote, commit: self.commit };
         let mut batch = Batch { snapshot: self.snapshot.take(), ..Batch::default() };
@@ -396,7 +410,7 @@ impl Log {
         batch
     }
 
-    /// Takes the disk's acknowledgement of this write and all before it. False if there was no such write.
+    /// Records that the write `id` and all earlier ones are durable. Returns false if no such write was issued.
     pub fn persisted(&mut self, id: PersistId) -> bool {
         if id > self.last_id {
             return false;
@@ -425,7 +439,7 @@ impl Log {
         self.clock += 1;
     }
 
-    /// How many ticks the oldest write has been under way.
+    /// Returns for how many ticks the oldest unacknowledged write has been in flight, or 0 if there is none.
     pub fn oldest_write(&self) -> u64 {
         self.writes.front().map_or(0, |write| self.clock - write.since)
     }
@@ -435,7 +449,8 @@ impl Log {
         self.writes.front().map_or(self.durable, |write| write.covers)
     }
 
-    /// How many ticks a write takes at present.
+    /// Estimates the current write latency in ticks: that of the last completed write, or the age of the oldest pending
+    /// one if that is higher.
     pub fn write_ticks(&self) -> u64 {
         self.last_write.max(self.oldest_write())
     }

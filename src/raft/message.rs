@@ -1,6 +1,6 @@
-//! What raft's members say to each other, and what their log holds.
+//! The messages that Raft members exchange, and the entries, hard state and snapshots that they store.
 //!
-//! These are raft's own types; `wire::raft` gives them etcd's encoding, which log, snapshots and peer
+//! These types are independent of any encoding. `wire::raft` converts them to etcd's, which the WAL, snapshots and peer
 //! links share.
 
 use bytes::Bytes;
@@ -10,19 +10,19 @@ use crate::{
     types::{Index, NodeId, Term},
 };
 
-/// What an entry asks for.
+/// The contents of a Raft log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payload {
-    /// Nothing: a new leader's first entry.
+    /// A no-op, such as a new leader's first entry.
     Empty,
-    /// A command for the state machine; raft does not look into it.
+    /// An encoded command for the state machine. Raft does not interpret it.
     Command(Bytes),
-    /// A change of the configuration.
+    /// A change to the sets of voters and learners.
     Change(Change),
 }
 
 impl Payload {
-    /// The bytes that it carries.
+    /// Returns the approximate size of the payload in bytes, for Raft's size limits.
     pub fn size(&self) -> usize {
         match self {
             Self::Empty => 0,
@@ -41,169 +41,180 @@ impl Payload {
 /// An entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The term of the leader that made it.
+    /// The term of the leader that created the entry.
     pub term: Term,
-    /// Its position in the log.
+    /// The entry's position in the log.
     pub index: Index,
-    /// What it asks for.
+    /// The entry's contents: a command, a configuration change, or nothing.
     pub payload: Payload,
 }
 
-/// The last entry of something, for comparisons.
+/// The term and index of a log entry. It is ordered by term and then by index, which is how Raft decides which of two
+/// logs is more up to date.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogId {
-    /// Its term, which compares first (Raft section 5.4.1).
+    /// The term of the entry. It is compared before the index (Raft section 5.4.1).
     pub term: Term,
-    /// Its index.
+    /// The index of the entry.
     pub index: Index,
 }
 
-/// What must be durable before a member answers in a term (Raft figure 2, "persistent state").
+/// The Raft state that is stored besides the log. Term and vote must be durable before the member votes or acknowledges
+/// entries in that term (Raft figure 2, "persistent state").
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
-    /// The newest term seen.
+    /// The current term: the highest that the member has entered.
     pub term: Term,
-    /// Who got this member's vote in that term.
+    /// The candidate that this member voted for in `term`, if any.
     pub vote: Option<NodeId>,
-    /// The newest index known committed. It may lag: losing it loses nothing.
+    /// The highest index known to be committed. The stored value may lag, because losing it loses no entries.
     pub commit: Index,
 }
 
-/// Where a snapshot stands and who was in the cluster there.
+/// The metadata of a snapshot: the last entry that it covers, and the configuration at that entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotMeta {
-    /// The last entry that it covers.
+    /// The term and index of the last entry that the snapshot covers.
     pub last: LogId,
-    /// The configuration there.
+    /// The configuration as of the snapshot's last entry.
     pub config: Configuration,
 }
 
-/// A snapshot as raft knows it: its body is elsewhere.
+/// A snapshot as Raft sees it. Its body, the contents of the backend, is stored and transferred separately.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
-    /// Where it stands.
+    /// The snapshot's last entry and configuration.
     pub meta: SnapshotMeta,
-    /// Opaque to raft; etcd's JSON of the members.
+    /// The cluster's members, as the JSON of etcd's v2 store. Raft does not interpret it.
     pub data: Bytes,
 }
 
-/// A message between members, with the sender's term (0 where the kind travels without one).
+/// A Raft message between two members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// Who sent it.
+    /// The sender's member id.
     pub from: NodeId,
-    /// Who is to have it.
+    /// The recipient's member id.
     pub to: NodeId,
-    /// The sender's term; a pre-vote's is the one it would campaign in.
+    /// The sender's term, or 0 for kinds of message that are sent without one. A pre-vote request, and its grant, carry
+    /// the term that the pre-candidate would campaign in.
     pub term: Term,
-    /// What it says.
+    /// The kind of the message, with its fields.
     pub body: Body,
 }
 
-/// What a message says.
+/// The kind of a Raft message, with the fields specific to that kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// A follower's clients' proposals, for the leader. Travels with term 0, unless `node` binds it to a term.
+    /// Proposals that a follower forwards to the leader. The message has term 0, unless `node` sets a term to restrict
+    /// the proposals to that term's leader.
     Propose {
-        /// Entries without term and index.
+        /// The contents of the proposed entries. The leader assigns their terms and indices.
         payloads: Vec<Payload>,
     },
-    /// Entries behind `prev` (AppendEntries).
+    /// The leader's request to append entries after `prev` (AppendEntries in the Raft paper).
     Append {
-        /// The entry before the first.
+        /// The term and index of the entry just before `entries`, which the follower's log must contain.
         prev: LogId,
-        /// The entries.
+        /// The entries to append. Empty for a probe, or to send only a new commit index.
         entries: Vec<Entry>,
         /// The leader's commit index.
         commit: Index,
     },
-    /// The log holds the leader's entries up to `matched`.
+    /// A follower's acknowledgement that its log durably matches the leader's up to `matched`.
     AppendAccepted {
-        /// The last index that is the leader's and durable.
+        /// The highest index up to which the follower's log matches the leader's and is durable.
         matched: Index,
     },
-    /// The log does not hold the append's `prev`.
+    /// A follower's rejection of an append, because its log does not contain the append's `prev` entry.
     AppendRejected {
-        /// The append's `prev` index, so that the leader knows which one it was.
+        /// The `prev` index of the rejected append, so that the leader can tell which append it was.
         prev: Index,
-        /// Where the follower's log may agree with the leader's, by term.
+        /// The follower's last entry that may still match the leader's log. It lets the leader back up by a term at a
+        /// time.
         hint: LogId,
     },
-    /// Asks for a vote, or whether one would be given.
+    /// A candidate's request for a vote or a pre-vote.
     Vote {
-        /// Whether it only asks (section 9.6 of the thesis).
+        /// Whether this is a pre-vote request, which changes no term or vote (Raft thesis, section 9.6).
         pre: bool,
-        /// The candidate's last entry.
+        /// The term and index of the candidate's last entry.
         last: LogId,
-        /// Whether the leader itself handed over, so that stickiness does not apply.
+        /// Whether the campaign is part of a leadership transfer, so that voters respond even if they have recently
+        /// heard from the leader.
         transfer: bool,
     },
-    /// The answer to it.
+    /// A response to a request for a vote or a pre-vote.
     VoteReply {
-        /// Whether the question was only asked.
+        /// Whether this responds to a pre-vote request.
         pre: bool,
-        /// Whether the vote was given.
+        /// Whether the vote or pre-vote was granted.
         granted: bool,
     },
-    /// A snapshot instead of entries; its body travels beside it.
+    /// A snapshot for a follower that needs entries which the leader has compacted. Its body is transferred separately.
     Snapshot(Snapshot),
-    /// The leader is there.
+    /// The leader's heartbeat. It resets the follower's election timer, advances its commit index, and confirms
+    /// leadership for reads.
     Heartbeat {
-        /// The commit index, no further than what the follower is known to hold.
+        /// The leader's commit index, capped at the follower's match index.
         commit: Index,
-        /// The read round that it confirms; empty for none.
+        /// The id of the newest round of reads that waits for confirmation, which the follower echoes. Empty if there
+        /// is none.
         context: Bytes,
-        /// The sender's newest applied index and the state hash there.
+        /// A recent state hash of the leader, with the applied index that it belongs to.
         state: Option<StateHash>,
     },
-    /// The follower is there.
+    /// A follower's response to a heartbeat.
     HeartbeatReply {
-        /// The heartbeat's read round.
+        /// The heartbeat's `context`, echoed so that the leader can confirm that round of reads.
         context: Bytes,
-        /// The follower's newest applied index and the state hash there.
+        /// A recent state hash of the follower, with the applied index that it belongs to. The leader compares it with
+        /// its own.
         state: Option<StateHash>,
     },
-    /// Asks the leader to hand leadership to `target`, which the wire carries as the sender.
+    /// Requests that the leader transfer leadership to `target`. The wire format carries `target` in the sender field.
     TransferLeader {
-        /// Who is to lead.
+        /// The voter that is to become the leader.
         target: NodeId,
     },
-    /// Campaign now, whatever the timer says.
+    /// Tells the transferee of a leadership transfer to campaign immediately, without waiting for its election timeout.
     TimeoutNow,
-    /// A follower's question for a read index. Travels with term 0.
+    /// A follower's request to the leader for a read index. The message has term 0.
     ReadIndex {
-        /// The follower's id of the question.
+        /// The follower's id for the request, which the leader echoes.
         context: Bytes,
     },
-    /// The answer to it.
+    /// The leader's response to a read index request.
     ReadIndexReply {
-        /// The index that reads must have been applied to.
+        /// The read index: the follower must have applied it before it serves the reads.
         index: Index,
-        /// The question's id.
+        /// The id of the read index request that this responds to.
         context: Bytes,
     },
 }
 
-/// A state machine's applied index and its state hash there; equal indices must have equal hashes.
+/// The hash of a state machine's state at an applied index. Members must have equal hashes at equal indices, or they
+/// have diverged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateHash {
-    /// The applied index.
+    /// The applied index to which the hash belongs.
     pub index: Index,
-    /// The rolling hash of all write batches up to it.
+    /// The rolling hash of all backend write batches up to `index`.
     pub hash: u64,
 }
 
 impl StateHash {
-    /// Added to the index of a hash that was started anew. An earlier release goes on with the old hash, and so never has
-    /// one to compare with.
+    /// A flag bit in the index of a state hash, set once a consistency check has restarted the rolling hash. An earlier
+    /// release continues the old hash, and the flag ensures that it never has a hash at the same index to compare with.
     const RESTARTED: u64 = 1 << 61;
 
-    /// A hash that was started anew, as peers get it.
+    /// Returns this state hash with the `RESTARTED` flag in its index. Peers receive it in this form once a consistency
+    /// check has restarted the rolling hash.
     pub(crate) const fn marked_restarted(self) -> Self {
         Self { index: Index(self.index.0 | Self::RESTARTED), ..self }
     }
 
-    /// The index of a hash, without that mark.
+    /// Returns a state hash's index without the `RESTARTED` flag, which is the real log index.
     pub(crate) const fn unmarked(index: Index) -> Index {
         Index(index.0 & !Self::RESTARTED)
     }

@@ -1,27 +1,31 @@
-//! What a leader knows of one peer, and what that lets it send.
+//! The leader's replication state for one peer, like etcd's `Progress`. It tracks the match and next indices and the
+//! appends in flight, which limit what the leader may send.
 
 use std::collections::VecDeque;
 
 use super::{PeerState, PeerStatus, RaftOptions, latency::Latency};
 use crate::types::Index;
 
-/// How appends go to a peer.
+/// The mode in which the leader replicates to a peer, with the state of that mode.
 #[derive(Debug)]
 pub(super) enum Pace {
-    /// One append, then silence until it is answered or a heartbeat is.
+    /// The leader is finding where the peer's log matches. It sends one append, and then waits for a response to that
+    /// or to a heartbeat.
     Probe {
-        /// Whether the append is under way.
+        /// Whether a probing append is in flight.
         waiting: bool,
-        /// Whether it has no entries. A repeated one has none: the first may still be on a slow link.
+        /// Whether the probing append has no entries. A repeated probe has none, because the first may still be in
+        /// transit on a slow link.
         empty: bool,
     },
-    /// A pipeline; `next` runs ahead of what is acknowledged.
+    /// The leader pipelines appends, and advances the peer's next index without waiting for acknowledgements.
     Replicate {
-        /// The last index and the size of each append with entries that is under way.
+        /// The last index and the size in bytes of each unacknowledged append with entries, oldest first.
         inflight: VecDeque<(Index, usize)>,
         bytes: usize,
     },
-    /// Nothing. The snapshot's index, once it has been built.
+    /// The leader sends no appends, because the peer needs a snapshot. `sent` is the snapshot's index once it has been
+    /// built, and `ticks` is the time since it was requested or built.
     Snapshot { sent: Option<Index>, ticks: u64 },
 }
 
@@ -32,15 +36,16 @@ pub(super) struct Progress {
     pub pace: Pace,
     pub recent_active: bool,
     pub latency: Latency,
-    /// The commit index in the last append.
+    /// The commit index that the last append to the peer carried.
     pub sent_commit: Index,
-    /// Whether an append is due even without entries, to see whether any got lost.
+    /// Whether an append must be sent even if it has no entries, to detect whether earlier appends were lost.
     pub poke: bool,
-    /// Whether it has answered a heartbeat since the last tick.
+    /// Whether the peer has responded to a heartbeat since the last tick.
     pub answered_in_tick: bool,
-    /// The newest read round that the peer confirmed.
+    /// The id of the newest round of reads that the peer has confirmed in a heartbeat response.
     pub round: u64,
-    /// How many snapshots in a row could not be sent, and for how many ticks the next one has to wait.
+    /// The number of consecutive snapshots that could not be sent to the peer. It determines the backoff before the
+    /// next one.
     snapshots_failed: u32,
     pub snapshot_rest: u64,
 }
@@ -62,7 +67,7 @@ impl Progress {
         }
     }
 
-    /// What holds after every change.
+    /// Asserts the invariants between the match index, the next index and the appends in flight.
     fn check(&self) {
         assert!(self.matched < self.next, "next index is not above match index");
         if let Pace::Replicate { inflight, bytes } = &self.pace {
@@ -95,8 +100,8 @@ impl Progress {
         self.pace = Pace::Replicate { inflight: VecDeque::new(), bytes: 0 };
     }
 
-    /// A snapshot could not be sent. The next one is made at once. But that is a lot of work, so if it fails, too, the ones
-    /// after it wait, up to eight election timeouts.
+    /// Records that a snapshot could not be sent. The first retry is immediate. Building a snapshot is expensive, so
+    /// further retries back off exponentially, up to eight election timeouts.
     pub fn snapshot_failed(&mut self, election_ticks: u64) {
         if self.snapshots_failed > 0 {
             self.snapshot_rest = election_ticks << (self.snapshots_failed - 1).min(3);
@@ -109,11 +114,13 @@ impl Progress {
         self.pace = Pace::Snapshot { sent: None, ticks: 0 };
     }
 
-    /// An append was accepted up to `matched`. `base` is where this leader's log begins.
+    /// Records that the peer has acknowledged entries up to `matched`. `base` is the last index that the leader has
+    /// compacted.
     pub fn accepted(&mut self, matched: Index, base: Index) {
         let news = matched > self.matched;
-        // An empty probe's answer brings no news but that the place was right. Other answers without news are to duplicates: if
-        // each had the window sent again, a full send queue would multiply them.
+        // The response to an empty probe advances nothing, but confirms the probed position. Other responses that
+        // advance nothing are to duplicates: if each caused the window to be resent, a full send queue would multiply
+        // them.
         let probed = matches!(self.pace, Pace::Probe { empty: true, .. }) && matched.next() == self.next;
         self.matched = self.matched.max(matched);
         if news {
@@ -133,7 +140,8 @@ impl Progress {
         self.check();
     }
 
-    /// The append behind `prev` was rejected; the logs agree at most at `agree`.
+    /// Records that the peer rejected the append that follows index `prev`, and returns to probing. `agree` is the
+    /// highest index at which the two logs may match.
     pub fn rejected(&mut self, prev: Index, agree: Index) {
         match self.pace {
             Pace::Replicate { .. } if prev > self.matched => self.probe(false),
@@ -141,14 +149,15 @@ impl Progress {
                 self.next = prev.min(agree.next()).max(self.matched.next());
                 self.pace = Pace::Probe { waiting: false, empty: false };
             }
-            // A late answer, to an append before the ones that count.
+            // A stale rejection, of an append that has been superseded.
             Pace::Replicate { .. } | Pace::Probe { .. } | Pace::Snapshot { .. } => {}
         }
         self.check();
     }
 
-    /// The peer answered a heartbeat, so an unanswered append may be lost. It is asked once a tick at most: each read
-    /// sends a heartbeat, and those overtake appends.
+    /// Records a heartbeat response, which suggests that an unacknowledged append was lost, and schedules an empty
+    /// append to check. That happens at most once per tick, because reads cause extra heartbeats, which overtake
+    /// appends. `last` is the leader's last index.
     pub fn alive(&mut self, last: Index) {
         self.recent_active = true;
         if std::mem::replace(&mut self.answered_in_tick, true) {
@@ -161,7 +170,7 @@ impl Progress {
         }
     }
 
-    /// Whether the pipeline takes no more entries.
+    /// Whether the appends in flight to the peer have reached the limit on their number or size.
     pub fn is_full(&self, options: &RaftOptions) -> bool {
         match &self.pace {
             Pace::Replicate { inflight, bytes } => {
@@ -171,7 +180,7 @@ impl Progress {
         }
     }
 
-    /// Entries up to `last` are on their way.
+    /// Records that an append was sent to the peer, with entries up to index `last` and of `size` bytes.
     pub fn sent(&mut self, last: Index, size: usize) {
         let waits = matches!(self.pace, Pace::Probe { waiting: true, .. } | Pace::Snapshot { .. });
         assert!(!waits, "append sent while the peer is paused");

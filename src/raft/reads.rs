@@ -1,14 +1,14 @@
-//! Reads that wait for their index (thesis section 6.4).
+//! Tracks the linearizable reads that wait for a read index (Raft thesis, section 6.4), on the leader and on followers.
 //!
-//! A leader collects reads, opens a *round* for all of them, and sends its id with the heartbeats; once a quorum
-//! has answered this round or a later one, the commit index of the round's opening is the reads' index. A reply
-//! to round 7 proves that the leader led after round 7 was opened, so it counts for rounds 1 to 7. Round ids
-//! never come again: (term, counter), and a term has one leader.
+//! A leader collects reads, opens a *round* for all of them, and sends the round's id with its heartbeats. Once a
+//! quorum has responded to this round or a later one, the reads get the commit index from when the round was opened. A
+//! response to round 7 proves that the leader still led after round 7 was opened, so it counts for rounds 1 to 7. Round
+//! ids never repeat: they consist of the term and a counter, and a term has one leader.
 //!
-//! A follower sends one question at a time for all its reads; more wait for the next. A question that is not
-//! answered in time is asked again under a new id, also for the reads that have come in since. An answer to any of
-//! these questions counts for the reads that were there when that question was asked. So where every answer takes
-//! longer than the timeout, reads are answered late, but they are answered.
+//! A follower sends one read index request at a time for all its reads, and later reads wait for the next request. A
+//! request that gets no response in time is resent under a new id, which also covers the reads that have arrived since.
+//! A response to any of these requests counts for the reads that had arrived when that request was sent. So if every
+//! response takes longer than the timeout, reads are answered late, but they are answered.
 
 use std::collections::VecDeque;
 
@@ -20,7 +20,7 @@ use crate::{
     types::{Index, NodeId, Term},
 };
 
-/// Who wants to know.
+/// The origin of a read index request on the leader: a local client, or a peer.
 #[derive(Debug)]
 pub(super) enum Asker {
     Here(ReadId),
@@ -34,12 +34,12 @@ pub(super) struct Round {
     pub askers: Vec<Asker>,
 }
 
-/// A leader's reads.
+/// The reads that wait on a leader for a quorum to confirm its leadership. They are batched into rounds of heartbeats.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
-    /// For the next round.
+    /// The reads that wait for the next round of heartbeats to be opened.
     pub waiting: Vec<Asker>,
-    /// Under way, oldest first.
+    /// The rounds of heartbeats that a quorum has not confirmed yet, oldest first.
     open: VecDeque<Round>,
     last: u64,
     count: usize,
@@ -59,7 +59,8 @@ impl Rounds {
         self.open.is_empty()
     }
 
-    /// Opens a round for all that wait, with an index that covers all that was committed until now.
+    /// Opens a round of heartbeats for all waiting reads. `index` becomes their read index, and must cover everything
+    /// committed so far.
     pub fn open(&mut self, index: Index) {
         assert!(!self.waiting.is_empty(), "read round has no requests");
         self.last += 1;
@@ -68,18 +69,20 @@ impl Rounds {
         self.open.push_back(Round { id: self.last, index, askers });
     }
 
-    /// What heartbeats carry: the newest open round.
+    /// Returns the context for heartbeats: the term and the id of the newest open round of reads, or empty bytes if no
+    /// round is open.
     pub fn context(&self, term: Term) -> Bytes {
         self.open.back().map_or_else(Bytes::new, |round| context(term.0, round.id))
     }
 
-    /// The round that a reply names, if it is one of this leader's.
+    /// Parses the round id from the context of a heartbeat response. Returns `None` unless this leader opened that
+    /// round in `term`.
     pub fn of_reply(&self, term: Term, reply: &[u8]) -> Option<u64> {
         let (of, id) = parse_context(reply)?;
         (of == term.0 && id <= self.last).then_some(id)
     }
 
-    /// Takes the rounds up to `confirmed`.
+    /// Removes and returns the open rounds of reads whose id is at most `confirmed`.
     pub fn take(&mut self, confirmed: u64) -> Vec<Round> {
         let mut done = Vec::new();
         while let Some(round) = self.open.pop_front_if(|round| round.id <= confirmed) {
@@ -91,7 +94,8 @@ impl Rounds {
         done
     }
 
-    /// The reads of this member's own clients, when the leader is one no more.
+    /// Consumes the rounds when the leader steps down, and returns the pending reads of its own clients. Peers' reads
+    /// are dropped.
     pub fn into_own(self) -> impl Iterator<Item = ReadId> {
         let open = self.open.into_iter().flat_map(|round| round.askers);
         open.chain(self.waiting).filter_map(|asker| match asker {
@@ -101,14 +105,14 @@ impl Rounds {
     }
 }
 
-/// A follower's reads.
+/// The reads that wait on a follower for a read index, and the requests for it that are in flight to the leader.
 #[derive(Debug, Default)]
 pub(super) struct Questions {
-    /// For the next question.
+    /// The reads that no read index request covers yet.
     waiting: Vec<ReadId>,
-    /// Under way, oldest first: each with the reads that came in since the one before it.
+    /// The read index requests in flight, oldest first. Each has the reads that arrived since the previous request.
     asked: VecDeque<Question>,
-    /// Ticks since the newest question, which is due again when they are too many.
+    /// The ticks since the last read index request was sent, to decide when to resend it.
     ticks: u64,
     overdue: bool,
 }
@@ -119,7 +123,8 @@ struct Question {
     ids: Vec<ReadId>,
 }
 
-/// Questions under way to which an answer still counts.
+/// The maximum number of read index requests that a follower tracks at once. Beyond that it forgets the oldest, whose
+/// reads move to the next request.
 const QUESTIONS_MAX: Knob<usize> = Knob::new("reads.questions_max", 16, 2..=4);
 
 impl Questions {
@@ -131,12 +136,14 @@ impl Questions {
         self.waiting.push(id);
     }
 
-    /// Whether a question is due.
+    /// Whether a read index request must be sent: reads are waiting and no request is in flight, or the last request is
+    /// overdue.
     pub fn due(&self) -> bool {
         self.overdue || self.asked.is_empty() && !self.waiting.is_empty()
     }
 
-    /// The reads that wait go out under this id, and all earlier ones with them.
+    /// Records that a read index request is sent with the id `context`. It covers the waiting reads, and those of all
+    /// earlier requests.
     pub fn ask(&mut self, context: Bytes) {
         assert!(self.asked.iter().all(|asked| asked.context != context), "read index context is reused");
         let ids = std::mem::take(&mut self.waiting);
@@ -151,7 +158,8 @@ impl Questions {
         assert!(self.asked.len() <= QUESTIONS_MAX.get(), "too many pending read index requests");
     }
 
-    /// After `ticks_max` ticks without an answer another question is due.
+    /// Advances the resend timer by one tick. After `ticks_max` ticks without a response, another read index request is
+    /// due.
     pub fn tick(&mut self, ticks_max: u64) {
         if !self.asked.is_empty() {
             self.ticks += 1;
@@ -159,7 +167,8 @@ impl Questions {
         }
     }
 
-    /// The reads that an answer is for: those of its question, and of the earlier ones.
+    /// Removes and returns the reads that the response to the request `context` covers: its own, and those of all
+    /// earlier requests. Returns no reads for an unknown request.
     pub fn answered(&mut self, context: &Bytes) -> Vec<ReadId> {
         let Some(at) = self.asked.iter().position(|question| question.context == *context) else {
             return Vec::new();
@@ -177,7 +186,7 @@ impl Questions {
     }
 }
 
-/// Two numbers as an opaque id.
+/// Encodes two numbers as the 16-byte context of a heartbeat or read index request.
 pub(super) fn context(high: u64, low: u64) -> Bytes {
     let mut bytes = BytesMut::with_capacity(16);
     bytes.put_u64(high);

@@ -1,4 +1,5 @@
-//! The four roles. Each holds its own state, so that none of it outlives a change of the role by accident.
+//! The four Raft roles: follower, pre-candidate, candidate and leader. `Raft` holds exactly one, and each owns its
+//! state, so that none of it accidentally outlives a role change.
 
 use super::{
     RoleKind,
@@ -7,7 +8,7 @@ use super::{
     leader::Leader,
 };
 
-/// What a member is, with what only that role has.
+/// A member's current Raft role, with the state that is specific to that role.
 #[derive(Debug)]
 pub(super) enum Role {
     Follower(Follower),
@@ -26,7 +27,7 @@ impl Role {
         }
     }
 
-    /// This member's campaign in the current term, if that is neither won nor lost.
+    /// Returns this member's election in the current term, if it is neither won nor lost yet.
     pub fn undecided_campaign(&self) -> Option<Candidate> {
         match self {
             Self::Candidate(candidate) => Some(candidate.clone()),

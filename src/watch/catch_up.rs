@@ -1,4 +1,5 @@
-//! What the hub sends: queued frames, one stream after the other, and history for the watches that are behind.
+//! The output side of the hub, [`Hub::poll`]. It sends the queued frames, round-robin among streams, and reads the
+//! store's history for the watches that are behind (unsynced).
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -19,10 +20,11 @@ use crate::{
     types::Revision,
 };
 
-/// How many frames a stream gets before the next one has its turn.
+/// The maximum number of queued responses that one stream sends before the next stream gets its turn.
 const TURN_FRAMES_MAX: Knob<usize> = Knob::new("catch_up.turn_frames_max", 16, 1..=4);
 
-/// A response has so many bytes of previous key-values, and placeholders for the rest: one deletion may have any number.
+/// How many bytes of previous key-values the hub reads for one batch of a watch's events. It uses placeholders for the
+/// rest, because a single range deletion can have any number of them.
 const PREVIOUS_BYTES_MAX: usize = 2 << 20;
 
 impl Hub {
@@ -33,10 +35,10 @@ impl Hub {
             || Lane::ALL.into_iter().any(|lane| self.can_unpark(lane))
     }
 
-    /// Returns the next frames, in the order in which each stream must send them. One call does limited work: one read
-    /// of history, and about `poll_frames_max` frames. Call it again while [`Hub::has_work`] returns true.
+    /// Returns the next frames, in the order in which each stream must send them. One call does limited work: one
+    /// history read, and about `poll_frames_max` frames. Call it again while [`Hub::has_work`] returns true.
     ///
-    /// A fault of the store stops the node.
+    /// An error is a fatal failure of the store, and must stop the member.
     pub fn poll(&mut self, history: &dyn History) -> Result<Vec<(StreamId, Frame)>, Fault> {
         self.compacted(history.compacted());
         self.unpark();
@@ -51,7 +53,7 @@ impl Hub {
         Ok(out)
     }
 
-    /// Sends queued frames of one stream.
+    /// Moves queued frames of the stream `id` to `out`, until its turn is over or its client has too many outstanding.
     fn send_queued(
         &mut self,
         id: StreamId,
@@ -93,8 +95,8 @@ impl Hub {
         }
     }
 
-    /// Sends all that a watch wants up to the revision `through`, in responses of whole revisions. Returns false, and sends nothing, if
-    /// there is no memory for them.
+    /// Sends `events`, which are all of a watch's events up to revision `through`, in responses that hold whole
+    /// revisions. Returns false, and sends nothing, if the memory budget has no capacity for them.
     fn send_revisions(
         &mut self,
         key: WatchKey,
@@ -116,7 +118,8 @@ impl Hub {
         Ok(true)
     }
 
-    /// A watch's events as it gets them, with their memory. None if there is none: the stream then waits for some.
+    /// Converts `events` to the form in which the watch gets them, with previous key-values if it requested those, and
+    /// reserves memory for them. Returns `None` if the memory budget is exhausted; the stream then waits for memory.
     fn prepare(
         &mut self,
         key: WatchKey,
@@ -151,7 +154,8 @@ impl Hub {
         Ok(None)
     }
 
-    /// Sends a watch's events, in fragments if it asked for that. A watch that has ended meanwhile gets nothing.
+    /// Sends one response with a watch's events, in fragments if the watch requested that. A watch that was canceled
+    /// meanwhile gets nothing.
     fn send_events(
         &mut self,
         key: WatchKey,
@@ -180,7 +184,7 @@ impl Hub {
         }
     }
 
-    /// The key-value that an event has replaced.
+    /// Returns the key-value that `event` replaced. It is cached during a poll, for other watches of the same event.
     fn previous(&mut self, event: &Event, history: &dyn History) -> Result<Option<KvBytes>, Fault> {
         Ok(match self.previous.entry(event.at) {
             Entry::Occupied(known) => known.get().clone(),
@@ -188,20 +192,22 @@ impl Hub {
         })
     }
 
-    /// Reads history once, for the next watch that is behind and for all others that need the same revisions.
+    /// Reads one chunk of history for the next unsynced watch, and sends its events to that watch and to the others
+    /// that need the same revisions.
     fn catch_up(&mut self, history: &dyn History, out: &mut Vec<(StreamId, Frame)>) -> Result<(), Fault> {
         let Some((leader, from)) = self.next_behind() else { return Ok(()) };
         let to = self.revision;
         let options = &self.options;
         let chunk = history.events(from, to, options.batch_revisions_max, options.batch_bytes_max)?;
-        // A compaction may have removed part of the events during the read. This ends the watches that needed them.
+        // A compaction may have removed some of the events during the read. This cancels the watches that needed them.
         self.compacted(history.compacted());
         let Some(chunk) = chunk else { return Ok(()) };
         if chunk.through < from || chunk.through > to {
             let through = chunk.through;
             return Err(Fault::corrupt(format!("history read of {from}..={to} ended at revision {through}")));
         }
-        // Most watches want few of the events. If their lists don't fit, so many are served as could all want every event.
+        // Most watches want few of the events. If their lists exceed the memory limit, serve only as many watches as
+        // would fit if each wanted every event.
         let (events_max, watches_max) = (self.ledger.bytes_max / EVENT_BYTES, self.options.poll_frames_max);
         let mut served = self.served(leader, from, chunk.through, watches_max);
         let mut frames = self.sort_out(&served, &chunk.events, events_max).unwrap_or_else(|| {
@@ -219,8 +225,9 @@ impl Hub {
         Ok(())
     }
 
-    /// The next watch to read history for, and the first revision that it needs. Every other time it is the one that is the
-    /// furthest behind: the others join it where they are, and history is not read for each of them.
+    /// Returns the next unsynced watch to read history for, and the first revision that it needs. Calls alternate
+    /// between round-robin and the watch that is furthest behind. Other watches join that one as it reaches their
+    /// revisions, so that history is not read separately for each.
     fn next_behind(&mut self) -> Option<(WatchKey, Revision)> {
         self.furthest = !self.furthest;
         if self.furthest
@@ -238,8 +245,8 @@ impl Hub {
         Some((WatchKey { stream: id, id: watch }, from))
     }
 
-    /// The watches that get events from a chunk, with the next revision of each: the leader, and all whose next
-    /// revision is in the chunk.
+    /// Returns the watches to serve from the history chunk `from..=through`, each with the next revision that it needs.
+    /// These are `leader`, for which the chunk was read, and up to `max` watches whose next revision lies in the chunk.
     fn served(
         &self,
         leader: WatchKey,
@@ -249,7 +256,7 @@ impl Hub {
     ) -> BTreeMap<WatchKey, Revision> {
         let lowest = WatchKey { stream: StreamId(0), id: WatchId(i64::MIN) };
         let in_chunk = (Bound::Included((from, lowest)), Bound::Excluded((through.next(), lowest)));
-        // Streams that take nothing are skipped, but only a limited number of them.
+        // Skip streams that can't accept frames, but only a limited number of them.
         let others = self.behind.range(in_chunk).take(4 * max);
         let mut served: BTreeMap<WatchKey, Revision> = others
             .filter(|(_, key)| self.lagging.contains(&key.stream))
@@ -262,7 +269,8 @@ impl Hub {
         served
     }
 
-    /// The events that each of the served watches wants. None if they are more than `events_max` together.
+    /// Returns, for each watch in `served`, the events that match it. Returns `None` if there are more than
+    /// `events_max` matches in total.
     fn sort_out(
         &self,
         served: &BTreeMap<WatchKey, Revision>,
@@ -295,12 +303,14 @@ impl Hub {
     }
 }
 
-/// The first element of `set` after `last`. After the last element comes the first.
+/// Returns the first element of `set` that is greater than `last`, wrapping around to the smallest one, for round-robin
+/// iteration.
 fn after<T: Copy + Ord>(set: &std::collections::BTreeSet<T>, last: T) -> Option<T> {
     set.range((Bound::Excluded(last), Bound::Unbounded)).next().or_else(|| set.first()).copied()
 }
 
-/// The size of an event on the wire.
+/// Returns the encoded size of an event in bytes. A placeholder counts with the size of the previous key-value that it
+/// stands for.
 fn wire_size(event: &WatchEvent) -> usize {
     let prev =
         event.prev_kv.as_ref().map_or(0, |kv| field_bytes(Places::stands_for(&kv.0).unwrap_or(kv.0.len())));

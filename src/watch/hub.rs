@@ -1,4 +1,5 @@
-//! The hub: how requests, events and time change its streams. What it sends is in `catch_up`.
+//! Defines [`Hub`] and its input side: how client requests, applied events, compactions and time change the streams and
+//! their watches. The output side is in `catch_up`.
 
 #[cfg(feature = "internals")]
 mod audit;
@@ -24,29 +25,32 @@ use crate::{
     types::{Instant, KeyRange, Revision, SubRevision},
 };
 
-/// Why a watch is refused whose id is taken.
+/// etcd's cancel reason for a create request whose watch id is already in use on the stream.
 pub const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
-/// Why a watch is refused whose range can't hold any key.
+/// etcd's cancel reason for a create request whose range can't contain any key.
 pub const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 
-/// Revisions that are published together may share a response, up to so many bytes of events.
+/// The maximum size in bytes of the events that the hub matches against watches as one batch. Only revisions of the
+/// same batch may share a response.
 const BATCH_BYTES_MAX: Knob<usize> = Knob::new("hub.batch_bytes_max", 64 << 10, 64..=1_024);
 
-/// Panic message for an unsynced watcher that is not where it should be.
+/// The panic message for an unsynced watch that is missing from the set `behind` at its next revision.
 const MISPLACED: &str = "unsynced watcher is not indexed by its next revision";
 
-/// When a watch that asked for progress gets it.
+/// The timer for the periodic progress notifications of one watch.
 #[derive(Clone, Copy, Debug)]
 struct Idle {
     due: Instant,
     last_event: Instant,
 }
 
-/// All watches of one member. See the module.
+/// The pure state machine for all watch streams of one member. It matches applied events with watches, lets unsynced
+/// watches catch up from history, and returns the responses from [`Hub::poll`].
 #[derive(Debug)]
 pub struct Hub {
     pub(super) options: HubOptions,
-    /// The options that were given. The limits of bytes in `options` are lower while memory is short.
+    /// The options as they were configured. `options` has the effective ones, whose byte limits are lowered while
+    /// memory is short.
     pub(super) given: HubOptions,
     /// The hub has received all events up to this revision.
     pub(super) revision: Revision,
@@ -54,31 +58,34 @@ pub struct Hub {
     now: Instant,
     made: u64,
     pub(super) streams: BTreeMap<StreamId, Stream>,
-    /// Watches that get events as soon as they are published.
+    /// The index of the synced watches, which get events as soon as they are applied.
     pub(super) synced: WatchIndex,
-    /// Streams with queued frames, and with credit to send them.
+    /// The streams that have queued frames, and whose clients can accept more.
     pub(super) ready: BTreeSet<StreamId>,
-    /// Streams with watches that are behind, with credit, and with an empty queue.
+    /// The streams for which history may be read: they have unsynced watches and an empty queue, and their clients can
+    /// accept more frames.
     pub(super) lagging: BTreeSet<StreamId>,
-    /// Watches that are behind, sorted by the next revision that they need.
+    /// The unsynced watches, sorted by the next revision that they need.
     pub(super) behind: BTreeSet<(Revision, WatchKey)>,
-    /// The streams that were served last: from the queue, and from history.
+    /// The round-robin cursors: the last stream that was served from its queue, and the last that was served from
+    /// history.
     pub(super) turn: (StreamId, StreamId),
-    /// Whether history was last read for the watch that is the furthest behind.
+    /// Whether the last history read was meant for the watch that is furthest behind. Such reads alternate with
+    /// round-robin ones.
     pub(super) furthest: bool,
-    /// The previous key-values that this poll has read, for other watches of the same events.
+    /// A cache of the previous key-values that the current poll has read, for other watches of the same events.
     pub(super) previous: BTreeMap<SubRevision, Option<KvBytes>>,
     pub(super) ledger: Ledger,
-    /// Streams that wait for memory, by lane and in order. Some may have ended.
+    /// The streams that wait for memory, in one FIFO queue per `Lane`. Some of them may have been closed since.
     pub(super) parked: [VecDeque<StreamId>; 2],
-    /// Streams whose client waits for progress.
+    /// The streams whose client has a progress request that can't be answered yet.
     waiting: BTreeSet<StreamId>,
     idle: BTreeMap<WatchKey, Idle>,
     idle_due: BTreeSet<(Instant, WatchKey)>,
 }
 
 impl Hub {
-    /// A hub for a store at `revision`.
+    /// Creates a hub without streams, for a store whose current revision is `revision`.
     pub fn new(options: HubOptions, revision: Revision) -> Self {
         Self {
             given: options,
@@ -103,24 +110,24 @@ impl Hub {
         }
     }
 
-    /// The hub has received all events up to this revision.
+    /// Returns the revision up to which the hub has received all events.
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// How many streams there are.
+    /// Returns the number of open watch streams.
     pub fn streams(&self) -> usize {
         self.streams.len()
     }
 
-    /// How many live watches there are, and how many of them are behind.
+    /// Returns the number of active watches, and how many of them are unsynced.
     pub fn watches(&self) -> (usize, usize) {
         let live =
             |stream: &Stream| stream.slots.values().filter(|slot| matches!(slot, Slot::Live(_))).count();
         (self.streams.values().map(live).sum(), self.behind.len())
     }
 
-    /// Opens a stream.
+    /// Opens a watch stream for a client, and returns its id.
     pub fn open_stream(&mut self) -> StreamId {
         self.made += 1;
         let id = StreamId(self.made);
@@ -128,7 +135,7 @@ impl Hub {
         id
     }
 
-    /// Ends a stream and all its watches.
+    /// Closes a stream, and removes all its watches.
     pub fn close_stream(&mut self, id: StreamId) {
         let ids: Vec<WatchId> = match self.streams.get(&id) {
             Some(stream) => stream.slots.keys().copied().collect(),
@@ -143,13 +150,13 @@ impl Hub {
         self.waiting.remove(&id);
     }
 
-    /// Whether the stream takes requests. While too many answers are queued, its client has to wait.
+    /// Whether the stream can accept another request. While too many responses are queued, its client has to wait.
     pub fn accepts(&self, id: StreamId) -> bool {
         self.streams.get(&id).is_some_and(|stream| stream.queue.len() < 2 * self.options.stream_queue_max)
     }
 
-    /// Handles a client's request. `current` is the store's revision; the hub may not have received all events up to it
-    /// yet. Requests of a stream that has ended are ignored.
+    /// Handles a client's request. `current` is the store's revision, which may be ahead of the events that the hub has
+    /// received. Requests on a closed stream are ignored.
     pub fn request(&mut self, stream: StreamId, request: WatchRequest, current: Revision, now: Instant) {
         self.now = self.now.max(now);
         if !self.streams.contains_key(&stream) {
@@ -236,14 +243,14 @@ impl Hub {
         self.push(id, Queued::Control(frame));
     }
 
-    /// The progress interval of a stream. It is up to a tenth longer than configured, so that not all streams get
-    /// progress at the same time.
+    /// Returns the interval between a stream's progress notifications, in milliseconds. It is up to a tenth longer than
+    /// configured, so that not all streams are notified at once.
     fn interval(&self, stream: StreamId) -> u64 {
         let interval = self.options.progress_interval_ms.max(1);
         interval + scramble(stream.0) % (interval / 10 + 1)
     }
 
-    /// Frees a watch's id. Returns whether the id was in use.
+    /// Removes a watch, drops its queued events, and frees its id. Returns whether the id was in use.
     pub(super) fn end_watch(&mut self, key: WatchKey) -> bool {
         let Some(stream) = self.streams.get_mut(&key.stream) else { return false };
         let slot = stream.slots.remove(&key.id);
@@ -268,12 +275,12 @@ impl Hub {
         }
     }
 
-    /// Takes published events: all events of the revisions after the hub's, up to `revision`, in order. Events that the
-    /// hub has seen already are skipped.
+    /// Queues newly applied events for the synced watches. `events` must have all events after the hub's revision up to
+    /// `revision`, in order. Events that the hub has seen already are skipped.
     ///
     /// # Panics
-    /// If a revision is missing, because its events would be lost to the watches. While there is no stream, the hub need
-    /// not be told of any event.
+    /// If a revision is missing, because the watches would lose its events. While no stream is open, events may be
+    /// omitted.
     pub fn events(&mut self, events: &[Event], revision: Revision) {
         let fresh = events.partition_point(|event| event.at.main <= self.revision);
         let mut seen = self.revision;
@@ -298,11 +305,11 @@ impl Hub {
         }
     }
 
-    /// Queues the events of some whole revisions for the synced watches.
+    /// Queues `events`, which must consist of whole revisions, for the synced watches that match them.
     fn publish(&mut self, events: &[Event]) {
         let mut wanted = self.wanted(events);
-        // `etcdctl watch` gives its command the header's revision as the event's. So, as in etcd, each revision has a response of
-        // its own, unless the responses would be more than a stream's queue holds.
+        // `etcdctl watch` passes the header's revision to its command as the event's. So, as in etcd, each revision
+        // gets its own response, unless there would be more responses than a stream's queue holds.
         let has_few = wanted.len() <= self.options.stream_queue_max;
         let response = |&(key, at): &(WatchKey, usize)| (has_few.then(|| events[at].at.main), key);
         wanted.sort_unstable_by_key(|one| (response(one), one.1));
@@ -340,7 +347,8 @@ impl Hub {
         self.push(key.stream, Queued::Events { id: key.id, revision, events, holding });
     }
 
-    /// A watch's events from `revision` on have found no room. Its stream drops its queue, and reads on from history.
+    /// Handles a watch whose events from `revision` on can't be queued. All queued events of its stream are dropped,
+    /// and the affected watches become unsynced and continue from history.
     pub(super) fn overflow(&mut self, key: WatchKey, revision: Revision) {
         let Some(stream) = self.streams.get_mut(&key.stream) else { return };
         let mut lost = stream.lose();
@@ -355,7 +363,7 @@ impl Hub {
         self.reschedule(key.stream);
     }
 
-    /// Marks a synced watch as behind: from `next` on, it reads history.
+    /// Marks a watch as unsynced, so that it reads history from revision `next` on.
     fn fall_behind(&mut self, key: WatchKey, next: Revision) {
         let Some(stream) = self.streams.get_mut(&key.stream) else { return };
         let Some(watch) = stream.watch_mut(key.id) else { return };
@@ -370,7 +378,8 @@ impl Hub {
         self.behind.insert((next, key));
     }
 
-    /// Records that the watch has got all events below `next`. If nothing is missing any more, it is synced again.
+    /// Records that an unsynced watch has been sent all events below `next`. If it has reached the hub's revision, it
+    /// becomes synced.
     pub(super) fn catch_on(&mut self, key: WatchKey, next: Revision) {
         let Some(stream) = self.streams.get_mut(&key.stream) else { return };
         let Some(watch) = stream.watch_mut(key.id) else { return };
@@ -389,7 +398,7 @@ impl Hub {
         self.reschedule(key.stream);
     }
 
-    /// Ends the watches that still need history below `revision`, because it is gone.
+    /// Records a compaction at `revision`, and cancels the watches that still need earlier revisions.
     pub fn compacted(&mut self, revision: Revision) {
         self.compacted = self.compacted.max(revision);
         while let Some((next, key)) = self.behind.first().copied() {
@@ -414,8 +423,8 @@ impl Hub {
         }
     }
 
-    /// A snapshot has replaced the store, which is now at `revision`. Watches read the revisions in between from
-    /// history.
+    /// Records that a snapshot has replaced the store, which is now at `revision`. The watches become unsynced, and
+    /// read the skipped revisions from history.
     pub fn restored(&mut self, revision: Revision) {
         if revision <= self.revision {
             return;
@@ -438,7 +447,7 @@ impl Hub {
         }
     }
 
-    /// Records that the client's connection has taken `frames` frames.
+    /// Records that the client's connection has consumed `frames` more frames, so that the stream may be sent more.
     pub fn drained(&mut self, id: StreamId, frames: usize) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.drained(frames);
@@ -447,7 +456,7 @@ impl Hub {
         }
     }
 
-    /// Sets the time to `now`, and sends progress to idle watches that asked for it.
+    /// Advances the time to `now`, and queues the periodic progress notifications that are due.
     pub fn tick(&mut self, now: Instant) {
         self.now = self.now.max(now);
         let soon = self.now.after(self.options.tick_ms / 2);
@@ -459,13 +468,13 @@ impl Hub {
             let interval = self.interval(key.stream);
             let Some(idle) = self.idle.get_mut(&key) else { continue };
             let quiet_until = idle.last_event.after(interval);
-            // Watches that find the queue full spread out, or the same ones would find it full each time.
+            // Jitter the watches that find the queue full, or the same ones would find it full each time.
             let is_crowded = self
                 .streams
                 .get(&key.stream)
                 .is_some_and(|stream| stream.queue.len() >= self.options.stream_queue_max);
             let pause = if is_crowded { scramble(key.id.0 as u64) % interval } else { interval };
-            // Behind `soon` in any case: each watch has its turn once a tick.
+            // Always later than `soon`, so that each watch is handled at most once per tick.
             idle.due =
                 if quiet_until > soon { quiet_until } else { self.now.after(pause).max(soon.after(1)) };
             self.idle_due.insert((idle.due, key));
@@ -475,12 +484,13 @@ impl Hub {
         }
     }
 
-    /// When [`Hub::tick`] must be called next; None if no watch waits for it.
+    /// Returns when [`Hub::tick`] must be called next, or `None` if no watch has requested progress notifications.
     pub fn next_tick(&self) -> Option<Instant> {
         self.idle_due.first().map(|(due, _)| *due)
     }
 
-    /// Queues progress for a watch, if it has all events up to the hub's revision and its stream has room.
+    /// Queues a periodic progress notification for a watch, if it is synced, has reached its start revision, and its
+    /// stream's queue has capacity.
     fn progress_of(&mut self, key: WatchKey) {
         let revision = self.revision;
         let Some(stream) = self.streams.get_mut(&key.stream) else { return };
@@ -496,7 +506,7 @@ impl Hub {
         }
     }
 
-    /// Queues progress for the stream, if its client waits for it and all its watches are up to date.
+    /// Queues the response to the stream's pending progress request, if it has one and all its watches are up to date.
     pub(super) fn answer_progress(&mut self, id: StreamId) {
         let revision = self.revision;
         let Some(stream) = self.streams.get_mut(&id) else { return };
@@ -529,7 +539,7 @@ impl Hub {
         }
     }
 
-    /// Puts a stream into the sets in which `poll` looks for work.
+    /// Updates whether the stream is in `ready` or `lagging`, the sets in which `poll` looks for work.
     pub(super) fn reschedule(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get(&id) else { return };
         let credit = stream.has_credit(&self.options);

@@ -1,8 +1,9 @@
-//! Finds the watches of a key. Watches of single keys are in an ordered map, those of ranges in an interval tree.
+//! The index with which the hub finds the watches that match an event's key. Watches of single keys are in an ordered
+//! map, and watches of ranges in an interval tree.
 //!
-//! The tree is a treap over (start, end). Each node knows the furthest end below it, so a look-up visits only the
-//! ranges that hold the key, and a path to each. Priorities come from a counter, so the shape is the same in each run.
-//! Watches of the same keys share a node.
+//! The tree is a treap ordered by (start, end). Each node stores the greatest end in its subtree, so a lookup visits
+//! only the ranges that contain the key, and the path to each. Priorities are derived from a counter, so the shape is
+//! deterministic. Watches of the same range share a node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,14 +13,14 @@ use std::{
 use super::{StreamId, WatchId};
 use crate::types::{KeyRange, RangeEnd};
 
-/// A watch and its stream: unique in the hub.
+/// Identifies a watch within the hub, by its stream and its id on that stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct WatchKey {
     pub stream: StreamId,
     pub id: WatchId,
 }
 
-/// Where a range ends. Ends are ordered as the keys are; no end is the last.
+/// The exclusive end of a watched range. Ends are ordered like keys, and `Unbounded` sorts last.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum End {
     Before(Arc<[u8]>),
@@ -35,11 +36,11 @@ impl End {
     }
 }
 
-/// The keys of a watch. They are copied, because a request's buffer must not live as long as a watch.
+/// The key or key range of a watch. The keys are copied, so that the watch does not keep its request's buffer alive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Span {
     start: Arc<[u8]>,
-    /// None for a single key.
+    /// The end of the watched range, or `None` if the watch is for a single key.
     end: Option<End>,
 }
 
@@ -53,7 +54,7 @@ impl Span {
         Self { start: Arc::from(range.start.as_ref()), end }
     }
 
-    /// The keys, cut after `bytes_max` bytes each.
+    /// Returns the watched range, with its start and end keys truncated to `bytes_max` bytes each for display.
     pub fn shown(&self, bytes_max: usize) -> KeyRange {
         let cut = |key: &[u8]| key[..key.len().min(bytes_max)].to_vec().into();
         let end = match &self.end {
@@ -65,10 +66,10 @@ impl Span {
     }
 }
 
-/// Panic message for a watcher that is to be removed and is not found.
+/// The panic message for removing a watch that is not in the index.
 const INDEXED: &str = "synced watcher is missing from the watch index";
 
-/// The watches of one span. Usually it is one.
+/// The watches that share one key or range. Usually there is only one, which needs no set.
 #[derive(Debug)]
 enum Holders {
     One(WatchKey),
@@ -83,7 +84,7 @@ impl Holders {
         }
     }
 
-    /// Removes `key`. Returns whether none is left.
+    /// Removes the watch `key`. Returns true if it was the last one, so that the caller must drop this value.
     fn remove(&mut self, key: WatchKey) -> bool {
         match self {
             Self::One(first) => {
@@ -137,7 +138,7 @@ impl WatchIndex {
         }
     }
 
-    /// Calls `found` once for each watch that wants `key`.
+    /// Calls `found` once for each watch whose key or range contains `key`.
     pub fn matches(&self, key: &[u8], mut found: impl FnMut(WatchKey)) {
         if let Some(holders) = self.points.get(key) {
             holders.each(&mut found);
@@ -152,7 +153,7 @@ type Link = Option<u32>;
 struct Node {
     start: Arc<[u8]>,
     end: End,
-    /// The furthest end of this subtree.
+    /// The greatest range end in this node's subtree.
     furthest: End,
     priority: u64,
     left: Link,
@@ -229,7 +230,7 @@ impl Tree {
         }
     }
 
-    /// The subtree without the node `gone`, which must be in it.
+    /// Removes the node `gone` from the subtree `at`, which must contain it. Returns the subtree's new root.
     fn cut(&mut self, at: Link, gone: u32) -> Link {
         let here = at.expect("tree node to remove is missing");
         let (left, right) = (self.node(here).left, self.node(here).right);
@@ -246,7 +247,8 @@ impl Tree {
         at
     }
 
-    /// Splits a subtree into the nodes below (start, end) and the others.
+    /// Splits the subtree `at` into the nodes that sort before (`start`, `end`) and the rest, and returns the two
+    /// roots.
     fn split(&mut self, at: Link, start: &[u8], end: &End) -> (Link, Link) {
         let Some(here) = at else { return (None, None) };
         let node = self.node(here);
@@ -264,7 +266,7 @@ impl Tree {
         }
     }
 
-    /// Joins two trees. All nodes of the first must be below those of the second.
+    /// Joins two subtrees, and returns the new root. All nodes of `below` must sort before those of `above`.
     fn merge(&mut self, below: Link, above: Link) -> Link {
         let (Some(low), Some(high)) = (below, above) else { return below.or(above) };
         if self.node(low).priority > self.node(high).priority {
@@ -303,7 +305,7 @@ impl Tree {
     }
 }
 
-/// Spreads a counter over all 64 bits (the finalizer of SplitMix64).
+/// Hashes a counter to a well-mixed 64-bit value, with the SplitMix64 finalizer.
 pub(super) fn scramble(n: u64) -> u64 {
     let mut z = n.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -330,7 +332,7 @@ mod tests {
         })
     }
 
-    /// Look-ups are recursive, so clients must not be able to make the tree deep.
+    /// Lookups are recursive, so clients must not be able to make the tree deep by creating watches in key order.
     #[test]
     fn ranges_that_come_in_order_make_no_list() {
         fn depth(tree: &Tree, at: Link) -> usize {

@@ -1,4 +1,5 @@
-//! Tells how far the watches are behind.
+//! Reports how far the hub's watches lag behind its revision. `server::inspect` uses this to show slow watchers to
+//! operators.
 
 use std::collections::BinaryHeap;
 
@@ -8,15 +9,15 @@ use crate::{
     types::{KeyRange, Revision},
 };
 
-/// The watches of a hub.
+/// A report on how far a hub's watches lag behind its revision.
 #[derive(Debug)]
 pub(crate) struct Lags {
-    /// The hub's revision.
+    /// The revision up to which the hub had received all events when the report was made.
     pub revision: Revision,
-    /// Those that lag most, the worst first.
+    /// The watches that lag most, worst first.
     pub watches: Vec<Lag>,
     pub count: u64,
-    /// How many lack a revision that is overdue.
+    /// The number of watches whose client lacks a revision that it should have received by now.
     pub lagging: u64,
 }
 
@@ -25,14 +26,16 @@ pub(crate) struct Lag {
     pub stream: StreamId,
     pub id: WatchId,
     pub range: KeyRange,
-    /// The oldest revision that the client may still lack; the hub's next one if it has all.
+    /// The oldest revision that the watch's client may not have received yet, or the hub's next revision if it has
+    /// received all.
     pub lacks: Revision,
-    /// The bytes of events that wait for the stream's client.
+    /// The size in bytes of the events that are queued or in flight on the watch's whole stream.
     pub stream_bytes: usize,
 }
 
 impl Hub {
-    /// Visits all watches, and lists at most `watches_max`. Revisions up to `overdue` should have reached their clients.
+    /// Returns a report that counts all watches, and lists the `watches_max` that lag most. A watch counts as lagging
+    /// if its client lacks a revision up to `overdue`.
     pub(crate) fn lags(&self, overdue: Revision, watches_max: usize) -> Lags {
         let (mut worst, mut count, mut lagging) = (BinaryHeap::new(), 0, 0);
         for (stream_id, stream) in &self.streams {

@@ -1,4 +1,5 @@
-//! Counts the memory of the events that wait for clients. A large value is held and counted once, however many wait for it.
+//! Accounts for the memory of the watch events that wait for clients, so that the hub stays within its memory budget. A
+//! large value is held and counted only once, however many watches wait for it.
 
 use std::{
     collections::BTreeMap,
@@ -14,19 +15,22 @@ use crate::{
     types::Revision,
 };
 
-/// A stream may hold this many bytes of events without their being counted, and may add a few times that when memory is full.
+/// The bytes of events that a stream may hold without being counted against the memory budget. Even when the budget is
+/// exhausted, a response of up to four times this size is admitted.
 pub(super) const STREAM_BYTES_MIN: Knob<usize> = Knob::new("ledger.stream_bytes_min", 16 << 10, 256..=4_096);
 
-/// Smaller key-values count for each watch, though most are shared, too.
+/// The size in bytes from which a key-value is counted once for all watches that wait for it. Smaller ones are counted
+/// per watch, though most share a buffer, too.
 const SHARED_BYTES_MIN: Knob<usize> = Knob::new("ledger.shared_bytes_min", 8 << 10, 1..=256);
 
-/// What a key-value takes in a list of events, besides its bytes.
+/// The memory overhead of one event in a list, in bytes, not counting its key-value.
 pub(super) const EVENT_BYTES: usize = size_of::<Event>();
 
-/// Placeholders are replaced by so many bytes at a time, and one key-value more.
+/// How many bytes of previous key-values are read at a time to replace the placeholders in a watch response that is
+/// being sent. The last key-value may exceed this.
 pub(crate) const PLACEHOLDERS_BYTES: usize = 128 << 10;
 
-/// Bytes in the total, until this is dropped.
+/// A guard for a number of bytes in a shared total. Dropping it subtracts them from the total.
 #[derive(Debug)]
 struct Counted(usize, Arc<AtomicUsize>);
 
@@ -38,7 +42,7 @@ impl Drop for Counted {
 
 type SharedValue = (KvBytes, Counted);
 
-/// The memory of one list of events.
+/// The memory reservation for one list of events, which is released on drop. The default value reserves nothing.
 #[derive(Debug, Default)]
 pub(super) struct Holding(Option<Box<Held>>);
 
@@ -50,13 +54,14 @@ struct Held {
 }
 
 impl Holding {
-    /// None if it is not counted.
+    /// Returns the memory pool (`Lane`) in which the reservation is counted, or `None` if it reserves nothing.
     pub fn lane(&self) -> Option<Lane> {
         self.0.as_ref().map(|held| held.lane)
     }
 }
 
-/// Huge responses take long to send, so they have memory of their own, and only wait for each other.
+/// The memory pool in which a watch response is counted. Huge responses take long to send, so they have their own pool,
+/// and wait only for each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
     Usual,
@@ -74,9 +79,10 @@ impl Lane {
 #[derive(Debug)]
 pub(super) struct Ledger {
     pub bytes_max: usize,
-    /// By lane.
+    /// The reserved bytes in each memory pool, indexed by `Lane`.
     totals: [Arc<AtomicUsize>; 2],
-    /// By mod revision and a hash of the key.
+    /// The large key-values that are currently held, by mod revision and hash of the key, so that watches can share
+    /// them.
     values: BTreeMap<(Revision, u64), Weak<SharedValue>>,
 }
 
@@ -97,7 +103,8 @@ impl Ledger {
         self.values.retain(|_, value| value.strong_count() > 0);
     }
 
-    /// Counts key-values, and replaces those that are held already. None if they add much while `limit` is reached.
+    /// Reserves memory for `kvs`, and points large key-values at the copy that is already held, if there is one.
+    /// Returns `None` if `lane` has reached `limit` and they would add more than four times `STREAM_BYTES_MIN`.
     pub fn hold<'k>(
         &mut self,
         lane: Lane,

@@ -1,4 +1,5 @@
-//! Divides the memory for events among the streams that have a backlog.
+//! The hub's memory limits. It divides the budget for events among the streams that have a backlog, and parks streams
+//! while the budget is exhausted. `ledger` does the accounting.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +11,14 @@ use super::{
 };
 use crate::{knob::Knob, mvcc::Event};
 
-/// So many streams that have waited for memory go on together, and may share a read of history.
+/// How many streams that wait for memory are resumed in one poll, so that they can share a history read. Streams with
+/// huge responses are resumed one at a time.
 const UNPARKED_MAX: Knob<usize> = Knob::new("memory.unparked_max", 16, 1..=4);
 
 impl Hub {
-    /// The synced watches that want some of `events`, each with the position of an event. The work is bounded as the
-    /// memory for these lists is. The watches that it leaves out take turns to read these revisions from history.
+    /// Matches `events` against the synced watches, and returns pairs of a watch and an index into `events`. The memory
+    /// budget bounds the number of matches visited. Watches beyond that bound become unsynced, and read these revisions
+    /// from history.
     pub(super) fn wanted(&mut self, events: &[Event]) -> Vec<(WatchKey, usize)> {
         let (first, last) = (events[0].at.main, events[events.len() - 1].at.main);
         let mut visits_left = events.len().max(self.ledger.bytes_max / EVENT_BYTES);
@@ -49,16 +52,16 @@ impl Hub {
         wanted
     }
 
-    /// Sets the limit of each stream so that all together hold about `bytes_max`, and returns what they hold now. Watches
-    /// that find no room fall behind, and lose nothing.
+    /// Sets the per-stream limits so that all streams together hold about `bytes_max` bytes of events, and returns the
+    /// bytes that are currently reserved. A watch whose events don't fit becomes unsynced, and loses nothing.
     pub(crate) fn share_memory(&mut self, bytes_max: usize) -> usize {
         self.ledger.bytes_max = bytes_max;
         self.ledger.forget_released();
         let held: usize = self.streams.values().map(Stream::bytes).sum();
         let backlogs =
             self.streams.values().filter(|s| s.bytes() > STREAM_BYTES_MIN.get() || !s.behind.is_empty());
-        // What a stalled stream holds can't be taken back. So only what is free is divided, and a part is left for the next one.
-        // A stream has that much queued, and as much again on its way.
+        // Memory that a stalled stream holds can't be reclaimed. So divide only the free memory, and leave a share for
+        // the next stream. Halve it, because a stream may have its limit both queued and in flight.
         let share = (bytes_max.saturating_sub(held) / 2 / (backlogs.count() + 1)).max(STREAM_BYTES_MIN.get());
         let limit = self.given.stream_bytes_max.min(share);
         self.options.batch_bytes_max = self.given.batch_bytes_max.min(share);
@@ -72,7 +75,8 @@ impl Hub {
         Lane::ALL.into_iter().map(|lane| self.ledger.bytes(lane)).sum()
     }
 
-    /// The streams that hold memory for which a stream waits that holds none, with their bytes.
+    /// Returns the streams, with the bytes that each holds, whose memory blocks a waiting stream that holds none. The
+    /// caller evicts those that have stalled.
     pub(crate) fn in_the_way(&self) -> BTreeMap<StreamId, usize> {
         let holds_nothing = |id| self.streams.get(id).is_some_and(|stream| stream.bytes() == 0);
         let starved = self.parked.each_ref().map(|parked| parked.iter().any(holds_nothing));
@@ -82,12 +86,13 @@ impl Hub {
             .collect()
     }
 
-    /// The owner of a stream reads the previous key-values of a large response itself, while it sends them.
+    /// Allows placeholders for previous key-values in the stream's large responses. The stream's owner must read the
+    /// real key-values while it sends the response.
     pub(crate) fn allow_placeholders(&mut self, id: StreamId) {
         self.streams.entry(id).and_modify(|stream| stream.takes_placeholders = true);
     }
 
-    /// Has a stream wait for memory.
+    /// Queues a stream to wait for memory in `lane`. No history is read for it until it is unparked.
     pub(super) fn park(&mut self, id: StreamId, lane: Lane) {
         if self.streams.get_mut(&id).is_some_and(|stream| !std::mem::replace(&mut stream.is_parked, true)) {
             self.parked[lane as usize].push_back(id);
@@ -127,7 +132,8 @@ mod tests {
 
     const VALUE_BYTES: usize = 10_000;
 
-    /// Each revision has put the key `k`. Bytes that begin with zero would be a placeholder.
+    /// A fake history in which every revision puts the key `k` with these bytes. They must not begin with zero, which
+    /// marks a placeholder.
     struct Puts(Bytes);
 
     impl History for Puts {
@@ -158,7 +164,8 @@ mod tests {
     const BYTES_MAX: usize = 20 << 20;
     const NOW: Revision = Revision(100_000);
 
-    /// Opens a stream that wants much and takes nothing.
+    /// Opens a stream with a watch that starts at a revision derived from `number`, usually far in the past. Its client
+    /// never consumes a frame.
     fn stall(hub: &mut Hub, number: i64) -> StreamId {
         let stream = hub.open_stream();
         let create = Create::of(KeyRange::single("k".into()), Revision(1 + number * 900));
@@ -166,7 +173,7 @@ mod tests {
         stream
     }
 
-    /// Hands out all that the streams may hold, and returns its bytes.
+    /// Polls the hub until all streams have reached their limits, and returns the bytes that they hold.
     fn fill(hub: &mut Hub) -> usize {
         let history = Puts(vec![1; VALUE_BYTES].into());
         hub.share_memory(BYTES_MAX);
@@ -259,7 +266,7 @@ mod tests {
         let streams: Vec<StreamId> = (0..100).map(|number| stall(&mut hub, number)).collect();
         let held = fill(&mut hub);
         assert!((BYTES_MAX / 4..=BYTES_MAX).contains(&held), "{held} bytes");
-        // The last one gets the room of the others.
+        // The remaining stream gets the capacity of the others.
         streams[1..].iter().for_each(|stream| hub.close_stream(*stream));
         assert!(fill(&mut hub) >= BYTES_MAX / 5);
     }
@@ -274,7 +281,8 @@ mod tests {
         }
     }
 
-    /// Streams that watch `k` from these places, where each read gives a new value of 1 MiB. Returns the frames that they get.
+    /// Opens a stalled stream for each of `starts`, on a history in which every read returns a new 1 MiB value. Returns
+    /// the frames with events that the hub sends.
     fn large_frames(hub: &mut Hub, starts: impl Iterator<Item = i64>) -> Vec<(StreamId, Frame)> {
         struct Large;
         impl History for Large {
@@ -335,7 +343,7 @@ mod tests {
         assert_eq!((large_frames(&mut hub, 200..201).len(), hub.in_the_way().len()), (1, 0));
     }
 
-    /// With a walk over the queue for each, this would take hours.
+    /// If canceling each watch scanned the stream's whole queue, this test would take hours.
     #[test]
     fn a_compaction_ends_many_watches_of_one_stream() {
         let mut hub = Hub::new(HubOptions::default(), NOW);

@@ -1,8 +1,8 @@
-//! Watches: which client gets which change, and in what order.
+//! Watches: decides which client gets which key-value events, and in what order.
 //!
-//! [`Hub`] is pure. The driver tells it about streams, their clients' requests, published events and the time.
-//! [`Hub::poll`] returns the frames for each stream. If a watch needs older events, the hub reads them through
-//! [`History`].
+//! [`Hub`] is a pure state machine. The member's watch worker passes it the streams, their clients' requests, the
+//! applied events and the time. [`Hub::poll`] returns the frames (watch responses) for each stream. If a watch needs
+//! older events, the hub reads them from the store through [`History`].
 //!
 //! ```text
 //!   request ──► Stream { queue, credit } ◄── events (matched through the index of synced watches)
@@ -12,40 +12,40 @@
 //!
 //! What a client may rely on, per watch (etcd's API guarantees):
 //!
-//! - **Ordered**: events come by revision, and within one revision by the order of its operations.
-//! - **Unique**: no event comes twice.
-//! - **Reliable**: no event is missing, except those that the watch's filters remove. A watch that can't go on says so
-//!   (`compact_revision`).
-//! - **Atomic**: a revision's events come in one frame, or in one run of frames marked `fragment`. Under a heavy load,
+//! - **Ordered**: events arrive in order of revision, and within one revision in the order of its operations.
+//! - **Unique**: no event arrives twice.
+//! - **Reliable**: no event is missing, except those that the watch's filters remove. A watch that can't continue is
+//!   canceled with a `compact_revision`.
+//! - **Atomic**: a revision's events arrive in one frame, or in consecutive frames marked `fragment`. Under heavy load,
 //!   revisions that were applied together share a frame.
 //! - **Resumable**: a watch that starts at or above the compacted revision gets all events from there on.
-//! - **Bookmarkable**: a frame without events (progress) at revision R comes after all events up to R of its watch. If
-//!   its id is -1, it comes after those of every watch of the stream.
+//! - **Bookmarkable**: a frame without events (a progress notification) at revision R follows all of its watch's events
+//!   up to R. If its id is -1, it follows those of every watch of the stream.
 //!
-//! A watch is either *synced* or *behind*:
+//! A watch is either *synced* or *behind* (unsynced, in etcd's terms):
 //!
-//! - Synced: all events up to the hub's revision are in its stream's queue. New events find it through the index of
-//!   synced watches.
-//! - Behind: `next` is the next revision that it needs. The hub reads it from history when the stream's queue is empty
-//!   and the stream has credit.
+//! - Synced: all its events up to the hub's revision have been queued for its stream. New events find it through the
+//!   index of synced watches.
+//! - Behind: `next` is the next revision that it needs. The hub reads that from the store's history when the stream's
+//!   queue is empty and the stream has *credit*, which means that its client has few enough frames outstanding.
 //!
-//! If a stream's queue is full, the stream loses the events in it, and its watches fall behind to the first lost
-//! revision. So a slow stream costs a bounded queue, and then reads of history at its own pace. Watches that need the
-//! same chunk share a read.
+//! If a stream's queue overflows, its queued events are dropped, and its watches fall behind to the first dropped
+//! revision. So a slow stream costs a bounded queue, and then history reads at its own pace. Watches that need the same
+//! chunk of history share a read.
 //!
-//! Where etcd 3.5.1 and later versions differ:
+//! Where etcd 3.5.1 and later versions differ, the hub behaves as follows:
 //!
-//! - A negative start is refused (created and canceled, id -1), as since 3.5.24; 3.5.1 creates a dead watch.
-//! - A refused create answers with id -1, as since late 3.5.x; 3.5.1 answers with the id asked for.
-//! - A progress request is answered when all watches of the stream are synced and have reached their start. 3.5.1
-//!   answers at once, perhaps before events that it should follow. Versions since 3.5.8 drop a request that can't be
-//!   answered yet. Here it waits, and several waiting requests get one answer. A stream without watches is answered at
-//!   once.
-//! - A progress notification is sent only if the same is true of its watch.
+//! - A negative start revision is rejected (created and canceled, id -1), as since 3.5.24; 3.5.1 creates a dead watch.
+//! - A rejected create gets a response with id -1, as since late 3.5.x; 3.5.1 responds with the requested id.
+//! - A progress request is answered when all watches of the stream are synced and have reached their start revision.
+//!   3.5.1 answers immediately, perhaps before events that the response should follow. Versions since 3.5.8 drop a
+//!   request that can't be answered yet. Here it waits, and several waiting requests get one response. A stream without
+//!   watches is answered immediately.
+//! - A periodic progress notification is sent only if its watch is synced and has reached its start revision.
 //! - A watch that starts at a future revision gets no event below it, even if a snapshot is restored in between.
 //!
-//! Left out: permissions (the caller decides them, for [`Hub::refuse`] and `Hub::revoke`), the wire's encoding
-//! (`wire::kv`), and the loss of the leader (the API ends the stream).
+//! This module does not check permissions (the caller does, and calls [`Hub::refuse`] or `Hub::revoke`), encode frames
+//! (see `wire::kv`), or handle the loss of the leader (the API closes the stream).
 
 mod catch_up;
 mod hub;
@@ -75,28 +75,31 @@ use crate::{
     types::{KeyRange, Revision},
 };
 
-/// The hub's limits and intervals.
+/// The limits and intervals of a [`Hub`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HubOptions {
-    /// A watch that asked for progress gets it after this many milliseconds without events. Each stream waits up to a
-    /// tenth longer, so that they do not all get it at the same time.
+    /// The time without events after which a watch with `progress_notify` gets a progress notification, in
+    /// milliseconds. Each stream waits up to a tenth longer, so that not all are notified at once.
     pub progress_interval_ms: u64,
-    /// How many milliseconds lie between two calls of [`Hub::tick`]. Progress that falls due within half of that is sent
-    /// at once: with the next call it would be later than it is early now.
+    /// The interval between calls of [`Hub::tick`], in milliseconds. A progress notification that is due within half an
+    /// interval is sent early, because that is closer to its due time than the next tick.
     pub tick_ms: u64,
-    /// A larger frame, in bytes, is split if its watch asked for fragments.
+    /// The size in bytes above which a response is split into fragments, if its watch requested fragmentation.
     pub fragment_bytes_max: usize,
-    /// How many revisions one read of history returns at most.
+    /// The maximum number of revisions that one history read returns for watches that are catching up.
     pub batch_revisions_max: usize,
-    /// A read of history stops after this many bytes of events, so that old, large values are sent in pieces.
+    /// The size in bytes of events after which a history read stops, so that large past values are sent in chunks.
     pub batch_bytes_max: usize,
-    /// How many frames may wait in the hub for a stream. As many more may be handed out and not drained yet.
+    /// The maximum number of frames queued in the hub for one stream. The same number may be in flight: returned by
+    /// [`Hub::poll`], but not yet reported to [`Hub::drained`].
     pub stream_queue_max: usize,
-    /// How many bytes of events may wait for a stream. One frame may be larger.
+    /// The maximum size in bytes of the events queued for one stream, and also of those in flight. A single frame may
+    /// be larger.
     pub stream_bytes_max: usize,
-    /// How many watches a stream may have.
+    /// The maximum number of watches on one stream.
     pub stream_watches_max: usize,
-    /// How many frames one poll returns. The last stream may exceed this by the fragments of one response.
+    /// The number of frames after which [`Hub::poll`] serves no further stream. It may return more, because it
+    /// completes a history read or a stream's turn, including all fragments of a response.
     pub poll_frames_max: usize,
 }
 
@@ -116,58 +119,61 @@ impl Default for HubOptions {
     }
 }
 
-/// A client's stream of watches.
+/// Identifies one client's watch stream within a [`Hub`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId(pub u64);
 
-/// A watch within its stream, as the client knows it. In answers, -1 means no watch, or all of them.
+/// The id of a watch within its stream, as the client sees it. In a response, -1 means no watch, or all watches of the
+/// stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WatchId(pub i64);
 
 impl WatchId {
-    /// The id in refusals, and in progress of a whole stream.
+    /// The watch id in a response that rejects a create request, or that reports progress for the whole stream.
     pub const NONE: Self = Self(-1);
 }
 
-/// What a client asks of its stream.
+/// A client's request on a watch stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchRequest {
     /// Creates a watch.
     Create(Create),
-    /// Would create a watch, but the client may not: the reason, to be told in its turn.
+    /// A create request that the caller has already rejected, for this reason. The hub queues the rejection in order
+    /// with the stream's other responses.
     Refused(String),
-    /// Ends a watch. An id that the stream does not have is ignored.
+    /// Cancels a watch. An id that the stream does not have is ignored.
     Cancel {
-        /// The watch to end.
+        /// The id of the watch to cancel.
         id: WatchId,
     },
-    /// Asks up to which revision the stream has sent all events.
+    /// Requests a progress notification: a revision up to which the stream has sent all events.
     Progress,
 }
 
-/// A new watch.
+/// The parameters of a new watch, as in etcd's `WatchCreateRequest`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Create {
-    /// The keys. An empty start means the key of one zero byte.
+    /// The keys to watch. An empty start key is treated as the key that consists of one zero byte.
     pub range: KeyRange,
-    /// The first revision to get events of; 0 for the next one after now. A negative one is refused.
+    /// The first revision whose events the watch gets, or 0 to start after the current revision. A negative value is
+    /// rejected.
     pub start: Revision,
-    /// Whether to send progress while there are no events.
+    /// Whether to send periodic progress notifications while the watch has no events.
     pub progress_notify: bool,
-    /// Leave out puts.
+    /// Whether to filter out put events.
     pub no_put: bool,
-    /// Leave out deletions.
+    /// Whether to filter out delete events.
     pub no_delete: bool,
-    /// Whether to send the key-value from before each event.
+    /// Whether each event includes the key's previous key-value.
     pub prev_kv: bool,
-    /// The id that the client wants; 0 for any.
+    /// The watch id that the client requests, or 0 to have one assigned.
     pub watch_id: WatchId,
-    /// Whether large frames may be split.
+    /// Whether a large response may be split into fragments.
     pub fragment: bool,
 }
 
 impl Create {
-    /// A plain watch of `range` from `start` on.
+    /// Returns the parameters for a watch of `range` from revision `start`, with no filters or options.
     pub fn of(range: KeyRange, start: Revision) -> Self {
         Self {
             range,
@@ -182,55 +188,58 @@ impl Create {
     }
 }
 
-/// One event as a watch gets it.
+/// A put or delete event, as it is sent to a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchEvent {
     /// Whether the key was deleted.
     pub deleted: bool,
-    /// The key-value, encoded as stored.
+    /// The key-value after the event, in the encoding in which it is stored.
     pub kv: KvBytes,
-    /// The key-value from before the event, if it was asked for, existed, and is not compacted.
+    /// The key-value from before the event, if the watch requested it, the key existed, and that revision is not
+    /// compacted.
     pub prev_kv: Option<KvBytes>,
 }
 
-/// A message for a stream: a `WatchResponse` without the header's ids.
+/// One response on a watch stream: etcd's `WatchResponse`, with only the revision of its header.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Frame {
-    /// The watch; -1 for none or all.
+    /// The watch that the response is for. It is -1 for a rejected create request, or for progress of the whole stream.
     pub watch_id: WatchId,
-    /// The header's revision; 0 if a compaction canceled the watch.
+    /// The revision for the response header, or 0 if a compaction canceled the watch.
     pub revision: Revision,
-    /// Whether it answers a create.
+    /// Whether this is the response to a create request.
     pub created: bool,
-    /// Whether the watch has ended.
+    /// Whether the watch was canceled, or its create request rejected.
     pub canceled: bool,
-    /// If the watch needed compacted revisions, the revision at which history begins now; else 0.
+    /// If the watch was canceled because it needed compacted revisions, the oldest revision that is still available.
+    /// Otherwise 0.
     pub compact_revision: Revision,
-    /// Why it was canceled, if there is a text for it.
+    /// Why the watch was canceled or rejected. It may be empty.
     pub cancel_reason: Cow<'static, str>,
-    /// Whether more frames of the same response follow.
+    /// Whether this frame is a fragment, and more frames of the same response follow.
     pub fragment: bool,
-    /// The events, in order.
+    /// The watch's events, in order of revision.
     pub events: Vec<WatchEvent>,
 }
 
-/// A run of history: all events of revisions up to `through`.
+/// The result of one history read: all events from the requested revision up to `through`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chunk {
-    /// The events in order, whole revisions only.
+    /// The events that were read, in order. A revision's events are never split between chunks.
     pub events: Vec<Event>,
     /// The last revision that was read.
     pub through: Revision,
 }
 
-/// What the hub reads from the store.
+/// The store's revision history, from which the hub reads past events and previous key-values.
 pub trait History {
-    /// History below this revision may be gone; 0 or less if none is. It rises before anything is removed.
+    /// Returns the compacted revision, below which history may have been removed, or 0 or less if there is none. It
+    /// must rise before anything is removed.
     fn compacted(&self) -> Revision;
 
-    /// Reads the events of revisions `from ..= to` in order: complete revisions, at most `revisions_max` of them. It
-    /// begins no further revision once the events take `bytes_max` bytes. A revision below [`History::compacted`] may
-    /// lack events. None if `from` has just been compacted.
+    /// Reads the events of revisions `from ..= to` in order, in whole revisions. It stops after `revisions_max`
+    /// revisions, or once the events take `bytes_max` bytes. A revision below [`History::compacted`] may lack events.
+    /// Returns `None` if `from` has just been compacted.
     fn events(
         &self,
         from: Revision,
@@ -239,11 +248,12 @@ pub trait History {
         bytes_max: usize,
     ) -> Result<Option<Chunk>, Fault>;
 
-    /// The key-value of `key` just before revision `before`. None if it did not exist, or if that revision is
-    /// compacted.
+    /// Returns the key-value of `key` just before revision `before`, or `None` if the key did not exist or that
+    /// revision is compacted.
     fn prev_kv(&self, key: &Bytes, before: Revision) -> Result<Option<KvBytes>, Fault>;
 
-    /// [`History::prev_kv`], or a few bytes that stand in for it until it is sent. Only a member's own streams ask for that.
+    /// Like [`History::prev_kv`], but may return a small placeholder that is replaced by the key-value when the
+    /// response is sent. The hub uses it only for streams that allow placeholders, which a member's own streams do.
     #[doc(hidden)]
     fn prev_placeholder(&self, key: &Bytes, before: Revision) -> Result<Option<KvBytes>, Fault> {
         self.prev_kv(key, before)

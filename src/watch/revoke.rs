@@ -1,4 +1,5 @@
-//! Cancels the watches whose user has lost the permission to read them.
+//! Cancels the watches whose user has lost the permission to read their keys. The member's watch worker decides the
+//! permissions, and calls this.
 
 use super::{
     Frame, Hub, StreamId,
@@ -7,7 +8,8 @@ use super::{
 };
 use crate::types::KeyRange;
 
-/// The reason for such a cancellation: etcd's text for a watch that it does not permit.
+/// The cancel reason for a watch whose user has lost the read permission. It is etcd's text for a watch that is not
+/// permitted.
 pub(crate) const REVOKED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
 
 impl Frame {
@@ -18,7 +20,7 @@ impl Frame {
 }
 
 impl Hub {
-    /// Cancels each watch of a stream whose range `may_read` refuses, and drops its queued events.
+    /// Cancels each watch of a stream for whose range `may_read` returns false, and drops its queued events.
     pub(crate) fn revoke(&mut self, id: StreamId, may_read: impl Fn(&KeyRange) -> bool) {
         let Some(stream) = self.streams.get(&id) else { return };
         let is_denied =

@@ -1,20 +1,23 @@
-//! Splits a watch's events into responses by their size on the wire.
+//! Splits a watch's events into responses by their encoded size. The hub uses this to stay within gRPC's message size
+//! limit, and to fragment responses.
 
 use crate::{knob::Knob, varint::varint_len};
 
-/// What most gRPC libraries receive by default. Only a single revision makes a larger response.
+/// The size limit of a watch response in bytes, which is the default receive limit of most gRPC libraries. Only a
+/// single revision can make a response larger.
 pub(crate) const RESPONSE_BYTES_MAX: Knob<usize> =
     Knob::new("split.response_bytes_max", 4 << 20, 128..=4_096);
 
-/// The size of a response without its events, at most.
+/// An upper bound on the encoded size of a watch response without its events, in bytes.
 const HEADER_BYTES: usize = 64;
 
-/// The size of a field of so many bytes, with its tag and its length.
+/// Returns the encoded size of a protobuf field with `bytes` bytes of content, including its tag and length prefix.
 pub(super) fn field_bytes(bytes: usize) -> usize {
     1 + varint_len(bytes as u64) + bytes
 }
 
-/// Splits `events` into runs whose responses have less than `limit` bytes, but never between two that belong `together`.
+/// Splits `events` into consecutive groups that each fit in a response of less than `limit` bytes. Neighbors for which
+/// `together` returns true are never split, even if that exceeds the limit.
 pub(crate) fn runs<E>(
     events: Vec<E>,
     limit: usize,
@@ -29,7 +32,7 @@ pub(crate) fn runs<E>(
     lengths.into_iter().map(|length| events.by_ref().take(length).collect()).collect()
 }
 
-/// The lengths of the [`runs`] of `events`.
+/// Returns the number of events in each group into which [`runs`] would split `events`.
 pub(super) fn run_lengths<E>(
     events: &[E],
     limit: usize,

@@ -1,4 +1,5 @@
-//! One client's stream: its watches, the frames that wait to be sent, and how many of them the client can take.
+//! The hub's state for one client's watch stream: its watches, its queue of frames to send, and the frames in flight,
+//! which limit how many more the client is sent.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,14 +13,14 @@ use crate::{
     types::Revision,
 };
 
-/// A watch that is alive.
+/// An active watch: its key range, its options, and its position in the revision history.
 #[derive(Debug)]
 pub(super) struct Watch {
     pub span: Span,
-    /// All events below this revision that the watch wants have been queued or sent. While it is synced, this may be
-    /// lower than the hub's revision.
+    /// The revision below which all of the watch's events have been queued or sent. While the watch is synced, this may
+    /// lag behind the hub's revision.
     pub next: Revision,
-    /// Whether it reads history. Otherwise it is in the index of synced watches.
+    /// Whether the watch is unsynced, and catches up from history. Otherwise it is in the index of synced watches.
     pub behind: bool,
     pub no_put: bool,
     pub no_delete: bool,
@@ -33,22 +34,24 @@ impl Watch {
     }
 }
 
-/// What an id stands for.
+/// The state of a watch id that is in use on a stream: active, or canceled by the server.
 #[derive(Debug)]
 pub(super) enum Slot {
     Live(Watch),
-    /// A compaction or a revocation ended the watch. As in etcd, the id stays taken until the client cancels it.
+    /// A compaction or a loss of permission canceled the watch. As in etcd, its id stays in use until the client
+    /// cancels it.
     Canceled,
 }
 
-/// What waits to be sent.
+/// A response in a stream's send queue.
 #[derive(Debug)]
 pub(super) enum Queued {
-    /// An answer, or the end of a watch. It is never dropped.
+    /// A response that creates, rejects or cancels a watch. Unlike events and progress, it is never dropped from the
+    /// queue.
     Control(Frame),
-    /// One watch's events of some whole revisions, of which `revision` is the first.
+    /// One watch's events of one or more whole revisions, of which `revision` is the first.
     Events { id: WatchId, revision: Revision, events: Vec<Event>, holding: Holding },
-    /// Progress of one watch, or of the stream (id -1).
+    /// A progress notification for one watch, or for the whole stream if `id` is -1.
     Progress { id: WatchId, revision: Revision },
 }
 
@@ -63,9 +66,9 @@ impl Queued {
 
 #[derive(Debug)]
 struct InFlight {
-    /// The bytes of its events.
+    /// The size of the frame's events, in bytes.
     bytes: usize,
-    /// Its watch and the revision of its first event, if it has any.
+    /// The frame's watch id and the revision of its first event, or `None` if it has no events.
     first: Option<(WatchId, Revision)>,
     holding: Holding,
 }
@@ -75,25 +78,27 @@ pub(super) struct Stream {
     pub slots: BTreeMap<WatchId, Slot>,
     pub next_id: i64,
     pub queue: VecDeque<Queued>,
-    /// Only so many of the first entries of `queue` may be events or progress. Those are never added to a full queue.
+    /// The length of the prefix of `queue` that may contain events or progress notifications; the rest are control
+    /// frames. It is bounded, because events and progress are never added to a full queue.
     droppable: usize,
-    /// Whether it waits for memory, so that no history is read for it.
+    /// Whether the stream waits for memory, so that no history is read for it.
     pub is_parked: bool,
-    /// Whether its frames may have placeholders for previous key-values.
+    /// Whether the stream's frames may contain placeholders instead of previous key-values, which are then read as the
+    /// frame is sent.
     pub takes_placeholders: bool,
-    /// Bytes of events in `queue`.
+    /// The size of the events in `queue`, in bytes.
     pub queued_bytes: usize,
-    /// The frames that were handed out and are not drained yet, and the bytes of events in all of them.
+    /// The frames that `poll` has returned and the client's connection has not consumed yet, oldest first.
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
-    /// The watches that are behind.
+    /// The stream's unsynced watches, which catch up from history.
     pub behind: BTreeSet<WatchId>,
-    /// The watch in `behind` that was served last.
+    /// The round-robin cursor in `behind`: the unsynced watch for which history was last read.
     pub turn: WatchId,
-    /// Watches that start at a future revision, sorted by it. Those that have reached their start are removed when
-    /// progress is asked for.
+    /// The watches that start at a future revision, sorted by that revision. They block a progress response until they
+    /// reach it, and are removed lazily when one is due.
     pub starts: BTreeSet<(Revision, WatchId)>,
-    /// Set while the client waits for progress: the lowest revision that it accepts.
+    /// While the client has a pending progress request, the lowest revision that the response may carry.
     pub progress_wanted: Option<Revision>,
 }
 
@@ -112,7 +117,8 @@ impl Stream {
         }
     }
 
-    /// Chooses the id of a new watch: the one asked for, or the next free one. None if the one asked for is taken.
+    /// Returns the id for a new watch: `asked`, or the next free id if `asked` is 0. Returns `None` if the requested id
+    /// is in use.
     pub fn assign(&mut self, asked: WatchId) -> Option<WatchId> {
         if asked != WatchId(0) {
             return (!self.slots.contains_key(&asked)).then_some(asked);
@@ -125,17 +131,17 @@ impl Stream {
         Some(id)
     }
 
-    /// Whether the client can take more frames.
+    /// Whether the client can be sent more frames: the number and size of those in flight are below the limits.
     pub fn has_credit(&self, options: &HubOptions) -> bool {
         self.in_flight.len() < options.stream_queue_max && self.in_flight_bytes < options.stream_bytes_max
     }
 
-    /// Bytes of the events that the client has not received yet.
+    /// Returns the size in bytes of the stream's queued and in-flight events.
     pub fn bytes(&self) -> usize {
         self.queued_bytes + self.in_flight_bytes
     }
 
-    /// The oldest revision that the client may still lack, for each watch that lacks any.
+    /// Returns, for each watch with undelivered events, the oldest revision that the client may not have received yet.
     pub fn lacking(&self) -> BTreeMap<WatchId, Revision> {
         let unread = self.behind.iter().filter_map(|id| Some((*id, self.watch(*id)?.next)));
         let queued = self.queue.iter().filter_map(|queued| match queued {
@@ -151,7 +157,8 @@ impl Stream {
         oldest
     }
 
-    /// A frame is handed out.
+    /// Records that `frame` is in flight to the client. Its memory reservation, `holding`, is kept until the frame is
+    /// consumed.
     pub fn hands_out(&mut self, frame: &Frame, holding: Holding) {
         let bytes = bytes_sent(&frame.events);
         let first = frame.events.first().and_then(|event| KvRef::decode(&event.kv.0).ok());
@@ -163,26 +170,28 @@ impl Stream {
         self.in_flight_bytes += bytes;
     }
 
-    /// The client has taken so many frames.
+    /// Records that the client's connection has consumed the oldest `frames` frames in flight, and releases their
+    /// memory.
     pub fn drained(&mut self, frames: usize) {
         let had = self.in_flight.len();
         assert!(frames <= had, "{frames} frames acknowledged, but only {had} sent");
         self.in_flight_bytes -= self.in_flight.drain(..frames).map(|frame| frame.bytes).sum::<usize>();
     }
 
-    /// Whether events of `bytes` bytes may be queued. An empty queue takes any.
+    /// Whether the queue has capacity for a response with `bytes` bytes of events. An empty queue accepts any size.
     pub fn has_room(&self, bytes: usize, options: &HubOptions) -> bool {
         self.queue.is_empty()
             || (self.queue.len() < options.stream_queue_max
                 && self.queued_bytes + bytes <= options.stream_bytes_max)
     }
 
-    /// Whether so many more events and bytes leave it too small to be counted.
+    /// Whether the stream, with `events` more events of `bytes` bytes in total, still holds too little to be counted
+    /// against the memory budget.
     pub fn stays_small(&self, events: usize, bytes: usize) -> bool {
         self.bytes() + bytes + events * EVENT_BYTES <= STREAM_BYTES_MIN.get()
     }
 
-    /// The lanes in which its events are counted.
+    /// Returns the memory pool (`Lane`) of each reservation that the stream's queued and in-flight events hold.
     pub fn lanes(&self) -> impl Iterator<Item = Lane> {
         let queued = self.queue.range(..self.droppable).filter_map(|queued| match queued {
             Queued::Events { holding, .. } => Some(holding),
@@ -206,12 +215,12 @@ impl Stream {
         Some(queued)
     }
 
-    /// Records that queued events from `revision` to `last` are sent to a watch. No watch may get an event twice, or an older one
-    /// after a newer one.
+    /// Records that the queued events of revisions `revision..=last` are sent to the watch `id`. Panics if the watch
+    /// would get an event twice, or out of order.
     pub fn sends(&mut self, id: WatchId, revision: Revision, last: Revision) {
         let Some(watch) = self.watch_mut(id) else { return };
         if watch.behind {
-            // These were queued before it fell behind.
+            // These events were queued before the watch fell behind.
             assert!(
                 last < watch.next,
                 "unsynced watcher {id:?} resumes at {}, but {last} is queued",
@@ -227,11 +236,11 @@ impl Stream {
         }
     }
 
-    /// Drops what is queued for a watch that ends, because its id may be used again. Queued progress of the whole
-    /// stream would then cover events that the client never got. So it is dropped, too, and the stream gets new
-    /// progress later.
+    /// Drops the queued events and progress notifications of a canceled watch, because its id may be reused. A queued
+    /// progress notification for the whole stream would then cover events that the client never got, so it is dropped,
+    /// too, and sent again later.
     pub fn forget(&mut self, ended: WatchId) {
-        // Many watches may end at once, each with a frame of its own. Only the frames before those are looked at.
+        // Many watches may be canceled at once, each adding a control frame. So scan only the frames before those.
         let mut front: Vec<_> = self.queue.drain(..self.droppable).collect();
         let before = front.len();
         front.retain(|queued| match queued {
@@ -254,8 +263,8 @@ impl Stream {
         front.into_iter().rev().for_each(|queued| self.queue.push_front(queued));
     }
 
-    /// Drops all events and progress from the queue. Returns the watches that lose events, each with the first revision
-    /// that it loses. If the client asked for progress, it gets it later.
+    /// Drops all events and progress notifications from the queue. Returns each watch that loses events, with the first
+    /// lost revision. A dropped response to a progress request is sent again later.
     pub fn lose(&mut self) -> BTreeMap<WatchId, Revision> {
         let mut lost = BTreeMap::new();
         let mut kept = Vec::new();
@@ -277,12 +286,12 @@ impl Stream {
     }
 }
 
-/// Bytes of the events' key-values.
+/// Returns the total size of the events' key-values, in bytes.
 pub(super) fn bytes_of(events: &[Event]) -> usize {
     events.iter().map(|event| event.kv.0.len()).sum()
 }
 
-/// The same, with the previous key-values.
+/// Returns the total size of the events' key-values and previous key-values, in bytes.
 pub(super) fn bytes_sent(events: &[WatchEvent]) -> usize {
     events.iter().map(|event| event.kv.0.len() + event.prev_kv.as_ref().map_or(0, |kv| kv.0.len())).sum()
 }

@@ -1,5 +1,6 @@
-//! Decides whether a member with data may start, and whether it may force a new cluster. The operator's request may be older than
-//! the cluster's recovery.
+//! Decides whether a managed member that has data may start, and whether it may force a new cluster. The operator's
+//! request to force is checked against the peers' reports, because the cluster may have recovered since.
+//! `server::managed` calls this before it starts the member.
 
 use std::collections::BTreeSet;
 
@@ -14,36 +15,39 @@ use crate::{
 pub(crate) struct Survivor {
     pub id: NodeId,
     pub cluster: ClusterId,
-    /// The members and the removed ones, as far as it knows the log to be committed.
+    /// The cluster's members as of the commit index in the data directory. `removed` has the ids removed up to that
+    /// index.
     pub members: Vec<Member>,
     pub removed: Vec<NodeId>,
-    /// The last entry of its log.
+    /// The term and index of the last entry in the member's log.
     pub last: (Term, Index),
-    /// Whether it has stopped because its data are damaged, outdated or of another history.
+    /// Whether the member has stopped because its data is damaged, outdated, or from another cluster history.
     pub needs_repair: bool,
 }
 
-/// What a member with data tells a peer that is asked to force a new cluster.
+/// The state of a member's log, as reported to a peer that must decide whether it may force a new cluster.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct LogReport {
-    /// The last entry of its log.
+    /// The term and index of the last entry in the reporting member's log.
     pub(crate) last: (Term, Index),
-    /// Whether it is about to force a new cluster itself.
+    /// Whether the reporting member is itself about to force a new cluster.
     pub(crate) is_forcing: bool,
 }
 
-/// Which calls have worked for a member that waits to start.
+/// The results of the connectivity probes of a member that is waiting to start.
 #[derive(Clone, Copy)]
 pub(crate) struct Contact {
-    /// It reaches itself where its peers look for it, but not at the new URLs that it advertises.
+    /// Whether the member reaches itself at the peer URLs stored in its data directory. If so, only its newly
+    /// advertised URLs are unreachable.
     pub reaches_old_urls: bool,
     pub reaches_peer: bool,
     pub was_called: bool,
 }
 
 impl Survivor {
-    /// The other members that it or a peer knows, and that are not probed yet.
+    /// Returns the peer URLs still to probe: those of the other members that this member or a running peer lists,
+    /// unless `reports` has them already.
     pub fn targets(&self, reports: &Reports) -> BTreeSet<Urls> {
         let known =
             self.members.iter().chain(running_in(reports, self.cluster).flat_map(|(_, peer)| &peer.members));
@@ -51,7 +55,8 @@ impl Survivor {
         others.filter(|urls| !reports.contains_key(urls)).collect()
     }
 
-    /// Each peer with each member that it lacks. It has either removed that member, or missed its addition.
+    /// Returns a pair of peer URLs and member id for each member that this member lists and a running peer does not.
+    /// That peer has either removed the member or missed its addition.
     pub fn absences(&self, reports: &Reports) -> Vec<(Urls, NodeId)> {
         let of_peers = running_in(reports, self.cluster).flat_map(|(urls, peer)| {
             let ids = self.members.iter().map(|member| member.id);
@@ -60,13 +65,16 @@ impl Survivor {
         of_peers.collect()
     }
 
-    /// Whether a peer that lists `member` so has missed its removal or its promotion.
+    /// Whether `member`, taken from a peer's member list, shows that the peer has missed that member's removal or
+    /// promotion.
     fn is_outdated(&self, member: &Member) -> bool {
         self.removed.contains(&member.id)
             || member.learner && self.members.iter().any(|own| own.id == member.id && !own.learner)
     }
 
-    /// Why it must not be forced, and what to do. Of its own members and a peer's, the newer ones say what a quorum is.
+    /// Returns why this member must not force a new cluster, with advice for the operator, or `None` if the peers'
+    /// reports show no reason. A quorum is counted in the newer of this member's and each peer's member list.
+    /// `missed_addition` has the peers that are known to have missed a member's addition.
     pub fn objection(&self, reports: &Reports, missed_addition: &BTreeSet<Urls>) -> Option<&'static str> {
         let responds =
             |member: &Member| member.id == self.id || report_of(reports, self.cluster, member).is_some();
@@ -90,14 +98,16 @@ impl Survivor {
         })
     }
 
-    /// Whom to ask for their logs: the running members of its cluster, and those that sent no report. They may wait to start.
+    /// Returns the peers from which to request a [`LogReport`]: the running members of this cluster, and the peers that
+    /// sent no report, which may be waiting to start.
     pub fn peers_with_logs(&self, reports: &Reports) -> Vec<Urls> {
         let silent = reports.iter().filter(|(_, report)| report.is_none()).map(|(urls, _)| urls);
         running_in(reports, self.cluster).map(|(urls, _)| urls).chain(silent).cloned().collect()
     }
 
-    /// Objects to a force if one of the peers' `logs` is newer. As in Raft's elections, the last term counts before the index: a
-    /// former leader may have many entries that were never committed.
+    /// Returns an objection to forcing a new cluster if a peer's log is newer than this member's. As in Raft elections,
+    /// the last term is compared before the index, because a former leader may have many entries that were never
+    /// committed.
     pub fn newer_log(&self, reports: &Reports, logs: &[(LogReport, Urls)]) -> Option<String> {
         let runs = |urls: &Urls| matches!(reports.get(urls), Some(Some(_)));
         let newest =
@@ -111,12 +121,13 @@ impl Survivor {
         ))
     }
 
-    /// Whether peers have reported their logs, and all are older than its own.
+    /// Whether at least one peer has reported its log, and all reported logs are older than this member's.
     pub fn has_newest_log(&self, logs: &[(LogReport, Urls)]) -> bool {
         logs.iter().map(|(log, _)| log.last).max().is_some_and(|newest| newest < self.last)
     }
 
-    /// Objects to a force while a peer with the same log is forced. One with an older log refuses its own force.
+    /// Returns an objection to forcing a new cluster if a peer with the same last entry is being forced, too. A peer
+    /// with an older log needs no objection here, because it refuses to force.
     pub fn other_force(&self, logs: &[(LogReport, Urls)]) -> Option<String> {
         let (_, urls) = logs.iter().find(|(log, _)| log.is_forcing && log.last == self.last)?;
         Some(format!(
@@ -125,22 +136,24 @@ impl Survivor {
         ))
     }
 
-    /// Where its peers look for it. A leader knows that better than its own data. None if it knows of no peers, or not of itself.
+    /// Returns the peer URLs at which the other members expect this member, preferring a running leader's member list
+    /// to the stored one. Returns `None` if the stored list has no peers, or the chosen list lacks this member.
     pub fn urls_for_peers(&self, reports: &Reports) -> Option<Urls> {
         let own = self.leader(reports).unwrap_or(&self.members).iter().find(|member| member.id == self.id);
         own.filter(|_| self.members.len() > 1).map(urls_of)
     }
 
-    /// The members according to a running leader.
+    /// Returns the member list that a running leader has reported, if there is one.
     fn leader<'r>(&self, reports: &'r Reports) -> Option<&'r Vec<Member>> {
         let mut peers = running_in(reports, self.cluster).map(|(_, peer)| peer);
         peers.find(|peer| peer.managed.as_ref().is_some_and(|peer| peer.leads)).map(|leader| &leader.members)
     }
 
-    /// Why it must not start, given that it could not reach itself. It advertises `own_urls`.
+    /// Returns why a member that could not reach itself over the network must not start, or `None` if it may.
+    /// `own_urls` are the peer URLs that it advertises.
     ///
-    /// A member gets ready as long as calls work in one direction. A rollout would then go on until no member reaches another. And a
-    /// copy of a volume would take the place of the original.
+    /// A member becomes ready even if connections work in only one direction. Without this check, a rolling update
+    /// would continue until no member reaches another, and a copy of a volume would replace the original member.
     pub fn obstacle(
         &self,
         own_urls: &Urls,
@@ -194,7 +207,8 @@ mod tests {
 
     #[test]
     fn a_force_is_withdrawn_beside_a_quorum_or_a_remover() {
-        // The peers that run, their voters, and whether they lead; whether member 1 needs a repair.
+        // Columns: the running peers, their voters, whether they lead, whether member 1 needs a repair, and the
+        // expected objection.
         for (peers, voters, leads, needs_repair, expected) in [
             (&[][..], &[1, 2, 3][..], false, false, "None"),
             (&[2], &[1, 2, 3], false, false, "quorum"),

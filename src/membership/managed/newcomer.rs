@@ -1,4 +1,5 @@
-//! Decides what a process without data does: bootstrap a cluster, join one, or wait.
+//! Decides what a process without data does under managed membership: bootstrap a cluster, join one, or wait.
+//! `server::managed` supplies the peers' reports and carries out the decision.
 
 use std::collections::BTreeSet;
 
@@ -11,45 +12,47 @@ use crate::{
     types::{ClusterId, NodeId},
 };
 
-/// How long a process listens for members that are not on its list, before a cluster may be bootstrapped with it. A member
-/// that misses a peer calls it at least once a second.
+/// How long a process without data must listen for probes from members that are not on its list before a cluster may be
+/// bootstrapped with it, in milliseconds. A running member probes a missing peer at least once a second.
 pub const LISTEN_MS: u64 = 2_000;
 
-/// A process without data.
+/// A process that has no data yet, and must decide whether to bootstrap a cluster or join one.
 #[derive(Clone, Debug)]
 pub struct Newcomer {
-    /// What it reports.
+    /// The state that the process reports when a peer probes it.
     pub state: Empty,
-    /// `--initial-cluster-token`.
+    /// The value of `--initial-cluster-token`.
     pub token: String,
-    /// False if the operator said that the cluster exists.
+    /// Whether the process may bootstrap a cluster. False if `--initial-cluster-state` is `existing`.
     pub may_bootstrap: bool,
 }
 
 /// What a process without data does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Start as one of these initial members.
+    /// Bootstrap a cluster with these initial members, which include this process.
     Bootstrap(List),
-    /// Start as the member at its URLs, in a cluster of these members.
+    /// Join the existing cluster of these members, as the member that has this process's peer URLs.
     Join(List),
-    /// Report that it wants to be added to this cluster.
+    /// Report to probing peers that this process wants to be added to this cluster, so that a running member adds it.
     Apply(ClusterId),
-    /// No voter has managed membership: remove this member, whose place it takes, through the client API.
+    /// Remove this old member, which the process replaces, through the client API. Used when no responding voter has
+    /// managed membership.
     RemoveAsClient(NodeId),
-    /// No voter has managed membership: add a learner at these URLs through the client API.
+    /// Add a learner with these peer URLs through the client API. Used when no responding voter has managed membership.
     AddAsClient(Urls),
-    /// Nothing is safe yet. The text says why, and what the operator can do.
+    /// No action is safe yet. The message says why, and what the operator can do.
     Wait(String),
 }
 
 impl Newcomer {
-    /// Its own peer URLs; none if it is not on its list.
+    /// Returns this process's peer URLs from `--initial-cluster`, or an empty list if its name is not there.
     pub fn peer_urls(&self) -> Urls {
         self.state.list.get(&self.state.name).cloned().unwrap_or_default()
     }
 
-    /// Whom to probe: those on its list, and those that the reports name.
+    /// Returns the peer URLs to probe: those in this process's `--initial-cluster` and those named in `reports`, except
+    /// its own.
     pub fn targets(&self, reports: &Reports) -> BTreeSet<Urls> {
         let lists = empty(reports).map(|(_, other)| &other.list).chain([&self.state.list]);
         let members = running(reports).flat_map(|(_, other)| &other.members).map(urls_of);
@@ -57,12 +60,14 @@ impl Newcomer {
         lists.flat_map(List::values).cloned().chain(members).filter(|urls| !overlap(urls, &own)).collect()
     }
 
-    /// Whether it was added and removed again before it could start. A removed id is never added again.
+    /// Whether a peer reports this process's id as removed: it was added and removed again before it could start. A
+    /// removed id can never be added again.
     pub fn needs_new_id(reports: &Reports) -> bool {
         running(reports).any(|(_, other)| other.managed.as_ref().is_some_and(|other| other.caller_removed))
     }
 
-    /// Decides from one round of probes, which went to its targets and to its recent callers.
+    /// Decides what the process does next. `reports` are from one round of probes, sent to [`Self::targets`] and to the
+    /// processes that recently probed this one.
     pub fn decide(&self, reports: &Reports) -> Decision {
         if self.peer_urls().is_empty() {
             return Decision::Wait(format!("{} is not in --initial-cluster: add it there", self.state.name));
@@ -84,7 +89,7 @@ impl Newcomer {
         }
     }
 
-    /// Those that it knows of, and has no report from.
+    /// Returns the comma-separated peer URLs of each known process that has sent no report.
     fn unreachable(&self, reports: &Reports) -> Vec<String> {
         let known: BTreeSet<Urls> =
             self.targets(reports).into_iter().chain(reports.keys().cloned()).collect();
@@ -92,7 +97,8 @@ impl Newcomer {
         silent.map(|urls| urls.join(",")).collect()
     }
 
-    /// No report shows an established cluster. Returns the initial members of a new one, or why there must be none.
+    /// Returns the initial members of a new cluster, or why none may be bootstrapped. Called only if no report shows a
+    /// cluster that has had a leader.
     fn bootstrap(&self, reports: &Reports) -> Result<List, String> {
         let unreachable = self.unreachable(reports);
         if !unreachable.is_empty() {
@@ -130,7 +136,8 @@ impl Newcomer {
         if !all.iter().all(|process| process.listened) {
             return Err("listening for the members of an existing cluster".into());
         }
-        // While the list grows or shrinks, all agree on the shortest. The others join later.
+        // While the operator grows or shrinks the list, all processes agree on the shortest version. The other members
+        // join later.
         let shortest = all.iter().map(|process| &process.list).min_by_key(|list| list.len());
         let shortest = shortest.unwrap_or(&self.state.list);
         let includes = |list: &List| shortest.iter().all(|(name, urls)| list.get(name) == Some(urls));
@@ -160,7 +167,8 @@ impl Newcomer {
     fn join(&self, cluster: ClusterId, reports: &Reports) -> Decision {
         let own = self.peer_urls();
         let peers = || running_in(reports, cluster).map(|(_, other)| other);
-        // The leader's members are the newest. Failing that, the longest list has a member that was just added.
+        // The leader's member list is the newest. Without a leader, the longest list includes a member that was just
+        // added.
         let newest = peers()
             .max_by_key(|other| (other.managed.as_ref().is_some_and(|m| m.leads), other.members.len()));
         let members = newest.map_or(&[][..], |other| &other.members);
@@ -173,7 +181,8 @@ impl Newcomer {
         let responds = |member: &Member| report_of(reports, cluster, member).is_some();
         let managed =
             voters().any(|m| report_of(reports, cluster, m).is_some_and(|other| other.managed.is_some()));
-        // A peer that a forced member has never known is not removed, and its members stay outdated for good.
+        // A forced member does not remove a peer that it never knew, so that peer's member list stays outdated forever.
+        // Ignore it.
         let is_member = |id| members.iter().any(|member| member.id == id);
         let here: Vec<&Member> = peers()
             .filter(|other| other.managed.as_ref().is_none_or(|other| is_member(other.id)))
@@ -200,7 +209,7 @@ impl Newcomer {
         if managed {
             return Decision::Apply(cluster);
         }
-        // An initial member that comes late needs no change of the members, and so no credentials.
+        // An initial member that starts late needs no membership change, and so no credentials.
         let late = entry.is_some_and(Member::is_started) && !here.iter().any(|member| member.has_published());
         if late && self.is_initial_member(&self.state.list, cluster) && self.unreachable(reports).is_empty() {
             return Decision::Bootstrap(self.state.list.clone());

@@ -1,4 +1,5 @@
-//! Decides how a running member brings its cluster closer to its list, one change at a time.
+//! Decides how a running member changes the cluster's membership to match its `--initial-cluster` list, one change at a
+//! time. `server::managed` supplies the peers' reports and carries out each decision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,25 +12,28 @@ use crate::{
     types::{ClusterId, Instant, NodeId},
 };
 
-/// How long a member must be unreachable before it is removed without having been dropped from a list.
+/// How long an unlisted member must be unreachable before it is removed without evidence that the operator took it off
+/// `--initial-cluster`, in milliseconds. It also applies to an unreachable learner that blocks another member from
+/// joining.
 pub const UNREACHABLE_MS: u64 = 15_000;
 
-/// How long leaders must report this member's removal before it gives up. Until a quorum of the others has learned of
-/// the removal, they may need its vote.
+/// How long leaders must keep reporting this member's removal before it stops and moves its data aside, in
+/// milliseconds. Until a quorum of the other members has learned of the removal, they may need its vote.
 const REMOVED_MS: u64 = 3_000;
 
-/// What a member knows without a probe. It is taken before the probes, so no report is older than a member in it.
+/// A running member's own view of the cluster. It is captured before the peers are probed, so that no report predates a
+/// member that it lists.
 #[derive(Clone, Debug, Default)]
 pub struct Local {
-    /// Its id.
+    /// The local member's id.
     pub id: NodeId,
-    /// Its cluster.
+    /// The id of the local member's cluster.
     pub cluster: ClusterId,
-    /// The members, as far as it has applied the log.
+    /// The cluster's members, as of the local member's applied index.
     pub members: Vec<Member>,
-    /// Whether a linearizable read has just confirmed them.
+    /// Whether a linearizable read has just confirmed that `members` is up to date.
     pub confirmed: bool,
-    /// The peers that it has a raft connection to.
+    /// The peers to which the local member has a Raft connection.
     pub connected: BTreeSet<NodeId>,
     /// How many learners the cluster may have.
     pub learners_max: usize,
@@ -40,49 +44,56 @@ pub struct Local {
 pub enum Step {
     /// No membership change is needed or possible yet.
     Idle,
-    /// Propose this learner.
+    /// Propose adding this member as a learner.
     Add(Member),
-    /// Propose to remove a member, for this reason.
+    /// Propose removing this member. The string is the reason.
     Remove(NodeId, &'static str),
-    /// Propose its own promotion.
+    /// Propose promoting the local member from learner to voter.
     Promote,
-    /// It was removed: stop, and move the data aside.
+    /// The local member was removed from the cluster: stop it, and move its data aside.
     Retire,
-    /// Something is wrong that it must not change. The text says what the operator can do.
+    /// There is a problem that the member must not fix by itself. The message says what the operator can do.
     Wait(String),
 }
 
-/// What a running member concludes from a round of probes, which may have found a second cluster.
+/// A running member's decision after a round of probes: a normal [`Step`], or a reaction to a possible second cluster
+/// with the same id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Step(Step),
-    /// A leader reports its removal, and the next rounds show in which history. It does not begin to serve yet.
+    /// A leader reports that this member was removed. Later probes will show whether that leader belongs to this
+    /// cluster or to a second one, so the member must not start serving yet.
     InDoubt,
-    /// Stop for a second cluster, with the data in place. The text has the evidence.
+    /// Exit and leave the data in place, because a second cluster has removed this member. The message describes the
+    /// evidence.
     GiveWay(String),
 }
 
-/// What a member does that is asked to stop.
+/// What a managed member does when it is told to shut down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leave {
-    /// Stop: it is expected back, or it is out, or the rest has no quorum either way.
+    /// Stop without a membership change: the member is expected to return, is already removed, or the other voters
+    /// would have no quorum either way.
     Stop,
-    /// Propose its own removal, and decide again.
+    /// Propose the member's own removal, then decide again.
     RemoveSelf,
-    /// It has applied its removal. Keep voting until a leader among the others has, too.
+    /// The member has applied its own removal. Keep voting until a leader among the other members has applied it, too.
     Linger,
 }
 
-/// The state of a running member's decisions.
+/// Decides which membership changes a running member makes to match its `--initial-cluster`. It keeps the state that is
+/// needed between rounds of probes.
 #[derive(Clone, Debug)]
 pub struct Reconciler {
     list: List,
     listed: BTreeSet<NodeId>,
-    /// Set from the first managed start of a data directory until the first decision with a quorum.
+    /// Whether the data directory was last used without managed membership, so that its earlier lists are unknown. It
+    /// is cleared at the first decision, with a quorum, that finds no unlisted member to remove.
     adopting: bool,
     unreachable_since: BTreeMap<NodeId, Instant>,
     removed_since: Option<Instant>,
-    /// Whether a quorum has confirmed this member since then.
+    /// Whether a linearizable read has succeeded since a leader first reported this member's removal. That shows that
+    /// the leader belongs to a second cluster.
     is_removal_refuted: bool,
 }
 
@@ -107,7 +118,7 @@ impl Local {
         running_in(reports, self.cluster).filter_map(|(_, peer)| peer.managed.as_ref())
     }
 
-    /// Whether another member leads a cluster that has not removed this one.
+    /// Whether another member reports that it is the leader and has not removed this member.
     fn is_kept_by_leader(&self, reports: &Reports) -> bool {
         self.managed_peers(reports).any(|peer| peer.id != self.id && peer.leads && !peer.caller_removed)
     }
@@ -118,8 +129,8 @@ impl Local {
 }
 
 impl Reconciler {
-    /// `listed` is what [`Self::listed`] returned in an earlier run. It is None if the data directory was last used without
-    /// managed membership.
+    /// Creates a reconciler for the desired members in `list`. `listed` is what [`Self::listed`] returned before the
+    /// last restart, or `None` if the data directory was last used without managed membership.
     pub fn new(list: List, listed: Option<BTreeSet<NodeId>>) -> Self {
         let (adopting, listed) = (listed.is_none(), listed.unwrap_or_default());
         Self {
@@ -132,12 +143,14 @@ impl Reconciler {
         }
     }
 
-    /// The members that are or were on this member's list. The next run needs them.
+    /// Returns the ids of the members that are or once were in this member's `--initial-cluster`. The caller stores
+    /// them, and passes them to [`Self::new`] after a restart.
     pub fn listed(&self) -> &BTreeSet<NodeId> {
         &self.listed
     }
 
-    /// Records the members that are on the list, and forgets those that were removed.
+    /// Records the ids of the current members that are in `--initial-cluster`. If the member list is confirmed, also
+    /// forgets the ids that were removed from the cluster.
     pub fn observe(&mut self, local: &Local) {
         if local.confirmed {
             self.listed.retain(|id| local.members.iter().any(|member| member.id == *id));
@@ -146,7 +159,8 @@ impl Reconciler {
             .extend(local.members.iter().filter(|member| lists(&self.list, member)).map(|member| member.id));
     }
 
-    /// The members that the operator took off this member's list. One that is off its own list has no say.
+    /// Returns the members that the operator has taken off this member's `--initial-cluster`. The set is empty if `me`
+    /// is not on that list itself.
     pub fn dropped(&self, me: NodeId, members: &[Member]) -> BTreeSet<NodeId> {
         let has_say = members.iter().any(|member| member.id == me && lists(&self.list, member));
         let dropped =
@@ -154,7 +168,8 @@ impl Reconciler {
         members.iter().filter(dropped).map(|member| member.id).collect()
     }
 
-    /// Whether there is nothing to decide, unless a process without data calls. Then no probe is needed.
+    /// Whether the membership needs no attention, so that probes can be skipped unless a process without data probes
+    /// this member.
     pub fn is_steady(&self, local: &Local) -> bool {
         let fine = |member: &Member| {
             member.id == local.id && !member.learner || local.connected.contains(&member.id)
@@ -163,15 +178,17 @@ impl Reconciler {
         !self.adopting && !timing && local.me().is_some() && local.members.iter().all(fine)
     }
 
-    /// Whom to probe: the other members, and those on its list.
+    /// Returns the peer URLs to probe: those of the cluster's members and those in `--initial-cluster`, except this
+    /// member's own.
     pub fn targets(&self, local: &Local) -> BTreeSet<Urls> {
         let own = local.me().map(urls_of).unwrap_or_default();
         let all = local.members.iter().map(urls_of).chain(self.list.values().cloned());
         all.filter(|urls| !overlap(urls, &own)).collect()
     }
 
-    /// [`Self::step`], unless there is a second cluster. Of two clusters, the one that serves already goes on, and neither
-    /// moves its data aside. `is_removed` is as of after the probes.
+    /// Decides like [`Self::step`], but first checks for a second cluster with the same id. Of two such clusters, the
+    /// one that already serves clients continues, and neither moves its data aside. `is_removed` must reflect the
+    /// roster as of after the probes.
     pub(crate) fn decide(
         &mut self,
         now: Instant,
@@ -195,8 +212,11 @@ impl Reconciler {
         Verdict::GiveWay(evidence)
     }
 
-    /// A leader that has removed this member in another history. No single log has two members that remain after each has
-    /// removed the other, or a member that a quorum confirms after its removal was reported.
+    /// Returns the id of a leader that has removed this member in a different cluster history, if the reports prove
+    /// that there is one.
+    ///
+    /// Two things are impossible with a single log: two members both remain after each has removed the other, or a
+    /// quorum confirms a member after its removal was reported.
     fn rival(
         &mut self,
         local: &Local,
@@ -214,7 +234,8 @@ impl Reconciler {
         })
     }
 
-    /// Decides from one round of probes, which went to its targets and to its recent callers.
+    /// Decides the next membership change. `reports` are from one round of probes, sent to [`Self::targets`] and to the
+    /// processes that recently probed this member.
     pub fn step(&mut self, now: Instant, local: &Local, reports: &Reports) -> Step {
         self.removed_since = local.is_removed_by_leader(reports).then(|| self.removed_since.unwrap_or(now));
         if let Some(since) = self.removed_since {
@@ -244,7 +265,7 @@ impl Reconciler {
                 .unwrap_or_else(|| Step::Wait(why.into()));
         }
         if me.learner {
-            // Once it has published, others know that its id is used.
+            // Wait until its client URLs are published, which tells other members that its id is in use.
             return if me.has_published() { Step::Promote } else { Step::Idle };
         }
         let removal = self.remove_unlisted(now, local, reports);
@@ -256,7 +277,8 @@ impl Reconciler {
         self.unreachable_since.get(&member.id).is_some_and(|since| now.since(*since) >= UNREACHABLE_MS)
     }
 
-    /// Removes a member that was scaled away.
+    /// Returns the removal of an unreachable member that a scale-down has taken off `--initial-cluster`, if there is
+    /// one.
     fn remove_unlisted(&self, now: Instant, local: &Local, reports: &Reports) -> Option<Step> {
         let (listed, unlisted): (Vec<&Member>, Vec<&Member>) =
             local.members.iter().partition(|member| lists(&self.list, member));
@@ -264,7 +286,8 @@ impl Reconciler {
         let peers = listed.iter().filter(|member| member.id != local.id);
         let peers: Option<Vec<_>> = peers.map(|member| report_of(reports, local.cluster, member)).collect();
         let all_managed = peers.as_ref().is_some_and(|peers| peers.iter().all(|peer| peer.managed.is_some()));
-        // Nobody recorded the earlier lists. A replica beyond this list that runs would show that it is outdated.
+        // The earlier lists were not recorded. A running replica outside this list would show that the list is
+        // outdated.
         let adopts = self.adopting
             && peers.is_some()
             && unlisted.iter().all(|member| unreachable(member) || !is_replica(&self.list, member));
@@ -286,7 +309,8 @@ impl Reconciler {
         })
     }
 
-    /// Makes room for a process without data, or adds it.
+    /// Returns the next step towards admitting a process without data: add it as a learner, remove a member that is in
+    /// its way, or wait at the learner limit. Returns `None` if there is nothing to do.
     fn admit(&self, now: Instant, local: &Local, reports: &Reports) -> Option<Step> {
         let learners: Vec<&Member> = local.members.iter().filter(|member| member.learner).collect();
         let mut blocked = None;
@@ -343,7 +367,7 @@ impl Reconciler {
         )))
     }
 
-    /// Decides from one round of probes whether a member that is asked to stop leaves its cluster first.
+    /// Decides from one round of probes whether a member that is shutting down removes itself from the cluster first.
     pub fn leave(&self, local: &Local, reports: &Reports) -> Leave {
         if local.is_removed_by_leader(reports) {
             return Leave::Stop;
@@ -358,7 +382,8 @@ impl Reconciler {
         }
     }
 
-    /// Whether the member is still in its cluster, although the operator has taken it off a list.
+    /// Whether this member is still in the cluster, although the operator has taken it off its own or a peer's
+    /// `--initial-cluster`.
     pub(crate) fn is_dropped(&self, local: &Local, reports: &Reports) -> bool {
         let by_a_peer = local.managed_peers(reports).any(|peer| peer.dropped.contains(&local.id));
         !local.is_removed_by_leader(reports)
@@ -377,7 +402,8 @@ mod tests {
         let alone = &Reports::from([leader(3, &[3])]);
         let leaving = &Reports::from([leader(3, &[2])]);
         let beside_own = &Reports::from([leader(2, &[1, 2]), leader(3, &[3])]);
-        // Whom member 1 has removed; whether it serves; for each round, whether a quorum confirms it, and its verdict.
+        // Columns: the reports; the members that member 1 has removed; whether it serves; and for each round, whether a
+        // quorum confirms it, and the expected verdict.
         for (reports, removed, serves, rounds) in [
             (alone, &[][..], true, &[(true, "InDoubt"), (false, "Retire")][..]),
             // A quorum refutes the report, and that holds when the quorum is gone.

@@ -1,4 +1,5 @@
-//! What processes tell each other about their state, and how members are matched with lists.
+//! The probes and reports that processes exchange under managed membership, and the rules for matching a cluster member
+//! with an entry of `--initial-cluster`. All decisions in this folder are based on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,77 +11,79 @@ use crate::{
 /// The peer URLs of one process, sorted.
 pub type Urls = Vec<String>;
 
-/// The members that a cluster should have, by name: `--initial-cluster`.
+/// The members that a cluster should have, as given by `--initial-cluster`: the peer URLs for each name.
 pub type List = BTreeMap<String, Urls>;
 
-/// The result of one round of probes. None stands for a process that was unreachable.
+/// The reports from one round of probes, keyed by peer URLs. `None` marks a process that was unreachable.
 pub type Reports = BTreeMap<Urls, Option<Report>>;
 
 /// A request for a [`Report`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Probe {
-    /// Where the caller can be probed in turn.
+    /// The caller's peer URLs, at which the receiver can probe it back.
     pub peer_urls: Urls,
-    /// The caller's id: its member's, or the one that it drew for joining.
+    /// The caller's member id or, if it has no data, the id that it generated for joining.
     pub id: NodeId,
 }
 
-/// The state of a process.
+/// A process's response to a [`Probe`]: whether it has data, and what it knows about the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
-    /// It has no data.
+    /// The process has no data.
     Empty(Empty),
-    /// It runs a member.
+    /// The process runs a cluster member.
     Running(Running),
 }
 
-/// A process without data.
+/// The report of a process that has no data yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Empty {
-    /// Its name.
+    /// The member name of the process (`--name`).
     pub name: String,
-    /// The members in its `--initial-cluster`.
+    /// The members in the process's `--initial-cluster`.
     pub list: List,
-    /// The id that it drew for joining.
+    /// The member id that the process generated for joining a cluster.
     pub id: NodeId,
-    /// The cluster that it asks to be added to.
+    /// The cluster to which the process wants to be added, if any.
     pub joins: Option<ClusterId>,
-    /// Whether it has listened long enough for members that are not on its list.
+    /// Whether the process has listened for at least `LISTEN_MS` for probes from members outside its
+    /// `--initial-cluster`.
     pub listened: bool,
-    /// Whether it keeps the data of a removed member, which proves that there has been a cluster.
+    /// Whether the process still has the data of a removed member, which proves that a cluster has existed.
     pub keeps_removed_data: bool,
 }
 
-/// A running member.
+/// The report of a process that runs a cluster member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Running {
-    /// Its cluster.
+    /// The id of the reporting member's cluster.
     pub cluster: ClusterId,
-    /// The members that it knows; none if it has just joined.
+    /// The cluster's members as the reporting member knows them. Empty if it has just joined.
     pub members: Vec<Member>,
-    /// False while it has seen no sign that its cluster ever had a leader.
+    /// Whether the reporting member has seen evidence that its cluster has ever had a leader.
     pub established: bool,
-    /// None for a server without managed membership.
+    /// The part of the report that is specific to managed membership, or `None` if the server does not use it.
     pub managed: Option<Managed>,
 }
 
-/// What only a member with managed membership reports.
+/// The part of a running member's report that only a member with managed membership sends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Managed {
-    /// Its id.
+    /// The id of the reporting member.
     pub id: NodeId,
-    /// The members in its `--initial-cluster`.
+    /// The members in the reporting member's `--initial-cluster`.
     pub list: List,
-    /// Whether it is the leader.
+    /// Whether the reporting member is the leader.
     pub leads: bool,
-    /// The members that were on an earlier list of its, and are not on this one.
+    /// The members that were in an earlier `--initial-cluster` of the reporting member, and are not in its current one.
     pub dropped: BTreeSet<NodeId>,
-    /// Whether it has applied the removal of the caller.
+    /// Whether the reporting member has applied the removal of the member that sent the probe.
     pub caller_removed: bool,
 }
 
 impl Report {
-    /// The report of a server that only tells its cluster and members, as etcd does.
+    /// Builds the report for a server without managed membership, such as etcd, which reveals only its cluster id and
+    /// members.
     pub fn unmanaged(cluster: ClusterId, members: Vec<Member>) -> Self {
         let established = members.is_empty() || members.iter().any(Member::has_published);
         Self::Running(Running { cluster, members, established, managed: None })
@@ -111,7 +114,8 @@ pub(super) fn empty(reports: &Reports) -> impl Iterator<Item = (&Urls, &Empty)> 
     })
 }
 
-/// The report of `member` itself. Another process may be at its URLs.
+/// Returns the report that `member` sent. Returns `None` if there is none, or if a different process responded at the
+/// member's URLs.
 pub(super) fn report_of<'a>(
     reports: &'a Reports,
     cluster: ClusterId,
@@ -126,13 +130,14 @@ pub(super) fn overlap(these: &[String], those: &[String]) -> bool {
     these.iter().any(|url| those.contains(url))
 }
 
-/// Whether a list has a member. One of name and URL is enough, because URLs change when a cluster moves to TLS.
+/// Whether `list` contains `member`. A matching name or one matching URL is enough, because URLs change when a cluster
+/// moves to TLS.
 pub(super) fn lists(list: &List, member: &Member) -> bool {
     list.contains_key(&member.name) || list.values().any(|urls| overlap(urls, &member.peer_urls))
 }
 
-/// Whether a process at `urls` is on the list, or could be on a longer one: each of its URLs is a listed one, but for the
-/// port and one number in the host. No other caller is called back, or added.
+/// Whether a process at `urls` is on `list`, or could be after a scale-up: each of its URLs equals a listed one except
+/// for the port and one number in the host. Other processes are never probed back or added.
 pub fn is_expected(list: &List, urls: &[String]) -> bool {
     fn host(url: &str) -> &str {
         url.rsplit_once(':').map_or(url, |(host, _)| host)
@@ -142,13 +147,14 @@ pub fn is_expected(list: &List, urls: &[String]) -> bool {
     !urls.is_empty() && urls.iter().all(expected)
 }
 
-/// Whether a member could be on a longer list. Others were added by hand, and are never removed for being unlisted.
+/// Whether `member` looks like another replica of the members on `list`, with a name and URLs that differ only in a
+/// number. Other members were added by hand, and are never removed merely for being unlisted.
 pub(super) fn is_replica(list: &List, member: &Member) -> bool {
     let named_alike = member.name.is_empty() || list.keys().any(|name| is_numbered_like(name, &member.name));
     named_alike && is_expected(list, &member.peer_urls)
 }
 
-/// Whether two texts are the same but for one number.
+/// Whether two strings are equal except for at most one run of digits, as `etcd-1` and `etcd-12` are.
 fn is_numbered_like(one: &str, other: &str) -> bool {
     fn runs(text: &str) -> Vec<&[u8]> {
         text.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()).collect()
@@ -159,7 +165,7 @@ fn is_numbered_like(one: &str, other: &str) -> bool {
     one.len() == other.len() && different.len() <= 1 && numbers
 }
 
-/// Whether those of `voters` that respond are a quorum of them.
+/// Whether a majority of `voters` responds.
 pub(super) fn has_quorum<'a>(
     voters: impl Iterator<Item = &'a Member>,
     responds: impl Fn(&Member) -> bool,

@@ -1,20 +1,22 @@
-//! Compares the node's copies of the replicated state with their source, for the simulator.
+//! Checks for the simulator: they compare the node's copies of replicated state (leases and Raft's configuration) with
+//! the state machine, and count pending requests.
 
 use super::Node;
 use crate::{state::Machine, table::Tables};
 
 impl<W> Node<W> {
-    /// How many requests wait for an answer, or for a leader.
+    /// Returns the number of requests that wait for a response, plus the proposals that wait to be passed to Raft.
     pub(crate) fn waiting_requests(&self) -> usize {
         let unproposed = self.unproposed.len() + self.unproposed_changes.len();
         let others = self.transfers.len() + self.farewells.len() + self.leases.held_renewals();
         self.proposals.len() + self.reads.len() + unproposed + others
     }
 
-    /// Panics if the leases or Raft's configuration differ from those of `machine`, all of whose reports the node has handled.
+    /// Panics if the node's leases or Raft's configuration differ from those of the state machine. The node must have
+    /// processed all of `machine`'s apply reports.
     pub(crate) fn audit(&self, machine: &Machine<impl Tables>) {
         self.leases.audit(machine.leases().seconds().collect());
-        // Raft takes the configuration of a snapshot before the machine has installed it.
+        // Raft adopts a snapshot's configuration before the state machine has installed the snapshot.
         if self.raft.first_index() <= machine.applied().next() {
             let configuration = self.raft.configuration();
             assert_eq!(

@@ -1,16 +1,18 @@
-//! What the driver needs to know of the comparison of state hashes, besides [`Effect::Corrupt`](crate::node::Effect).
+//! Exposes the results of the leader's comparison of state hashes. The driver uses them to decide how to handle
+//! [`Effect::Corrupt`](crate::node::Effect), and to record when the members last agreed.
 
 use super::Node;
 use crate::types::{Index, NodeId};
 
 impl<W> Node<W> {
-    /// For a member that was just reported as corrupt: where its state differs from one that a quorum shares. None if no
-    /// state has a quorum.
+    /// For a member that was just reported as corrupt, returns an index at which its state hash differs from the one
+    /// that a quorum shares. Returns `None` if no state has a quorum.
     pub(crate) fn outvoted_at(&self, member: NodeId) -> Option<Index> {
         self.state_hashes.outvoted_at(member)
     }
 
-    /// Whether this member leads, and has found its peers' state hashes to be as its own.
+    /// Whether this member is the leader, has compared at least one peer's state hash with its own, and found no
+    /// difference.
     pub(crate) fn state_hashes_agree(&self) -> bool {
         self.leads() && self.state_hashes.agree()
     }

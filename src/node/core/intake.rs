@@ -1,4 +1,5 @@
-//! What is to enter the log: looked at when it comes in, and given to raft when there is a leader.
+//! The node's path for proposals. It checks proposals from clients and peers when they arrive, queues them, and passes
+//! them to Raft once a leader can accept them.
 
 use super::Node;
 use crate::{
@@ -9,12 +10,14 @@ use crate::{
 };
 
 impl<W> Node<W> {
-    /// Makes the node propose nothing, and propose nothing again, for a waiter that `is_abandoned`.
+    /// Sets the predicate that tells whether a waiter's client has gone. The node neither proposes nor retries the
+    /// requests of such waiters.
     pub(crate) fn dropping_abandoned(self, is_abandoned: fn(&W) -> bool) -> Self {
         Self { is_abandoned, ..self }
     }
 
-    /// Withdraws the queued proposals whose callers have gone. They could overwrite what these have written since.
+    /// Drops the queued proposals whose clients have gone. Such a proposal could overwrite what its client has written
+    /// since.
     fn withdraw_abandoned(&mut self) {
         let Self { unproposed, unproposed_changes, proposals, effects, is_abandoned, .. } = self;
         let mut is_wanted = |(id, _): &(u64, Payload)| {
@@ -30,7 +33,8 @@ impl<W> Node<W> {
         unproposed_changes.retain(is_wanted);
     }
 
-    /// Refuses a proposal if there is too much to do already, or if the log could not hold it.
+    /// Returns `waiter` if its proposal is admitted. If the node is overloaded or the log can't store the payload,
+    /// sends the waiter an error and returns `None`.
     pub(super) fn admit(&mut self, payload: &Payload, waiter: W) -> Option<W> {
         let lag = self.raft.commit().0.saturating_sub(self.raft.applied().0);
         let busy = lag > self.options.apply_lag_max || self.proposals.len() >= self.options.proposals_max;
@@ -45,13 +49,15 @@ impl<W> Node<W> {
         }
     }
 
-    /// A peer's message without proposals that the log could not hold. None for one with such an entry: a leader can't
-    /// commit it against this member, and the next leader may be without it.
+    /// Removes from a peer's message the proposals that the log can't store, and returns `None` if none is left.
+    ///
+    /// An append that contains such an entry is dropped whole. The leader then can't count this member towards
+    /// committing the entry, and the next leader may not have it.
     pub(super) fn sift(&mut self, mut message: Message) -> Option<Message> {
         let accepts = self.options.accepts;
         if let Body::Propose { payloads } = &mut message.body {
             payloads.retain(|payload| accepts(payload).is_ok());
-            // Passed on without any, the message would stop a leader that runs etcd.
+            // Forwarding a message with no proposals would stop a leader that runs etcd.
             if payloads.is_empty() {
                 return None;
             }
@@ -65,7 +71,7 @@ impl<W> Node<W> {
         Some(message)
     }
 
-    /// Gives raft a peer's proposals. If nobody can take them now, they wait until `deadline`.
+    /// Passes a peer's forwarded proposals to Raft. If Raft can't accept them yet, queues them until `deadline`.
     pub(super) fn propose_for_peer(&mut self, message: Message, deadline: Instant) {
         if self.is_for_other_leader(&message) {
             return;
@@ -80,13 +86,14 @@ impl<W> Node<W> {
             && self.raft.step(Input::Receive(message.clone()))
                 != Err(StepError::ProposalDropped(Dropped::Overload));
         if !is_done && from_member {
-            // Each follower admits a part of the leader's limit, so all of them together fit.
+            // Each follower admits only a share of the leader's limit, so their proposals together fit in the queue.
             let raft = &self.options.raft;
             self.forwarded.keep(message, deadline, raft.inflight_bytes_max.max(raft.uncommitted_bytes_max));
         }
     }
 
-    /// Gives raft what waits to be proposed. It goes on waiting while nobody can take it, until its time is up.
+    /// Passes the queued proposals, both this member's and its peers', to Raft. Those that Raft can't accept yet stay
+    /// queued until their deadline.
     pub(super) fn propose_queued(&mut self) {
         if !self.raft.takes_proposals(false) {
             return;
@@ -115,7 +122,7 @@ impl<W> Node<W> {
             match self.propose_own(vec![payload.clone()]) {
                 Ok(Some(term)) => self.proposals.bind(id, term, payload),
                 Ok(None) => {}
-                // It would be refused at any time, so the changes behind it need not wait.
+                // Raft would reject this change at any time, so it must not block the changes queued after it.
                 Err(StepError::ChangeIllegal(_)) => {
                     if let Some(waiter) = self.proposals.take(id) {
                         self.effects.push(Effect::Answer(waiter, Err(Refusal::NotEnoughStartedMembers)));
@@ -127,8 +134,8 @@ impl<W> Node<W> {
         }
     }
 
-    /// How many of the commands that wait go together: a follower sends them on in one message, which has to be one that
-    /// a link carries.
+    /// Returns how many queued commands to propose as one batch: up to `append_bytes_max` bytes, and at least one. A
+    /// follower forwards the batch as a single message, which must fit a peer link's size limit.
     fn proposed_together(&self) -> usize {
         let mut bytes = 0;
         let fits = |(_, payload): &&(u64, Payload)| {

@@ -1,9 +1,9 @@
-//! Lease checkpoints in a cluster that has members of etcd.
+//! Clears lease checkpoints in a mixed cluster, in which some members run etcd.
 //!
-//! etcd applies checkpoints, but without its `LeaseCheckpoint` feature a renewal does not clear them. That ends leases
-//! early in two ways: a leader of etcd renews a lease only to its checkpoint; and a later leader here would go by a
-//! checkpoint that is older than the last renewal. So checkpoints are cleared as soon as a member of etcd is seen, and
-//! a new leader ignores those that are left.
+//! etcd applies lease checkpoints, but without its `LeaseCheckpoint` feature a renewal does not clear them. That
+//! expires leases early in two ways: an etcd leader renews a lease only to its checkpointed TTL, and a later Kontiki
+//! leader would rely on a checkpoint that is older than the last renewal. So checkpoints are cleared as soon as an etcd
+//! member is seen, and a new leader ignores any that remain.
 
 use std::collections::BTreeSet;
 
@@ -13,22 +13,24 @@ use crate::{
     types::{Instant, NodeId, Term},
 };
 
-/// How many batches of checkpoints are cleared in one election timeout.
+/// The maximum number of log entries per election timeout that are proposed to clear lease checkpoints. Each covers a
+/// batch of leases.
 const CLEARED_BATCHES_MAX: usize = 64;
 
-/// What a node knows about members that run etcd.
+/// Tracks which members run etcd, and the progress of clearing lease checkpoints for them.
 #[derive(Debug, Default)]
 pub(super) struct EtcdMembers {
     /// The members that ran etcd when they were last connected.
     ids: BTreeSet<NodeId>,
-    /// The last term in which no checkpoint was left. If its leader writes new ones, it also clears them.
+    /// The last term in which no lease checkpoint was left to clear. If that term's leader writes new ones, it also
+    /// clears them.
     cleared_in: Term,
-    /// When checkpoints that are left may be cleared again.
+    /// The earliest time of the next attempt to clear the remaining lease checkpoints.
     retry_at: Instant,
 }
 
 impl<W> Node<W> {
-    /// Records whether a member that is connected runs etcd.
+    /// Records whether a connected member runs etcd rather than Kontiki.
     pub fn set_runs_etcd(&mut self, member: NodeId, etcd: bool) {
         let members = self.raft.configuration();
         self.etcd.ids.retain(|id| *id != member && members.contains(*id));
@@ -39,7 +41,8 @@ impl<W> Node<W> {
         self.etcd.ids.iter().any(|id| self.raft.configuration().contains(*id))
     }
 
-    /// Clears checkpoints as the leader of members of etcd, or as the follower of one.
+    /// Proposes clearing the lease checkpoints if this member leads a cluster with etcd members, or follows a leader
+    /// that runs etcd.
     pub(super) fn clear_lease_checkpoints(&mut self) {
         let term = self.raft.term();
         let responsible = match self.raft.leader() {

@@ -1,6 +1,8 @@
-//! Moves the leadership to the voter with the highest `--leader-priority`.
+//! Transfers leadership to the voter with the highest `--leader-priority`. The node runs this check on the leader's
+//! ticks.
 //!
-//! Leadership only ever moves up, and only to a voter that has kept up for a while. If it comes back, the wait doubles.
+//! Leadership moves only to a higher priority, and only to a voter that has kept up with the log for a while. If
+//! leadership returns to this member, the wait before the next transfer doubles.
 
 use std::collections::BTreeMap;
 
@@ -10,28 +12,31 @@ use crate::{
     types::{Index, Instant, NodeId},
 };
 
-/// A voter must pass so many checks in a row. There are two in an election timeout.
+/// How many consecutive health checks a higher-priority voter must pass before leadership is transferred to it. The
+/// leader checks twice per election timeout.
 const CHECKS_MIN: u64 = 20;
 
-/// How often that number doubles at most.
+/// The maximum number of times that repeated leadership transfers double `CHECKS_MIN`.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// Transfers are forgotten after so many election timeouts without one.
+/// The number of election timeouts without a leadership transfer after which the backoff between transfers is reset.
 const FORGOTTEN_AFTER: u64 = 1_800;
 
-/// The voters that this leader may transfer its leadership to.
+/// Tracks the voters with a higher `--leader-priority` than this leader, to decide when to transfer leadership to one
+/// of them.
 #[derive(Debug, Default)]
 pub(super) struct Successors {
     voters: BTreeMap<NodeId, Successor>,
-    /// When they were last checked, and where the log ended then.
+    /// The time of the last health check of these voters, and the leader's last log index at that time.
     checked: (Instant, Index),
-    /// When this member last began a transfer, and how many it has begun recently.
+    /// When this member last started a transfer to a higher-priority voter, and how many such transfers it has started
+    /// recently.
     transfers: (Instant, u32),
 }
 
 #[derive(Debug)]
 struct Successor {
-    /// Whether it has responded to a heartbeat since the last check.
+    /// Whether the voter has responded to a heartbeat since the last health check.
     is_heard: bool,
     checks_passed: u64,
 }
@@ -45,7 +50,7 @@ impl Successors {
 }
 
 impl<W> Node<W> {
-    /// Sets the leader priorities of all members. Those that are left out have 0.
+    /// Sets each member's `--leader-priority`. Members that are not in the map have priority 0.
     #[doc(hidden)]
     pub fn set_priorities(&mut self, priorities: BTreeMap<NodeId, i64>) {
         self.raft.set_priorities(priorities);
@@ -77,7 +82,7 @@ impl<W> Node<W> {
         } else if due == checked.1
             && voters.values().any(|voter| voter.checks_passed + 2 == CHECKS_MIN << recent)
         {
-            // Without a write, a stalled disk would keep up, too.
+            // In an idle cluster even a voter with a stalled disk keeps up, so test it with a write.
             self.input(Input::Propose(vec![Payload::Empty]));
         }
     }

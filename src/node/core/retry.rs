@@ -1,18 +1,19 @@
-//! Proposes again what a change of the leader has provably lost.
+//! Retries the proposals that a leader change has provably lost, so that their clients need not wait for a timeout.
 //!
 //! A proposal is *bound* to term T if it can enter the log only as an entry of T:
 //!
-//! - A leader appends its own proposals in its term.
-//! - A follower sends T with its proposals. The receiver appends them while it leads in T, and otherwise drops them. It never
-//!   forwards them, and the links deliver no message twice.
+//! - A leader appends its own proposals in its own term.
+//! - A follower sends T with its proposals. The receiver appends them if it is the leader of T, and otherwise drops
+//!   them. It never forwards them, and the peer links deliver no message twice.
 //!
-//! Terms never decrease along the committed log. So a member that has applied an entry of a term after T has applied each entry of T
-//! that will ever be committed. Applying a request takes its waiter. A proposal that is bound to T and still waits was therefore
-//! not committed, and never will be. Its retry is its only copy that can be, and is bound to a later term. There is
-//! none if its caller has gone.
+//! Terms never decrease along the committed log. So a member that has applied an entry of a term after T has applied
+//! every entry of T that will ever be committed. Applying a request removes its waiter. A proposal that is bound to T
+//! and still has a waiter at that point was therefore not committed, and never will be. Its retry is the only copy that
+//! can be committed, and is bound to a later term. A proposal is not retried if its client has gone.
 //!
-//! The argument fails in two cases, in which a proposal waits for its timeout. A snapshot does not say which requests it includes.
-//! And etcd and older releases take only unbound proposals, which they may forward to a later leader.
+//! The argument fails in two cases, in which the proposal waits for its timeout instead. A snapshot does not say which
+//! requests it includes. And etcd and older Kontiki releases accept only unbound proposals, which they may forward to a
+//! later leader.
 
 use super::Node;
 use crate::{
@@ -23,23 +24,27 @@ use crate::{
 
 #[derive(Debug, Default)]
 pub(super) struct Retries {
-    /// The latest term whose leader is known to take bound proposals.
+    /// The latest term whose leader is known to accept term-bound proposals, which it appends only in that term and
+    /// never forwards.
     binding: Option<Term>,
-    /// No proposal is bound to a term before this.
+    /// The term up to which lost proposals have been retried: no pending proposal is bound to an earlier term.
     settled: Term,
 }
 
 impl<W> Node<W> {
-    /// Records that the leader of the current term takes proposals that are bound to its term.
+    /// Records that the current leader supports term-bound proposals: it appends them only in the term that they name,
+    /// and never forwards them. That makes it safe to retry them after a leader change.
     #[doc(hidden)]
     pub fn leader_takes_bound_proposals(&mut self) {
         self.retries.binding = Some(self.raft.term());
     }
 
-    /// Proposes requests of this member. Returns the term that they are bound to, if any.
+    /// Proposes this member's own requests. Returns the only term in which they can enter the log, or `None` if that is
+    /// not guaranteed.
     pub(super) fn propose_own(&mut self, payloads: Vec<Payload>) -> Result<Option<Term>, StepError> {
         let (from, term) = (self.raft.id(), self.raft.term());
-        // A leader that hands over to etcd must forward a change itself: it knows when etcd takes one.
+        // A leader that transfers leadership to etcd must forward a change itself, because it knows when etcd accepts
+        // one.
         let binds = self.retries.binding == Some(term) && !self.has_etcd_members();
         if let Some(to) = self.raft.leader().filter(|leader| binds && *leader != from) {
             self.effects.push(Effect::Send(vec![Message {
@@ -54,17 +59,20 @@ impl<W> Node<W> {
         Ok(self.leads().then_some(term))
     }
 
-    /// Whether a peer's proposals are bound to a term in which this member does not lead.
+    /// Whether a peer's proposals must be dropped, because they name a term of which this member is not the current
+    /// leader. Term 0 means any term.
     pub(super) fn is_for_other_leader(&self, proposals: &Message) -> bool {
         proposals.term != Term(0) && !(self.leads() && proposals.term == self.raft.term())
     }
 
-    /// A snapshot was installed, which may include any proposal.
+    /// Excludes all pending proposals from retries. Called after installing a snapshot, which may already include any
+    /// of them.
     pub(super) fn forget_bindings(&mut self) {
         self.proposals.unbind_before(Term(u64::MAX));
     }
 
-    /// Queues the lost proposals again. The waiters of all applied entries must have been taken.
+    /// Requeues the proposals that a leader change has provably lost. The waiters of all applied entries must have been
+    /// removed first.
     pub(super) fn retry_lost(&mut self) {
         let applied = self.raft.term_at(self.raft.applied());
         let Some(term) = applied.filter(|term| *term > self.retries.settled) else { return };

@@ -1,4 +1,5 @@
-//! Requests that have waited too long.
+//! Fails the node's pending proposals and reads when their deadline passes, with the error that etcd returns in the
+//! same situation. The node calls this at each tick.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +23,8 @@ impl<W> Node<W> {
         let queued = self.unproposed.iter().chain(&self.unproposed_changes);
         let unproposed: BTreeSet<u64> = queued.map(|(id, _)| *id).collect();
         for (id, waiter, since) in expired {
-            // etcd has a text for each case: there was no leader; the leader that took it may have lost it; unknown.
+            // etcd has an error for each case: there was no leader; the leader that accepted it may have lost it;
+            // unknown.
             let refusal = if unproposed.contains(&id) {
                 Refusal::DeadlineExceeded
             } else if self.leader_lost_about(since) {
@@ -35,7 +37,8 @@ impl<W> Node<W> {
         self.forget_expired();
     }
 
-    /// etcd's measure: within two election timeouts before this leader came to be known.
+    /// Whether a proposal made at `then` may have been lost in a leader change. As in etcd, that is assumed if it was
+    /// made less than two election timeouts before the current leader became known.
     fn leader_lost_about(&self, then: Instant) -> bool {
         self.led_since.is_some_and(|since| then < since && since.since(then) < 2 * self.options.election_ms())
     }

@@ -1,4 +1,5 @@
-//! Leadership transfers: those that an operator asks for, and the one before the leader's own removal.
+//! The node's handling of leadership transfers: those that an operator requests, and the one that a leader starts
+//! before its own removal from the cluster.
 
 use super::Node;
 use crate::{
@@ -24,15 +25,16 @@ impl<W> Node<W> {
             return self.effects.push(Effect::Answer(waiter, Ok(Answer::Transferred)));
         }
         let deadline = self.now.after(self.options.request_timeout_ms);
-        // Raft gives up an earlier one for this. Who asked for that still waits: its member may have been told to lead.
+        // Raft aborts an earlier transfer for this one. Its caller keeps waiting, because its transferee may already be
+        // campaigning.
         self.transfers.push(Transfer { to, waiter, deadline });
         self.input(Input::Transfer(to));
     }
 
-    /// Whether a proposal has to wait because it removes this member, which is to transfer its leadership first. Begins that
-    /// transfer. So the cluster does not go without a leader for an election timeout.
+    /// Returns whether a proposal must wait because it removes this member, which has to transfer leadership first, and
+    /// starts that transfer. This spares the cluster an election timeout without a leader.
     ///
-    /// There is one attempt. If it fails, or there is no transferee, the leader commits its own removal.
+    /// Only one transfer is attempted. If it fails, or there is no transferee, the leader commits its own removal.
     pub(super) fn defers_own_removal(&mut self, payload: &Payload) -> bool {
         let me = self.raft.id();
         if !payload.removes(me) {
@@ -50,15 +52,15 @@ impl<W> Node<W> {
         true
     }
 
-    /// A leader that runs etcd drops a configuration change until it has applied all entries of earlier terms. It has done
-    /// so shortly after it commits one of its own.
+    /// Whether the new leader can be expected to accept a configuration change. An etcd leader drops one until it has
+    /// applied all entries of earlier terms, which happens shortly after it commits an entry of its own term.
     fn new_leader_takes_changes(&self) -> bool {
         let settled = |since| self.now.since(since) >= 2 * self.options.tick_ms;
         self.raft.committed_in_term() && self.led_since.is_some_and(settled)
     }
 
-    /// Of the other voters that the log is being replicated to, the one with the highest priority, and then with most of
-    /// the log. None on a follower.
+    /// Returns the best transferee among the other voters in the `Replicate` state: by leader priority, then by match
+    /// index. Returns `None` on a follower.
     fn best_transferee(&self) -> Option<NodeId> {
         let peers = self.raft.peers().into_iter().filter(|(id, peer)| {
             *id != self.raft.id()

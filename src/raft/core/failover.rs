@@ -1,10 +1,13 @@
-//! The election after a leader's process has ended, which waits for no timeout.
+//! Fast failover: when the driver reports that the leader's process has exited, the followers elect a new leader
+//! without waiting for the election timeout.
 //!
-//! All followers notice at once, so all ask for pre-votes at once. Random timeouts would take too long to break that tie. Instead
-//! a member supports only the best pre-candidate that it has seen: by log, then by leader priority, then by id.
+//! All followers notice the exit at once, so all request pre-votes at once. Random timeouts would take too long to
+//! break that tie. Instead, a member supports only the best pre-candidate that it has seen: by log, then by leader
+//! priority, then by id.
 //!
-//! This changes only when pre-votes are requested, and which are ignored, so safety does not rest on it. A member that is wrong
-//! about the leader disturbs nobody: those that still hear the leader ignore it, and the next heartbeat brings it back.
+//! This only changes when pre-votes are requested and which requests are ignored, so safety does not depend on it. A
+//! member that is wrong about the leader causes no disruption: the members that still hear the leader ignore it, and
+//! the next heartbeat makes it a follower again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,28 +17,30 @@ use crate::{
     types::{NodeId, Term},
 };
 
-/// For so many election timeouts a member retries quickly. Voters that have not noticed anything ignore it for one.
+/// For how many election timeouts a member keeps retrying pre-votes quickly after its leader's process has exited.
+/// Voters that have not noticed the exit ignore it during the first.
 const TIMEOUTS_MAX: u64 = 2;
 
-/// A round lasts so many ticks, and up to as many more.
+/// The minimum length of a pre-vote round during a fast failover, in ticks. A round lasts up to twice as long, at
+/// random.
 const ROUND_TICKS_MIN: u64 = 2;
 
 type Rank = (LogId, i64, NodeId);
 
 #[derive(Debug)]
 pub(super) struct Failover {
-    /// The term of the leader that is gone.
+    /// The term of the leader whose process has exited.
     term: Term,
     ticks_left: u64,
-    /// The best pre-candidate of this round.
+    /// The last entry, leader priority and id of the best pre-candidate seen in the current pre-vote round.
     best: Option<Rank>,
-    /// The voters that were asked a second time in this round.
+    /// The voters to which this member has resent its pre-vote request in the current round.
     asked_again: BTreeSet<NodeId>,
 }
 
 impl Raft {
-    /// Reports that the process of the current leader has ended. Without pre-vote this has no effect: a mistake would depose
-    /// the leader.
+    /// Reports that the current leader's process has exited, which starts a pre-vote immediately. Does nothing if
+    /// pre-vote is disabled, because a false report would then depose the leader.
     pub(crate) fn leader_gone(&mut self) {
         if self.common.options.pre_vote && self.leader().is_some_and(|leader| leader != self.id()) {
             self.follow(self.term(), None);
@@ -69,7 +74,8 @@ impl Raft {
         }
     }
 
-    /// Whether to ignore a request for a pre-vote, because this round has a better pre-candidate.
+    /// Returns whether to ignore a pre-vote request from `from` during a fast failover, because this round has a better
+    /// pre-candidate. Otherwise records `from` as the best one.
     pub(super) fn prefers_another(&mut self, from: NodeId, last: LogId) -> bool {
         let rival = Some((last, self.priority(from), from));
         let Some(failover) = &mut self.failover else { return false };
@@ -80,7 +86,7 @@ impl Raft {
             }
             return false;
         }
-        // The rival has ignored the first request if it still had a leader then.
+        // Resend the pre-vote request: the rival ignored the first one if it still had a leader then.
         let common = &mut self.common;
         if matches!(self.role, Role::PreCandidate(_))
             && common.members.is_voter(from)

@@ -1,4 +1,5 @@
-//! What a driver may read of a member's state.
+//! Read-only accessors for the state of a [`Raft`] instance: its role, term, log indices and configuration. The node
+//! and the driver use them for their decisions and for status reports.
 
 use std::collections::BTreeMap;
 
@@ -15,22 +16,22 @@ impl Raft {
         self.common.id()
     }
 
-    /// Term, role and leader.
+    /// Returns this member's current term, role and known leader.
     pub fn standing(&self) -> Standing {
         Standing { term: self.term(), role: self.role(), leader: self.leader() }
     }
 
-    /// The newest term seen.
+    /// Returns the current term, which is the highest that this member has entered.
     pub fn term(&self) -> Term {
         self.common.term
     }
 
-    /// What this member is.
+    /// Returns this member's current Raft role.
     pub fn role(&self) -> RoleKind {
         self.role.kind()
     }
 
-    /// Who leads, as far as is known.
+    /// Returns the leader of the current term, if known.
     pub fn leader(&self) -> Option<NodeId> {
         match &self.role {
             Role::Follower(follower) => follower.leader,
@@ -39,12 +40,12 @@ impl Raft {
         }
     }
 
-    /// The hard state as it is in memory.
+    /// Returns the current term, vote and commit index, which may not be durable yet.
     pub fn hard_state(&self) -> HardState {
         self.common.hard_state()
     }
 
-    /// The newest index known committed.
+    /// Returns the commit index: the highest index that this member knows to be committed.
     pub fn commit(&self) -> Index {
         self.common.log.commit()
     }
@@ -54,42 +55,43 @@ impl Raft {
         self.common.log.applied()
     }
 
-    /// The newest index whose entry is durable here.
+    /// Returns the highest index up to which this member's log is durable.
     pub fn durable(&self) -> Index {
         self.common.log.durable()
     }
 
-    /// The index of the first entry in memory, or where it would be.
+    /// Returns the index of the first entry in memory or, if there is none, the index that the next entry will get.
     pub fn first_index(&self) -> Index {
         self.common.log.base().index.next()
     }
 
-    /// The last entry.
+    /// Returns the term and index of the last log entry.
     pub fn last(&self) -> LogId {
         self.common.log.last()
     }
 
-    /// The term of the entry at `index`; None if it is not in memory (nor the last one before).
+    /// Returns the term of the entry at `index`, or `None` unless that entry is in memory or is the last compacted one.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         self.common.log.term_at(index)
     }
 
-    /// The entries that are not applied yet.
+    /// Returns the log entries after the applied index, whether committed or not.
     pub(crate) fn unapplied(&self) -> impl Iterator<Item = &Entry> {
         self.common.log.unapplied()
     }
 
-    /// The size of the entries in memory.
+    /// Returns the size of the log entries in memory, in bytes.
     pub fn log_bytes(&self) -> usize {
         self.common.log.bytes()
     }
 
-    /// The configuration, as of the newest change applied.
+    /// Returns the configuration as of the last applied configuration change or received snapshot.
     pub fn configuration(&self) -> &Configuration {
         &self.common.members
     }
 
-    /// Where the leader stands with each member, itself included; empty unless this is the leader.
+    /// Returns the replication progress of each member, including this one. It is empty unless this member is the
+    /// leader.
     pub fn peers(&self) -> PeerStatuses {
         match &self.role {
             Role::Leader(leader) => leader.statuses(&self.common),
@@ -97,7 +99,8 @@ impl Raft {
         }
     }
 
-    /// Whether proposals have somewhere to go now; `changes` if there is a change of the configuration among them.
+    /// Whether this member can currently append proposals or forward them to a leader. `changes` says whether they
+    /// include a configuration change.
     pub fn takes_proposals(&self, changes: bool) -> bool {
         match &self.role {
             Role::Leader(leader) => {
@@ -108,12 +111,13 @@ impl Raft {
         }
     }
 
-    /// Whether this member was removed, and leads until a quorum of the others knows that.
+    /// Whether this member is a leader that was removed, and keeps leading until a quorum of the remaining voters knows
+    /// of the removal.
     pub fn is_leaving(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.is_leaving())
     }
 
-    /// To whom this leader is handing over.
+    /// Returns the target of the leadership transfer in progress, if this member is the leader.
     pub fn transferee(&self) -> Option<NodeId> {
         match &self.role {
             Role::Leader(leader) => leader.transferee(),
@@ -121,7 +125,7 @@ impl Raft {
         }
     }
 
-    /// Whether reads can be given an index: only after the leader has committed an entry of its term.
+    /// Whether an entry of the current term is known to be committed. A leader can't issue a read index before that.
     pub fn committed_in_term(&self) -> bool {
         self.common.committed_in_term()
     }

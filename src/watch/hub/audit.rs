@@ -1,17 +1,20 @@
-//! Compares the hub's indices and sums with the streams that they are derived from, for the simulator.
+//! Checks for the simulator: they recompute the hub's indices and byte counts from its streams, and panic on any
+//! difference.
 
 use std::collections::BTreeSet;
 
 use super::{Hub, Lane, Queued, Revision, WatchKey};
 
 impl Hub {
-    /// The bytes of the events that are queued for streams, or on their way to clients.
+    /// Returns an upper bound on the bytes of events that are queued for streams, or in flight and counted against the
+    /// memory budget. A queued event may be counted twice.
     pub(crate) fn held_bytes(&self) -> usize {
         let queued: usize = self.streams.values().map(|stream| stream.queued_bytes).sum();
         queued + Lane::ALL.into_iter().map(|lane| self.ledger.bytes(lane)).sum::<usize>()
     }
 
-    /// Panics if something derived is wrong, or if the hub has streams and is not yet at the store's `revision`.
+    /// Panics if the hub's indices or byte counts don't match its streams, or if it has streams but has not reached the
+    /// store's `revision`.
     pub(crate) fn audit(&self, revision: Revision) {
         assert!(
             self.streams.is_empty() || self.revision >= revision,
