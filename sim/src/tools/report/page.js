@@ -52,11 +52,24 @@ function draw() {
   for (const mark of story.marks) if (visible(mark.at, mark.at)) drawMark(mark);
   for (const client of clientTops.keys()) drawClient(client);
   drawMoments();
+  removeOverlappingLabels();
   drawOverview();
   const span = view.to - view.from;
   const width_ = span > 2e6 ? (span / 1e6).toFixed(1) + ' s' : (span / 1e3).toFixed(span > 2e4 ? 0 : 2) + ' ms';
   const gone = hidden.clients.size ? `${hidden.clients.size} clients hidden. ` : '';
   $('status').textContent = `${gone}${left}${width_} from ${brief(view.from)} on`;
+}
+// Removes each label of the class `optional` that would overlap another label, and draws the others above the arrows.
+function removeOverlappingLabels() {
+  const boxes = selector => [...diagram.querySelectorAll(selector)].map(node => ({ node, box: node.getBBox() }));
+  const overlap = (a, b) => a.x < b.x + b.width && b.x < a.x + a.width && a.y < b.y + b.height - 2 && b.y < a.y + a.height - 2;
+  const kept = boxes('text:not(.optional)');
+  for (const label of boxes('text.optional')) {
+    label.node.remove();
+    if (kept.some(other => overlap(other.box, label.box))) continue;
+    kept.push(label);
+    diagram.append(label.node);
+  }
 }
 function patterns() {
   const defs = make('defs', {});
@@ -77,7 +90,7 @@ function drawAxis() {
   for (let at = Math.ceil(view.from / step) * step; at <= view.to; at += step) {
     group.append(make('line', { x1: x(at), x2: x(at), y1: 16, y2: height }));
     const digits = Math.max(0, Math.min(6, 6 - Math.floor(Math.log10(step))));
-    group.append(make('text', { x: x(at) + 3, y: 12, class: 'faint' }, (at / 1e6).toFixed(digits) + ' s'));
+    group.append(make('text', { x: x(at) + 3, y: 12, class: 'faint optional' }, (at / 1e6).toFixed(digits) + ' s'));
   }
   diagram.append(group);
   for (const [at, name] of story.phases) {
@@ -120,7 +133,7 @@ function ticks(group, list, y, letter, value, y1, y2) {
     group.append(make('line', { x1: px, x2: px, y1, y2, stroke: 'var(--faint)' }));
     if (px < free) continue;
     const text = letter + value(list[at]);
-    group.append(make('text', { x: px + 2, y, class: 'faint', style: 'font-size: 9px' }, text));
+    group.append(make('text', { x: px + 2, y, class: 'faint optional', style: 'font-size: 9px' }, text));
     free = px + 8 + 6 * text.length;
   }
 }
@@ -145,7 +158,7 @@ function drawFaults() {
     if (same(chosen, { ref: fault })) shape.classList.add('chosen');
     diagram.append(clicks(shape, { at: fault.from, kind: 'fault', ref: fault }));
     const text = right < width - 110 ? { x: right + 4, y: y + 7 } : { x: Math.min(left, width - 120), y: y - 2 };
-    if (level === 0) diagram.append(make('text', { ...text, style: 'font-size: 10px; pointer-events: none' }, fault.name));
+    if (level === 0) diagram.append(make('text', { ...text, class: 'optional', style: 'font-size: 10px; pointer-events: none' }, fault.name));
   }
 }
 function drawMessages() {
@@ -212,7 +225,8 @@ function drawClient(client) {
       x: left, y: y + 2, width: Math.max(2.5, right - left), height: 12, 'data-call': call.id });
     group.append(clicks(bar, item));
     if (right - left > 90 || hot) {
-      const label = make('text', { x: hot ? Math.min(left + 4, width - 470) : left + 4, y: hot ? y - 2 : y + 12, style: 'font-size: 10px; pointer-events: none' },
+      const label = make('text', { x: hot ? Math.min(left + 4, width - 470) : left + 4, y: hot ? y - 2 : y + 12,
+        class: hot ? '' : 'optional', style: 'font-size: 10px; pointer-events: none' },
         hot ? `call ${call.id}: ${call.asks} → ${call.got}`.slice(0, 90) : call.asks.slice(0, Math.floor((right - left) / 6)));
       group.append(label);
     }
