@@ -1,4 +1,5 @@
-//! `archive snapshot`: has a member add a full snapshot to the continuous backup.
+//! Implements `ctl archive snapshot`, which makes a member add a full snapshot to its continuous backup. The RPC is
+//! specific to Kontiki, so the command fails against etcd.
 
 use tonic::Code;
 
@@ -19,7 +20,8 @@ const COLUMNS: [Column; 4] = [
     Column("NAME", "Name", "name"),
 ];
 
-/// Like `snapshot save`, it waits for the snapshot without a limit unless `--command-timeout` is given.
+/// Runs `archive snapshot`. Like `snapshot save`, the command waits for the snapshot indefinitely unless
+/// `--command-timeout` is given.
 pub async fn snapshot(context: Context) -> Outcome {
     if !context.flags.args.is_empty() {
         return Err(Failure::args(
@@ -28,7 +30,7 @@ pub async fn snapshot(context: Context) -> Outcome {
     }
     let limited = context.flags.given("command-timeout");
     let session = context.connect().await?;
-    // An endpoint that can't be reached fails within the timeout.
+    // Send a short request first, so that an unreachable endpoint fails within the command timeout.
     session.member_list(false).await?;
     let timeout = limited.then_some(session.settings.command_timeout);
     let taken = match session.client.call(timeout, Retry::Once, ArchiveSnapshotRequest {}).await {

@@ -1,4 +1,5 @@
-//! Requests that several commands send to endpoints.
+//! Request helpers shared by several `ctl` commands, such as `endpoint`, `alarm` and `defrag`. They list the endpoints
+//! to contact, and send Status and Alarm requests.
 
 use super::{
     Session,
@@ -7,7 +8,7 @@ use super::{
 };
 use crate::wire::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 
-/// The endpoints that were given, or with `--cluster` those that the members advertise.
+/// Returns the configured endpoints or, if `cluster` (`--cluster`) is set, the client URLs that all members advertise.
 pub async fn endpoints(session: &Session, cluster: bool) -> Result<Vec<String>, Failure> {
     if !cluster {
         return Ok(session.settings.endpoints.clone());
@@ -19,13 +20,13 @@ pub async fn endpoints(session: &Session, cluster: bool) -> Result<Vec<String>, 
     Ok(response.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
 
-/// Asks one endpoint for its status.
+/// Sends a Status request through `client`, which is connected to one endpoint, within the command timeout.
 pub async fn status_of(session: &Session, client: &Client) -> Result<pb::StatusResponse, CallError> {
     let timeout = Some(session.settings.command_timeout);
     client.call(timeout, Retry::Repeatable, pb::StatusRequest {}).await
 }
 
-/// Sends one request about alarms.
+/// Sends an Alarm request that applies `action` to the member and alarm type in `alarm`, within the command timeout.
 pub async fn alarm(
     session: &Session,
     client: &Client,

@@ -1,4 +1,5 @@
-//! `auth enable`, `disable` and `status`. As in etcdctl, the calls of `user` and `role` have no timeout.
+//! Implements `ctl auth enable`, `auth disable` and `auth status` on top of etcd's Auth service. These calls use the
+//! command timeout, while those of the `user` and `role` commands have none, as in etcdctl.
 
 use super::{
     Context,
@@ -15,7 +16,7 @@ fn none(context: &Context, command: &str) -> Result<(), Failure> {
     }
 }
 
-/// `auth enable`. If user root does not have role root, creates the role and grants it.
+/// Runs `auth enable`. If the user `root` lacks the role `root`, first creates the role and grants it.
 pub async fn enable(context: Context) -> Outcome {
     none(&context, "auth enable")?;
     let session = context.connect().await?;

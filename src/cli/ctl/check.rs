@@ -1,5 +1,6 @@
-//! `check`: writes keys from many clients, says whether the cluster was fast enough or how much memory the keys took,
-//! and deletes them again, also after an interrupt.
+//! Implements the load tests `ctl check perf` and `ctl check datascale`. Both write keys from many clients, and report
+//! whether the cluster was fast enough or how much memory the keys used. They delete the keys afterwards, even after an
+//! interrupt.
 
 use std::{
     cell::{Cell, RefCell},
@@ -25,19 +26,19 @@ use crate::{cli::words, go, types::prefix_end, wire::etcdserverpb as pb};
 
 /// How long `check perf` writes.
 const PERF_TIME: Duration = Duration::from_secs(60);
-/// How long it may take to delete, compact or defragment.
+/// The timeout for each cleanup request after a check: deleting the test keys, compacting or defragmenting.
 const CLEANUP_MAX: Duration = Duration::from_secs(30);
-/// The slowest write that passes, in seconds.
+/// The highest latency of any write, in seconds, with which `check perf` passes.
 const SLOWEST_MAX: f64 = 0.5;
-/// The largest standard deviation of the writes' times that passes, in seconds.
+/// The highest standard deviation of the write latencies, in seconds, with which `check perf` passes.
 const DEVIATION_MAX: f64 = 0.1;
-/// The least share of the writes asked for that passes.
+/// The fraction of the target write rate that the cluster must exceed to pass `check perf`.
 const THROUGHPUT_MIN: f64 = 0.9;
 
-/// What a `--load` means.
+/// The workload that a value of `--load` selects.
 struct Load {
     clients: usize,
-    /// Writes a second for `perf`, keys in all for `datascale`.
+    /// The target writes per second for `check perf`, or the total number of keys for `check datascale`.
     amount: u64,
 }
 
@@ -55,16 +56,16 @@ const DATASCALE: [Load; 4] = [
     Load { clients: 1_000, amount: 3_000_000 },
 ];
 
-/// The bytes of a key behind its prefix, and of its value.
+/// The sizes in bytes of a test key (excluding the prefix) and of its value.
 #[derive(Clone, Copy)]
 struct Sizes(usize, usize);
 
-/// How the writes went.
+/// The latencies and errors of the writes of a check.
 #[derive(Default)]
 struct Tally {
-    /// Seconds that each write took.
+    /// The latency of each successful write, in seconds.
     seconds: Vec<f64>,
-    /// How often each error came.
+    /// The number of failed writes for each error message.
     errors: BTreeMap<String, u64>,
 }
 
@@ -81,7 +82,8 @@ impl Tally {
         format!("FAIL: too many errors\n{}", lines.collect::<String>())
     }
 
-    /// What `perf` says, and whether the cluster passed, if `rate` writes a second were asked for.
+    /// Returns the report of `check perf` and whether the cluster passed. `took` is the duration of the run, and `rate`
+    /// is the target in writes per second.
     fn verdict(&self, took: Duration, rate: u64) -> (String, bool) {
         let count = self.seconds.len() as f64;
         let throughput = count / took.as_secs_f64();
@@ -108,7 +110,7 @@ impl Tally {
     }
 }
 
-/// A check whose clients are connected.
+/// A run of `check perf` or `check datascale`: its options, and the clients that write the test keys.
 struct Check {
     session: Session,
     clients: Vec<Client>,
@@ -119,7 +121,8 @@ struct Check {
 }
 
 impl Check {
-    /// Connects, and makes sure that the prefix is free. `quote` stands around the command in that error.
+    /// Connects, and fails if the test prefix already has keys. That error message suggests a `del` command, which it
+    /// encloses in `quote`.
     async fn begin(context: Context, loads: &[Load; 4], quote: &str) -> Result<Self, Failure> {
         let flags = &context.flags;
         let load = match flags.text("load") {
@@ -149,7 +152,8 @@ impl Check {
         Ok(Self { session, clients, prefix, amount: load.amount, compact, defrag })
     }
 
-    /// Has all clients write for as long as `due` gives a write a time. False after an interrupt.
+    /// Writes keys from all clients until `due` returns `None`. `due` maps the sequence number of a write to its start
+    /// time, and `watch` runs concurrently to show progress. Returns `false` if SIGINT stopped the writes.
     async fn write(
         &self,
         sizes: Sizes,
@@ -184,7 +188,8 @@ impl Check {
         }
     }
 
-    /// The key with a number. Keys that follow each other lie far apart, as random ones would.
+    /// Returns the test key for the write `number`: the prefix followed by `bytes` bytes. Consecutive numbers give keys
+    /// that sort far apart, as random keys would.
     fn key(&self, number: u64, bytes: usize) -> Bytes {
         const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
         let mut key = vec![0; self.prefix.len() + bytes];
@@ -193,7 +198,7 @@ impl Check {
         key.into()
     }
 
-    /// Deletes what was written; returns the revision of that.
+    /// Deletes all keys under the test prefix, and returns the revision of the deletion.
     async fn delete(&self) -> Result<i64, CallError> {
         let (key, range_end) = range(&self.prefix);
         let request = pb::DeleteRangeRequest { key, range_end, ..Default::default() };
@@ -201,7 +206,7 @@ impl Check {
         Ok(deleted.await?.header.map_or(0, |header| header.revision))
     }
 
-    /// Compacts up to `revision` and defragments, if that was asked for.
+    /// Compacts up to `revision` if `--auto-compact` is set, then defragments each endpoint if `--auto-defrag` is set.
     async fn tidy(&self, revision: Option<i64>) -> Outcome {
         if let Some(revision) = revision.filter(|_| self.compact) {
             emit(format!("Compacting with revision {revision}\n").into())?;
@@ -222,7 +227,8 @@ impl Check {
         Ok(())
     }
 
-    /// The memory that the first endpoint's process uses, in bytes.
+    /// Returns the resident memory of the first endpoint's process in bytes, read from `/metrics`. `when` is "before"
+    /// or "after", for the error message.
     async fn memory(&self, when: &str) -> Result<f64, Failure> {
         let endpoint = self.session.settings.endpoints.first().expect("session has no endpoints");
         let read = self.session.settings.security.get(endpoint, "/metrics").await;
@@ -242,12 +248,12 @@ impl Check {
     }
 }
 
-/// The keys with a prefix.
+/// Returns the key and range end that cover all keys with `prefix`.
 fn range(prefix: &Bytes) -> (Bytes, Bytes) {
     (prefix.clone(), prefix_end(prefix))
 }
 
-/// `check perf`: does the cluster take so many writes a second, and each of them quickly?
+/// Runs `check perf`, which tests whether the cluster sustains the write rate of the chosen `--load` with low latency.
 pub async fn perf(context: Context) -> Outcome {
     let check = Check::begin(context, &PERF, "'").await?;
     let tally = RefCell::<Tally>::default();
@@ -271,7 +277,8 @@ pub async fn perf(context: Context) -> Outcome {
     if passed { Ok(()) } else { Err(Failure::silent(Exit::Error)) }
 }
 
-/// `check datascale`: how much more memory does the first endpoint use with so many keys?
+/// Runs `check datascale`, which writes the number of keys set by `--load` and reports how much the memory use of the
+/// first endpoint grew.
 pub async fn datascale(context: Context) -> Outcome {
     let check = Check::begin(context, &DATASCALE, "").await?;
     let sizes = Sizes(512, 512);

@@ -1,12 +1,13 @@
-//! A client of several endpoints. Calls go round robin over the endpoints that answer, and wait until one is ready.
-//! They are tried again where etcdctl's client tries again.
+//! The gRPC client that `ctl` commands use to call a cluster. It sends calls round robin to the connected endpoints,
+//! waits if none is connected, and retries where etcdctl's client does.
 //!
-//! - Reads are tried up to a hundred times while the answer is Unavailable.
-//! - Writes are tried again only if they can't have reached a server, or if a learner refused them.
-//! - If a token is no longer valid, the client asks an endpoint for a new one, and tries again there: the other
-//!   endpoints may not accept that token.
-//! - Requests that keep a lease or a lock are hedged: they also go to the next endpoint if one is slow to respond.
-//! - Each failed try is one JSON line on standard error.
+//! - Reads are attempted up to 100 times while the error is `Unavailable`.
+//! - Writes are retried only if they can't have reached a server, or if a learner rejected them.
+//! - If the auth token is no longer valid, the client gets a new one from an endpoint and retries at that endpoint,
+//!   because the others may not accept the token.
+//! - Requests that keep a lease or a lock alive are hedged: they also go to the next endpoint if one is slow to
+//!   respond.
+//! - Each failed attempt is logged as one JSON line on standard error.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -33,35 +34,36 @@ use crate::{
     wire::etcdserverpb as pb,
 };
 
-/// The most tries of one call.
+/// The maximum number of attempts for one call.
 const TRIES_MAX: u32 = 100;
-/// Pause between rounds of tries.
+/// The pause before a call is retried, taken once per round of attempts or after a request could not be sent.
 const TRY_PAUSE: Duration = Duration::from_millis(25);
-/// The time between the attempts of a hedged request. Several fit into the shortest TTL of a lease.
+/// How long a hedged request waits for a response before it is also sent to the next endpoint. Several such delays fit
+/// into the shortest TTL of a lease.
 const HEDGE_DELAY: Duration = Duration::from_millis(250);
-/// What the server answers if a token is too old.
+/// The errors with which a server rejects an invalid or outdated auth token. The client then logs in again.
 const STALE_TOKEN: [Refusal; 2] = [Refusal::InvalidAuthToken, Refusal::AuthOldRevision];
 
-/// Whether a call may be tried again after the server may have seen it.
+/// Whether a call may be retried after a server may have received it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
-    /// A read, or something that can be repeated.
+    /// The request is a read or is otherwise safe to repeat, so it is retried after an `Unavailable` error.
     Repeatable,
-    /// A write.
+    /// The request is a write that must not be applied twice, so it is retried only if it can't have taken effect.
     Once,
 }
 
 /// Why a call failed.
 #[derive(Clone, Debug)]
 pub enum CallError {
-    /// The deadline has passed.
+    /// The call's timeout expired.
     Deadline,
-    /// The server or the connection returned this error.
+    /// The server returned this gRPC error, or the connection failed with it.
     Status(Status),
 }
 
 impl CallError {
-    /// The gRPC code.
+    /// Returns the gRPC status code of the error.
     pub fn code(&self) -> Code {
         match self {
             Self::Deadline => Code::DeadlineExceeded,
@@ -69,7 +71,7 @@ impl CallError {
         }
     }
 
-    /// Whether the server refused the call for this reason.
+    /// Returns whether the server rejected the call with the etcd error `refusal`, judging by the error message.
     pub fn says(&self, refusal: Refusal) -> bool {
         matches!(self, Self::Status(status) if Refusal::of_text(status.message()) == Some(refusal))
     }
@@ -93,7 +95,7 @@ impl From<Status> for CallError {
             Code::DeadlineExceeded => Self::Deadline,
             // This is tonic's error when the deadline that was sent along has passed.
             Code::Cancelled if status.message() == "Timeout expired" => Self::Deadline,
-            // etcd's services for locks and elections lose the codes of errors.
+            // etcd's Lock and Election services drop the error code, so recover it from the message.
             Code::Unknown => Self::Status(Refusal::of_text(status.message()).map_or(status, Status::from)),
             _ => Self::Status(status),
         }
@@ -118,7 +120,7 @@ impl From<CallError> for Failure {
     }
 }
 
-/// An error as Go's gRPC writes it.
+/// Formats a gRPC error the way grpc-go does.
 fn rpc_text(code: Code, message: &str) -> String {
     let code = match code {
         Code::Cancelled => "Canceled".into(),
@@ -128,7 +130,8 @@ fn rpc_text(code: Code, message: &str) -> String {
     format!("rpc error: code = {code} desc = {message}")
 }
 
-/// Calls one or more endpoints.
+/// A gRPC client for one or more etcd endpoints, with load balancing, retries and authentication. Clones share the
+/// connections and the auth token.
 #[derive(Clone)]
 pub struct Client {
     pool: Arc<Pool>,
@@ -138,22 +141,24 @@ pub struct Client {
     decoded_bytes_max: usize,
 }
 
-/// What the servers know this client by.
+/// The auth token that the client got by logging in, if any.
 #[derive(Default)]
 struct Login {
     token: Option<AsciiMetadataValue>,
-    /// Whether a connection has broken since the token came: the server may have forgotten it.
+    /// Whether a connection has broken since the token was issued, in which case the server may no longer know the
+    /// token.
     doubtful: bool,
 }
 
 impl Client {
-    /// Starts to connect to all endpoints. Must run inside a runtime.
+    /// Creates a client that connects to all endpoints in the background, without authenticating. Must be called inside
+    /// a Tokio runtime.
     pub fn open(settings: &Settings, logger: Logger) -> Self {
         let (pool, settings) = (Pool::open(settings.reach()), Arc::new(settings.clone()));
         Self { pool, settings, login: Arc::default(), logger, decoded_bytes_max: usize::MAX }
     }
 
-    /// The same, and authenticates if there is a user.
+    /// Creates a client like [`Self::open`], and authenticates if `settings` has a user.
     pub async fn connect(settings: &Settings, logger: Logger) -> Result<Self, Failure> {
         let client = Self::open(settings, logger);
         let bad_connection = |error: CallError| Failure::new(Exit::BadConnection, error.to_string());
@@ -161,39 +166,39 @@ impl Client {
         Ok(client)
     }
 
-    /// A client of one endpoint, with the same token.
+    /// Returns a client that calls only `endpoint` and shares this client's auth token.
     pub fn only(&self, endpoint: &str) -> Self {
         let reach = Reach { endpoints: vec![endpoint.into()], ..self.pool.reach().clone() };
         Self { pool: Pool::open(reach), ..self.clone() }
     }
 
-    /// As [`Self::only`], and also calls a member that is not ready.
+    /// Like [`Self::only`], but the client also calls a member that accepts connections and is still starting up.
     pub fn only_eager(&self, endpoint: &str) -> Self {
         let reach = Reach { endpoints: vec![endpoint.into()], ..self.pool.reach().clone() };
         Self { pool: Pool::open_eager(reach), ..self.clone() }
     }
 
-    /// A client of the same endpoints with connections of its own, and with the same token.
+    /// Returns a client for the same endpoints that opens its own connections and shares this client's auth token.
     pub fn apart(&self) -> Self {
         Self { pool: Pool::open(self.pool.reach().clone()), ..self.clone() }
     }
 
-    /// The same client with another name in its log lines.
+    /// Sets the logger under which this client logs failed attempts.
     pub fn logged_as(self, logger: Logger) -> Self {
         Self { logger, ..self }
     }
 
-    /// The same client, which drops a larger response before it has received it.
+    /// Limits unary responses to `bytes`. A call with a larger response fails before the response is fully received.
     pub fn decoding_at_most(self, bytes: usize) -> Self {
         Self { decoded_bytes_max: bytes, ..self }
     }
 
-    /// Fetches a token if there is a user. If authentication is off on the server, there is none, and that is no error.
+    /// Fetches an auth token if a user is set. If authentication is disabled on the server, succeeds without a token.
     pub async fn log_in(&self) -> Result<(), CallError> {
         self.log_in_at(None).await
     }
 
-    /// The same, and tries this endpoint first.
+    /// Like [`Self::log_in`], but sends the first attempt to the endpoint `first`, if given.
     async fn log_in_at(&self, first: Option<Picked>) -> Result<(), CallError> {
         let Some((name, password)) = self.settings.user.clone() else { return Ok(()) };
         let request = pb::AuthenticateRequest { name, password };
@@ -212,12 +217,13 @@ impl Client {
         Ok(())
     }
 
-    /// Waits until an endpoint is connected, and picks the next in turn.
+    /// Waits until an endpoint is connected, and returns the next channel in round-robin order.
     pub async fn pick(&self) -> Picked {
         self.pool.pick().await
     }
 
-    /// Why no endpoint is connected; None if one is, or if no attempt has failed yet.
+    /// Returns the last connection error if no endpoint is connected. Returns `None` if an endpoint is connected, or if
+    /// no connection attempt has failed yet.
     pub fn connection_error(&self) -> Option<String> {
         Some(self.pool.last_error()).filter(|why| !why.is_empty() && self.pick().now_or_never().is_none())
     }
@@ -228,20 +234,21 @@ impl Client {
         self.pool.broken(picked);
     }
 
-    /// Converts the status of a call to `picked`, and marks the channel as broken if its connection failed.
+    /// Converts the error `status` of a call on the channel `picked` to a [`CallError`], and marks the channel as
+    /// broken if its connection failed.
     pub fn failed(&self, picked: &Picked, status: Status) -> CallError {
         let transport = is_transport(&status);
         if transport {
             self.broken(picked);
         }
         match CallError::from(status) {
-            // tonic has several codes for a connection that broke; gRPC has one.
+            // tonic has several codes for a broken connection; grpc-go reports all of them as `Unavailable`.
             CallError::Status(status) if transport => Status::unavailable(status.message()).into(),
             error => error,
         }
     }
 
-    /// A request with this client's metadata.
+    /// Wraps `message` in a gRPC request whose metadata holds the client API version and the auth token.
     pub fn request<M>(&self, message: M) -> Request<M> {
         let mut request = Request::new(message);
         let metadata = request.metadata_mut();
@@ -255,17 +262,18 @@ impl Client {
         request
     }
 
-    /// The same for a stream to `picked`, which is not tried again. If the token may come from another endpoint, a new one
-    /// is fetched from `picked` first. etcd's client logs in before each stream.
+    /// Like [`Self::request`], for opening a stream on `picked`. Streams are not retried, so if the auth token may be
+    /// from another endpoint or predates a broken connection, this first logs in at `picked`. etcd's client logs in
+    /// before every stream.
     pub async fn stream_request<M>(&self, picked: &Picked, message: M) -> Request<M> {
         if self.pool.reach().endpoints.len() > 1 || lock(&self.login).doubtful {
-            // If this fails, the stream does so too, and says why.
+            // If the login fails, the stream fails too and reports the reason.
             let _ = self.log_in_at(Some(picked.clone())).await;
         }
         self.request(message)
     }
 
-    /// Makes a call, and repeats it where that is safe, until `timeout` has passed.
+    /// Sends a unary request, and retries it where that is safe until `timeout` expires. `None` means no timeout.
     pub async fn call<M: Unary>(
         &self,
         timeout: Option<Duration>,
@@ -275,9 +283,9 @@ impl Client {
         decoded(self.call_encoded(timeout, retry, M::PATH, message.encode_to_vec().into()).await?)
     }
 
-    /// Runs `attempt` at one endpoint after the other, until one is available. A slow attempt keeps running beside
-    /// the later ones, so neither a frozen member nor a slow cluster needs a timeout. Each endpoint has at most one
-    /// attempt in flight.
+    /// Runs `attempt` at one more endpoint every `HEDGE_DELAY`, and returns the first result that is not a transient
+    /// error. A slow attempt keeps running alongside the later ones, so neither a frozen member nor a slow cluster
+    /// needs a timeout. Each endpoint has at most one attempt in flight.
     pub async fn hedged<T>(
         &self,
         attempt: impl AsyncFn(Picked) -> Result<T, CallError>,
@@ -313,7 +321,8 @@ impl Client {
         }
     }
 
-    /// Whether another attempt of a hedged request may succeed.
+    /// Returns whether `error` is temporary or specific to one endpoint, so that another attempt of a hedged request
+    /// may succeed.
     fn is_transient(&self, error: &CallError) -> bool {
         if error.says(Refusal::NotSupportedForLearner) {
             return self.pool.reach().endpoints.len() > 1;
@@ -323,7 +332,8 @@ impl Client {
             || error.says(Refusal::AuthOldRevision) && self.settings.user.is_some()
     }
 
-    /// Makes a [hedged](Self::hedged) call. The request may be applied more than once, also after this has returned.
+    /// Sends a unary request to one endpoint after another until one responds (see [`Self::hedged`]). The request may
+    /// be applied more than once, even after this method has returned.
     pub async fn call_hedged<M: Unary>(&self, message: M) -> Result<M::Answer, CallError> {
         self.hedged(async |picked| self.call_at(picked, &message).await).await
     }
@@ -371,7 +381,7 @@ impl Client {
         }
     }
 
-    /// Whether a new token helps.
+    /// Returns whether `error` means that the auth token is missing or outdated, so that logging in again may fix it.
     pub fn is_stale(&self, error: &CallError) -> bool {
         // Authorization may have been turned on since this client asked for a token.
         let nameless = self.settings.user.is_some() && error.says(Refusal::UserEmpty);
@@ -380,8 +390,8 @@ impl Client {
         stale && self.settings.token.is_none()
     }
 
-    /// Tries until there is an answer, or an error after which it makes no sense or is not safe to go on. The first try
-    /// goes to `first`, if there is one.
+    /// Sends the encoded request until it succeeds, or fails with an error after which a retry is useless or unsafe.
+    /// `attempt` counts the failed attempts. The first attempt goes to the endpoint `first`, if given.
     async fn tries(
         &self,
         deadline: Option<Instant>,
@@ -413,7 +423,8 @@ impl Client {
         }
     }
 
-    /// Pauses after one try for each member of a quorum.
+    /// Sleeps for `TRY_PAUSE` after each round of attempts, as etcd's client does. A round has as many attempts as a
+    /// majority of the endpoints.
     async fn pause(&self, attempt: u32) {
         let quorum = majority(self.pool.reach().endpoints.len()) as u32;
         if attempt.is_multiple_of(quorum) {
@@ -421,7 +432,8 @@ impl Client {
         }
     }
 
-    /// Tries once: waits for a channel, then calls. The error says whether the request never reached a server.
+    /// Makes one attempt of a call on `picked`, or on the next connected channel. The `bool` in the error is `true` if
+    /// the request never reached a server.
     async fn attempt(
         &self,
         deadline: Option<Instant>,
@@ -453,7 +465,7 @@ impl Client {
         }
     }
 
-    /// Logs that a call failed.
+    /// Logs a failed attempt of a call to standard error, in the format of etcd's client.
     pub fn log_failure(&self, attempt: u32, error: &CallError) {
         let text = match error {
             CallError::Status(status) => rpc_text(status.code(), status.message()),

@@ -1,4 +1,5 @@
-//! `endpoint health`, `status` and `hashkv`: each endpoint is asked on its own.
+//! Implements `ctl endpoint health`, `endpoint status` and `endpoint hashkv`. Each command queries every endpoint over
+//! a separate connection, and reports one result per endpoint.
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::time::Instant;
@@ -55,7 +56,7 @@ pub async fn hash_kv(context: Context) -> Outcome {
     last
 }
 
-/// `endpoint health` asks all endpoints at the same time, and prints them in the order in which they answer.
+/// Runs `endpoint health`: checks all endpoints concurrently, and prints the results in the order in which they arrive.
 pub async fn health(context: Context) -> Outcome {
     let cluster = context.flags.on("cluster");
     let session = if cluster { context.connect().await? } else { context.open().await? };
@@ -71,7 +72,7 @@ pub async fn health(context: Context) -> Outcome {
     if well { Ok(()) } else { Err(Failure::new(Exit::Error, "unhealthy cluster")) }
 }
 
-/// An endpoint is healthy if it serves a linearizable read and no alarm is on.
+/// Checks the health of `endpoint`. An endpoint is healthy if it serves a linearizable read and no alarm is active.
 async fn check(session: &Session, endpoint: String) -> Health {
     let client = session.client.only(&endpoint).logged_as(Logger::Single);
     if let Err(error) = client.log_in().await {

@@ -1,5 +1,5 @@
-//! The settings that all commands share. They come from the global flags, and from `ETCDCTL_*` for flags that were
-//! not given.
+//! Builds the [`Settings`] that all `ctl` commands share, such as endpoints, TLS, timeouts and credentials. They come
+//! from the global flags, and from the `ETCDCTL_*` environment variables for flags that were not given.
 
 use std::{fmt::Write, time::Duration};
 
@@ -21,31 +21,31 @@ use crate::{
     },
 };
 
-/// How to reach the servers.
+/// The connection settings that all `ctl` commands share: endpoints, TLS, timeouts, size limits and credentials.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// As given: `host:port`, `http://…` or `unix://…`.
+    /// The server addresses as the user wrote them or DNS discovery found them: `host:port`, `http://…` or `unix://…`.
     pub endpoints: Vec<String>,
-    /// The client's certificate, and which servers are trusted.
+    /// The TLS settings: the client's certificate, and which servers are trusted.
     pub security: Security,
     /// How long a connection may take to open.
     pub dial_timeout: Duration,
-    /// How long a short command may take.
+    /// The timeout for a request of a short-running command (`--command-timeout`).
     pub command_timeout: Duration,
-    /// Idle time after which a connection is probed.
+    /// How long a connection may be idle before the client sends a keepalive ping (`--keepalive-time`).
     pub keepalive_time: Duration,
-    /// How long a probe may go unanswered.
+    /// How long the client waits for the response to a keepalive ping (`--keepalive-timeout`).
     pub keepalive_timeout: Duration,
-    /// The largest request and the largest answer, in bytes.
+    /// The maximum sizes of a request and of a response, in bytes.
     pub bytes_max: (usize, usize),
-    /// Name and password, if any.
+    /// The user name and password to authenticate with, if any.
     pub user: Option<(String, String)>,
-    /// A token that somebody else has made; then there is no user.
+    /// An auth token supplied with `--auth-jwt-token`. If it is set, `user` is `None`.
     pub token: Option<AsciiMetadataValue>,
 }
 
 impl Settings {
-    /// How the endpoints are connected to.
+    /// Returns the endpoints and connection options for a connection pool.
     pub fn reach(&self) -> Reach {
         Reach {
             endpoints: self.endpoints.clone(),
@@ -58,12 +58,12 @@ impl Settings {
     }
 }
 
-/// Prefix of the environment variables.
+/// The prefix of the environment variables that set global flags.
 const PREFIX: &str = "ETCDCTL_";
 
-/// A variable that belongs to no flag. Only `watch` reads it.
+/// The environment variable that gives `watch` its key. It corresponds to no flag, and only `watch` reads it.
 pub const WATCH_KEY: &str = "ETCDCTL_WATCH_KEY";
-/// See [`WATCH_KEY`].
+/// The environment variable that gives `watch` the end of the key range that starts at [`WATCH_KEY`].
 pub const WATCH_RANGE_END: &str = "ETCDCTL_WATCH_RANGE_END";
 
 fn variable(flag: &str) -> String {
@@ -73,13 +73,14 @@ fn variable(flag: &str) -> String {
 /// A problem with an environment variable.
 #[derive(Debug, PartialEq, Eq)]
 enum Env {
-    /// Fatal: the variable's flag was given too.
+    /// The named variable is set and its flag was given too. This is a fatal error.
     Conflict(String),
-    /// Only logged: the variable has no meaning.
+    /// An `ETCDCTL_*` variable, given as `NAME=value`, matches no flag. This only causes a warning.
     Unknown(String),
 }
 
-/// Sets the flags that were not given from their variables. Ignores a value of the wrong kind.
+/// Sets each global flag that was not given from its `ETCDCTL_*` variable, skipping values of the wrong type. Returns
+/// the conflicting and the unknown variables, except for the unknown ones in `ignore`.
 fn apply(flags: &mut Flags, environment: &[(String, String)], ignore: &[&str]) -> Vec<Env> {
     let names = || GLOBAL_FLAGS.iter().map(|flag| flag.name).chain(["cluster"]);
     let mut notes = Vec::new();
@@ -98,8 +99,9 @@ fn apply(flags: &mut Flags, environment: &[(String, String)], ignore: &[&str]) -
     notes
 }
 
-/// Reads the environment, checks the output format and the security settings, in etcdctl's order.
-/// `ignore` are variables that this command reads itself.
+/// Returns the settings and the output printer for a command. Applies the environment to `flags`, then validates the
+/// output format and the TLS settings, in etcdctl's order. `ignore` lists the environment variables that the command
+/// reads itself.
 pub async fn settle(flags: &mut Flags, ignore: &[&str]) -> Result<(Settings, Box<dyn Printer>), Failure> {
     let environment: Vec<(String, String)> = std::env::vars_os()
         .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
@@ -150,22 +152,23 @@ pub async fn settle(flags: &mut Flags, ignore: &[&str]) -> Result<(Settings, Box
     Ok((settings, output::printer(format, flags.on("hex"))))
 }
 
-/// A limit in bytes; `usual` if it is not given.
+/// Returns the byte limit set by the flag `name`, or `usual` if the flag is absent or not positive.
 fn limit(flags: &Flags, name: &str, usual: usize) -> usize {
     usize::try_from(flags.int(name)).ok().filter(|limit| *limit > 0).unwrap_or(usual)
 }
 
-/// What a time limit of zero means.
+/// The practically infinite timeout that is used for `--dial-timeout=0`.
 const UNLIMITED: Duration = Duration::from_secs(u32::MAX as u64);
 
-/// Reads the files that the flags name. If there are any, endpoints without a scheme are reached over TLS.
+/// Builds the TLS settings from the files in `--cert`, `--key` and `--cacert`. If any of these is given, endpoints
+/// without a scheme use TLS.
 fn security(flags: &Flags) -> Result<Security, Failure> {
     let names = ["cert", "key", "cacert"];
     if let Some(name) = names.into_iter().find(|name| flags.given(name) && flags.text(name).is_empty()) {
         return Err(Failure::args(format!("empty string is passed to --{name} option")));
     }
     let [cert, key, trusted_ca] = names.map(|name| flags.text(name).to_owned());
-    // Members that were found by their domain must have certificates for it, unless anybody will do.
+    // Members found by SRV discovery must have certificates for that domain, unless discovery is insecure.
     let server_name = if flags.on("insecure-discovery") { "" } else { flags.text("discovery-srv") };
     let files = TlsFiles {
         cert,
@@ -178,8 +181,8 @@ fn security(flags: &Flags) -> Result<Security, Failure> {
     Security::of_files(files, !flags.on("insecure-transport")).map_err(Failure::args)
 }
 
-/// Returns the user's name and password. The password comes from `name:password`, from a flag of its own, or from the
-/// prompt.
+/// Returns the user name and password, or `None` if either is empty. The password is `password` if that is set,
+/// otherwise the part of `user` after the first colon, otherwise the result of the prompt `ask`.
 pub fn user(
     user: &str,
     password: &str,
@@ -201,10 +204,10 @@ pub fn user(
     })
 }
 
-/// `ETCDCTL_<FLAG>=<value>` for each global flag, as `--debug` prints them.
+/// Returns one line `ETCDCTL_<FLAG>=<value>` for each global flag, as `--debug` prints them.
 fn debug_text(flags: &Flags) -> String {
     let mut out = String::new();
-    // etcdctl 3.5 has no such limits, and prints none.
+    // etcdctl 3.5 has no `--max-*` flags, so they are printed only if given.
     for flag in GLOBAL_FLAGS.iter().filter(|flag| !flag.name.starts_with("max-") || flags.given(flag.name)) {
         let value = match flag.kind {
             Kind::List => format!("[{}]", flags.list(flag.name).join(",")),

@@ -1,4 +1,5 @@
-//! `get`, `put`, `del` and `compaction`, and the requests that `txn` shares with them.
+//! Implements `ctl get`, `put`, `del` and `compaction`. The functions that build requests from flags and arguments are
+//! also used by `txn`.
 
 use std::io::Read;
 
@@ -22,7 +23,7 @@ use crate::{
     },
 };
 
-/// Standard input. A value that is not on the command line is read from it.
+/// Standard input, from which `put` reads the value if it is not on the command line.
 pub type Stdin<'a> = &'a mut dyn Read;
 
 const ONE_OF: &str = "`--prefix` and `--from-key` cannot be set at the same time, choose one";
@@ -49,7 +50,7 @@ fn range_of(flags: &Flags) -> Result<(Bytes, Bytes), Failure> {
     Ok((key_or_first, end))
 }
 
-/// What `--consistency` says.
+/// Returns `true` for `--consistency=s` (serializable) and `false` for `--consistency=l` (linearizable).
 pub fn serializable(flags: &Flags) -> Result<bool, Failure> {
     match flags.text("consistency") {
         "l" => Ok(false),
@@ -61,7 +62,7 @@ pub fn serializable(flags: &Flags) -> Result<bool, Failure> {
     }
 }
 
-/// The request of a `get` line.
+/// Builds the Range request from the flags and arguments of a `get` command.
 pub fn range_request(flags: &Flags) -> Result<pb::RangeRequest, Failure> {
     if flags.args.is_empty() {
         return Err(Failure::args(
@@ -113,7 +114,8 @@ pub fn range_request(flags: &Flags) -> Result<pb::RangeRequest, Failure> {
     })
 }
 
-/// The request of a `put` line.
+/// Builds the Put request from the flags and arguments of a `put` command. Reads the value from `stdin` if it is not an
+/// argument.
 pub fn put_request(flags: &Flags, stdin: Stdin<'_>) -> Result<pb::PutRequest, Failure> {
     let (ignore_value, ignore_lease) = (flags.on("ignore-value"), flags.on("ignore-lease"));
     let Some(key) = flags.args.first() else { return Err(Failure::args(PUT_ARGS)) };
@@ -145,20 +147,22 @@ pub fn put_request(flags: &Flags, stdin: Stdin<'_>) -> Result<pb::PutRequest, Fa
     })
 }
 
-/// Warns of arguments after a key and its value. etcdctl drops them in silence, so scripts may have some.
+/// Prints a warning if `put` has arguments after the key and the value. This is not an error, because etcdctl silently
+/// ignores them and scripts may rely on that.
 pub(crate) fn warn_of_surplus(flags: &Flags) {
     if flags.args.iter().skip(2).any(|word| !word.is_empty()) {
         tell!("Warning: the value is the second argument only. The arguments after it are ignored.");
     }
 }
 
-/// The request of a `del` line.
+/// Builds the DeleteRange request from the flags and arguments of a `del` command.
 pub fn delete_request(flags: &Flags) -> Result<pb::DeleteRangeRequest, Failure> {
     let (key, range_end) = changed_range(flags, "del")?;
     Ok(pb::DeleteRangeRequest { key, range_end, prev_kv: flags.on("prev-kv") })
 }
 
-/// The key and the range end of a command that changes keys. Unlike `get`, it ignores no argument.
+/// Returns the key and range end for a command that modifies keys, such as `del`. Unlike `get`, it rejects extra
+/// arguments. `command` is the name to use in the error message.
 pub fn changed_range(flags: &Flags, command: &str) -> Result<(Bytes, Bytes), Failure> {
     if flags.args.is_empty() || flags.args.len() > 2 {
         return Err(Failure::args(format!(
@@ -192,7 +196,7 @@ pub async fn get(context: Context) -> Outcome {
     session.print(&Reply::Get { response, value_only })
 }
 
-/// Reads a range in pieces, and puts them together.
+/// Reads a range with the streaming RangeStream RPC (`get --stream`), and merges the chunks into one response.
 async fn read_pieces(session: &Session, request: pb::RangeRequest) -> Result<pb::RangeResponse, CallError> {
     let picked = session.client.pick().await;
     let request = session.client.stream_request(&picked, request).await;
@@ -223,7 +227,7 @@ pub async fn del(context: Context) -> Outcome {
     session.print(&Reply::Del(response))
 }
 
-/// `compaction` prints the same sentence in every format.
+/// Runs `compaction`. The output is the same for every `--write-out` format.
 pub async fn compaction(context: Context) -> Outcome {
     let [revision] = context.flags.args.as_slice() else {
         return Err(Failure::args("compaction command needs 1 argument"));

@@ -1,4 +1,5 @@
-//! `lease grant`, `revoke`, `timetolive`, `list` and `keep-alive`. As in etcdctl, the last three have no timeout.
+//! Implements `ctl lease grant`, `revoke`, `timetolive`, `list` and `keep-alive`; as in etcdctl, the last three ignore
+//! the command timeout. `lock` and `elect` reuse the renewal logic to keep their leases alive.
 
 use std::time::Duration;
 
@@ -19,9 +20,9 @@ use crate::{
     wire::etcdserverpb::{self as pb, lease_client::LeaseClient},
 };
 
-/// How long to wait for the first renewal, when no lifetime is known yet.
+/// How long `lease keep-alive` waits for its first renewal, while the lease's TTL is not yet known.
 const FIRST_RENEWAL: Duration = Duration::from_secs(6);
-/// Pause before a stream that failed is opened again.
+/// The pause before a failed stream or request is retried, in `lease keep-alive`, `lock` and `elect`.
 pub(super) const REOPEN_PAUSE: Duration = Duration::from_millis(500);
 
 fn lease_id(text: &str) -> Result<i64, Failure> {
@@ -29,7 +30,8 @@ fn lease_id(text: &str) -> Result<i64, Failure> {
         .map_err(|why| Failure::args(format!("bad lease ID arg ({why}), expecting ID in Hex")))
 }
 
-/// The only argument, a lease.
+/// Parses the command's only argument as a hexadecimal lease id. Fails with the message `missing` unless there is
+/// exactly one argument.
 fn only_id(context: &Context, missing: &str) -> Result<i64, Failure> {
     match context.flags.args.as_slice() {
         [id] => lease_id(id),
@@ -37,7 +39,8 @@ fn only_id(context: &Context, missing: &str) -> Result<i64, Failure> {
     }
 }
 
-/// Gives failures of the reading commands the exit code of a bad connection.
+/// Converts `error` to a failure with the "bad connection" exit code, which `lease timetolive`, `list` and
+/// `keep-alive --once` use for every failed call.
 fn bad_connection(error: CallError) -> Failure {
     Failure::new(Exit::BadConnection, error.to_string())
 }
@@ -99,7 +102,8 @@ pub async fn keep_alive(context: Context) -> Outcome {
     super::emit(format!("lease {id:016x} expired or revoked.\n").into())
 }
 
-/// When a renewal was sent, and its response. The lease lasts for at least its TTL from that time.
+/// The time at which a lease renewal was sent, and the response to it. The lease lasts for at least its TTL from that
+/// time.
 type Renewal = (Instant, pb::LeaseKeepAliveResponse);
 
 /// Renews a lease once, at whichever endpoint responds.
@@ -121,7 +125,8 @@ async fn renew_once(client: &Client, id: i64) -> Result<Renewal, CallError> {
     client.hedged(renew).await
 }
 
-/// Renews a lease, and retries after any error. Returns `None` if the lease does not exist, or at `deadline`.
+/// Renews the lease `id` once, retrying after errors. Returns `None` if the lease does not exist, or if `deadline`
+/// passes first.
 pub(super) async fn renew_before(client: &Client, id: i64, deadline: Instant) -> Option<Renewal> {
     let renew = async {
         loop {
@@ -135,7 +140,8 @@ pub(super) async fn renew_before(client: &Client, id: i64, deadline: Instant) ->
     tokio::time::timeout_at(deadline, renew).await.ok()?
 }
 
-/// Renews the lease every third of its TTL, until it no longer exists.
+/// Renews the lease `id` every third of its TTL and prints each response. Returns when the lease no longer exists, or
+/// could not be renewed within its TTL.
 async fn renew(session: &Session, id: i64) -> Outcome {
     let mut deadline = Instant::now() + FIRST_RENEWAL;
     while let Some((sent, response)) = renew_before(&session.client, id, deadline).await {

@@ -1,18 +1,19 @@
-//! The JSON lines that etcdctl writes to standard error beside its own sentences, for programs that parse them.
+//! Writes the JSON log lines that etcdctl prints to standard error in addition to its plain messages. `ctl` uses the
+//! same format, so that programs that parse these lines keep working.
 
 use crate::cli::{
     clock::{now, rfc3339},
     output::json::string,
 };
 
-/// The logger that a line names: etcdctl's client for all endpoints, or for one.
+/// Selects the logger name and timestamp format with which a client logs failed calls, matching etcdctl's loggers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Logger {
-    /// The client of a command.
+    /// The logger `etcd-client`, for the main client of a command.
     Command,
-    /// A client made for one endpoint by `endpoint health`.
+    /// The logger `client`, for the per-endpoint clients of `endpoint health`.
     Single,
-    /// A client whose failed tries are not logged.
+    /// Failed calls are not logged.
     Silent,
 }
 
@@ -32,12 +33,14 @@ pub fn call_failed(logger: Logger, endpoint: &str, attempt: u32, error: &str) {
     );
 }
 
-/// Logs that something was done. `logger` is the client's name, if the line has one.
+/// Writes an info-level JSON log line for a `snapshot` command. `logger` is the value of the line's `logger` field, if
+/// it has one.
 pub fn info(logger: Option<&str>, message: &str, fields: &[(&str, &str)]) {
     event("info", logger, "ctl/snapshot.rs", message, fields);
 }
 
-/// Logs that something failed.
+/// Writes a warn-level JSON log line for a `snapshot` command. `logger` is the value of the line's `logger` field, if
+/// it has one.
 pub fn warn(logger: Option<&str>, message: &str, fields: &[(&str, &str)]) {
     event("warn", logger, "ctl/snapshot.rs", message, fields);
 }
@@ -53,14 +56,14 @@ fn event(level: &str, logger: Option<&str>, caller: &str, message: &str, fields:
     );
 }
 
-/// Logs that a variable and its flag were both given.
+/// Logs the fatal error that an environment variable and its corresponding flag were both set.
 pub fn fatal_conflict(variable: &str) {
     let message = "conflicting environment variable is shadowed by corresponding command-line flag \
                    (either unset environment variable or disable flag))";
     event("fatal", None, "ctl/globals.rs", message, &[("environment-variable", variable)]);
 }
 
-/// Logs that a variable has no meaning here.
+/// Logs a warning about an unrecognized `ETCDCTL_*` environment variable, given as `NAME=value`.
 pub fn unknown_variable(pair: &str) {
     let fields = [("environment-variable", pair)];
     event("warn", None, "ctl/globals.rs", "unrecognized environment variable", &fields);

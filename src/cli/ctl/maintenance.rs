@@ -1,4 +1,5 @@
-//! `alarm`, `defrag`, `move-leader` and `downgrade`.
+//! Implements `ctl alarm`, `defrag`, `move-leader` and `downgrade`, the commands that call etcd's Maintenance service
+//! to administer a cluster.
 
 use super::{
     Context,
@@ -27,7 +28,7 @@ pub async fn alarm_list(context: Context) -> Outcome {
     session.print(&Reply::Alarms(response))
 }
 
-/// `alarm disarm` disarms all active alarms, one by one.
+/// Runs `alarm disarm`, which lists the active alarms and deactivates them one by one.
 pub async fn alarm_disarm(context: Context) -> Outcome {
     no_args(&context, "disarm")?;
     let session = context.connect().await?;
@@ -41,7 +42,7 @@ pub async fn alarm_disarm(context: Context) -> Outcome {
     session.print(&Reply::Alarms(gone))
 }
 
-/// `defrag`: one endpoint after the other. The output is the same in every format.
+/// Runs `defrag`, which defragments the endpoints one at a time. The output is the same for every `--write-out` format.
 pub async fn defrag(context: Context) -> Outcome {
     if !context.flags.text("data-dir").is_empty() {
         let text = "--data-dir is not supported: a stopped member's directory needs no defragmentation";
@@ -65,7 +66,8 @@ pub async fn defrag(context: Context) -> Outcome {
     if failed { Err(Failure::silent(Exit::Error)) } else { Ok(()) }
 }
 
-/// `move-leader`: looks for the endpoint that leads, and asks it to transfer its leadership.
+/// Runs `move-leader`: finds the leader among the endpoints, and requests that it transfer leadership to the given
+/// member.
 pub async fn move_leader(context: Context) -> Outcome {
     let [target] = context.flags.args.as_slice() else {
         return Err(Failure::args("move-leader command needs 1 argument"));
@@ -82,13 +84,14 @@ pub async fn move_leader(context: Context) -> Outcome {
         client
             .call(Some(session.settings.command_timeout), Retry::Once, pb::MoveLeaderRequest { target_id })
             .await?;
-        // etcdctl's answer has no header; its JSON is `{}`.
+        // In etcdctl this response has no header, so its JSON is `{}`.
         return session.print(&Reply::MoveLeader(id, target_id, pb::MoveLeaderResponse::default()));
     }
     Err(Failure::args(format!("no leader endpoint given at [{}]", session.settings.endpoints.join(" "))))
 }
 
-/// `downgrade`: what the cluster says to an older version.
+/// Runs `downgrade validate`, `enable` or `cancel`, depending on `action`: sends the Downgrade request and prints the
+/// response.
 pub async fn downgrade(context: Context, action: DowngradeAction) -> Outcome {
     let (name, version) = match (action, context.flags.args.as_slice()) {
         (DowngradeAction::Cancel, _) => ("cancel", ""),

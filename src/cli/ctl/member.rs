@@ -1,4 +1,5 @@
-//! `member add`, `remove`, `update`, `list` and `promote`.
+//! Implements `ctl member add`, `remove`, `update`, `list` and `promote`, which read and change the cluster's
+//! membership through etcd's Cluster service.
 
 use super::{
     Context,
@@ -9,7 +10,7 @@ use super::{
 };
 use crate::{go, membership::urls::Url, wire::etcdserverpb as pb};
 
-/// Reads the id of a member from the first argument.
+/// Parses the command's only argument as a hexadecimal member id.
 fn member_id(context: &Context) -> Result<u64, Failure> {
     match context.flags.args.as_slice() {
         [id] => go::parse_uint(id, 16)
@@ -18,7 +19,8 @@ fn member_id(context: &Context) -> Result<u64, Failure> {
     }
 }
 
-/// Checks peer URLs as etcd does. They are sent as they were given.
+/// Validates a comma-separated list of peer URLs as etcd does, and returns the URLs as written, without normalizing
+/// them.
 fn peer_urls(text: &str) -> Result<Vec<String>, Failure> {
     Url::parse_list(text).map_err(|why| Failure::new(Exit::Error, why.to_string()))?;
     Ok(text.split(',').map(str::to_owned).collect())
@@ -48,7 +50,7 @@ pub async fn add(context: Context) -> Outcome {
     super::emit(start_up(&name, id, &members, &given).into())
 }
 
-/// The environment variables to start the new member with.
+/// Returns the `ETCD_*` environment variables that `member add` prints, with which the user starts the new member.
 fn start_up(name: &str, id: u64, members: &[pb::Member], urls: &str) -> String {
     let cluster: Vec<String> = members
         .iter()

@@ -1,4 +1,5 @@
-//! `make-mirror`: copies a range of keys to another cluster, then all changes, for as long as it runs.
+//! Implements `ctl make-mirror`, which copies a range of keys to another cluster, and then watches the range and copies
+//! every change until it is stopped.
 //!
 //! All changes of one revision are written in one transaction, unless there are too many for the destination.
 //! Leases are not copied.
@@ -40,19 +41,20 @@ use crate::{
 
 /// How often the number of mirrored keys is printed.
 const REPORT_PERIOD: Duration = Duration::from_secs(30);
-/// How many keys are read at once.
+/// The number of keys that one Range request reads during the initial copy.
 const PAGE_KEYS: i64 = 1_000;
 /// Pause before a broken watch is opened again.
 const REOPEN_PAUSE: Duration = Duration::from_millis(500);
 
-/// The two clusters, and how far the copy has come.
+/// The state of `make-mirror`: clients of the source and destination clusters, the key prefixes, and the progress so
+/// far.
 struct Mirror {
     source: Session,
     destination: Client,
     prefix: Bytes,
     destination_prefix: Bytes,
     ops_max: usize,
-    /// The last revision that the destination has.
+    /// The last revision of the source cluster that has been copied to the destination.
     revision: i64,
     mirrored: Arc<AtomicU64>,
 }
@@ -93,7 +95,7 @@ pub async fn make_mirror(context: Context) -> Outcome {
     }
 }
 
-/// Prints from time to time how many keys have been written.
+/// Prints the number of mirrored puts and deletes every `REPORT_PERIOD`.
 async fn report(mirrored: &AtomicU64) -> Outcome {
     loop {
         sleep(REPORT_PERIOD).await;
@@ -113,7 +115,7 @@ impl Mirror {
         }
     }
 
-    /// The first key, and the end of the range.
+    /// Returns the key and range end of the mirrored range in the source cluster.
     fn range(&self) -> (Bytes, Bytes) {
         let first = if self.prefix.is_empty() { Bytes::from_static(b"\0") } else { self.prefix.clone() };
         (first, prefix_end(&self.prefix))
@@ -124,7 +126,8 @@ impl Mirror {
         [&self.destination_prefix[..], rest].concat().into()
     }
 
-    /// Copies all keys as they are at one revision.
+    /// Makes the initial copy: reads the whole source range at a single revision, and writes each key to the
+    /// destination.
     async fn copy(&mut self) -> Outcome {
         let (mut key, range_end) = self.range();
         loop {
@@ -156,7 +159,8 @@ impl Mirror {
         Request::RequestPut(pb::PutRequest { key: self.place(key), value, ..Default::default() })
     }
 
-    /// Copies changes until the watch breaks.
+    /// Watches the source range and writes each change to the destination. Returns `Ok` if the watch stream breaks and
+    /// should be reopened.
     async fn follow(&mut self) -> Outcome {
         let (key, range_end) = self.range();
         let start_revision = self.revision + 1;
@@ -204,7 +208,8 @@ impl Mirror {
         if ops.is_empty() { Ok(()) } else { self.send(ops).await }
     }
 
-    /// Writes to the destination, and tries again while it can't be reached. Repeating a write does no harm.
+    /// Writes `ops` to the destination in one transaction, retrying while it is unavailable. Repeating these writes is
+    /// harmless.
     async fn send(&mut self, ops: Vec<Request>) -> Outcome {
         let count = ops.len() as u64;
         let success = ops.into_iter().map(|request| RequestOp { request: Some(request) }).collect();

@@ -1,4 +1,5 @@
-//! `kontiki ctl`: etcdctl 3.5's commands, flags, formats, exit codes and sentences, for any etcd endpoint.
+//! Implements `kontiki ctl`, a client for any etcd endpoint with the commands, flags, output formats, exit codes and
+//! messages of etcdctl 3.5. This module parses the command line and dispatches to the submodule of each command.
 //!
 //! ```text
 //! line ── tree::find ──▶ command ── Flags::parse ──▶ Context ── connect ──▶ Session ── call ──▶ Reply
@@ -8,11 +9,11 @@
 //!
 //! - A command checks its arguments first, then the environment and the format. Then it connects. So errors are
 //!   reported in etcdctl's order.
-//! - A command ends in an [`Outcome`]; only [`main`] exits.
+//! - A command returns an [`Outcome`]; only [`main`] turns it into an exit code.
 //! - `tests/cli/recorded` compares the output with etcdctl's.
 //!
-//! Kept different on purpose: `alarm disarm -w fields` does not crash, `txn` compares leases,
-//! and single quotes in `txn` keep the whole word.
+//! Deliberate differences from etcdctl: `alarm disarm -w fields` does not crash, `txn` can compare leases, and single
+//! quotes in `txn` keep the whole word.
 
 mod archive;
 mod ask;
@@ -62,11 +63,11 @@ use crate::wire::etcdserverpb::{self as pb, downgrade_request::DowngradeAction};
 
 pub(super) use self::kv::warn_of_surplus;
 
-// Old public paths.
+// Re-exported so that these released public paths keep working.
 pub use super::tree::{API_VERSION, VERSION};
 pub use crate::go::parse_duration;
 
-/// Runs a line, without the program's name; returns the exit code.
+/// Runs `kontiki ctl` with the command-line arguments after the program name, and returns the process exit code.
 pub fn main(line: &[String]) -> i32 {
     let outcome = match std::env::var("ETCDCTL_API").unwrap_or_default().as_str() {
         "" | "3" => completion::answer(&tree::PROGRAM, line).unwrap_or_else(|| run(line)),
@@ -110,7 +111,8 @@ fn run(line: &[String]) -> Outcome {
     }
 }
 
-/// The command's own future. Each has a box, or the compiler would make one huge function of all.
+/// Returns the future that runs the command `action`. Each command's future is boxed; otherwise the compiler would
+/// merge them all into one huge function.
 fn act(action: Action, context: Context) -> Pin<Box<dyn Future<Output = Outcome>>> {
     match action {
         Action::Get => Box::pin(kv::get(context)),
@@ -183,7 +185,7 @@ fn usage(found: &Found) -> Outcome {
     emit(tree::usage(found).into())
 }
 
-/// `help`, alone or about a command.
+/// Runs `help`: prints the usage of the command named in the arguments, or of the whole program if none is named.
 fn help(flags: &Flags) -> Outcome {
     match tree::find(&flags.args) {
         Ok(found) => usage(&found),
@@ -194,31 +196,32 @@ fn help(flags: &Flags) -> Outcome {
     }
 }
 
-/// A command's flags and arguments, before the settings are read.
+/// The parsed flags and arguments of a command, before the environment is read and a connection is made.
 struct Context {
     flags: Flags,
 }
 
 impl Context {
-    /// Reads the settings, and leaves it to the command to authenticate.
+    /// Reads the global settings and creates a session without authenticating. The command must log in itself.
     async fn open(mut self) -> Result<Session, Failure> {
         let (settings, printer) = globals::settle(&mut self.flags, &[]).await?;
         Ok(Session { client: Client::open(&settings, Logger::Command), settings, printer })
     }
 
-    /// Reads the settings and connects.
+    /// Reads the global settings, connects to the endpoints, and authenticates if a user is set.
     async fn connect(self) -> Result<Session, Failure> {
         self.connect_ignoring(&[]).await
     }
 
-    /// The same, for a command that reads some variables itself.
+    /// Like [`Self::connect`], but does not warn about the `ETCDCTL_*` environment variables in `variables`, which the
+    /// command reads itself.
     async fn connect_ignoring(mut self, variables: &[&str]) -> Result<Session, Failure> {
         let (settings, printer) = globals::settle(&mut self.flags, variables).await?;
         Session::connect(settings, printer).await
     }
 }
 
-/// What a command works with once it is connected.
+/// The gRPC client, global settings and output printer that a command uses.
 struct Session {
     client: Client,
     settings: Settings,
@@ -230,17 +233,17 @@ impl Session {
         Ok(Self { client: Client::connect(&settings, Logger::Command).await?, settings, printer })
     }
 
-    /// Makes a call within the command timeout.
+    /// Sends a unary request, with `--command-timeout` as the deadline for all attempts.
     async fn call<M: Unary>(&self, retry: Retry, message: M) -> Result<M::Answer, CallError> {
         self.client.call(Some(self.settings.command_timeout), retry, message).await
     }
 
-    /// Prints a reply in the format that was asked for.
+    /// Prints `reply` in the `--write-out` format. Fails if that format does not support this kind of reply.
     fn print(&self, reply: &Reply) -> Outcome {
         emit(self.printer.print(reply).map_err(|unsupported| Failure::new(Exit::BadFeature, unsupported.0))?)
     }
 
-    /// Asks for the members.
+    /// Requests the cluster's member list.
     async fn member_list(&self, linearizable: bool) -> Result<pb::MemberListResponse, CallError> {
         let request = pb::MemberListRequest { linearizable };
         self.call(Retry::Repeatable, request).await

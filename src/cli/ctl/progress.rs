@@ -1,4 +1,5 @@
-//! What `check` prints on standard output while it runs: one line that is written over and over, as etcdctl's.
+//! The progress line that `ctl check` prints on standard output while it runs. As in etcdctl, the line is rewritten in
+//! place.
 
 use std::time::Duration;
 
@@ -7,27 +8,28 @@ use tokio::time::{Instant, sleep};
 use super::{emit, fail::Outcome};
 use crate::go;
 
-/// How often the line is written.
+/// How often the progress line is redrawn.
 const PERIOD: Duration = Duration::from_millis(200);
 
-/// Work whose size is known.
+/// A progress line for a task with a known total amount of work.
 pub struct Progress {
     start: Instant,
     total: u64,
 }
 
 impl Progress {
-    /// The work begins now.
+    /// Starts timing a task that has `total` units of work.
     pub fn start(total: u64) -> Self {
         Self { start: Instant::now(), total }
     }
 
-    /// How long it has been going on.
+    /// Returns the time since the task started.
     pub fn elapsed(&self) -> Duration {
         self.start.elapsed()
     }
 
-    /// Prints how much is done, for as long as it is polled. It ends only if nobody reads the output any more.
+    /// Redraws the progress line periodically with the count that `done` returns. The future completes only if writing
+    /// to standard output fails.
     pub async fn show(&self, done: impl Fn() -> u64) -> Outcome {
         loop {
             emit(line(done(), self.total, self.elapsed()).into())?;
@@ -35,13 +37,14 @@ impl Progress {
         }
     }
 
-    /// Prints how far it came, and ends the line.
+    /// Prints the final progress line, with `done` units completed, followed by a newline.
     pub fn finish(&self, done: u64) -> Outcome {
         emit((line(done, self.total, self.elapsed()) + "\n").into())
     }
 }
 
-/// ` 575 / 10000    5.75% 00m03s`: with the time that is left, or in the end with the time that it took.
+/// Formats a progress line such as ` 575 / 10000    5.75% 00m03s`. The time is an estimate of what remains or, once the
+/// work is done, the total time taken.
 fn line(done: u64, total: u64, elapsed: Duration) -> String {
     let percent = 100.0 * done as f64 / total as f64;
     let time = if done >= total {

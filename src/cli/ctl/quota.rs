@@ -1,4 +1,5 @@
-//! `quota set`, `list` and `remove`.
+//! Implements `ctl quota set`, `quota list` and `quota remove`, which manage limits on the bytes and the number of keys
+//! under a prefix. The RPCs are specific to Kontiki, so these commands fail against etcd.
 
 use bytes::Bytes;
 use tonic::Code;

@@ -1,4 +1,5 @@
-//! `role add`, `delete`, `get`, `list`, `grant-permission` and `revoke-permission`.
+//! Implements `ctl role add`, `delete`, `get`, `list`, `grant-permission` and `revoke-permission`, which manage roles
+//! through etcd's Auth service. As in etcdctl, these calls have no timeout.
 
 use bytes::Bytes;
 
@@ -21,7 +22,8 @@ use crate::{
 /// The range end that stands for all keys from the start key on.
 const OPEN: &[u8] = b"\0";
 
-/// The only argument, a name.
+/// Returns the command's only argument, a role or user name. Fails with the message `missing` unless there is exactly
+/// one argument.
 pub fn only(context: &Context, missing: &str) -> Result<String, Failure> {
     match context.flags.args.as_slice() {
         [name] => words::utf8(name).map_err(Failure::args),
@@ -50,7 +52,7 @@ pub async fn get(context: Context) -> Outcome {
     show(&context.connect().await?, role).await
 }
 
-/// Prints a role.
+/// Fetches `role` from the cluster, and prints it with its permissions.
 pub async fn show(session: &Session, role: String) -> Outcome {
     let request = pb::AuthRoleGetRequest { role: role.clone() };
     let response = session.client.call(None, Retry::Repeatable, request).await?;
@@ -73,7 +75,7 @@ fn range_of(flags: &Flags, words: &[String]) -> Result<(Bytes, Bytes), Failure> 
     let key = words::bytes(&words[0]);
     let end = match (words.get(1), prefix, from_key) {
         (_, true, true) if key.is_empty() => return both(),
-        // An empty key becomes the first of all keys.
+        // An empty key is replaced by the lowest possible key, `\0`.
         (_, prefix, from_key) if key.is_empty() => {
             let end = if prefix || from_key { OPEN } else { b"" };
             return Ok((Bytes::from_static(OPEN), Bytes::from_static(end)));

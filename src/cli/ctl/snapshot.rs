@@ -1,5 +1,6 @@
-//! `snapshot`: saves a backup of one member to a file. The subcommands that only read or make files are etcdutl's.
-//! Here they say so.
+//! Implements `ctl snapshot save`, which downloads a backup from one member to a file. `snapshot status` and
+//! `snapshot restore` work only on files, so, as in etcdctl, they print a deprecation notice and run the `utl`
+//! (etcdutl) commands.
 
 use std::path::Path;
 
@@ -29,7 +30,8 @@ pub fn restore(flags: &Flags) -> Outcome {
     utl::snapshot::restore(flags)
 }
 
-/// `snapshot save`. The file gets its name only when it is complete, checked and durable.
+/// Runs `snapshot save`. The backup is written to a `.part` file, which is renamed only when it is complete, verified
+/// and synced.
 pub async fn save(context: Context) -> Outcome {
     let [path] = context.flags.args.as_slice() else {
         return Err(Failure::args("snapshot save expects one argument"));
@@ -68,7 +70,7 @@ pub async fn save(context: Context) -> Outcome {
             .map_err(|error| format!("could not sync the directory of {path} ({})", go::io_text(&error)))
     });
     if let Err(text) = named {
-        // If this fails, the file stays. Its name says that it is only a part.
+        // If this fails, the file stays, but its `.part` suffix marks it as incomplete.
         let _ = OsDisk.remove_file(Path::new(&part));
         return Err(failed(text));
     }
@@ -76,7 +78,7 @@ pub async fn save(context: Context) -> Outcome {
     emit(format!("Snapshot saved at {path}\n").into())
 }
 
-/// Fills `file` with the member's snapshot.
+/// Downloads the snapshot of the member at `endpoint` into `file`, verifies its checksum and syncs the file.
 async fn fetch(session: &Session, endpoint: &str, file: OsFile) -> Result<(), String> {
     let start = tokio::time::Instant::now();
     let dial = session.settings.dial_timeout;
@@ -88,7 +90,7 @@ async fn fetch(session: &Session, endpoint: &str, file: OsFile) -> Result<(), St
         log::warn(Some("client"), "failed to receive from snapshot stream; closing", &[("error", &text)]);
         text
     };
-    // etcdctl says so before the server has answered.
+    // etcdctl logs these lines before the server has responded.
     log::info(Some("client"), "opened snapshot stream; downloading", &[]);
     log::info(None, "fetching snapshot", &[("endpoint", endpoint)]);
     let meter = progress::meter_with(|samples| {
@@ -116,12 +118,14 @@ async fn fetch(session: &Session, endpoint: &str, file: OsFile) -> Result<(), St
     Ok(())
 }
 
-/// A snapshot's file that is hashed while it is written: its last bytes are the hash of those before.
+/// Writes a downloaded snapshot to a file and hashes it on the way. A snapshot ends with the SHA-256 of all preceding
+/// bytes.
 struct Checked {
     file: OsFile,
     offset: u64,
     hash: Sha256,
-    /// The last bytes, which may be the hash.
+    /// The last bytes received, up to `HASH_BYTES`. They are not hashed yet, because they may be the snapshot's
+    /// trailing checksum.
     tail: Vec<u8>,
 }
 
@@ -136,7 +140,7 @@ impl Checked {
         Ok(())
     }
 
-    /// Compares the hashes and makes the file durable.
+    /// Verifies the snapshot's trailing checksum and syncs the file. Returns the size of the file in bytes.
     fn finish(mut self) -> Result<u64, String> {
         if !crate::interchange::has_checksum(self.offset) {
             return Err(format!("sha256 checksum not found [bytes: {}]", self.offset));

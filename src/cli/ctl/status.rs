@@ -1,13 +1,15 @@
-//! Classifies the errors that a reverse proxy causes, as Go's gRPC does.
+//! Maps the errors that a reverse proxy causes to the gRPC codes that grpc-go gives them, so that the `ctl` client can
+//! decide whether to retry.
 //!
-//! A proxy sends error pages and cuts idle streams. tonic reports both only as text.
+//! A proxy may send HTTP error pages and close idle streams. tonic identifies both only in the text of the error.
 
 use hyper::StatusCode;
 use tonic::{Code, Status};
 
 const HTTP_ERROR: &str = "unexpected HTTP status code received from server";
 
-/// Gives an error page, or a stream that was cut, a code that says whether to retry. Other statuses are unchanged.
+/// Returns `status` with the code that grpc-go would use, if it was caused by a proxy's HTTP error page or by a stream
+/// closed without trailers. The code determines whether the call is retried. Other statuses are unchanged.
 pub fn classified(status: Status) -> Status {
     if status.code() == Code::Unknown && status.message().contains("missing grpc-status trailer") {
         return Status::unavailable("the stream was closed without a status");
@@ -25,7 +27,7 @@ pub fn classified(status: Status) -> Status {
     Status::new(code, format!("{HTTP_ERROR}: {} ({reason})", http.as_u16()))
 }
 
-/// The HTTP status of a page that tonic failed to decode as a message.
+/// Returns the HTTP status code if `status` is tonic's error for an HTTP error page that it failed to decode as gRPC.
 fn error_page(status: &Status) -> Option<StatusCode> {
     let (_, rest) = status.message().split_once(" while receiving response with status: ")?;
     let http: StatusCode = rest.get(..3)?.parse().ok()?;

@@ -1,4 +1,5 @@
-//! The table of commands, the search for the command of a line, and the usage texts.
+//! Declares all commands and flags of `kontiki ctl` as a static tree. The tree is used to find the command that a
+//! command line names, to generate help in etcdctl's layout, and for shell completion.
 
 mod copies;
 mod own;
@@ -15,7 +16,7 @@ use crate::cli::{
     utl,
 };
 
-/// What a command does; `run` in the parent module matches on it.
+/// Identifies the `ctl` command to execute. `run` in the parent module dispatches on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Action {
@@ -83,12 +84,12 @@ pub enum Action {
     Options,
 }
 
-/// A command of etcdctl.
+/// A node in the command tree of `ctl`: a command or a group of subcommands, with its flags and help text.
 pub type Command = tree::Command<Action>;
-/// A command that was found.
+/// The `ctl` command that a command line names, with its parent groups and the remaining arguments.
 pub type Found = tree::Found<Action>;
 
-/// Flags that each command accepts; also settable as `ETCDCTL_<NAME>`.
+/// The flags that every `ctl` command accepts. Each can also be set with the environment variable `ETCDCTL_<NAME>`.
 pub const GLOBAL_FLAGS: &[Flag] = &[
     Flag::new(
         "auth-jwt-token",
@@ -258,7 +259,7 @@ const SNAPSHOT: &[Command] = &[
     ),
 ];
 
-/// The flags of both checks, which differ in the prefix only.
+/// Returns the flags of `check perf` and `check datascale`, which differ only in `prefix`, the default for `--prefix`.
 const fn check_flags(prefix: &'static str) -> [Flag; 4] {
     [
         Flag::new("load", Kind::Text, "s", "workload size: s (small), m (medium), l (large) or xl (xLarge)"),
@@ -410,7 +411,7 @@ const COMMANDS: &[Command] = &[
     leaf("options", "", "Lists the global flags", &[], Action::Options),
 ];
 
-/// The root of all commands.
+/// The root of the command tree. It is named `etcdctl`, and carries the global flags.
 pub static ROOT: Command = Command {
     name: "etcdctl",
     form: "",
@@ -422,15 +423,17 @@ pub static ROOT: Command = Command {
     action: None,
 };
 
-/// The program.
+/// The command tree of `ctl`, wrapped for command lookup and shell completion.
 pub const PROGRAM: Program<Action> = Program { root: &ROOT };
 
-/// Finds the command of `line`. The error is the whole text for an unknown command.
+/// Finds the command that the arguments in `line` name. For an unknown command, the error is the complete message,
+/// including suggestions.
 pub fn find(line: &[String]) -> Result<Found, String> {
     PROGRAM.find(line)
 }
 
-/// The usage of a command: blocks with a header each, aligned by tabs.
+/// Returns the help text of the command `found` in etcdctl's layout: tab-aligned sections such as NAME, USAGE and
+/// OPTIONS.
 pub fn usage(found: &Found) -> String {
     let command = found.command();
     let root = found.path.len() == 1;
@@ -471,7 +474,7 @@ pub fn usage(found: &Found) -> String {
     out
 }
 
-/// The flags that every command takes.
+/// Returns the output of the `options` command: a list of the global flags.
 pub fn options() -> String {
     format!(
         "The following options can be passed to any command:\n\n{}",
@@ -479,7 +482,7 @@ pub fn options() -> String {
     )
 }
 
-/// A line for each flag, by name.
+/// Formats one help line for each of `flags`, sorted by name.
 fn flag_lines(flags: impl Iterator<Item = Flag>) -> String {
     let mut flags: Vec<Flag> = flags.collect();
     flags.sort_by_key(|flag| flag.name);
@@ -487,7 +490,8 @@ fn flag_lines(flags: impl Iterator<Item = Flag>) -> String {
     columns(&rows).into_iter().map(|line| line + "\n").collect()
 }
 
-/// All commands except groups, sorted. The name of a command's group comes before its own.
+/// Returns the full name (such as `lease grant`) and the description of every command that is not a group, sorted by
+/// name.
 fn leaves() -> Vec<(String, String)> {
     let mut rows = Vec::new();
     for command in COMMANDS {
@@ -521,7 +525,7 @@ fn flag_form(flag: &Flag) -> String {
     format!(" {short} --{}{value}", flag.name)
 }
 
-/// Formats two columns. Tabs fill the first one up to the width of its widest cell.
+/// Formats each pair in `rows` as a line of two columns, with tabs to align the second column.
 fn columns(rows: &[(String, String)]) -> Vec<String> {
     const TAB: usize = 8;
     let width = rows.iter().map(|(first, _)| first.len() + 1).max().unwrap_or(0).div_ceil(TAB) * TAB;

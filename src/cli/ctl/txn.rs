@@ -1,4 +1,6 @@
-//! `txn`: compares, then the operations for success, then those for failure, each block ended by an empty line.
+//! Implements `ctl txn`, which reads a transaction from standard input in etcdctl's syntax and sends it. The input has
+//! three blocks, each ended by an empty line: the comparisons, the operations on success, and the operations on
+//! failure.
 //!
 //! ```text
 //! mod("key1") > "0"
@@ -32,7 +34,7 @@ use crate::{
     },
 };
 
-/// `txn`. The call has no timeout.
+/// Runs `txn`. The command timeout does not apply to the Txn request.
 pub async fn txn(context: Context) -> Outcome {
     if !context.flags.args.is_empty() {
         return Err(Failure::args("txn command does not accept argument"));
@@ -43,7 +45,8 @@ pub async fn txn(context: Context) -> Outcome {
     session.print(&Reply::Txn(response))
 }
 
-/// Reads the three blocks.
+/// Reads a transaction from `input`: the comparisons, the success operations and the failure operations. With `prompt`,
+/// prints a heading before each block.
 fn read(input: &mut dyn BufRead, prompt: bool) -> Result<pb::TxnRequest, Failure> {
     let ask = |text: &str| if prompt { super::emit(format!("{text}:\n").into()) } else { Ok(()) };
     ask("compares")?;
@@ -55,7 +58,7 @@ fn read(input: &mut dyn BufRead, prompt: bool) -> Result<pb::TxnRequest, Failure
     Ok(pb::TxnRequest { compare, success, failure })
 }
 
-/// Reads lines up to an empty one.
+/// Reads lines from `input` up to the next empty line, and parses each with `parse`. Fails if the input ends first.
 fn block<T>(input: &mut dyn BufRead, parse: impl Fn(&str) -> Result<T, Failure>) -> Result<Vec<T>, Failure> {
     let mut items = Vec::new();
     loop {
@@ -74,7 +77,8 @@ fn block<T>(input: &mut dyn BufRead, parse: impl Fn(&str) -> Result<T, Failure>)
     }
 }
 
-/// Parses `TARGET("KEY") OP "VALUE"`; what follows is ignored, unless it looks like more of the value or another comparison.
+/// Parses a comparison of the form `TARGET("KEY") OP "VALUE"`. Trailing text is ignored, unless it looks like more of
+/// the value or another comparison, which is an error.
 fn parse_compare(line: &str) -> Result<pb::Compare, Failure> {
     let bad = |text: String| Failure::new(Exit::BadInput, text);
     let Some((target, rest)) = line.split_once('(') else {
@@ -118,7 +122,8 @@ fn parse_compare(line: &str) -> Result<pb::Compare, Failure> {
     })
 }
 
-/// Scans `"KEY") OP "VALUE"` as far as it is valid. The value comes with the text after it.
+/// Parses `"KEY") OP "VALUE"`, the part of a comparison after the opening parenthesis. Returns the key, the operator,
+/// and the value with the text after it; parts from the first invalid one on are `None`.
 #[allow(clippy::type_complexity)]
 fn scan(text: &str) -> (Option<Vec<u8>>, Option<&str>, Option<(Vec<u8>, &str)>) {
     let Some((key, rest)) = words::unquote(text.trim_start()) else { return (None, None, None) };
@@ -130,11 +135,12 @@ fn scan(text: &str) -> (Option<Vec<u8>>, Option<&str>, Option<(Vec<u8>, &str)>) 
     (Some(key), Some(op), words::unquote(rest.trim_start()))
 }
 
-/// Parses one operation. It is written as on the command line.
+/// Parses one `get`, `put` or `del` operation of a transaction, which has the same syntax as on the command line.
 fn parse_op(line: &str) -> Result<pb::RequestOp, Failure> {
     let bad = |kind: &str| Failure::new(Exit::BadInput, format!("invalid txn {kind}: {line}"));
     let mut words = split_words(line.trim_end())?;
-    // White space that is not ASCII may end the last word, but is no word of its own: that would be a range end.
+    // Trailing non-ASCII white space may belong to the last word, but must not become a separate word, which would be
+    // read as a range end.
     if let Ok(untrimmed) = split_words(line) {
         words = untrimmed.into_iter().take(words.len()).collect();
     }

@@ -1,4 +1,5 @@
-//! `user add`, `delete`, `get`, `list`, `passwd`, `grant-role` and `revoke-role`.
+//! Implements `ctl user add`, `delete`, `get`, `list`, `passwd`, `grant-role` and `revoke-role`, which manage users
+//! through etcd's Auth service. As in etcdctl, these calls have no timeout.
 
 use super::{
     Context, Session,
@@ -13,7 +14,9 @@ use crate::{
     wire::{authpb::UserAddOptions, etcdserverpb as pb},
 };
 
-/// The name and the password of a new user.
+/// Returns the name and password for `user add`, whose argument is `word`. The password comes from
+/// `--new-user-password`, from `name:password` in `word`, or from a prompt or standard input; it is empty with
+/// `--no-password`.
 fn new_user(context: &Context, word: &str) -> Result<(String, String), Failure> {
     let flags = &context.flags;
     let given = flags.text("new-user-password");
@@ -49,7 +52,8 @@ pub async fn delete(context: Context) -> Outcome {
     session.print(&Reply::Changed(format!("User {name} deleted"), response.header))
 }
 
-/// `user get`; with `--detail`, its roles one by one.
+/// Runs `user get`, which prints a user's roles. With `--detail`, it also fetches and prints the permissions of each
+/// role.
 pub async fn get(context: Context) -> Outcome {
     let name = only(&context, "user get command requires user name as its argument")?;
     let detail = context.flags.on("detail");
@@ -88,7 +92,8 @@ pub async fn passwd(context: Context) -> Outcome {
     session.print(&Reply::Changed("Password updated".to_owned(), response.header))
 }
 
-/// The arguments of a change of a user's roles.
+/// Connects, and returns the session with the user and role arguments of `user grant-role` or `user revoke-role`. Fails
+/// with the message `missing` unless there are exactly two arguments.
 async fn user_and_role(context: Context, missing: &str) -> Result<(Session, String, String), Failure> {
     let [user, role] = context.flags.args.as_slice() else { return Err(Failure::args(missing)) };
     let (user, role) = (user.clone(), role.clone());

@@ -1,10 +1,11 @@
-//! `watch`: all watches of this process share one stream. If it breaks, a new one continues from the same place.
+//! Implements `ctl watch`, including its interactive mode. All watches of the process share one gRPC stream. If the
+//! stream breaks, it is reopened and each watch resumes where it left off.
 //!
 //! ```text
 //! arguments, or lines of standard input ──▶ Watcher… ──▶ one stream ──▶ events: print, then run the command
 //! ```
 //!
-//! Each watcher remembers the next revision that it has not seen. A new stream starts from there.
+//! Each watcher records the next revision that it expects, and a reopened stream starts from there.
 
 use std::{
     collections::VecDeque,
@@ -47,25 +48,27 @@ use crate::{
 
 /// Pause before a broken stream is opened again.
 const REOPEN_PAUSE: Duration = Duration::from_millis(100);
-/// The watch id of answers that are for all watches of a stream.
+/// The watch id of a response that applies to all watches of a stream, such as the response to a progress request.
 const EVERY_WATCH: i64 = -1;
 
-/// What one `watch` command asks for.
+/// A parsed `watch` command: the request that creates the watch, and the program to run for each event.
 #[derive(Clone, Debug, PartialEq)]
 struct Ask {
     request: WatchCreateRequest,
-    /// The command to run for each event; empty for none.
+    /// The program and arguments to run for each event, or empty to only print the events.
     command: Vec<String>,
 }
 
-/// One watch. The start revision in `ask` says how far it has come.
+/// One active watch. The start revision in its request advances as responses arrive, so that the watch can resume on a
+/// reopened stream.
 struct Watcher {
     ask: Ask,
-    /// The server's id of this watch on the current stream.
+    /// The id that the server assigned to this watch on the current stream, or `None` until its creation is confirmed.
     id: Option<i64>,
 }
 
-/// Reads key, range end and command from a line's words, or the key from the environment.
+/// Parses the flags and arguments of a `watch` command. `key` and `range_end` are the values of `ETCDCTL_WATCH_KEY` and
+/// `ETCDCTL_WATCH_RANGE_END`, which are used if the arguments name no key.
 fn ask(flags: &Flags, key: &str, range_end: &str) -> Result<Ask, String> {
     let split = flags.before_dash.unwrap_or(flags.args.len());
     let (words, command) = flags.args.split_at(split);
@@ -82,7 +85,7 @@ fn ask(flags: &Flags, key: &str, range_end: &str) -> Result<Ask, String> {
         ([], "") => return Err("bad number of arguments".into()),
         ([], key) => (key, Some(range_end).filter(|end| !end.is_empty())),
         ([key, end], "") => (key.as_str(), Some(end.as_str())),
-        // Of more words, etcdctl heeds the first only.
+        // With more than two arguments, etcdctl uses only the first.
         ([key, ..], "") => (key.as_str(), None),
         ([_, ..], _) => return Err("bad number of arguments (found conflicting environment key)".into()),
     };
@@ -124,7 +127,8 @@ pub async fn watch(context: Context) -> Outcome {
     Err(Failure::new(Exit::Interrupted, "watch is canceled by the server"))
 }
 
-/// Reads the commands `watch …` and `progress` from standard input until it ends.
+/// Runs `watch --interactive`: executes the commands `watch …` and `progress` from standard input while printing
+/// events. The end of the input is an error, as in etcdctl.
 async fn interactive(session: Session) -> Outcome {
     let (sender, mut lines) = mpsc::channel(1);
     tokio::spawn(async move {
@@ -156,11 +160,11 @@ async fn interactive(session: Session) -> Outcome {
     }
 }
 
-/// What a line of standard input means.
+/// A parsed line of input to `watch --interactive`.
 enum Line {
     Watch(Box<Ask>),
     Progress,
-    /// The text after `Invalid command`.
+    /// An invalid line. Holds the part of the error message that follows `Invalid command`.
     Bad(String),
 }
 
@@ -193,18 +197,21 @@ fn read_line(line: &str) -> Result<Line, Failure> {
 struct Hub {
     session: Session,
     watchers: Vec<Watcher>,
-    /// Whether a progress notice was asked for while there was no stream.
+    /// Whether the user requested a progress notification while no stream was open. The request is sent when the stream
+    /// opens.
     progress_due: bool,
     stream: Stream,
 }
 
-/// The stream's state. It is kept outside of futures, because `step` may be dropped at any await.
+/// The state of the shared watch stream. It is stored here, not in a future, because `Hub::step` may be cancelled at
+/// any await point.
 enum Stream {
     Closed,
     Open {
         picked: Picked,
         requests: mpsc::UnboundedSender<WatchRequest>,
-        /// The indexes of the watchers whose creation has not been answered. Answers come in order.
+        /// The indices of the watchers whose create requests still await a response, oldest first. The server responds
+        /// in request order.
         pending: VecDeque<usize>,
         answers: Answers,
     },
@@ -213,7 +220,7 @@ enum Stream {
 type Opening = std::pin::Pin<Box<dyn Future<Output = Result<Streaming<pb::WatchResponse>, Status>> + Send>>;
 
 enum Answers {
-    /// The call is under way. The server answers it only with the first message.
+    /// The Watch call has started, but the server sends its response headers only with the first message.
     Opening(Opening),
     Open(Box<Streaming<pb::WatchResponse>>),
 }
@@ -255,13 +262,14 @@ impl Hub {
 
     fn progress(&mut self) {
         match &self.stream {
-            // A closed channel means a broken stream. Then nobody waits for the notice.
+            // A closed channel means a broken stream, and the progress request is then dropped.
             Stream::Open { requests, .. } => _ = requests.send(progress_request()),
             Stream::Closed => self.progress_due = true,
         }
     }
 
-    /// Opens the stream if there is none, and handles one answer.
+    /// Makes one step of progress: opens the watch stream if it is closed, or else waits for one response and handles
+    /// it.
     async fn step(&mut self) -> Outcome {
         let answer = match &mut self.stream {
             Stream::Open { answers, .. } => answers.next().await,
@@ -313,7 +321,8 @@ impl Hub {
         Ok(())
     }
 
-    /// Passes one answer to the watches that it is for.
+    /// Dispatches a watch response to the watchers that it applies to. Records the ids of created watches, and removes
+    /// cancelled ones.
     async fn answer(&mut self, response: pb::WatchResponse) -> Outcome {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if response.created
@@ -347,7 +356,8 @@ impl Hub {
         Ok(())
     }
 
-    /// Prints an answer, runs the command, and remembers the next revision.
+    /// Prints `response` for the watcher at index `at`, advances the revision from which it would resume, and runs its
+    /// command for each event.
     async fn show(&mut self, at: usize, response: &pb::WatchResponse) -> Outcome {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if response.canceled {
@@ -370,14 +380,15 @@ impl Hub {
     }
 }
 
-/// Whether another stream may do better. etcdctl gives up if there is no leader.
+/// Returns whether a watch stream that failed with `status` should be reopened. A "no leader" error is final, as in
+/// etcdctl.
 fn may_pass(status: &Status) -> bool {
     Refusal::of_text(status.message()) != Some(Refusal::NoLeader)
         && (matches!(status.code(), Code::Unavailable | Code::Internal)
             || std::error::Error::source(status).is_some())
 }
 
-/// Why the server ended a watch.
+/// Returns the reason why the server cancelled a watch, worded as in etcdctl.
 fn cancel_text(response: &pb::WatchResponse) -> String {
     if response.compact_revision != 0 {
         return Refusal::Compacted.to_string();
@@ -389,7 +400,8 @@ fn cancel_text(response: &pb::WatchResponse) -> String {
     }
 }
 
-/// Runs the command for one event.
+/// Runs the user's `command` for one watch event, which it passes in `ETCD_WATCH_*` environment variables. Fails if the
+/// command fails.
 async fn run(command: &[String], revision: i64, event: &mvccpb::Event) -> Outcome {
     let kv = event.kv.as_ref().and_then(|raw| raw.decode_kv().ok()).unwrap_or_default();
     let delete = event.r#type == mvccpb::event::EventType::Delete as i32;

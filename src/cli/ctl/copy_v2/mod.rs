@@ -1,8 +1,9 @@
-//! `copy-v2`: copies the keys of the v2 API into the v3 keyspace, with their remaining TTLs as leases.
+//! Implements `ctl copy-v2`, which copies the keys of the v2 API into the v3 keyspace and turns their remaining TTLs
+//! into leases.
 //!
-//! All keys are read before the first is written. Each write is a transaction on the key's mod revision, so it never
-//! replaces a value that it has not seen, and it can be repeated. A key that is there already is left alone: that is
-//! all that a second run needs to continue an interrupted one.
+//! All keys are read before the first is written. Each write is a transaction conditional on the key's mod revision, so
+//! it never replaces a value that it has not read, and is safe to repeat. Keys that were already copied are left alone,
+//! so a second run continues an interrupted one.
 
 mod source;
 
@@ -41,12 +42,13 @@ use crate::{
     },
 };
 
-/// How many keys are copied at a time.
+/// The maximum number of keys that are copied concurrently.
 const KEYS_IN_FLIGHT: usize = 32;
-/// How often a key is read again because another client has written it in between.
+/// The maximum number of attempts to copy a key that another client keeps writing. After that, the key counts as
+/// conflicting.
 const ATTEMPTS_MAX: usize = 5;
 
-/// What became of a key; in a dry run, what would.
+/// The result of copying one v2 key or, in a dry run, the result that copying would have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fate {
     Created,
@@ -54,7 +56,7 @@ enum Fate {
     Unchanged,
     Expired,
     Conflicting,
-    /// The v3 API does not take it: it is too large, or the user lacks the permission.
+    /// The v3 API rejected the write, because it is too large or the user lacks permission.
     Refused,
 }
 
@@ -110,7 +112,8 @@ pub async fn copy_v2(mut context: Context) -> Outcome {
     }
 }
 
-/// A client of the source. What its flags leave open is as for the destination, except for the user.
+/// Creates the v2 API client that reads the source keys. Endpoints and TLS settings default to those of the v3
+/// destination if their `--v2-*` flags are not given; the user does not.
 fn v2_client(flags: &Flags, settings: &globals::Settings) -> Result<Client, Failure> {
     let security = match ["v2-cert", "v2-key", "v2-cacert"].map(|name| flags.text(name)) {
         ["", "", ""] => settings.security.clone(),
@@ -137,7 +140,8 @@ struct Copier {
 }
 
 impl Copier {
-    /// Copies the keys and counts them, until an error that is not about one key.
+    /// Copies all keys of `source`, and adds the result for each key to `counts`. Stops at the first error that is not
+    /// specific to one key.
     async fn copy_all(&self, source: &Source, counts: &mut BTreeMap<Fate, usize>) -> Outcome {
         let lists_keys = self.dry_run && self.session.printer.format() == Format::Simple;
         let copies = stream::iter(&source.keys).map(|(path, key)| async move {
@@ -198,7 +202,8 @@ impl Copier {
         Ok(Fate::Conflicting)
     }
 
-    /// What to do about a key. `found` is the v3 key's value, and whether it has a lease.
+    /// Decides whether to create, overwrite or skip the v3 copy of `key`. `found` holds the value of the existing v3
+    /// key, and whether that key has a lease.
     fn decide(&self, key: &Key, found: Option<(&[u8], bool)>) -> Fate {
         let expires = key.expiry.is_some();
         match found.map(|found| found == (key.value.as_bytes(), expires)) {
@@ -211,7 +216,8 @@ impl Copier {
         }
     }
 
-    /// Writes a key if it still has this mod revision, which is 0 if it does not exist. Returns whether it had.
+    /// Writes the v3 key `name` if its mod revision is still `revision` (0 for a key that does not exist). Returns
+    /// whether the key was written.
     async fn put(&self, name: &Bytes, key: &Key, revision: i64) -> Result<bool, CallError> {
         let lease = match &key.expiry {
             Some(expiry) if !self.dry_run => *expiry.lease.get_or_try_init(|| self.grant(expiry)).await?,
@@ -235,7 +241,7 @@ impl Copier {
         Ok(self.session.call(Retry::Repeatable, txn).await?.succeeded)
     }
 
-    /// Grants a lease that does not end before the TTL. If the request is repeated, the spare lease just expires.
+    /// Grants a lease that expires no earlier than `expiry`. If the request is retried, the extra lease simply expires.
     async fn grant(&self, expiry: &Expiry) -> Result<i64, CallError> {
         let left = expiry.at.saturating_duration_since(Instant::now());
         let ttl = left.as_secs_f64().ceil() as i64;
@@ -276,7 +282,7 @@ impl Copier {
     }
 }
 
-/// Whether other keys may succeed after this error.
+/// Returns whether `error` affects only one key (too large, or permission denied), so that copying can continue.
 fn is_about_the_key(error: &CallError) -> bool {
     error.is_too_large() || error.says(Refusal::PermissionDenied)
 }

@@ -1,4 +1,5 @@
-//! Reads the keys of the v2 API, each with the TTL that ends first: its own, or that of a directory above it.
+//! Reads the v2 keys that `copy-v2` copies. Each key gets the earliest expiry time on its path: its own, or that of a
+//! parent directory.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,11 +21,12 @@ use crate::{
     v2::{self, ErrorCode, Node},
 };
 
-/// The TTL of a v2 key or directory. The keys that expire with it share one lease.
+/// The time at which the TTL of a v2 key or directory expires. The copies of all keys that expire with it share one v3
+/// lease.
 #[derive(Debug)]
 pub struct Expiry {
     pub at: Instant,
-    /// Granted for the first key that is written.
+    /// The id of the shared v3 lease, which is granted when the first key with this expiry is written.
     pub lease: OnceCell<i64>,
 }
 
@@ -34,13 +36,14 @@ pub struct Key {
     pub expiry: Option<Rc<Expiry>>,
 }
 
-/// What is to be copied.
+/// The keys and directories that `copy-v2` has read from the v2 API.
 #[derive(Debug, Default)]
 pub struct Source {
     pub keys: BTreeMap<String, Key>,
-    /// The v3 API has nothing for these.
+    /// The paths of the empty v2 directories. They are not copied, because the v3 API has no directories.
     pub empty_directories: BTreeSet<String>,
-    /// Whether a member has left out the hidden keys, as etcd does, and Kontiki for a user that is not root.
+    /// Whether a directory listing omitted the hidden keys (names that begin with `_`). etcd always omits them, and
+    /// Kontiki does so for users other than root.
     pub lacks_hidden_keys: bool,
 }
 
@@ -61,7 +64,8 @@ impl Source {
         Ok(source)
     }
 
-    /// Adds a node, whose TTLs count from `now`.
+    /// Adds the keys in the v2 tree `node`, counting their TTLs from `now`. `inherited` is the earliest expiry of the
+    /// node's parent directories.
     fn add(&mut self, node: Node, inherited: Option<Rc<Expiry>>, now: Instant) {
         let expiry = first_expiry(inherited, &node, now);
         if !node.dir {
@@ -79,7 +83,7 @@ impl Source {
 }
 
 fn first_expiry(inherited: Option<Rc<Expiry>>, node: &Node, now: Instant) -> Option<Rc<Expiry>> {
-    // The TTL, not the time: this machine's clock may differ from the member's.
+    // Use the TTL, not the expiration time, because this machine's clock may differ from the member's.
     let own = node.expiration.map(|_| now + Duration::from_secs(node.ttl.clamp(0, TTL_MAX).cast_unsigned()));
     match own {
         Some(at) if inherited.as_ref().is_none_or(|inherited| at < inherited.at) => {
@@ -89,7 +93,8 @@ fn first_expiry(inherited: Option<Rc<Expiry>>, node: &Node, now: Instant) -> Opt
     }
 }
 
-/// Reads a node, and says whether the member has listed hidden keys, too.
+/// Reads the v2 key or directory at `path` with a quorum read. The `bool` is `true` if the member included hidden keys
+/// in the listing.
 async fn get(client: &Client, path: &str, recursive: bool) -> Result<(Node, bool), String> {
     let query = [("quorum", true), ("recursive", recursive), (HIDDEN_FIELD, recursive)];
     let read = request(Method::GET, path, query.map(|(name, on)| (name, on.to_string())));

@@ -1,8 +1,9 @@
-//! `lock` and `elect`: a place in a queue that this process holds for as long as it runs.
+//! Implements `ctl lock` and `ctl elect`. Both put a key into a queue of waiters (see `queue`), and hold the lock or
+//! the leadership while their key is the oldest.
 //!
-//! A lease keeps the place. This process renews the lease, and revokes it at the end, so that the next client in the
-//! queue does not have to wait until it expires. A holder fails as soon as its key is deleted or its lease may have
-//! expired, and ends its command.
+//! The key is attached to a lease. This process renews the lease, and revokes it on exit so that the next waiter does
+//! not have to wait for it to expire. A holder fails as soon as its key is deleted or its lease may have expired, and
+//! terminates the command that it runs under the lock.
 
 mod queue;
 mod terminate;
@@ -42,18 +43,20 @@ use crate::{
     },
 };
 
-/// The lease's TTL in seconds for `--ttl=0` and for `elect`; etcdctl's value.
+/// The lease TTL in seconds for `lock --ttl=0` and for `elect`, as in etcdctl.
 const TTL_DEFAULT: i64 = 60;
 
-/// A command has a tenth of the TTL between SIGTERM and SIGKILL, and this at most.
+/// The longest time between SIGTERM and SIGKILL for a command whose lock is lost. The grace period is a tenth of the
+/// lease TTL, up to this limit.
 const GRACE_MAX: Duration = Duration::from_secs(2);
 
-/// A place in the queue, and the lease that keeps it.
+/// This process as a waiter for, or holder of, a lock or election. It owns the lease to which its key in the queue is
+/// attached.
 struct Place<'s> {
     session: &'s Session,
     lease: i64,
     ttl: Duration,
-    /// Until when the lease lasts at least, by its last renewal.
+    /// The earliest time at which the lease can expire, based on its last renewal.
     until: Cell<Instant>,
     interrupts: [Signal; 2],
 }
@@ -69,13 +72,14 @@ impl<'s> Place<'s> {
         };
         let (asked, granted) = session.client.hedged(grant).await?;
         let ttl = Duration::from_secs(granted.ttl.unsigned_abs());
-        // From here on, an interrupt gives up the place instead of ending the process.
+        // From here on, an interrupt makes the process leave the queue instead of killing it.
         let listen = |kind| signal(kind).map_err(|error| Failure::new(Exit::Io, error.to_string()));
         let interrupts = [listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?];
         Ok(Self { session, lease: granted.id, ttl, until: Cell::new(asked + ttl), interrupts })
     }
 
-    /// Runs `work`, and renews the lease meanwhile. Returns None after an interrupt.
+    /// Runs `work` while renewing the lease. Fails if the lease may have expired, and returns `None` after SIGINT or
+    /// SIGTERM.
     async fn during<T>(
         &mut self,
         work: impl Future<Output = Result<T, Failure>>,
@@ -91,26 +95,29 @@ impl<'s> Place<'s> {
         }
     }
 
-    /// Waits until this place is the first under `name`. Returns its key, and the response that showed it.
+    /// Joins the queue of the lock or election `name`, and waits until this process is first. Returns this process's
+    /// key, and the Range response that contains it.
     async fn acquire(&mut self, name: &str, value: String) -> Result<(KeyValue, pb::RangeResponse), Failure> {
         let acquiring = queue::acquire(&self.session.client, name, self.lease, words::bytes(&value));
         let acquired = self.during(async { Ok(acquiring.await?) }).await?;
         acquired.ok_or_else(|| Failure::new(Exit::Error, "context canceled"))
     }
 
-    /// Acquires `name`, prints the key as `get` would, and holds it until an interrupt.
+    /// Acquires the lock or leadership `name`, prints the key as `get` would, and holds it until SIGINT or SIGTERM.
+    /// Fails if the key or the lease is lost.
     async fn hold(&mut self, name: &str, value: String) -> Outcome {
         let (session, (held, response)) = (self.session, self.acquire(name, value).await?);
         session.print(&Reply::Get { response, value_only: false })?;
         self.during::<()>(async { Err(deletion(&session.client, &held).await) }).await.map(drop)
     }
 
-    /// Acquires `name`, and holds it while a command runs. An interrupt also goes to the command, which decides what to do.
+    /// Acquires the lock `name` and holds it while `program` runs, terminating the program if the lock is lost.
+    /// Interrupts are not handled here: the program receives them too, and decides whether to exit.
     async fn run(&mut self, name: &str, program: &str, arguments: &[String]) -> Outcome {
         let (held, response) = self.acquire(name, String::new()).await?;
         let revision = response.header.map_or(0, |header| header.revision);
         let mut command = Command::new(words::path(program));
-        // What ctl reads is not meant for the command: it may be the list that a script goes through.
+        // The command must not consume ctl's standard input, which may be a list that a script loops over.
         command.args(arguments.iter().map(|word| words::path(word)));
         command.stdin(Stdio::null()).env("ETCD_LOCK_REV", revision.to_string());
         command.env("ETCD_LOCK_KEY", OsStr::from_bytes(&held.key));
@@ -130,7 +137,8 @@ impl<'s> Place<'s> {
         Err(lost)
     }
 
-    /// Revokes the lease, which gives up the place at once.
+    /// Revokes the lease, which immediately deletes this process's key from the queue. Does nothing if the lease may
+    /// already have expired.
     async fn leave(self) {
         if self.until.get() <= Instant::now() {
             return;
@@ -142,7 +150,8 @@ impl<'s> Place<'s> {
     }
 }
 
-/// Renews a lease. Ends when the cluster says that it has expired, or when only `margin` is left of it.
+/// Keeps renewing `lease`, and stores in `until` the earliest time at which it can expire. Returns a failure once the
+/// cluster reports the lease as expired, or no renewal has succeeded by `margin` before that time.
 async fn expiry(
     client: &Client,
     lease: i64,
@@ -160,9 +169,9 @@ async fn expiry(
     }
 }
 
-/// Ends when the holder's key has been deleted.
+/// Waits until the lock holder's key `held` has been deleted, and returns the failure to report.
 async fn deletion(client: &Client, held: &KeyValue) -> Failure {
-    // A read that is refused says nothing about the key.
+    // A rejected read does not show that the key is gone, so retry.
     while queue::deleted(client, held).await.is_err() {
         tokio::time::sleep(lease::REOPEN_PAUSE).await;
     }
@@ -172,7 +181,7 @@ async fn deletion(client: &Client, held: &KeyValue) -> Failure {
     )
 }
 
-/// `lock` holds the lock until an interrupt, or while a command runs.
+/// Runs `lock`, which holds the lock until an interrupt, or while the given command runs.
 pub async fn lock(context: Context) -> Outcome {
     let [name, command @ ..] = context.flags.args.as_slice() else {
         return Err(Failure::args("lock takes a lock name argument and an optional command to execute"));
@@ -196,7 +205,7 @@ fn outcome_of(ended: &io::Result<ExitStatus>, program: &str) -> Outcome {
     }
 }
 
-/// How Go says that a program failed, or that it did not start.
+/// Formats the exit status of `program`, or the error that kept it from starting, as Go's `os/exec` does.
 pub fn end_text(ended: &io::Result<ExitStatus>, program: &str) -> String {
     let status = match ended {
         Ok(status) => status,
@@ -217,7 +226,8 @@ pub fn end_text(ended: &io::Result<ExitStatus>, program: &str) -> String {
     }
 }
 
-/// `elect`: leads until an interrupt, or shows who leads.
+/// Runs `elect`, which campaigns and then stays leader until an interrupt. With `--listen`, it prints each leader
+/// instead.
 pub async fn elect(context: Context) -> Outcome {
     let listen = context.flags.on("listen");
     let (name, proposal) = match (context.flags.args.as_slice(), listen) {
@@ -238,7 +248,7 @@ pub async fn elect(context: Context) -> Outcome {
     outcome
 }
 
-/// Opens the stream of an election's leaders, for as long as it takes.
+/// Opens an Observe stream of an election's leaders, retrying indefinitely while the endpoints are unavailable.
 async fn observed(
     session: &Session,
     request: &election::LeaderRequest,
@@ -257,7 +267,8 @@ async fn observed(
     }
 }
 
-/// Returns None if the stream has ended, and another one may go on. A refusal is final if it follows a new login.
+/// Returns the next leader from an Observe stream, or `None` if the stream has ended and should be reopened. After an
+/// auth error, logs in again and sets `was_refused`; a second such error in a row is returned.
 async fn next_leader(
     session: &Session,
     stream: &mut Streaming<election::LeaderResponse>,
@@ -275,7 +286,7 @@ async fn next_leader(
         matches!(error.code(), Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument);
     match (std::mem::replace(was_refused, is_refused), is_refused) {
         (true, true) => return Err(error),
-        // If the login fails, the next stream says why.
+        // If the login fails, the next stream reports the reason.
         (false, true) => _ = session.client.log_in().await,
         (_, false) => {}
     }
@@ -289,7 +300,8 @@ async fn observe(session: &Session, name: String) -> Outcome {
     let request = election::LeaderRequest { name: words::bytes(&name) };
     let leaders = async {
         let (mut shown, mut was_refused) = (None, false);
-        // A member that stops ends its stream. Another one begins with the leader that was shown last.
+        // A member closes its streams when it stops. A reopened stream starts with the current leader, which may
+        // already have been printed.
         loop {
             let mut stream = observed(session, &request).await?;
             while let Some(leader) = next_leader(session, &mut stream, &mut was_refused).await? {

@@ -1,8 +1,9 @@
-//! The queue of a lock or an election, kept with keys and watches as etcd's `concurrency` package does.
+//! The queue of waiters for `ctl lock` and `ctl elect`, implemented with keys and watches as in etcd's `concurrency`
+//! package.
 //!
-//! The Lock and Election services use the same keys, but are not called. When such a call breaks off, etcd deletes
-//! its key at some later time, even if a repeated call has acquired the lock with that key. Each request here can
-//! safely be repeated, or arrive late.
+//! etcd's Lock and Election services use the same keys, but this module does not call them. When such a call is
+//! interrupted, etcd deletes its key at some later time, even if a retried call has acquired the lock with that key.
+//! Every request in this module is safe to repeat, and safe if it arrives late.
 
 use std::time::Duration;
 
@@ -28,10 +29,12 @@ use crate::{
     },
 };
 
-/// How long a silent watch is trusted before its key is read again: its member may be frozen or cut off.
+/// How long to wait for a delete event from a watch before reading the key again, in case the watch's member is frozen
+/// or partitioned.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Queues for `name` until the lease's key is the oldest. Returns that key, and the response that showed it.
+/// Adds a key for `lease` to the queue of the lock or election `name`, and waits until it is the oldest key. Returns
+/// that key, and the Range response that contains it.
 pub(super) async fn acquire(
     client: &Client,
     name: &str,
@@ -108,7 +111,8 @@ fn get(key: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest { key: key.clone(), ..Default::default() }
 }
 
-/// Requests the youngest key under `name` that is older than `mine`.
+/// Builds a request for the waiter directly ahead of `mine`: the newest key under `name` that was created before
+/// `mine`.
 fn predecessor(name: &str, mine: &KeyValue) -> pb::RangeRequest {
     pb::RangeRequest {
         key: words::bytes(&format!("{name}/")),
@@ -122,7 +126,7 @@ fn predecessor(name: &str, mine: &KeyValue) -> pb::RangeRequest {
     }
 }
 
-/// Puts `key` unless it exists.
+/// Builds a transaction that puts `key` unless it already exists.
 fn create(key: &Bytes, value: &Bytes, lease: i64) -> pb::TxnRequest {
     let absent = pb::Compare {
         key: key.clone(),

@@ -1,7 +1,9 @@
-//! Ends a command together with its descendants, since a shell does not pass signals on.
+//! Terminates the command of `ctl lock` when the lock is lost. The command's descendants are signalled too, since a
+//! shell does not forward signals.
 //!
-//! The command has no process group of its own, which would cut it off from the terminal and from signals to the
-//! group of `ctl`. So its descendants are looked up in `/proc`. Without `/proc`, only the command is ended.
+//! The command does not get its own process group, because that would detach it from the terminal and from signals sent
+//! to the group of `ctl`. Its descendants are therefore looked up in `/proc`. Without `/proc`, only the command itself
+//! is terminated.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,16 +13,16 @@ use std::{
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use tokio::{process::Child, time::Instant};
 
-/// The pause between two checks of which processes still run.
+/// The pause between two checks for processes that are still running after they were signalled.
 const POLL_PAUSE: Duration = Duration::from_millis(50);
 
-/// Sends SIGTERM to `child` and its descendants, and SIGKILL to those that run after `grace`.
+/// Sends SIGTERM to `child` and its descendants, and SIGKILL to any of them that are still running after `grace`.
 pub(super) async fn terminate(mut child: Child, grace: Duration) {
     let deadline = Instant::now() + grace;
     let own = getpid();
-    // A shell that has replaced itself by `ctl` may have left it other children.
+    // If a shell started `ctl` with `exec`, this process may have inherited unrelated children.
     let others = &children(own, &parents()) - &running(&mut child);
-    // Orphans become children of this process, so none gets away while its parent ends.
+    // Adopt orphans, so that no descendant escapes when its parent exits.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_child_subreaper(Some(own));
     let mut sent = BTreeMap::new();
@@ -43,7 +45,7 @@ pub(super) async fn terminate(mut child: Child, grace: Duration) {
     let _ = child.wait().await;
 }
 
-/// The id of `child`, unless it has exited.
+/// Returns a set with the process id of `child`, or an empty set if `child` has exited.
 fn running(child: &mut Child) -> BTreeSet<i32> {
     // A child that has been waited for has no id.
     let _ = child.try_wait();
@@ -54,7 +56,8 @@ fn children(of: Pid, parents: &BTreeMap<i32, i32>) -> BTreeSet<i32> {
     parents.iter().filter(|(_, parent)| **parent == of.as_raw_pid()).map(|(pid, _)| *pid).collect()
 }
 
-/// Adds all descendants of `roots`. Parents come first, so that a shell does not go on to its next command.
+/// Returns the process ids in `roots` and those of all their descendants. Parents precede their children, so that a
+/// shell is signalled before it can start its next command.
 fn with_descendants(roots: BTreeSet<i32>, parents: &BTreeMap<i32, i32>) -> Vec<i32> {
     let mut pids = Vec::from_iter(roots);
     loop {
@@ -67,7 +70,8 @@ fn with_descendants(roots: BTreeSet<i32>, parents: &BTreeMap<i32, i32>) -> Vec<i
     }
 }
 
-/// The parent of each running process.
+/// Maps the id of each running process to the id of its parent. The map is empty if `/proc` is missing or belongs to
+/// another PID namespace.
 fn parents() -> BTreeMap<i32, i32> {
     // The `/proc` of another PID namespace gives other processes the same numbers.
     let is_ours = std::fs::read_link("/proc/self")
@@ -81,7 +85,8 @@ fn parents() -> BTreeMap<i32, i32> {
         .collect()
 }
 
-/// Parses `PID (NAME) STATE PARENT …`. Returns `None` for a zombie.
+/// Returns the parent process id from the text of `/proc/PID/stat` (`PID (NAME) STATE PARENT …`), or `None` for a
+/// zombie.
 fn parent(stat: &str) -> Option<i32> {
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
     fields.next().filter(|state| *state != "Z")?;

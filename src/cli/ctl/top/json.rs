@@ -1,4 +1,5 @@
-//! A sample for programs. `docs/guides/top.md` lists the fields, and they are stable.
+//! Formats a sample of `ctl top` as JSON, for `--write-out=json`. The fields are stable, and `docs/guides/top.md` lists
+//! them.
 
 use std::fmt::Write as _;
 
@@ -8,7 +9,7 @@ use serde_json::{Value, json};
 use super::{source::Sample, tables, text};
 use crate::{go, wire::kontikipb as pb};
 
-/// One object in a line.
+/// Formats `sample` as one JSON object on a single line.
 pub fn print(sample: &Sample) -> String {
     let Sample { overview, load, watches, .. } = sample;
     let sizes = sample.sizes.as_ref().ok();
@@ -60,7 +61,7 @@ fn list<T>(items: &[T], each: impl Fn(&T) -> Value) -> Value {
     items.iter().map(each).collect()
 }
 
-/// One object with the fields of all.
+/// Merges the fields of all `objects` into one JSON object.
 fn merged<const N: usize>(objects: [Value; N]) -> Value {
     let fields = objects.into_iter().filter_map(|object| match object {
         Value::Object(fields) => Some(fields),
@@ -69,7 +70,8 @@ fn merged<const N: usize>(objects: [Value; N]) -> Value {
     Value::Object(fields.flatten().collect())
 }
 
-/// As `member remove` takes it. Many readers of JSON would round a number.
+/// Formats a member id in hexadecimal, as `member remove` accepts it, or returns `None` for 0. It is a string because
+/// many JSON parsers would round a 64-bit number.
 fn id(id: u64) -> Option<String> {
     (id != 0).then(|| format!("{id:x}"))
 }

@@ -1,4 +1,5 @@
-//! The loop of the live view: updates, keys and signals.
+//! The event loop of the interactive view of `ctl top`. It fetches samples from the `Source`, handles key presses and
+//! signals, and draws the `Screen` on the terminal.
 
 use std::{io, pin::pin, time::Duration};
 
@@ -19,7 +20,8 @@ use crate::{
 
 const CTRL_Z: Key = Key::Char('\x1a');
 
-/// Shows `first` and the samples after it, until the user quits or loses the right to see them.
+/// Runs the interactive view: shows the sample `first`, then a fresh one every `interval`, until the user quits or the
+/// server denies access.
 pub async fn show(source: Source, first: Sample, interval: Duration, hex: bool) -> Outcome {
     match run(source, Screen::new(first, hex), interval).await {
         Ok(outcome) => outcome,
@@ -34,7 +36,7 @@ async fn run(mut source: Source, mut screen: Screen, interval: Duration) -> io::
             yield source.sample().await;
         }
     });
-    // From here on, these no longer end the process before the terminal is restored.
+    // Catch these signals, so that they can't kill the process before the terminal is restored.
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let (mut hangup, mut resize) = (signal(SignalKind::hangup())?, signal(SignalKind::window_change())?);
     let mut terminal = Terminal::enter()?;

@@ -1,4 +1,5 @@
-//! `top`: what fills the store, who sends the load, and why requests are slow.
+//! Implements `ctl top`, which shows which prefixes fill the store, which clients cause the load, and why requests are
+//! slow. It polls one member for samples, and renders them as JSON, as plain text or as a live terminal view.
 //!
 //! ```text
 //!                       ┌─▶ json
@@ -6,7 +7,7 @@
 //!                       └─▶ tables ──▶ screen ──▶ lines ──▶ plain text, or the terminal
 //! ```
 //!
-//! Only `source`, `live` and `terminal` do I/O. Whatever a server sends is escaped when it becomes a [`text::Line`].
+//! Only `source`, `live` and `terminal` do I/O. All text from a server is escaped when it becomes a [`text::Line`].
 
 mod json;
 mod live;
@@ -34,7 +35,8 @@ use crate::{
     go,
 };
 
-/// Each update makes a member ask all others.
+/// The smallest allowed `--interval`. It is limited because each update makes the endpoint's member query all other
+/// members.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 pub async fn top(mut context: Context) -> Outcome {

@@ -1,21 +1,26 @@
-//! Arranges prefixes and keys as the rows of a tree.
+//! Arranges per-prefix and per-key statistics as a tree of table rows, for the views of `ctl top` that show sizes and
+//! load by prefix.
 
 use super::{
     table::{Cell, Row},
     text,
 };
 
-/// The other keys of a prefix get a row if they have this share of one of its figures, beyond their largest key.
+/// The threshold for showing an "(other keys)" row, which sums a prefix's keys outside its listed sub-prefixes. Without
+/// their largest key, those keys must exceed this fraction of one of the prefix's figures.
 const REST_SHARE_MIN: f64 = 0.01;
 
-/// A prefix or a key, with figures that add up.
+/// A key prefix or a single key with `N` statistics, such as bytes or requests per second. A prefix's figures include
+/// those of everything under it.
 pub struct Node<'s, const N: usize> {
     pub prefix: &'s [u8],
     pub is_key: bool,
     pub figures: [f64; N],
 }
 
-/// The rows of sorted prefixes. Keys that lie beside longer prefixes are gathered below a row of their own.
+/// Builds a tree of table rows from `nodes`, which must be sorted by prefix; `cells` formats the figures of a row. If a
+/// prefix has both sub-prefixes and a significant share of other keys, those keys are grouped under an "(other keys)"
+/// row.
 pub fn rows<'s, const N: usize>(
     nodes: impl Iterator<Item = Node<'s, N>>,
     cells: impl Fn([f64; N]) -> Vec<Cell>,
@@ -50,13 +55,14 @@ pub fn rows<'s, const N: usize>(
     rows
 }
 
-/// Each node with the index of its parent. A prefix that has nothing but a longer one is left out, unless it is the root.
+/// Pairs each node with the index of its parent prefix in the result. A prefix other than the root is omitted if a
+/// single child accounts for all of its figures.
 fn with_parents<'s, const N: usize>(
     nodes: impl Iterator<Item = Node<'s, N>>,
 ) -> Vec<(Node<'s, N>, Option<usize>)> {
     let weight = |node: &Node<'s, N>| node.figures.iter().sum::<f64>();
     let mut placed: Vec<(Node<'s, N>, Option<usize>)> = Vec::new();
-    // The prefixes that include the last node.
+    // The indices in `placed` of the prefixes that contain the previous node.
     let mut path: Vec<usize> = Vec::new();
     // Most keys begin with "/", so a row for it would say nothing.
     for (_, node) in nodes.enumerate().filter(|(at, node)| *at == 0 || node.is_key || node.prefix != b"/") {

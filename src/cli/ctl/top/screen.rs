@@ -1,4 +1,5 @@
-//! What the terminal shows of a sample, and how keys change that.
+//! Lays out a sample of `ctl top` as lines of text: as frames for the interactive view, which reacts to key presses,
+//! and as plain text for non-interactive output. It builds on the tables from `tables` and does no I/O.
 
 use console::{Key, measure_text_width};
 
@@ -10,7 +11,8 @@ use super::{
 };
 use crate::wire::kontikipb::{Problem, problem::Severity};
 
-/// More alerts than these are only in the view of the members.
+/// The maximum number of lines that alerts take at the top of the screen, and separately that an update error takes.
+/// The Members view lists all alerts.
 const ALERTS_MAX: usize = 3;
 
 const HELP: &str = "\
@@ -64,29 +66,31 @@ const VIEWS: [View; 9] = {
     [Summary, Sizes, Load, Users, Clients, Slow, Watches, Members, Quotas]
 };
 
-/// The columns and lines of a terminal.
+/// The size of the terminal, in columns and lines.
 #[derive(Clone, Copy, Debug)]
 pub struct Size {
     pub width: usize,
     pub height: usize,
 }
 
-/// The state of the live view.
+/// The state of the interactive view of `top`: the latest sample, and the view, sort order and scroll position that the
+/// user chose.
 pub struct Screen {
     pub sample: Sample,
-    /// Why the last update failed.
+    /// The error message of the last update, or `None` if it succeeded.
     pub error: Option<String>,
     pub paused: bool,
     hex: bool,
-    /// An index into [`VIEWS`].
+    /// The view that is currently shown, as an index into [`VIEWS`].
     view: usize,
     help: bool,
-    /// All prefixes are listed. Otherwise the parts of the largest would push the second largest off the screen.
+    /// Whether the prefix trees list all prefixes (key `a`). By default they list only the largest ones that fit, since
+    /// the children of the largest prefix would push the second largest off the screen.
     all: bool,
-    /// The column that each view is sorted by, if the user chose one.
+    /// For each view, the index of the column by which the user chose to sort it, if any.
     sorts: [Option<usize>; VIEWS.len()],
     scroll: usize,
-    /// How many lines the last frame had for what scrolls.
+    /// The height in lines of the scrolling area in the last frame, which is how far Page Up and Page Down scroll.
     page: usize,
 }
 
@@ -150,10 +154,10 @@ impl Screen {
         Some(Table { sort: self.sorts[view as usize].or(table.sort), ..table })
     }
 
-    /// As many lines as the terminal has, none of them too wide.
+    /// Renders the current view as exactly `height` lines of at most `width` columns.
     pub fn frame(&mut self, Size { width, height }: Size) -> Vec<Line> {
         let mut lines = self.head(width);
-        // In a small terminal, what is wrong leaves half of the lines to the figures.
+        // In a small terminal, the title and alerts may take at most half of the lines.
         lines.truncate((height / 2).max(1));
         let mut room = height.saturating_sub(lines.len() + 1);
         let mut body = self.body(width, room);
@@ -205,7 +209,8 @@ impl Screen {
         lines
     }
 
-    /// The first rows of all tables, which take turns at the lines that are left.
+    /// Renders the Summary view: the top rows of every table. The `room` available lines are shared out among the
+    /// tables in turn.
     fn summary(&self, width: usize, room: usize) -> Vec<Line> {
         let mut tables = all_tables(&self.sample, self.hex);
         for (view, table) in &mut tables {
@@ -215,7 +220,7 @@ impl Screen {
         let mut rows: Vec<usize> = (tables.iter())
             .map(|(view, table)| match view {
                 View::Members => table.rows.len(),
-                // Their first row is the total.
+                // The first row of a prefix tree is the total, so show one more.
                 View::Sizes | View::Load => 2,
                 _ => 1,
             })
@@ -226,7 +231,7 @@ impl Screen {
         spare -= if spaced { tables.len() } else { 0 };
         for _ in 0..spare {
             let growing = (0..rows.len()).filter(|at| rows[*at] < tables[*at].1.rows.len());
-            // Trees need more rows to say as much.
+            // Prefix trees get twice the share, because they need more rows to be useful.
             let share = |at: &usize| rows[*at] * if tables[*at].0.is_tree() { 1 } else { 2 };
             let Some(shortest) = growing.min_by_key(share) else { break };
             rows[shortest] += 1;
@@ -237,7 +242,8 @@ impl Screen {
         tables.iter().zip(rows).flat_map(section).collect()
     }
 
-    /// The views and the main keys, in the longest form that fits.
+    /// Renders the footer, which lists the views and the main keyboard shortcuts in the longest form that fits `width`.
+    /// `more` adds a hint that the user can scroll down.
     fn foot(&self, width: usize, more: bool) -> Line {
         let tab = |(at, view): (usize, &View)| match at == self.view {
             true => format!("[{} {view:?}]", at + 1),
@@ -256,7 +262,8 @@ impl Screen {
     }
 }
 
-/// All tables as text, with at most `rows` rows each.
+/// Renders `sample` as plain text for non-interactive output: the title, the alerts and all tables. Every table except
+/// the member list is limited to `rows` rows.
 pub fn plain(sample: &Sample, rows: usize, width: usize, hex: bool) -> String {
     let mut lines = Line::wrapped(Tone::Title, 0, &title(sample), width);
     lines.push(Line::blank());
@@ -293,7 +300,8 @@ fn title(sample: &Sample) -> String {
     format!("{}; means of {period}, from {}", tables::totals(sample), sample.endpoint)
 }
 
-/// Something that is wrong with the cluster, or missing from the figures.
+/// A message that `top` shows above its tables: a problem with the cluster, or a member whose clients are missing from
+/// the statistics.
 struct Alert<'s> {
     tone: Tone,
     text: String,
@@ -318,7 +326,7 @@ fn alerts(sample: &Sample) -> Vec<Alert<'_>> {
     sample.overview.problems.iter().map(of_problem).chain(absent).collect()
 }
 
-/// The alerts with their advice, and an empty line after them.
+/// Renders every alert of `sample` with its advice, followed by a blank line. Returns no lines if there are no alerts.
 fn alerts_in_full(sample: &Sample, width: usize) -> Vec<Line> {
     let mut lines = Vec::new();
     for alert in alerts(sample) {

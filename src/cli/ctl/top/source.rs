@@ -1,4 +1,5 @@
-//! Gets the figures from an endpoint that has them, and says why if none does.
+//! Fetches the statistics for `ctl top` from the first endpoint that can provide them. If none can, it explains for
+//! each endpoint what went wrong.
 
 use std::time::Duration;
 
@@ -21,29 +22,32 @@ use crate::{
     wire::kontikipb as pb,
 };
 
-/// How long the endpoint that answered last may take before the others are tried, too.
+/// How long the preferred endpoint (the one that gave the last sample) is probed alone before the other endpoints are
+/// probed too.
 const HEAD_START: Duration = Duration::from_millis(300);
 
-/// The cluster at one moment.
+/// The cluster statistics for one update of `top`: members and problems, sizes by prefix, load and watches.
 #[derive(Clone, Debug)]
 pub struct Sample {
-    /// The endpoint that it comes from.
+    /// The endpoint that provided the sample.
     pub endpoint: String,
     pub overview: pb::OverviewResponse,
-    /// Counting a large store may take too long, which must not hide the rest.
+    /// The sizes by prefix, or an error message. Counting a large store may time out, and the rest of the sample is
+    /// still shown then.
     pub sizes: Result<pb::SizesResponse, String>,
     pub load: pb::LoadResponse,
     pub watches: pb::WatchesResponse,
 }
 
 impl Sample {
-    /// A member's name, or its id if it has none.
+    /// Returns the name of the member `id`, or the id in hexadecimal if the member has no known name.
     pub fn member(&self, id: u64) -> String {
         let named = self.overview.members.iter().find(|member| member.id == id && !member.name.is_empty());
         named.map_or_else(|| format!("{id:x}"), |member| member.name.clone())
     }
 
-    /// The members whose clients are not counted.
+    /// Returns the members that did not report their load or their watches, so that their clients are missing from the
+    /// sample.
     pub fn absent(&self) -> Vec<&pb::Absent> {
         let mut absent: Vec<_> = self.load.absent.iter().chain(&self.watches.absent).collect();
         absent.sort_by_key(|member| member.member_id);
@@ -52,12 +56,12 @@ impl Sample {
     }
 }
 
-/// Why there is no sample.
+/// The reason why `top` could not fetch a sample.
 #[derive(Debug)]
 pub enum Error {
-    /// Trying again does not help.
+    /// Authentication or authorization failed, with this explanation. Retrying will not help.
     Denied(String),
-    /// What is wrong with each endpoint.
+    /// No endpoint provided a sample. Holds one explanation for each endpoint that failed.
     Unavailable(Vec<String>),
 }
 
@@ -76,9 +80,10 @@ impl From<Error> for Failure {
     }
 }
 
-/// A client for each endpoint. They share a token, so a change of endpoint needs no quorum to log in.
+/// Fetches samples for `top`, with one client per endpoint. The clients share an auth token, so switching endpoints
+/// needs no further login, which would require a quorum.
 pub struct Source {
-    /// The one that answered last comes first.
+    /// Each endpoint with its client. The endpoint that provided the last sample is first.
     endpoints: Vec<(String, Client)>,
     prefix: Bytes,
     timeout: Duration,
@@ -93,7 +98,7 @@ impl Source {
         Self { endpoints, prefix, timeout: settings.command_timeout, logged_in: false }
     }
 
-    /// Tries the endpoints until one gives a sample.
+    /// Fetches a sample, trying the endpoints until one provides it. Stops at the first error that denies access.
     pub async fn sample(&mut self) -> Result<Sample, Error> {
         let mut untried: Vec<usize> = (0..self.endpoints.len()).collect();
         let mut reasons = Vec::new();
@@ -111,8 +116,9 @@ impl Source {
         Err(Error::Unavailable(reasons))
     }
 
-    /// The first of these endpoints to answer a cheap request, so that one that hangs delays nothing. If there is none, adds
-    /// their reasons.
+    /// Probes the endpoints with the indices `among` concurrently with a cheap request, so that a hung endpoint can't
+    /// block the update, and returns the first to respond. If none does, appends their errors to `reasons` and returns
+    /// `None`.
     async fn responsive(&self, among: &[usize], reasons: &mut Vec<String>) -> Result<Option<usize>, Error> {
         let probe = async |index: usize| {
             if index != among[0] {
@@ -147,7 +153,8 @@ impl Source {
             self.logged_in = true;
         }
         let timeout = Some(self.timeout);
-        // This one goes first and renews a stale token: the overview would only be restricted.
+        // Send this request first, because it fails on a stale token and so renews it. The overview would instead
+        // succeed with restricted content.
         let load = client.call(timeout, Retry::Once, pb::LoadRequest::default()).await;
         let load = load.map_err(|error| self.explain(index, &error))?;
         let (overview, sizes, watches) = tokio::join!(

@@ -1,24 +1,28 @@
-//! Sorts the rows of a table, and lays it out for a width.
+//! The generic table widget of `ctl top`. It sorts rows, nests them as a tree, and drops columns and shortens names to
+//! fit the terminal's width. The `tables` module supplies the contents.
 
 use console::{Alignment, measure_text_width, pad_str};
 
 use super::text::{self, Line, Tone};
 use crate::go;
 
-/// Columns are left out until the names have so much room; long names get up to half of a line.
+/// The minimum width reserved for the name column of a table; optional columns are dropped to provide it. Longer names
+/// may reserve up to half of the line.
 const NAME_WIDTH_MIN: usize = 24;
-/// The widest column besides the names.
+/// The maximum width of a text cell, in terminal columns. It does not apply to the name column.
 const COLUMN_WIDTH_MAX: usize = 30;
 const GAP: &str = "  ";
-/// Deeper prefixes are not indented further.
+/// The maximum number of indentation levels for nested rows. Deeper prefixes are not indented further.
 const DEPTH_MAX: usize = 8;
 
-/// A column's title, and when it is left out for lack of room: the highest number first, and 0 never.
+/// A table column: its title, and its rank for being dropped when the terminal is too narrow. The highest rank is
+/// dropped first, and rank 0 never.
 pub struct Column(pub &'static str, pub u8);
 
 pub struct Cell {
     text: String,
-    /// What it is sorted by. Cells without one are aligned to the left.
+    /// The number by which the cell is sorted, or `None` for a text cell. Numeric cells are right-aligned and text
+    /// cells left-aligned.
     value: Option<f64>,
 }
 
@@ -47,7 +51,7 @@ impl Cell {
         Self::figure(text::seconds(seconds), seconds)
     }
 
-    /// A figure that is not known.
+    /// Returns a numeric cell for an unknown value, which is shown as `-`.
     pub fn unknown() -> Self {
         Self::figure("-".into(), -1.0)
     }
@@ -55,11 +59,12 @@ impl Cell {
 
 pub struct Row {
     pub cells: Vec<Cell>,
-    /// It comes last, and takes the room that is left.
+    /// The name of the row, such as a prefix or a client. It is shown in the last column, which takes the remaining
+    /// width.
     pub name: String,
-    /// The row that includes this one.
+    /// The index of the row under which this row is nested, such as that of the enclosing prefix.
     pub parent: Option<usize>,
-    /// Sentences below it, where there is room.
+    /// Additional lines of text shown below the row, if the layout includes details.
     pub details: Vec<String>,
     pub tone: Tone,
 }
@@ -72,16 +77,18 @@ impl Row {
 
 pub struct Table {
     pub columns: &'static [Column],
-    /// The title of the names, and so of the table.
+    /// The heading of the name column, which also serves as the table's title.
     pub title: String,
     pub rows: Vec<Row>,
-    /// The column that it is sorted by at first. Without one, the rows stay in their order.
+    /// The index of the column by which the rows are sorted, in descending order. With `None`, the rows keep their
+    /// order.
     pub sort: Option<usize>,
-    /// Stands in its place if it has no rows.
+    /// The message shown instead of the table if it has no rows.
     pub empty: String,
 }
 
-/// How much of a table is shown.
+/// The limits for rendering a table: the width in terminal columns, the maximum number of rows, and whether to show the
+/// rows' details.
 #[derive(Clone, Copy)]
 pub struct Layout {
     pub width: usize,
@@ -90,14 +97,15 @@ pub struct Layout {
 }
 
 impl Table {
-    /// The next column of figures after the one that it is sorted by.
+    /// Returns the index of the next numeric column after the current sort column, wrapping around. Returns `None` if
+    /// the table has no rows or no numeric column.
     pub fn next_sort(&self) -> Option<usize> {
         let (count, first) = (self.columns.len(), self.rows.first()?);
         let after = self.sort.map_or(0, |sort| sort + 1);
         (after..after + count).map(|at| at % count).find(|at| first.cells[*at].value.is_some())
     }
 
-    /// The header, and the largest rows.
+    /// Renders the table's header and its top `layout.rows` rows by the sort column.
     pub fn lines(&self, layout: Layout) -> Vec<Line> {
         if self.rows.is_empty() {
             return Line::wrapped(Tone::Faint, 0, &self.empty, layout.width);
@@ -142,7 +150,8 @@ impl Table {
         lines
     }
 
-    /// The `count` largest rows with their depths: each before those that it includes, and otherwise the larger first.
+    /// Returns the index and nesting depth of the `count` top rows by the sort column, in display order: parents before
+    /// their children, and siblings in descending order.
     fn largest(&self, count: usize) -> Vec<(usize, usize)> {
         let mut order: Vec<usize> = (0..self.rows.len()).collect();
         if let Some(column) = self.sort {
@@ -166,7 +175,8 @@ impl Table {
         shown
     }
 
-    /// The columns that fit, with their widths.
+    /// Returns the index and width of each column to show for the rows `shown`. Optional columns are dropped until the
+    /// total width fits `room`.
     fn widths(&self, titles: &[String], shown: &[(usize, usize)], room: usize) -> Vec<(usize, usize)> {
         let widest = |column: usize| {
             let texts = shown.iter().map(|(at, _)| &self.rows[*at].cells[column].text);

@@ -1,4 +1,5 @@
-//! The tables of a sample: their columns, and what each row says.
+//! Builds each table of `ctl top` from a sample: members, sizes, quotas, load, slow requests and watches. It defines
+//! their columns and cells, while `table` does the layout.
 
 use super::{
     prefixes::{self, Node},
@@ -169,7 +170,7 @@ pub fn requests(rates: &pb::Rates) -> f64 {
     rates.reads + rates.writes + rates.others
 }
 
-/// In the order of [`RATES`].
+/// Returns the per-second values in `rates`, in the order of the columns in [`RATES`].
 fn rate_figures(rates: Option<pb::Rates>) -> [f64; 6] {
     let rates = rates.unwrap_or_default();
     [requests(&rates), rates.reads, rates.writes, rates.errors, rates.received_bytes, rates.sent_bytes]
@@ -194,7 +195,7 @@ fn slow_row(sample: &Sample, request: &pb::SlowRequest) -> Row {
     let mostly =
         longest.map(|time| format!("{} {}", time.stage, text::percent(time.seconds, request.seconds)));
     let cells = vec![
-        // The newest is the largest.
+        // The sort value is negated, so that the newest request comes first.
         Cell::figure(if ago < 10 { format!("{ago}s") } else { text::seconds(ago as f64) }, -(ago as f64)),
         Cell::seconds(request.seconds),
         Cell::text(&mostly.unwrap_or_default()),
@@ -206,12 +207,13 @@ fn slow_row(sample: &Sample, request: &pb::SlowRequest) -> Row {
     Row { details, ..Row::new(cells, format!("{} {}", request.method, request.summary)) }
 }
 
-/// Events that are merely on their way don't count, as in the server's number of lagging watches.
+/// Returns whether `watch` is at least one second behind. Events that are merely in transit do not count as lag, as in
+/// the server's count of lagging watches.
 fn is_lagging(watch: &pb::WatchInfo) -> bool {
     watch.lag_seconds >= 1.0
 }
 
-/// All watches, or only those that lag.
+/// Builds the table of watches: all of them if `all` is set, otherwise only the lagging ones.
 pub fn watches(sample: &Sample, all: bool, hex: bool) -> Table {
     const COLUMNS: &[Column] = &[
         Column("LAG", 0),
@@ -250,7 +252,7 @@ fn watched(watch: &pb::WatchInfo, hex: bool) -> String {
     }
 }
 
-/// The cluster in a line.
+/// Returns a one-line summary of the cluster's request rate, traffic and watches, for the title of `top`.
 pub fn totals(sample: &Sample) -> String {
     let rates = sample.load.total.unwrap_or_default();
     let bytes = |rate: f64| go::human_size(rate.round() as u64);

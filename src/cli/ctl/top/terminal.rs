@@ -1,4 +1,5 @@
-//! The terminal while the live view has it.
+//! Terminal I/O for the interactive view of `ctl top`: switches to the alternate screen, reads key presses, draws
+//! frames, and restores the terminal afterwards. The event loop in `live` uses it.
 
 use std::{
     env,
@@ -14,25 +15,27 @@ use super::{
 };
 use crate::cli::prompt::Quiet;
 
-/// Switches to the alternate screen, hides the cursor, and stops long lines from wrapping.
+/// The escape sequences that switch to the alternate screen, hide the cursor and turn off line wrapping.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
 const LEAVE: &str = "\x1b[?7h\x1b[?25h\x1b[?1049l";
 
 const KEY_POLL: Duration = Duration::from_millis(25);
 
-/// Whether somebody can see a live view, and quit it.
+/// Returns whether the interactive view can run: standard input and output are both terminals, and `TERM` is not
+/// `dumb`.
 pub fn is_interactive() -> bool {
     io::stdin().is_terminal()
         && io::stdout().is_terminal()
         && !env::var("TERM").is_ok_and(|term| term == "dumb")
 }
 
-/// The columns of standard output. Files and pipes have no limit.
+/// Returns the width of standard output in columns, or `usize::MAX` if it is a file or a pipe.
 pub fn width() -> usize {
     Term::stdout().size_checked().map_or(usize::MAX, |(_, columns)| columns.into())
 }
 
-/// Dropping it puts the terminal back as it was.
+/// The terminal in full-screen mode, for the interactive view. Dropping this value restores the terminal's previous
+/// state.
 pub struct Terminal {
     _quiet: Quiet,
 }
@@ -49,16 +52,16 @@ impl Terminal {
         Size { width: width.into(), height: height.into() }
     }
 
-    /// Waits for a key. If the future is dropped, none is lost.
+    /// Waits for a key press. This is cancel-safe: no key is lost if the future is dropped.
     pub async fn key(&self) -> io::Result<Key> {
-        // The library's read blocks, and takes any signal for Ctrl-C. So it is called only when there is something to read.
+        // The `console` crate's read blocks, and treats any signal as Ctrl-C. So call it only when input is available.
         while rustix::io::ioctl_fionread(io::stdin())? == 0 {
             tokio::time::sleep(KEY_POLL).await;
         }
         Term::stdout().read_key_raw()
     }
 
-    /// Replaces all lines in one write, so that nothing flickers.
+    /// Redraws the screen with `lines` in a single write, to avoid flicker.
     pub fn draw(&self, lines: &[Line], width: usize) -> io::Result<()> {
         let draw = |(at, line): (usize, &Line)| {
             let width = if line.tone == Tone::Header { width } else { 0 };
@@ -77,7 +80,7 @@ impl Drop for Terminal {
     }
 }
 
-/// The library leaves styles out if `NO_COLOR` is set.
+/// Returns the terminal style for `tone`. The `console` crate omits styles if `NO_COLOR` is set.
 fn style(tone: Tone) -> Style {
     match tone {
         Tone::Plain => Style::new(),

@@ -1,4 +1,5 @@
-//! What a sample looks like: as text, on screens of all sizes, and in JSON.
+//! Tests how `ctl top` renders a sample: as plain text, as interactive frames for terminals of many sizes, and as JSON.
+//! The tests use fixed sample data and need no server.
 
 use bytes::Bytes;
 use console::{Key, measure_text_width};
@@ -11,7 +12,8 @@ use super::{
 };
 use crate::{go, wire::kontikipb as pb};
 
-/// Clears the screen, begins a sequence with one character, turns the text around, and breaks the line.
+/// Text that is dangerous on a terminal: a clear-screen sequence, the one-character control sequence introducer, a
+/// right-to-left override and a newline.
 const HOSTILE: &str = "\x1b[2J\u{9b}\u{202e}\n";
 
 fn size(prefix: &[u8], keys: u64, bytes: u64, history_bytes: u64) -> pb::PrefixSize {
@@ -53,7 +55,7 @@ fn overview(name: &str) -> pb::OverviewResponse {
     pb::OverviewResponse { problems: vec![problem], members, unix_seconds: 1000, ..Default::default() }
 }
 
-/// `name` is that of a member, a user, an agent and a key.
+/// Builds a test sample in which `name` is used as the name of a member, a user, a user agent and a key.
 fn sample(name: &str) -> Sample {
     let caller =
         Some(pb::Caller { user: name.into(), host: "10.0.0.7".into(), agent: format!("{name}/1.0") });
@@ -115,7 +117,7 @@ fn press(screen: &mut Screen, keys: &str) {
     keys.chars().for_each(|key| screen.press(&Key::Char(key)));
 }
 
-/// The last words of the lines, which in a table are the names.
+/// Returns the last word of each line, which for a table row is the end of its name.
 fn names(lines: &[String]) -> Vec<&str> {
     lines.iter().filter_map(|line| line.split_whitespace().next_back()).collect()
 }

@@ -1,4 +1,5 @@
-//! Figures and names as short texts, and lines that are safe to show on a terminal.
+//! Text formatting for `ctl top`: compact numbers, durations and names, and the [`Line`] type, which escapes text from
+//! a server so that it is safe to show on a terminal.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -6,10 +7,10 @@ use console::measure_text_width;
 
 use crate::{go, wire::kontikipb as pb};
 
-/// A key can have megabytes, and no line is that long.
+/// The maximum number of bytes of a key that a table shows. Keys can be megabytes long, far more than fits on a line.
 const KEY_BYTES_MAX: usize = 400;
 
-/// How a line stands out.
+/// The visual emphasis of a line, which the terminal maps to a colour or style.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tone {
     Plain,
@@ -20,7 +21,8 @@ pub enum Tone {
     Critical,
 }
 
-/// A line without control characters.
+/// A line of output with its emphasis. Control characters in the text are escaped, so it is safe to write to a
+/// terminal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
     text: String,
@@ -37,7 +39,8 @@ impl Line {
         Self { text: String::new(), tone: Tone::Plain }
     }
 
-    /// Breaks a text between words. Lines after the first are indented by two more than `indent`.
+    /// Escapes `text` and word-wraps it to `width` columns. The first line is indented by `indent` spaces, and later
+    /// lines by two more.
     pub fn wrapped(tone: Tone, indent: usize, text: &str, width: usize) -> Vec<Self> {
         let (mut lines, mut line, mut has_word) = (Vec::new(), " ".repeat(indent), false);
         for word in escape(text).split(' ') {
@@ -57,7 +60,8 @@ impl Line {
     }
 }
 
-/// Replaces what a terminal would act on, or would not show, by Go's escapes. Doing it twice changes nothing.
+/// Replaces control characters and other unprintable characters with Go-style escapes. Escaping the result again does
+/// not change it.
 pub fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for letter in text.chars() {
@@ -66,14 +70,15 @@ pub fn escape(text: &str) -> String {
     out
 }
 
-/// At most `width` columns of an escaped text.
+/// Truncates already escaped text to at most `width` terminal columns, ending it with `…` if it was too long.
 pub fn cut(text: &str, width: usize) -> String {
     if width == 0 { String::new() } else { console::truncate_str(text, width, "…").into_owned() }
 }
 
-/// Escapes each name, and shortens it in the middle to its width. Names that would then look alike lose their common start.
+/// Escapes each name and shortens it in the middle to the width paired with it. If different names would then look the
+/// same, their common prefix is cut instead.
 pub fn abbreviate<'n>(names: impl Iterator<Item = (&'n str, usize)>) -> Vec<String> {
-    /// Each round splits the groups of names that look alike.
+    /// The maximum number of passes that try to make identical-looking shortened names distinct.
     const ROUNDS_MAX: usize = 8;
     let (names, widths): (Vec<String>, Vec<usize>) = names.map(|(name, width)| (escape(name), width)).unzip();
     let mut short: Vec<String> =
@@ -105,13 +110,14 @@ fn cut_middle(text: &str, width: usize) -> String {
     cut(text, width - width / 2).chars().chain(tail.chars().rev()).collect()
 }
 
-/// A key as in a Go string, without the quotes. No two keys have the same text.
+/// Formats all of `key` like a Go string literal without the quotes. Different keys always give different text.
 pub fn whole_key(key: &[u8]) -> String {
     let quoted = go::quote(key);
     quoted[1..quoted.len() - 1].replace("\\\"", "\"")
 }
 
-/// The same for a table. `hex` is etcdctl's `--hex`.
+/// Formats `key` for a table, with Go-style escapes and truncated to `KEY_BYTES_MAX` bytes. With `hex` (etcdctl's
+/// `--hex`), every byte is written as `\xNN`.
 pub fn key(key: &[u8], hex: bool) -> String {
     let start = &key[..key.len().min(KEY_BYTES_MAX)];
     let text =
@@ -119,21 +125,21 @@ pub fn key(key: &[u8], hex: bool) -> String {
     if start.len() < key.len() { text + "…" } else { text }
 }
 
-/// `user@host agent`, or as much of it as is known.
+/// Formats a client as `user@host agent`, omitting the parts that are not known.
 pub fn caller(caller: Option<&pb::Caller>) -> String {
     let Some(pb::Caller { user, host, agent }) = caller else { return "(unknown)".into() };
     let at = if user.is_empty() || host.is_empty() { "" } else { "@" };
     format!("{user}{at}{host} {agent}").trim().into()
 }
 
-/// `1,234,567`.
+/// Formats `number` with thousands separators, such as `1,234,567`.
 pub fn count(number: u64) -> String {
     let digits = number.to_string();
     let groups = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy);
     groups.collect::<Vec<_>>().join(",")
 }
 
-/// A rate, with a decimal if it is small.
+/// Formats a per-second rate: with one decimal place below 10, and as a whole number otherwise.
 pub fn rate(rate: f64) -> String {
     match rate {
         ..=0.0 => "0".into(),
@@ -143,7 +149,7 @@ pub fn rate(rate: f64) -> String {
     }
 }
 
-/// `250µs`, `12ms`, `1.5s`, `3m20s`, `5h07m`, `2d03h`.
+/// Formats a duration in seconds compactly, such as `250µs`, `12ms`, `1.5s`, `3m20s`, `5h07m` or `2d03h`.
 pub fn seconds(seconds: f64) -> String {
     let whole = seconds.round() as u64;
     match seconds {

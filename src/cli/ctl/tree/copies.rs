@@ -1,4 +1,5 @@
-//! `make-mirror` and `copy-v2`.
+//! Declares the flags and help text of `ctl make-mirror` and `ctl copy-v2`, the commands that copy keys, for the
+//! command tree in the parent module.
 
 use super::{Action, Command, leaf};
 use crate::cli::gnu_flags::{Flag, Kind};

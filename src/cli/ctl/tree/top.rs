@@ -1,4 +1,5 @@
-//! `top`.
+//! Declares the flags and help text of `ctl top`, which shows a cluster's sizes, load and slow requests, for the
+//! command tree in the parent module.
 
 use super::{Action, Command, leaf};
 use crate::cli::gnu_flags::{Flag, Kind};

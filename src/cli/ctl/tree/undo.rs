@@ -1,4 +1,5 @@
-//! `undo`.
+//! Declares the flags and help text of `ctl undo`, which restores keys to their state at an earlier revision, for the
+//! command tree in the parent module.
 
 use super::{Action, Command, leaf};
 use crate::cli::gnu_flags::{Flag, Kind};

@@ -1,4 +1,5 @@
-//! `auth`, `user` and `role`.
+//! Declares the subcommands, flags and help text of `ctl auth`, `ctl user` and `ctl role`, for the command tree in the
+//! parent module.
 
 use super::{Action, Command, leaf};
 use crate::cli::gnu_flags::{Flag, Kind};

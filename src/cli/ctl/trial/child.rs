@@ -1,4 +1,6 @@
-//! The process that runs the learner. It leaves the cluster before it stops, since the learner may have become a voter.
+//! The child process of `ctl trial`, which runs the learner, measures it and prints the report. It removes the learner
+//! from the cluster before stopping it, since the learner may have been promoted to a voter. It also cleans up if the
+//! parent dies.
 
 use std::{
     env,
@@ -33,28 +35,29 @@ use crate::{
 
 const JOB: &str = "KONTIKI_TRIAL_JOB";
 
-/// What the child needs beside the command line.
+/// The information that `ctl trial` passes to its child process in an environment variable, in addition to the command
+/// line.
 #[derive(Deserialize, Serialize)]
 pub struct Job {
-    /// The learner's id.
+    /// The member id of the learner.
     pub id: u64,
     pub initial_cluster: String,
     pub voters: Vec<Voter>,
     pub dir: PathBuf,
-    /// The process id of the command.
+    /// The process id of the parent `ctl trial` process.
     pub parent: u32,
-    /// Whether the command has died, so that only the clean-up is left.
+    /// Whether the parent process has died, so that the child only has to remove the learner and its data.
     pub orphaned: bool,
 }
 
 impl Job {
-    /// The job of this process, if it is a child.
+    /// Reads the job from the environment. Returns `None` if this process is not the child of a `ctl trial`.
     pub fn inherited() -> Result<Option<Self>, Failure> {
         let job = env::var(JOB).ok().map(|json| serde_json::from_str(&json)).transpose();
         job.map_err(|_| Failure::args(format!("{JOB} is for the command's own use: unset it")))
     }
 
-    /// This process's command line, with this job.
+    /// Builds a command that runs this process's executable and arguments again, with this job in its environment.
     pub fn command(&self) -> io::Result<Command> {
         let (mut command, mut args) = (Command::new(env::current_exe()?), env::args_os());
         command.arg0(args.next().unwrap_or_default()).args(args).env(JOB, serde_json::to_string(self)?);
@@ -62,23 +65,23 @@ impl Job {
     }
 }
 
-/// From now on, this signal does not end the process.
+/// Prevents the signal `kind` from terminating the process from here on.
 fn ignore(kind: SignalKind) {
     // Tokio's handler stays installed. This fails only for signals that can't be caught.
     let _ = signal(kind);
 }
 
 pub async fn run(mut job: Job, options: &Options, session: Session) -> Outcome {
-    // A service manager signals both processes. The command then asks this one to leave, or dies.
+    // A service manager signals both processes. Ignore that here: the parent then makes this process leave, or dies.
     [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()].into_iter().for_each(ignore);
     if !job.orphaned {
         let ended = serve(&job, options, &session).await.transpose();
-        // The command may also have died while the learner was leaving, which can take seconds.
+        // The parent may also have died while the learner was leaving, which can take seconds.
         if let Some(outcome) = ended.filter(|_| parent_id() == job.parent) {
             return outcome;
         }
         job.orphaned = true;
-        // This ends the learner's threads at once. If it fails, the learner stops at its removal.
+        // `exec` kills the learner's threads at once. If it fails, the learner stops when it is removed.
         let _ = job.command().map(|mut command| command.exec());
     }
     let removed = membership::remove(&session, &job.voters, job.id).await;
@@ -86,7 +89,8 @@ pub async fn run(mut job: Job, options: &Options, session: Session) -> Outcome {
     removed
 }
 
-/// Runs the learner until the trial is over. Returns None if the command has died.
+/// Runs the learner until the trial is over or the parent requests a stop, then tries to remove it from the cluster.
+/// Returns `Ok(None)` if the parent process has died.
 async fn serve(job: &Job, options: &Options, session: &Session) -> Result<Option<()>, Failure> {
     let (mut config, extensions) = options.learner(&job.dir)?;
     config.initial_cluster.clone_from(&job.initial_cluster);
@@ -116,7 +120,7 @@ async fn serve(job: &Job, options: &Options, session: &Session) -> Result<Option
         })),
         outcome = measure => outcome.map(Some),
     };
-    // The learner would warn of its planned removal, and of the streams that it loses by that.
+    // Otherwise the learner would log warnings about its planned removal and the peer streams that close as a result.
     set_level("error");
     let is_voting = || !learner.is_finished() && handle.as_ref().is_some_and(is_voter);
     membership::leave(session, &job.voters, job.id, is_voting).await;

@@ -1,4 +1,6 @@
-//! Measures the learner beside the voters: the join, the lag, memory and CPU, and at last the hashes.
+//! Takes the measurements of `ctl trial`, in the child process that runs the learner. It times the learner's join,
+//! samples its lag, reads the memory and CPU use of the learner and the voters, and finally compares the learner's KV
+//! hash with a voter's.
 
 use std::time::Duration;
 
@@ -34,13 +36,14 @@ use crate::{
 };
 
 const SAMPLE_PAUSE: Duration = Duration::from_secs(1);
-/// A compaction between the two hashes makes them incomparable. Each attempt costs a voter a read of all its data.
+/// How many times the learner's KV hash is compared with a voter's before giving up. A retry is needed if a compaction
+/// happens between the two hashes, and each attempt makes the voter read all its data.
 const HASH_ATTEMPTS: usize = 3;
 
 pub struct Trial<'a> {
     session: &'a Session,
     voters: &'a [Voter],
-    /// A client of each voter.
+    /// One client for each voter, in the order of `voters`.
     clients: Vec<Client>,
     options: &'a Options,
     learner: Handle<Production>,
@@ -79,7 +82,7 @@ impl<'a> Trial<'a> {
         let began = Instant::now();
         self.session.client.log_in().await?;
         let term = self.status().await?.raft_term;
-        // The second round takes in what was written during the snapshot.
+        // The second call catches up on what was written during the snapshot transfer.
         self.catch_up().await?;
         self.catch_up().await?;
         let join_seconds = began.elapsed().as_secs_f64();
@@ -120,14 +123,15 @@ impl<'a> Trial<'a> {
         self.learner.known_leader().is_some_and(|leader| leader.0 == voter.id)
     }
 
-    /// The voters with their clients; the leader is the first or the last.
+    /// Returns the voters with their clients. The leader is first if `leader_first` is set, and last otherwise.
     fn in_order(&self, leader_first: bool) -> Vec<(&Voter, &Client)> {
         let mut voters: Vec<_> = self.voters.iter().zip(&self.clients).collect();
         voters.sort_by_cached_key(|(voter, _)| self.leads(voter) != leader_first);
         voters
     }
 
-    /// The first of `voters` that responds, with its status.
+    /// Requests the status of each of `voters` in order, and returns the first voter that responds, with its client and
+    /// status.
     async fn responding<'v>(
         &self,
         voters: Vec<(&'v Voter, &'v Client)>,
@@ -146,7 +150,8 @@ impl<'a> Trial<'a> {
         Ok(self.responding(self.in_order(true)).await?.2)
     }
 
-    /// Waits until the learner has applied what is committed now. Returns how long that took.
+    /// Waits until the learner has applied all entries that are committed at the time of the call, and returns how long
+    /// that took. Fails after `--join-timeout`.
     async fn catch_up(&self) -> Result<Duration, Failure> {
         let (committed, began) = (self.status().await?.raft_index, Instant::now());
         let mut reported = began;
@@ -171,7 +176,8 @@ impl<'a> Trial<'a> {
         Ok(began.elapsed())
     }
 
-    /// The metrics of each voter, and then the learner's. They are empty for a voter that serves none.
+    /// Returns the Prometheus metrics text of each voter, followed by that of the learner. The text is empty for a
+    /// voter whose metrics can't be fetched.
     async fn scrape(&self) -> Vec<String> {
         let settings = &self.session.settings;
         let get = async |voter: &Voter| {
@@ -194,7 +200,8 @@ impl<'a> Trial<'a> {
                 revision => revision,
             };
             self.catch_up().await?;
-            // By its number, a compaction's revision would give the hash from before that compaction.
+            // HashKV at the compacted revision would return the hash from before that compaction, so use 0 (the
+            // latest).
             let at = if revision == theirs.compact_revision { 0 } else { revision };
             match self.learner.hash_kv(Revision(at), Connection::default()).await {
                 Ok(own) if (own.revision.0, own.compacted.0) == (revision, theirs.compact_revision) => {
@@ -223,7 +230,8 @@ pub fn is_voter(member: &Handle<Production>) -> bool {
     member.view().roster.member(member.id()).is_some_and(|member| !member.learner)
 }
 
-/// Logs in again after an error without a code, which is what etcd 3.5's maintenance service gives an expired token.
+/// Sends `request` with the timeout `limit`. After an `Unknown` error, logs in again and retries once, because etcd
+/// 3.5's Maintenance service reports an expired token with that code.
 async fn call<M: Unary + Copy>(client: &Client, limit: Duration, request: M) -> Result<M::Answer, CallError> {
     match client.call(Some(limit), Retry::Once, request).await {
         Err(error) if error.code() == Code::Unknown => {

@@ -1,4 +1,5 @@
-//! Adds the learner to the cluster, and removes it.
+//! Adds the temporary learner of `ctl trial` to the cluster and removes it again, with retries. Both the parent and the
+//! child process use it, so that either can remove the learner.
 
 use std::time::Duration;
 
@@ -21,11 +22,13 @@ use crate::{
 };
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// etcd adds no member until its peers have been connected for 5 s.
+/// How long to keep retrying a MemberAdd request that is temporarily rejected. etcd rejects new members until its peers
+/// have been connected for 5 s.
 const ADD_TIMEOUT: Duration = Duration::from_secs(8);
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns the learner's id and its `--initial-cluster`.
+/// Adds a learner with the peer URL `url` to the cluster. Returns its member id and the `--initial-cluster` value to
+/// start it with.
 pub async fn add(session: &Session, voters: &[Voter], url: &Url) -> Result<(u64, String), Failure> {
     let (urls, began) = (vec![url.to_string()], Instant::now());
     let error = loop {
@@ -56,7 +59,9 @@ pub async fn add(session: &Session, voters: &[Voter], url: &Url) -> Result<(u64,
     Err(Failure::error(text))
 }
 
-/// An id is made of the URL and the current second, and that of a removed member is "not found".
+/// Returns whether a MemberAdd request that failed with `error` may succeed a little later. Either the peers have not
+/// been connected for long enough, or the generated id (a hash of the URL and the current second) is that of a removed
+/// member, which etcd reports as "not found".
 fn is_too_early(error: &CallError) -> bool {
     error.says(Refusal::Unhealthy) || error.says(Refusal::MemberNotFound)
 }
@@ -69,7 +74,8 @@ fn may_have_applied(error: &CallError) -> bool {
         )
 }
 
-/// The other members are named by their ids, because names need not be unique and may contain commas.
+/// Builds the `--initial-cluster` value for the learner. The other members are named by their ids, because names need
+/// not be unique and may contain commas.
 fn initial_cluster(learner: u64, members: &[pb::Member]) -> String {
     let pairs = members.iter().flat_map(|member| {
         let name = if member.id == learner { NAME.into() } else { NodeId(member.id).to_string() };
@@ -78,7 +84,8 @@ fn initial_cluster(learner: u64, members: &[pb::Member]) -> String {
     pairs.collect::<Vec<_>>().join(",")
 }
 
-/// Tries the voters in turn until the learner is gone.
+/// Removes the learner `id` from the cluster, trying the voters in turn for up to `REMOVE_TIMEOUT`. Succeeds if the
+/// learner has already been removed.
 pub async fn remove(session: &Session, voters: &[Voter], id: u64) -> Outcome {
     let began = Instant::now();
     for voter in voters.iter().cycle() {
@@ -96,7 +103,8 @@ pub async fn remove(session: &Session, voters: &[Voter], id: u64) -> Outcome {
     Ok(())
 }
 
-/// Tries to remove a member that still runs: once, and for as long as it `is_voting`, since the quorum may need it.
+/// Tries to remove the trial member `id` while it is still running. After a failure, retries only while `is_voting`
+/// returns `true`, because the quorum may depend on a member that was promoted to a voter.
 pub async fn leave(session: &Session, voters: &[Voter], id: u64, is_voting: impl Fn() -> bool) {
     for voter in voters.iter().cycle() {
         if remove_at(session, voter, id).await.is_ok() || !is_voting() {

@@ -1,4 +1,5 @@
-//! `trial`: a learner joins a running cluster, is compared with its members, and leaves.
+//! Implements `ctl trial`, which lets an operator try Kontiki on a running etcd cluster. A temporary Kontiki learner
+//! joins the cluster, is compared with the existing members, and is removed again.
 //!
 //! ```text
 //!  the command    plan ── confirmation ── member add ──┬── waits ─────────────────────┬── member remove, delete the data
@@ -6,8 +7,8 @@
 //! ```
 //!
 //! There are two processes, so that each can clean up if the other is killed. The child runs the same command line,
-//! with a [`Job`] in its environment. Its standard input is a pipe, which ends when the command dies. A byte there
-//! asks the child to leave.
+//! with a [`Job`] in its environment. Its standard input is a pipe, which closes if the parent dies. The parent writes
+//! a byte to the pipe to make the child leave the cluster.
 
 mod child;
 mod measure;
@@ -41,10 +42,12 @@ use crate::{
     storage::{Disk as _, OsDisk},
 };
 
-/// With less free space the trial ends, because etcd may use the same disk.
+/// The minimum free space on the learner's disk, in bytes. Below it the trial is aborted, because etcd may be using the
+/// same disk.
 const FREE_BYTES_MIN: u64 = 256_000_000;
 
-/// A child that takes longer to leave is removed from the cluster, and then killed.
+/// How long the child process gets to leave the cluster and exit. After that, the parent removes the learner from the
+/// cluster and kills the child.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub async fn trial(Context { mut flags }: Context) -> Outcome {
@@ -82,7 +85,7 @@ pub async fn trial(Context { mut flags }: Context) -> Outcome {
         tell!("Dry run: nothing was changed.");
         return Ok(());
     }
-    // From here on, a signal cancels nothing but the wait for the child.
+    // From here on, a signal interrupts only the wait for the child, so the cleanup always runs.
     let (id, initial_cluster) = membership::add(&session, &plan.voters, &options.peer_url).await?;
     tell!("Added learner {id:x}, with its data in {}.", scratch.path().display());
     let (dir, parent) = (scratch.path().into(), std::process::id());
@@ -96,7 +99,8 @@ pub async fn trial(Context { mut flags }: Context) -> Outcome {
     removed.and(outcome)
 }
 
-/// Waits for SIGHUP, which from now on does not end the process. None if it is ignored already, as under `nohup`.
+/// Installs a handler for SIGHUP and waits for the signal. Returns `None` at once if SIGHUP is ignored, as under
+/// `nohup`, or if `/proc` can't confirm that it is not.
 #[allow(clippy::disallowed_methods, reason = "a file of the kernel")]
 async fn hangup() -> Option<()> {
     const SIGHUP_BIT: u64 = 1;
@@ -123,13 +127,15 @@ async fn confirm(flags: &Flags) -> Outcome {
     }
 }
 
-/// The password that came from the prompt, if any. The child can't prompt for it.
+/// Returns the password if the user entered it at the prompt. The child process can't prompt, so the parent passes it
+/// on.
 fn typed_password<'s>(flags: &Flags, session: &'s Session) -> Option<&'s str> {
     let (_, password) = session.settings.user.as_ref()?;
     (flags.text("password").is_empty() && !flags.text("user").contains(':')).then_some(password)
 }
 
-/// Runs the child. It has exited when this returns.
+/// Spawns the child process that runs the learner, and waits for it. Stops the child early on an interrupt or if the
+/// disk is nearly full. The child has exited when this returns.
 async fn supervise(
     session: &Session,
     job: &Job,
@@ -138,7 +144,7 @@ async fn supervise(
 ) -> Outcome {
     let failed = |error| Failure::error(format!("failed to run the learner: {}", go::io_text(&error)));
     let mut command = job.command().map_err(failed)?;
-    // In a group of its own, the child outlives a signal to the shell's job.
+    // In its own process group, the child does not receive signals sent to the shell's job.
     command
         .process_group(0)
         .stdin(Stdio::piped())

@@ -1,4 +1,5 @@
-//! The command line of a trial, and the learner's configuration.
+//! Parses and validates the flags of `ctl trial`, and derives from them the server configuration of the temporary
+//! learner.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +21,8 @@ use crate::{
 /// The learner's name in the member list.
 pub const NAME: &str = "kontiki-trial";
 
-/// The server's flags that may follow `--`. Others could serve the data, or write outside the learner's directory.
+/// The server flags that the user may pass to the learner after `--`; a trailing `*` matches any suffix. Other flags
+/// are rejected, because they could make the learner serve the data or write outside its directory.
 const SERVER_FLAGS: [&str; 11] = [
     "peer-*",
     "tls-*",
@@ -80,7 +82,8 @@ impl Options {
         })
     }
 
-    /// The configuration of a learner with its data below `dir`. `ETCD_` variables are ignored: they may be a real member's.
+    /// Builds the server configuration for the learner, with its data directory under `dir`. `ETCD_*` environment
+    /// variables are ignored, because they may be meant for a real member.
     pub fn learner(&self, dir: &Path) -> Result<(Config, Extensions), Failure> {
         let url = &self.peer_url;
         let listen = match address(url).is_some() || url.host() == "localhost" {

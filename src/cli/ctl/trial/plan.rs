@@ -1,4 +1,5 @@
-//! Checks that a cluster is fit for a trial, and says what the trial costs. It changes nothing in the cluster.
+//! The preflight step of `ctl trial`. It checks that the cluster and this machine are ready for a temporary learner,
+//! and describes the cost for the user to confirm. It changes nothing in the cluster.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
@@ -20,24 +21,26 @@ use crate::{
     wire::etcdserverpb as pb,
 };
 
-/// The free space for the learner's WAL, and to spare.
+/// The disk space in bytes that the learner needs for its WAL and as a safety margin, in addition to the copies of the
+/// database.
 const SPARE_BYTES: u64 = 700_000_000;
-/// For a while the learner has etcd's file, its rows, and the backend that is made of them.
+/// The learner's peak disk use as a multiple of the leader's database size. While it converts etcd's snapshot, it holds
+/// the snapshot file, the rows extracted from it, and the backend built from those rows.
 const COPIES: u64 = 3;
 
 #[derive(Deserialize, Serialize)]
 pub struct Voter {
     pub id: u64,
     pub name: String,
-    /// A client URL that has responded as this member.
+    /// A client URL at which this voter has responded to a Status request.
     pub endpoint: String,
 }
 
 pub struct Plan {
-    /// The leader is the first.
+    /// The cluster's voting members, with the leader first.
     pub voters: Vec<Voter>,
     leader: pb::StatusResponse,
-    /// How many members there are, with learners.
+    /// The number of members before the trial, including learners.
     members: usize,
     disk_bytes: u64,
 }
@@ -79,7 +82,8 @@ pub async fn make(session: &Session, options: &Options, dir: &Path) -> Result<Pl
     Ok(Plan { voters, leader, members: members.len(), disk_bytes })
 }
 
-/// Like a change of members, the list of roles is for root alone. Later checks explain its other errors.
+/// Fails if the user lacks the root role, which membership changes require. It tests this with RoleList, which requires
+/// the same role. Other errors are left for later checks to explain.
 async fn check_user(session: &Session) -> Outcome {
     match session.call(Retry::Once, pb::AuthRoleListRequest {}).await {
         Err(error) if error.code() == Code::PermissionDenied || error.says(Refusal::UserEmpty) => {
@@ -123,7 +127,7 @@ fn check_members(members: &[pb::Member], options: &Options, learners_max: usize)
     Ok(())
 }
 
-/// An endpoint and the status of each member that has responded, by its id.
+/// Maps the id of each member that has responded to the endpoint at which it did, and to its Status response.
 type Found = BTreeMap<u64, (String, pb::StatusResponse)>;
 
 async fn probe(session: &Session, endpoint: &str, found: &mut Found) -> Outcome {
@@ -157,7 +161,8 @@ async fn healthy_status(
     }
 }
 
-/// Connects to a member as the learner will, and checks its versions.
+/// Connects to the peer URLs of `member` as the learner will. Checks that the member runs a supported etcd version, and
+/// that the cluster version is not lower.
 async fn check_peer(session: &Session, tls: &Arc<Tls>, member: &pb::Member) -> Outcome {
     let name = member.name.escape_debug();
     let versions = match version_of(tls, &member.peer_ur_ls, session.settings.command_timeout).await {
@@ -184,7 +189,8 @@ async fn check_peer(session: &Session, tls: &Arc<Tls>, member: &pb::Member) -> O
     Ok(())
 }
 
-/// The remedy for a member whose peer URLs gave no response.
+/// Returns advice for the user when the peer URLs of `member` did not respond: to supply peer certificates if a TLS
+/// port accepts TCP connections, and otherwise to allow the connection.
 async fn peer_remedy(session: &Session, member: &pb::Member) -> &'static str {
     for url in
         member.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()).filter(|url| url.scheme().is_tls())

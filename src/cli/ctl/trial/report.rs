@@ -1,4 +1,5 @@
-//! The result of a trial, as text or JSON.
+//! The report that `ctl trial` prints at the end, as text or JSON: the hash comparison, the learner's join time and
+//! lag, and each member's memory and CPU use. The `measure` module collects the values.
 
 use std::time::Duration;
 
@@ -14,13 +15,13 @@ use crate::{
 
 #[derive(Serialize)]
 pub struct Report {
-    /// None if they could not be compared.
+    /// The result of comparing the learner's KV hash with a voter's, or `None` if the comparison could not be made.
     pub hashes: Option<Hashes>,
     pub join_seconds: f64,
-    /// How long the measurement took, and how many entries the learner applied meanwhile.
+    /// The duration of the measurement in seconds, during which the learner applied `entries` log entries.
     pub seconds: f64,
     pub entries: u64,
-    /// By how much the term has grown since the learner started.
+    /// The increase in the Raft term since the learner started, as a count of elections.
     pub elections: u64,
     pub lag: Lag,
     pub members: Vec<Usage>,
@@ -42,7 +43,7 @@ pub struct Lag {
 }
 
 impl Lag {
-    /// There must be at least one sample.
+    /// Computes the median and maximum of the learner's lag `samples`. Panics if there are none.
     pub fn of(mut samples: Vec<Duration>) -> Self {
         samples.sort();
         Self {
@@ -57,12 +58,14 @@ pub struct Usage {
     name: String,
     role: &'static str,
     resident_bytes: Option<u64>,
-    /// Of one core.
+    /// The member's average CPU use during the measurement, in percent of one core. It is `None` if the member
+    /// restarted or served no metrics.
     cpu_percent: Option<f64>,
 }
 
 impl Usage {
-    /// Reads two pages of metrics that are `seconds` apart.
+    /// Computes a member's memory and CPU use from two scrapes of its Prometheus metrics, `before` and `after`, taken
+    /// `seconds` apart.
     pub fn of(name: &str, role: &'static str, before: &str, after: &str, seconds: f64) -> Self {
         let growth = |metric| Some(value(after, metric)? - value(before, metric)?);
         let restarted = growth("process_start_time_seconds").is_some_and(|later| later > 1.0);

@@ -1,4 +1,5 @@
-//! Reads the past from the archive of a continuous backup, by restoring it into a temporary directory.
+//! Reads past revisions and deletions for `ctl undo --archive` from the archive of a continuous backup. It does so by
+//! restoring the archive into a temporary directory.
 
 use tonic::Code;
 
@@ -25,17 +26,18 @@ use crate::{
 
 const COPY_BYTES: usize = 1 << 20;
 
-/// One timeline of an archive.
+/// An opened backup archive, and the timeline in it from which `undo` reads past revisions.
 pub struct Archived {
     archive: Opened,
     timeline: Timeline,
-    /// What messages call it.
+    /// How messages refer to the archive: `the archive URL`.
     pub name: String,
-    /// Whether the cluster writes it.
+    /// Whether the timeline is the one to which the connected cluster writes its backup.
     pub is_own: bool,
 }
 
-/// Asks a member which timeline it writes. The error is a part of a sentence.
+/// Queries a member for the archive timeline to which the cluster writes its backup. The error is a clause for use
+/// inside a longer message.
 async fn ownership(cluster: &Cluster) -> Result<Ownership, String> {
     let response = cluster.call(ArchiveTimelineRequest {}).await.map_err(|error| match error {
         CallError::Status(status) if status.code() != Code::Unimplemented => status.message().to_owned(),
@@ -47,9 +49,10 @@ async fn ownership(cluster: &Cluster) -> Result<Ownership, String> {
 }
 
 impl Archived {
-    /// Without the name of a timeline, takes the one that the cluster writes, or refuses.
+    /// Opens the archive at `url` and selects `timeline`. If `timeline` is empty, selects the one to which `cluster`
+    /// writes, and fails if there is none. Warns if the selected timeline is not known to be the cluster's.
     pub async fn open(url: &str, timeline: &str, cluster: &Cluster) -> Result<Self, Failure> {
-        // Asked first, so that the listing has what the member has seen.
+        // Query the member first, so that the archive listing includes everything that the member reports.
         let owner = ownership(cluster).await;
         let archive = Opened::open(url).await?;
         let (catalog, name) = (&archive.catalog, format!("the archive {}", archive.url));
@@ -76,7 +79,8 @@ impl Archived {
         Ok(Self { timeline: chosen.clone(), is_own, name, archive })
     }
 
-    /// The revision that the store had at a time. `now` is the cluster's revision.
+    /// Returns the revision that the store had at `time`, according to the archive. `now` is the cluster's current
+    /// revision, used to detect that the backup has not yet caught up with `time`.
     pub async fn revision_at(&self, time: UnixMillis, now: Revision) -> Result<Revision, Failure> {
         let (timeline, target) = self.archive.catalog.trace(&self.timeline, Target::Time(time));
         let mut restore = Restore::new(&*self.archive.store, timeline, target, &|_| {}).map_err(failure)?;
@@ -93,20 +97,23 @@ impl Archived {
             }
             tell!("Warning: {caveat}.");
         }
-        // A member whose data differed may have recorded other revisions than the cluster had. A replay shows that.
+        // A diverged member may have recorded revisions that differ from the cluster's. Replaying the log gives the
+        // right one.
         let scratch = scratch()?;
         let (_tables, restored) =
             self.archive.restore(timeline, Target::Index(at.index), &scratch, None).await?;
         Ok(restored.at.revision)
     }
 
-    /// Restores tables that have the revision. They last as long as the directory. The inner error says why the
-    /// history has no such moment.
+    /// Restores a backend that contains `revision` into a temporary directory. The returned `Stored` is usable only
+    /// while the returned `Scratch` directory exists. The inner error explains why the archive can't provide that
+    /// revision.
     pub async fn restore(&self, revision: Revision) -> Result<Result<(Stored, Scratch), String>, Failure> {
         let (source, target) = self.archive.catalog.trace(&self.timeline, Target::Revision(revision));
         let planned = Restore::new(&*self.archive.store, source, target, &|_| {});
         let lacking = planned.err().map(|fault| fault.to_string());
-        // Before the first snapshot and in a gap, the history in the next snapshot may reach back far enough.
+        // If the revision precedes the first snapshot or is in a gap, the key history in the next snapshot may still
+        // include it.
         let next =
             self.timeline.snapshots.iter().map(|snapshot| snapshot.at.revision).find(|at| *at > revision);
         let (source, target) = match (&lacking, next) {
@@ -126,15 +133,15 @@ impl Archived {
         })
     }
 
-    /// The last revision that can be restored.
+    /// Returns the last revision that can be restored from the timeline. Fails if the timeline has no snapshot yet.
     pub fn end(&self) -> Result<Revision, Failure> {
         let end = self.timeline.chains().last().map(|chain| chain.to.revision);
         let text = || format!("timeline {} of {} has no snapshot yet", self.timeline.id, self.name);
         end.ok_or_else(|| Failure::new(Exit::Error, text()))
     }
 
-    /// The deletions from `since` on. Later compactions remove them from the tables, so they are taken from the writes
-    /// of a restore.
+    /// Searches the archive for deletions of keys in `range`, from revision `since` on. It replays the archived log and
+    /// inspects the backend writes, because later compactions remove the tombstones from the restored backend.
     pub async fn deletions(&self, range: &KeyRange, since: Revision) -> Result<Deletions, Failure> {
         let mut found: Option<Deletions> = None;
         for chain in self.timeline.chains().into_iter().filter(|chain| chain.to.revision >= since) {
@@ -146,7 +153,7 @@ impl Archived {
                     gap.last
                 );
             }
-            // A restore begins with the newest snapshot that it knows.
+            // A restore starts from the newest snapshot listed, so drop those that would skip revisions to search.
             let mut timeline = self.timeline.clone();
             timeline
                 .snapshots
@@ -171,12 +178,13 @@ fn scratch() -> Result<Scratch, Failure> {
     })
 }
 
-/// The search of one chain of deltas.
+/// A search for deletions in one chain of the archive, which is a snapshot and the log entries that follow it without a
+/// gap.
 struct Search<'a> {
     range: &'a KeyRange,
     since: Revision,
     name: &'a str,
-    /// What the earlier chains had.
+    /// The deletions found in the earlier chains of the archive, or `None` if this chain is the first to be searched.
     before: Option<Deletions>,
 }
 
@@ -220,7 +228,7 @@ impl Search<'_> {
     }
 }
 
-/// The revision and the key of a write that deletes a key.
+/// Returns the revision and the deleted key if the backend write `write` stores an MVCC tombstone.
 fn deleted(write: &Write) -> Option<(Revision, &[u8])> {
     let Write::Put(Table::Rev, row, bytes) = write else { return None };
     let (at, _) = SubRevision::from_key(row).filter(|(_, tombstone)| *tombstone)?;

@@ -1,4 +1,5 @@
-//! Groups writes into transactions of a size that the server takes. It does no I/O.
+//! Groups the writes of `ctl undo` into compare-and-swap transactions that stay within the server's limits on
+//! operations and request size. It does no I/O; `writer` sends the transactions.
 
 use std::collections::VecDeque;
 
@@ -9,13 +10,15 @@ use crate::wire::etcdserverpb::{
     request_op::Request,
 };
 
-/// More than the tags, lengths and numbers of one compare and one put take.
+/// An upper bound on the protobuf overhead (tags, lengths and numbers) of one comparison and one put in a transaction,
+/// in bytes.
 const WRITE_OVERHEAD_BYTES: usize = 64;
 
-/// The default of `--max-txn-ops`.
+/// The maximum number of writes in one transaction, which is the default of the server's `--max-txn-ops`.
 pub const OPS_MAX: usize = 128;
 
-/// How large a transaction may be. No request asks a server for its limits, so they shrink when it refuses one.
+/// The maximum number of writes and bytes in one transaction. Servers don't report their limits, so these shrink
+/// whenever the server rejects a transaction as too large.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     ops: usize,
@@ -23,19 +26,20 @@ pub struct Limits {
 }
 
 impl Default for Limits {
-    /// Within the defaults of `--max-txn-ops` and `--max-request-bytes`.
+    /// Returns limits that fit the server's defaults for `--max-txn-ops` and `--max-request-bytes`.
     fn default() -> Self {
         Self { ops: OPS_MAX, bytes: 1 << 20 }
     }
 }
 
-/// At least as many bytes as a write takes in a transaction.
+/// Returns an upper bound on the encoded size of `write` and its comparison in a transaction, in bytes.
 pub fn size(write: &Write) -> usize {
     2 * write.key.len() + write.value.as_ref().map_or(0, |value| value.len()) + WRITE_OVERHEAD_BYTES
 }
 
 impl Limits {
-    /// How many of the first writes make one transaction. One write does, however large it is.
+    /// Returns how many writes from the front of `writes` fit into one transaction. The first write always counts as
+    /// fitting, however large it is.
     pub fn fit(&self, writes: &VecDeque<Write>) -> usize {
         let mut bytes = 0;
         let fitting = writes.iter().take(self.ops).take_while(|write| {
@@ -45,19 +49,22 @@ impl Limits {
         fitting.count().max(1).min(writes.len())
     }
 
-    /// The server found too many operations in this batch.
+    /// Lowers the limit on operations to half the length of `batch`, which the server rejected for having too many.
     pub fn refused_ops(&mut self, batch: &[Write]) {
         self.ops = (batch.len() / 2).max(1);
     }
 
-    /// The server found this batch too large. If one write is most of it, that says little about the limit.
+    /// Lowers the byte limit to half the size of `batch`, which the server rejected as too large. The limit is not
+    /// lowered below the size of the batch's largest write, since one oversized write says little about the server's
+    /// limit.
     pub fn refused_bytes(&mut self, batch: &[Write]) {
         let (sum, largest) = (batch.iter().map(size).sum::<usize>(), batch.iter().map(size).max());
         self.bytes = self.bytes.min((sum / 2).max(largest.unwrap_or(0)));
     }
 }
 
-/// Makes all writes if all keys are as the plan saw them, and none otherwise.
+/// Builds a transaction that applies all writes in `batch` if every key still has the mod revision that the plan saw,
+/// and none of them otherwise.
 pub fn compare_and_swap(batch: &[Write]) -> pb::TxnRequest {
     let compare = |write: &Write| pb::Compare {
         key: write.key.clone(),
@@ -76,7 +83,7 @@ pub fn compare_and_swap(batch: &[Write]) -> pb::TxnRequest {
     pb::TxnRequest { compare: batch.iter().map(compare).collect(), success, failure: Vec::new() }
 }
 
-/// Reads the keys of a batch.
+/// Builds a transaction that reads the current state of each key in `batch`.
 pub fn read(batch: &[Write]) -> pb::TxnRequest {
     let op = |write: &Write| {
         let range = pb::RangeRequest { key: write.key.clone(), ..Default::default() };

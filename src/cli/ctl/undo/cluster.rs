@@ -1,4 +1,5 @@
-//! Reads from the cluster: its keys in pages of bounded size, and which leases are alive.
+//! Access to the live cluster for `ctl undo`. It sends requests with retries, reads a key range in pages of bounded
+//! size, and tracks which leases still exist.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,27 +26,29 @@ use crate::{
 };
 
 const PAGE_KEYS_MAX: i64 = 2_048;
-/// The size that pages should have.
+/// The target size in bytes of one page of a range read. The key limit of each request is adapted to approach it.
 const PAGE_BYTES: usize = 4 << 20;
-/// A larger response with several keys is dropped unread, and fewer keys are requested.
+/// The maximum size in bytes of a response with several keys. A larger response is dropped unread, and the caller
+/// requests fewer keys.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
-/// How often a request is sent to a cluster that is overloaded or does not respond in time.
+/// The maximum number of attempts for a request that times out or is rejected with "too many requests".
 const ATTEMPTS_MAX: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const LEASES_IN_FLIGHT: usize = 32;
-/// Of how many leases the state is remembered.
+/// The number of leases in the `Leases` cache at which it is cleared, to bound its memory.
 const LEASES_MAX: usize = 65_536;
 
 pub struct Cluster {
-    /// It logs no failed tries: many refusals are expected here, and handled.
+    /// The gRPC client. It does not log failed attempts, because `undo` expects and handles many error responses.
     pub client: Client,
     pub timeout: Duration,
-    /// Its revision when the command began.
+    /// The cluster's revision when the command started.
     pub revision: Revision,
 }
 
 impl Cluster {
-    /// Fails as other commands do if the cluster can't be reached, or if the user may not read the range.
+    /// Counts the keys in `range`, to check access and to learn the cluster's current revision. Fails with the usual
+    /// `ctl` errors if the cluster is unreachable or the user may not read the range.
     pub async fn reach(session: &Session, range: &KeyRange) -> Result<Self, CallError> {
         let count = pb::RangeRequest { count_only: true, ..request(range, Revision(0)) };
         let header = session.call(Retry::Repeatable, count).await?.header.unwrap_or_default();
@@ -56,12 +59,13 @@ impl Cluster {
         })
     }
 
-    /// Sends a request that can be repeated.
+    /// Sends `request`, which must be safe to repeat, and retries it after a timeout or a "too many requests" error.
     pub async fn call<M: Unary + Clone>(&self, request: M) -> Result<M::Answer, CallError> {
         self.repeat(&self.client, request).await
     }
 
-    /// The same for a read of several keys. None if they are too large to be read at once.
+    /// Like [`Self::call`], for a read of several keys. Returns `None` if the response would exceed
+    /// `RESPONSE_BYTES_MAX` or another size limit.
     pub async fn call_bounded<M: Unary + Clone>(&self, request: M) -> Result<Option<M::Answer>, CallError> {
         match self.repeat(&self.client.clone().decoding_at_most(RESPONSE_BYTES_MAX), request).await {
             Err(error) if error.is_too_large() => Ok(None),
@@ -82,7 +86,7 @@ impl Cluster {
         }
     }
 
-    /// How many keys the range had at a revision. None if that revision is compacted, or still to come.
+    /// Returns the number of keys in `range` at `revision`, or `None` if that revision is compacted or in the future.
     pub async fn count(&self, range: &KeyRange, revision: Revision) -> Result<Option<i64>, CallError> {
         match self.call(pb::RangeRequest { count_only: true, ..request(range, revision) }).await {
             Err(error) if error.says(Refusal::Compacted) || error.says(Refusal::FutureRevision) => Ok(None),
@@ -98,13 +102,13 @@ impl Cluster {
     }
 }
 
-/// Reads a range at a revision, which is 0 for the latest.
+/// Builds a Range request for `range` at `revision`, where 0 means the latest revision.
 fn request(range: &KeyRange, revision: Revision) -> pb::RangeRequest {
     let (key, range_end) = (range.start.clone(), range.wire_end());
     pb::RangeRequest { key, range_end, revision: revision.0, ..Default::default() }
 }
 
-/// A read for the plan has failed.
+/// Converts the error of a read made while planning into a failure, which states that nothing was changed.
 pub fn unread(error: CallError) -> Failure {
     let advice = if matches!(error, CallError::Deadline) {
         ": run the command again with a longer --command-timeout"
@@ -121,17 +125,19 @@ pub fn decode(raw: &RawKeyValue) -> Result<KeyValue, CallError> {
     raw.decode_kv().map_err(|error| Status::internal(error.to_string()).into())
 }
 
-/// The keys of a range, page by page.
+/// A cursor that reads the keys of a range from the cluster one page at a time, adapting the page size to the size of
+/// the values.
 pub struct Pages {
     unread: KeyRange,
-    /// 0 reads each page at the latest revision, which no compaction takes away.
+    /// The revision to read at. With 0, each page is read at the latest revision, so that a compaction can't make the
+    /// read fail.
     revision: Revision,
     limit: i64,
 }
 
 impl Pages {
     pub fn new(range: &KeyRange, revision: Revision) -> Self {
-        // The values may be large.
+        // Start with a small page, because the values may be large.
         Self { unread: range.clone(), revision, limit: 16 }
     }
 
@@ -158,14 +164,14 @@ impl Pages {
     }
 }
 
-/// Which leases are gone, of those that were asked about last.
+/// A bounded cache that records, for recently checked leases, whether they have expired or been revoked.
 #[derive(Default)]
 pub struct Leases {
     lost: BTreeMap<LeaseId, bool>,
 }
 
 impl Leases {
-    /// Asks about those of `leases` that are not known yet.
+    /// Queries the cluster for each of `leases` that is not cached yet, and records whether it still exists.
     pub async fn learn(&mut self, cluster: &Cluster, leases: BTreeSet<LeaseId>) -> Result<(), CallError> {
         self.make_room();
         let unknown = leases.into_iter().filter(|lease| !self.lost.contains_key(lease));

@@ -1,4 +1,5 @@
-//! The command that an operator can copy for the next step: this one, without its secrets.
+//! Builds the shell commands that `ctl undo` suggests to the operator as a next step. They repeat the arguments of the
+//! current invocation, quoted for a shell and without passwords or tokens.
 
 use std::fmt::Write as _;
 
@@ -8,19 +9,23 @@ use crate::cli::{
     words,
 };
 
-/// Secrets, and what the next step must not inherit.
+/// The flags that are not repeated in a suggested command: secrets, and flags such as `--yes` that the next step must
+/// not inherit.
 const LEFT_OUT: [&str; 7] = ["password", "auth-jwt-token", "write-out", "rev", "since", "yes", "dry-run"];
 
-/// A line for a shell, in two parts. More flags go between them.
+/// The current `undo` invocation as a shell command, for suggesting the next step. It is split into `start` and `end`,
+/// so that more flags can be inserted between them.
 pub struct CommandLine {
     start: String,
     end: String,
-    /// The program and its global flags.
+    /// The start of a command line for any other `ctl` command: the program name and the global flags that the user
+    /// gave.
     ctl: String,
 }
 
 impl CommandLine {
-    /// `flags` must not have been completed from the environment: a flag and its variable exclude each other.
+    /// Rebuilds the `undo` command line from `program` and `flags`. Call it before `ETCDCTL_*` variables are applied to
+    /// `flags`, because a command that repeats a variable as a flag fails with a conflict.
     pub fn new(program: &str, flags: &Flags) -> Self {
         let is_link = program.rsplit('/').next() == Some("etcdctl");
         let mut ctl = format!("{}{}", quote(program), if is_link { "" } else { " ctl" });
@@ -46,7 +51,8 @@ impl CommandLine {
         Self { start, end, ctl }
     }
 
-    /// The line for another command of `ctl`, with the same endpoints and user.
+    /// Returns a shell command that runs the `ctl` subcommand `command` with the current global flags, such as the
+    /// endpoints and the user.
     pub fn other(&self, command: &str) -> String {
         format!("{} {command}", self.ctl)
     }
@@ -56,12 +62,13 @@ impl CommandLine {
     }
 }
 
-/// A word that a shell takes literally, and that a terminal only shows.
+/// Quotes `word` so that a shell reads it literally. Control characters are escaped, so the result is safe to print on
+/// a terminal.
 fn quote(word: &str) -> String {
     quote_bytes(&words::bytes(word))
 }
 
-/// Like [`quote`], for a key.
+/// Quotes arbitrary bytes, such as a key, as one shell word that is safe to print on a terminal.
 pub fn quote_bytes(bytes: &[u8]) -> String {
     let word = String::from_utf8_lossy(bytes);
     if !bytes.is_empty()

@@ -1,14 +1,16 @@
-//! Finds the revision to go back to: keeps the latest and the largest deletions of a history. It does no I/O.
+//! Summarizes the deletions that `ctl undo` finds in a key history, to help the user choose the revision to go back to.
+//! It keeps only the latest and the largest deletions, and does no I/O.
 
 use std::{collections::VecDeque, ops::RangeInclusive};
 
 use crate::types::Revision;
 
 const LATEST: usize = 10;
-/// So many of the older ones are kept, so that expiring leases do not push a mistake off the list.
+/// How many of the largest older deletions are kept in addition to the `LATEST` ones, so that routine lease expiries
+/// don't push an accidental mass deletion off the list.
 const LARGEST: usize = 5;
 
-/// The keys that one revision has deleted.
+/// A summary of the keys that one revision deleted: their number, and the first and last key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deletion {
     pub revision: Revision,
@@ -20,7 +22,7 @@ pub struct Deletion {
 #[derive(Debug)]
 pub struct Deletions {
     pub searched: RangeInclusive<Revision>,
-    /// How many revisions have deleted keys.
+    /// The number of searched revisions that deleted keys, including those that are no longer listed.
     pub count: u64,
     latest: VecDeque<Deletion>,
     largest: Vec<Deletion>,
@@ -31,7 +33,7 @@ impl Deletions {
         Self { searched, count: 0, latest: VecDeque::new(), largest: Vec::new() }
     }
 
-    /// Adds a deleted key. Revisions must come in order.
+    /// Records that `revision` deleted `key`. Calls must be in order of revision.
     pub fn add(&mut self, revision: Revision, key: &[u8]) {
         if let Some(deletion) = self.latest.back_mut().filter(|deletion| deletion.revision == revision) {
             deletion.keys += 1;
@@ -47,14 +49,14 @@ impl Deletions {
         }
     }
 
-    /// The deletions that were kept, the latest first.
+    /// Returns the retained deletions (the latest and the largest), newest first.
     pub fn list(&self) -> Vec<&Deletion> {
         let mut all: Vec<_> = self.latest.iter().chain(&self.largest).collect();
         all.sort_by_key(|deletion| std::cmp::Reverse(deletion.revision));
         all
     }
 
-    /// The largest deletion; of equal ones, the latest.
+    /// Returns the deletion with the most keys, or the latest of them if there is a tie.
     pub fn largest(&self) -> Option<&Deletion> {
         self.list().into_iter().max_by_key(|deletion| (deletion.keys, deletion.revision))
     }

@@ -1,4 +1,5 @@
-//! Reads the deletions in the cluster's history, with a watch that ends when it has caught up.
+//! Finds the deletions in the cluster's key history, for the listing of `ctl undo`. It opens a watch at a past
+//! revision, and stops when a progress notification shows that the watch has caught up.
 
 use std::time::Duration;
 
@@ -17,23 +18,28 @@ use crate::{
     },
 };
 
-/// etcd drops a request for progress while the watch is behind, so it is repeated.
+/// How often a progress request is sent on the watch stream. It must be repeated, because etcd ignores it while the
+/// watch is still catching up.
 const PROGRESS_PERIOD: Duration = Duration::from_millis(100);
-/// How long a watch may send nothing, unless the command timeout is longer. It passes over puts in silence.
+/// How long the search waits for the next watch response, unless the command timeout is longer. The watch filters out
+/// puts, so it can be silent for a long time.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// How long to wait for more events from a server that reports progress before it has sent them.
+/// How long to wait after the last event before trusting a progress notification from an old etcd release, which may
+/// send the notification ahead of pending events.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
-/// What a search has found.
+/// The result of searching the cluster's key history for deletions.
 pub struct Search {
     pub deletions: Deletions,
-    /// The revision that the history was compacted to, if that has shortened the search.
+    /// The cluster's compaction revision, if the search had to start there because the requested start was compacted.
     pub compacted: Option<Revision>,
-    /// False if the server never said that it had sent everything.
+    /// Whether the server confirmed that it had sent all events. If `false`, the watch timed out and deletions may be
+    /// missing.
     pub complete: bool,
 }
 
-/// Searches the revisions from `since` to `now`, as far as they are not compacted.
+/// Searches the cluster's key history for deletions in `range`, in the revisions from `since` to `now`. If `since` is
+/// compacted, starts at the compaction revision instead.
 pub async fn search(
     cluster: &Cluster,
     range: &KeyRange,
@@ -54,13 +60,15 @@ pub async fn search(
     Ok(search)
 }
 
-/// Whether a server of this version answers a request for progress at once.
+/// Returns whether this etcd version responds to a watch progress request immediately, even if it has not yet sent all
+/// events.
 fn reports_progress_early(version: &str) -> bool {
     let numbers: Vec<u32> = version.split(['.', '-']).map_while(|number| number.parse().ok()).collect();
     matches!(numbers[..], [3, ..=3, _] | [3, 4, ..=30] | [3, 5, ..=12])
 }
 
-/// Returns the revision to start again from, if the first one to search is compacted.
+/// Watches `range` over the revisions that `search` covers, and adds the deletions to `search`. If the first revision
+/// is compacted, returns the compaction revision, from which to try again.
 async fn watch(
     cluster: &Cluster,
     range: &KeyRange,

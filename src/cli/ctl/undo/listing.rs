@@ -1,4 +1,5 @@
-//! `undo` without a revision: lists the deletions in a range, and the command that undoes the largest.
+//! Implements `ctl undo` without `--rev` or `--time`. It lists the deletions in a key range, from the cluster's history
+//! or from a backup, and suggests the command that undoes the largest one.
 
 use super::{
     cluster::Cluster,
@@ -13,12 +14,13 @@ use crate::{
     types::{KeyRange, RangeEnd, Revision},
 };
 
-/// How many of the latest revisions are searched, unless `--since` is given. A snapshot is searched as a whole.
+/// How many of the latest revisions of the cluster or an archive are searched for deletions, unless `--since` is given.
+/// A snapshot file is searched in full.
 const SEARCHED_REVISIONS: i64 = 100_000;
 
 pub struct Listing<'a> {
     pub range: &'a KeyRange,
-    /// The range, as a part of a sentence.
+    /// A description of the key range for messages, such as `the prefix "/a"`.
     pub subject: &'a str,
     pub since: Option<Revision>,
     pub report: &'a Report,
@@ -69,7 +71,8 @@ impl Listing<'_> {
         ))
     }
 
-    /// The first revision to search of a history that ends at `end`.
+    /// Returns the first revision to search in a history that ends at `end`: `--since` if given, otherwise
+    /// `SEARCHED_REVISIONS` before `end`.
     fn start(&self, end: Revision) -> Revision {
         self.since.unwrap_or(Revision(end.0 - SEARCHED_REVISIONS)).min(end).max(Revision(1))
     }
@@ -85,7 +88,8 @@ impl Listing<'_> {
         ))
     }
 
-    /// `oldest` is the first revision that the place still has, if that is known.
+    /// Prints `deletions` and the command that undoes the largest one. `place` names the history or backup that was
+    /// searched, and `oldest` is the first revision that it still contains, if known.
     fn list(&self, deletions: &Deletions, place: &str, oldest: Option<Revision>) -> Outcome {
         let Self { subject, report, .. } = self;
         let (from, to) = deletions.searched.clone().into_inner();

@@ -1,4 +1,5 @@
-//! `undo`: shows how a range of keys differs from a past revision, and puts it back.
+//! Implements `ctl undo`, which shows how a range of keys differs from a past revision and restores it with ordinary
+//! transactions. The old values come from the cluster's key history, a snapshot or a continuous backup.
 //!
 //! ```text
 //!  history or backup ── pages ──┐
@@ -6,8 +7,9 @@
 //!  cluster, now ─────── pages ──┘    └────▶ report
 //! ```
 //!
-//! Nothing is written before the whole plan is known, checked and confirmed. A run keeps no state: a key that is back compares
-//! equal, so the next run plans what an interrupted one has left. Without a revision, the command lists deletions.
+//! Nothing is written until the whole plan has been computed, checked and confirmed. No state is kept between runs:
+//! restored keys no longer differ, so the next run plans only what an interrupted one left undone. Without a revision,
+//! the command lists deletions instead.
 
 mod archived;
 mod batch;
@@ -64,7 +66,7 @@ pub async fn undo(mut context: Context) -> Outcome {
         return Err(Failure::new(Exit::BadFeature, Unsupported::format(flags.text("write-out")).0));
     }
     if flags.int("max-request-bytes") <= 0 {
-        // The cluster has taken these values before.
+        // The cluster has accepted these values before, so lift the client's default size limit.
         settings.bytes_max.0 = usize::MAX;
     }
     let report = Report {
@@ -97,11 +99,12 @@ pub async fn undo(mut context: Context) -> Outcome {
         let listing = Listing { range: &range, subject: &subject, since, report: &report, line };
         listing.show(&cluster, backup).await
     };
-    // The restore of an archive has a directory to remove.
+    // Restoring an archive creates a temporary directory, which must be removed even after a signal.
     if flags.given("archive") { until_interrupted(run).await } else { run.await }
 }
 
-/// Drops `work` at SIGINT or SIGTERM. From here on, these no longer end the process.
+/// Runs `work`, but cancels it and fails on SIGINT or SIGTERM. After this call, those signals no longer terminate the
+/// process.
 async fn until_interrupted(work: impl Future<Output = Outcome>) -> Outcome {
     let listen = |kind| signal(kind).map_err(|error| Failure::new(Exit::Io, error.to_string()));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
@@ -163,7 +166,7 @@ fn check_mode(flags: &Flags) -> Outcome {
     mistakes.into_iter().find(|(made, _)| *made).map_or(Ok(()), |(_, text)| Err(Failure::args(text)))
 }
 
-/// The range, as a part of a sentence.
+/// Describes `range` as a noun phrase for messages, such as `the prefix "/a"` or `all keys`.
 fn subject(flags: &Flags, range: &KeyRange, report: &Report) -> String {
     let start = report.quote(&range.start);
     match &range.end {
@@ -175,7 +178,7 @@ fn subject(flags: &Flags, range: &KeyRange, report: &Report) -> String {
     }
 }
 
-/// A progress bar, which appears only on a terminal.
+/// Creates a progress bar from an `indicatif` template. The bar is shown only on a terminal.
 fn progress(template: &str) -> ProgressBar {
     ProgressBar::no_length()
         .with_style(ProgressStyle::with_template(template).expect("invalid progress bar template"))
@@ -225,7 +228,8 @@ impl Undo<'_> {
         self.write(spool, totals.writes(), &preflight).await
     }
 
-    /// Fails if the writes would stop partway. Single keys that would be refused fail only a dry run, so that the others can be saved.
+    /// Fails if a quota or an alarm would stop the plan's writes partway. If the cluster would reject only individual
+    /// keys, a dry run fails, but a real run warns and continues so that the other keys are restored.
     async fn check(&self, preflight: &Preflight) -> Outcome {
         let refusal = |reasons: &[String]| {
             Failure::error(format!(
@@ -249,7 +253,8 @@ impl Undo<'_> {
         }
     }
 
-    /// Lists the differences, and keeps the writes.
+    /// Compares the past keys from `source` with the cluster's current keys, prints each difference, and counts it in
+    /// `preflight`. Returns the plan's totals and the spooled writes.
     async fn plan(&self, source: &mut Source, preflight: &mut Preflight) -> Result<(Totals, Spool), Failure> {
         let mut pages = Pages::new(self.range, Revision(0));
         let (mut then, mut now) = (Page::default(), Page::default());
@@ -282,7 +287,8 @@ impl Undo<'_> {
         Ok((totals, spool))
     }
 
-    /// Points out a revision that is probably not the one that was meant.
+    /// Prints a hint if `revision` is probably not the one that the user meant: it is the revision of a deletion
+    /// itself, or the range had no keys then.
     async fn hint(&self, totals: &Totals, revision: Revision, from_history: bool) -> Outcome {
         let before = Revision(revision.0 - 1);
         if from_history
@@ -316,7 +322,7 @@ impl Undo<'_> {
                 "nothing was changed: there is no terminal to confirm the plan on, so add --yes or --dry-run";
             return Err(Failure::new(Exit::Error, text));
         }
-        // The connections are served meanwhile.
+        // Prompt on a blocking thread, so that the runtime keeps serving the connections.
         let question = question.to_owned();
         match tokio::task::spawn_blocking(move || prompt::confirm(&question)).await {
             Ok(true) => Ok(()),

@@ -1,4 +1,5 @@
-//! Compares the keys of a past revision with those of now, and decides what becomes of each. It does no I/O.
+//! The planning logic of `ctl undo`. It pairs the keys of a past revision with the current keys, and decides for each
+//! whether to restore, revert, delete or keep it. It does no I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,22 +7,22 @@ use bytes::Bytes;
 
 use crate::types::{KeyValue, LeaseId, Revision};
 
-/// Keys in ascending order, of which a part has been read.
+/// One page of a key range that is read in ascending key order. Keys are removed from the front as they are compared.
 #[derive(Debug, Default)]
 pub struct Page {
     pub keys: VecDeque<KeyValue>,
-    /// Whether no keys follow these.
+    /// Whether this is the last page of the range.
     pub last: bool,
 }
 
 impl Page {
-    /// Whether the next page is needed to know the next key.
+    /// Returns whether this page is empty and another one follows, so that the caller must read the next page.
     pub fn is_used_up(&self) -> bool {
         self.keys.is_empty() && !self.last
     }
 }
 
-/// One key, at the past revision and now.
+/// The state of one key at the past revision (`then`) and at present (`now`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Pair {
     Deleted { then: KeyValue },
@@ -49,14 +50,16 @@ impl Pair {
         &kv.key
     }
 
-    /// The lease that the key had, unless it has it still. Its fate depends on whether that lease is alive.
+    /// Returns the lease that the key had at the past revision, or `None` if it had none or still has the same one.
+    /// Whether the key can be restored depends on whether that lease still exists.
     pub fn former_lease(&self) -> Option<LeaseId> {
         let lease = self.then()?.lease;
         (lease != LeaseId(0) && self.now().is_none_or(|now| now.lease != lease)).then_some(lease)
     }
 }
 
-/// Takes keys from both pages and pairs them, until one page is used up or both have ended.
+/// Removes keys from the past page `then` and the current page `now` in key order, and pairs equal keys. Stops when
+/// either page needs to be refilled, or when both ranges have ended.
 pub fn join(then: &mut Page, now: &mut Page) -> Vec<Pair> {
     let mut pairs = Vec::new();
     while !then.is_used_up() && !now.is_used_up() {
@@ -73,18 +76,19 @@ pub fn join(then: &mut Page, now: &mut Page) -> Vec<Pair> {
     pairs
 }
 
-/// What the operator allows besides restoring deleted keys.
+/// The changes that the operator allows `undo` to make, in addition to restoring deleted keys.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Policy {
-    /// Keys that have another value or lease now get their old ones.
+    /// Whether keys whose value or lease has changed are reverted to their past state (`--overwrite`).
     pub overwrite: bool,
-    /// Keys that did not exist then are deleted.
+    /// Whether keys that did not exist at the past revision are deleted (`--delete-new`).
     pub delete_new: bool,
-    /// The lease for keys whose own is gone, which is 0 for no lease. None if they are not written.
+    /// The lease to attach to keys whose original lease no longer exists (`--lost-lease`). Lease 0 writes them without
+    /// a lease, and `None` skips them.
     pub substitute: Option<LeaseId>,
 }
 
-/// What becomes of a key.
+/// The action that an undo plan takes for one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fate {
     Restore,
@@ -112,13 +116,13 @@ impl Fate {
     }
 }
 
-/// A change of one key, to be made only if the key is still as the plan saw it.
+/// A planned put or delete of one key, which is applied only if the key has not changed since the plan was made.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
     pub key: Bytes,
-    /// The mod revision that the plan saw; 0 if the key did not exist.
+    /// The key's mod revision when the plan was made, or 0 if the key did not exist.
     pub seen: Revision,
-    /// None deletes the key.
+    /// The value to put, or `None` to delete the key.
     pub value: Option<Bytes>,
     pub lease: LeaseId,
 }
@@ -132,34 +136,38 @@ impl Write {
         }
     }
 
-    /// Whether a key that is `now` is as the plan saw it.
+    /// Returns whether this write can still be applied, because the key's current state `now` has the mod revision that
+    /// the plan saw. `None` means that the key does not exist.
     pub fn is_due(&self, now: Option<&KeyValue>) -> bool {
         now.map_or(Revision(0), |now| now.modified) == self.seen
     }
 
-    /// Whether a key that is `now` is as this write would leave it.
+    /// Returns whether the key's current state `now` is already what this write would produce. `None` means that the
+    /// key does not exist.
     pub fn is_done(&self, now: Option<&KeyValue>) -> bool {
         now.map(|now| (&now.value, now.lease)) == self.value.as_ref().map(|value| (value, self.lease))
     }
 }
 
-/// The decision about one key.
+/// The undo plan's decision for one key: its past and current state, the chosen action, and the write to make, if any.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
     pub pair: Pair,
     pub fate: Fate,
-    /// Whether the key's former lease is gone.
+    /// Whether the lease that the key had at the past revision has expired or been revoked.
     pub lease_lost: bool,
     pub write: Option<Write>,
 }
 
 impl Policy {
-    /// `lease_lost` says whether the pair's former lease is gone.
+    /// Decides what the undo does with the key in `pair`, and builds the write if one is needed. `lease_lost` is
+    /// whether the key's former lease no longer exists.
     pub fn decide(&self, pair: Pair, lease_lost: bool) -> Step {
         let fate = match &pair {
             Pair::Created { .. } if self.delete_new => Fate::Delete,
             Pair::Created { .. } => Fate::KeepNew,
-            // With a lost lease, its owner has registered it again, or an earlier run has restored it.
+            // If the old lease is lost, the key's owner has registered the key again, or an earlier run has restored
+            // it.
             Pair::Both { then, now }
                 if then.value == now.value && (then.lease == now.lease || lease_lost) =>
             {
@@ -181,15 +189,16 @@ impl Policy {
     }
 }
 
-/// The totals of a plan.
+/// The number of keys in an undo plan, by action and by how their leases are handled.
 #[derive(Debug, Default)]
 pub struct Totals {
     fates: BTreeMap<Fate, u64>,
-    /// The keys that are written with their former lease.
+    /// The number of keys that are written with the lease that they had at the past revision.
     pub leased: u64,
-    /// The keys that are written with the substitute for their lease.
+    /// The number of keys whose original lease is lost, and that are written as `--lost-lease` specifies: with another
+    /// lease or with none.
     pub substituted: u64,
-    /// The keys that existed at the past revision.
+    /// The number of keys that existed in the range at the past revision.
     pub then: u64,
 }
 

@@ -1,7 +1,8 @@
-//! Finds out, before the first write, whether the cluster will take all of a plan.
+//! Checks, before `ctl undo` writes anything, whether the cluster will accept the whole plan. It considers the storage
+//! quota, prefix quotas, alarms, permissions and the request size limit.
 //!
-//! The usual remedy for a full quota is a compaction, which would destroy the values that are to be restored. So the advice here is
-//! always to raise the quota, and the server's own advice is never passed on.
+//! The usual remedy for a full quota is a compaction, which would destroy the values that are to be restored. So the
+//! advice here is always to raise the quota, and the server's own advice is never passed on.
 
 use tonic::Code;
 
@@ -26,20 +27,23 @@ use crate::{
     },
 };
 
-/// What the check of the store's quota counts for each put of a request, besides its key and value.
+/// The bytes that the server's storage quota check adds for each put in a request, on top of its key and value.
 const PUT_OVERHEAD_BYTES: u64 = 256;
-/// etcd's pages may take this many times the bytes of their rows.
+/// How many times larger etcd's bbolt pages may be than the records stored in them. It scales the storage quota that
+/// `undo` recommends.
 const PAGE_FACTOR: u64 = 3;
-/// etcd also keeps several copies of the last page while it rewrites that, and one page may have a few of the largest values.
+/// Extra bytes in the storage quota that `undo` recommends. etcd keeps several copies of the last bbolt page while
+/// rewriting it, and one page may hold a few values of the maximum size.
 const REWRITTEN_PAGES_BYTES: u64 = 32 << 20;
-/// A smaller write is taken to fit any `--max-request-bytes`.
+/// The size in bytes above which the plan's largest write is tested against the server's `--max-request-bytes`. Smaller
+/// writes are assumed to fit.
 const PROBED_BYTES_MIN: usize = 8 << 10;
 
 pub const TOO_LARGE: &str = "too large to be written together with a comparison: raise --max-request-bytes";
 pub const USE_ANOTHER_USER: &str = "use a user who may write them";
 const DISARM: &str = "The alarm NOSPACE stops all puts: run `kontiki ctl alarm disarm`";
 
-/// What a plan does to the quota of one prefix.
+/// One prefix quota, with the usage that an undo plan adds to it and whether the plan would exceed its limits.
 #[derive(Default)]
 struct PrefixUsage {
     quota: PrefixQuota,
@@ -50,7 +54,8 @@ struct PrefixUsage {
 }
 
 impl PrefixUsage {
-    /// Counts the next write, and checks it as a member would.
+    /// Adds the plan's next write to the prefix's usage, and records whether a member would reject that write for
+    /// exceeding the quota.
     fn add(&mut self, fate: Fate, amount: Amount) {
         self.added += amount;
         if fate == Fate::Delete {
@@ -64,7 +69,8 @@ impl PrefixUsage {
             && max_keys.is_some_and(|max| used_keys + self.added.keys > max + self.deleted_keys);
     }
 
-    /// A message for each limit that is too low. The advised limit leaves other clients the space that they have now.
+    /// Returns a message for each limit of the quota that the plan would exceed, with the command that raises it. The
+    /// suggested limit leaves other clients as much free space as they currently have.
     fn obstacles(&self, line: &CommandLine) -> impl Iterator<Item = String> {
         let Self { quota, added, .. } = self;
         let limits = [
@@ -79,25 +85,29 @@ impl PrefixUsage {
     }
 }
 
-/// The limits that one member reports, and what the plan needs of them.
+/// Compares the needs of an undo plan with the quotas, alarms and permissions that one member reports, before anything
+/// is written.
 #[derive(Default)]
 pub struct Preflight {
     status: pb::StatusResponse,
     prefixes: Vec<PrefixUsage>,
-    /// The ranges that the user may write. None if all, or if the server does not say.
+    /// The key ranges that the user may write, or `None` if the user is root or the server does not report permissions.
     writable: Option<Vec<KeyRange>>,
-    /// The highest revision that the writes so far can reach. A stored key-value grows with its revision.
+    /// The highest revision that the writes counted so far can reach. It is used to estimate sizes, because an encoded
+    /// key-value grows with its revision.
     revision: Revision,
     added: Amount,
     puts: u64,
     denied: u64,
     largest: Option<Write>,
-    /// Why the quotas by prefix could not be listed.
+    /// The error that prevented listing the prefix quotas. It is `None` if they were listed, or if the server does not
+    /// support them.
     pub unlisted: Option<CallError>,
 }
 
 impl Preflight {
-    /// Reads the limits. Those that the server does not report are left unchecked.
+    /// Reads the prefix quotas, the user's permissions and the member's status from the cluster. Limits that the server
+    /// does not report are not checked.
     pub async fn new(cluster: &Cluster) -> Self {
         let (quotas, unlisted) = match cluster.call(QuotaListRequest {}).await {
             Ok(listed) => (listed.quotas, None),
@@ -113,7 +123,8 @@ impl Preflight {
         Self { status, prefixes, writable, revision: cluster.revision, unlisted, ..Self::default() }
     }
 
-    /// Counts the next step of the plan.
+    /// Adds the write of `step`, if it has one, to the space that the plan needs, or counts it as denied if the user
+    /// may not write the key.
     pub fn add(&mut self, step: &Step) {
         let Some(write) = &step.write else { return };
         if self.writable.as_ref().is_some_and(|ranges| !ranges.iter().any(|range| range.contains(&write.key)))
@@ -141,7 +152,8 @@ impl Preflight {
         }
     }
 
-    /// What would stop the writes partway, each with its remedy, in the order in which to apply those.
+    /// Returns a message for each alarm or quota that would stop the plan's writes partway. Each message includes its
+    /// remedy, and they are in the order in which to apply the remedies.
     pub fn obstacles(&self, line: &CommandLine) -> Vec<String> {
         let has_alarm = |name| self.status.errors.iter().any(|error| error.contains(name));
         if has_alarm("alarm:CORRUPT") {
@@ -163,14 +175,16 @@ impl Preflight {
         obstacles
     }
 
-    /// Why the cluster would refuse single keys, each with its remedy. The other keys can be written.
+    /// Returns a message, with a remedy, for each reason why the cluster would reject individual keys of the plan:
+    /// missing permission or excessive size. The other keys can still be written.
     pub async fn refused_keys(&self, cluster: &Cluster) -> Vec<String> {
         let mut refused = Vec::new();
         if self.denied > 0 {
             refused.push(format!("Permission is denied for {}: {USE_ANOTHER_USER}.", keys(self.denied, "")));
         }
-        // No call reports the size limit, so the largest write is sent with a comparison that fails. Near the store's quota, which
-        // etcd 3.5 reports as 0, even that would raise NOSPACE.
+        // No call reports the size limit, so the largest write is sent with a comparison that fails. Skip this near the
+        // storage quota, or if the quota is unknown (etcd 3.5 reports 0), because even a failing transaction could
+        // raise NOSPACE.
         let pb::StatusResponse { db_size, db_size_quota: quota, .. } = self.status;
         if let Some(largest) = &self.largest
             && (quota < 0 || db_size.saturating_add_unsigned(self.store_bytes()) < quota)
@@ -178,7 +192,7 @@ impl Preflight {
             // No key has the mod revision 1, which is that of an empty store.
             let probe = batch::compare_and_swap(&[Write { seen: Revision(1), ..largest.clone() }]);
             if cluster.call(probe).await.is_err_and(|error| error.is_too_large()) {
-                // The entry also has the user's name.
+                // Leave a margin, because the log entry also contains the user's name.
                 let (key, bytes) = (go::quote(&largest.key), batch::size(largest) + 1024);
                 refused.push(format!("The key {key} is {TOO_LARGE} to {bytes}."));
             }
@@ -186,7 +200,8 @@ impl Preflight {
         refused
     }
 
-    /// Explains an error that has stopped the writes although no obstacle was known.
+    /// Converts an error that stopped the plan's writes into a failure. For a full quota, it adds advice to raise the
+    /// quota instead of compacting.
     pub fn explain(&self, error: CallError) -> Failure {
         if let Some(cause) = exceeded_prefix_quota(&error) {
             let (keys, bytes) = (keys(self.added.keys, ""), self.added.bytes);
@@ -201,7 +216,8 @@ impl Preflight {
         }
     }
 
-    /// The space that the plan needs of the store's quota, up to the check of its last transaction.
+    /// Returns the bytes of storage quota that the plan needs: the data that it adds, plus the overhead that the
+    /// server's quota check assumes for the last transaction.
     fn store_bytes(&self) -> u64 {
         self.added.bytes + self.puts.min(batch::OPS_MAX as u64) * PUT_OVERHEAD_BYTES
     }
@@ -219,7 +235,8 @@ impl Preflight {
     }
 }
 
-/// The server's message without its advice, if a write has exceeded the quota of a prefix.
+/// Returns the server's error message without its advice if `error` reports an exceeded prefix quota, and `None` for
+/// any other error.
 pub fn exceeded_prefix_quota(error: &CallError) -> Option<&str> {
     let CallError::Status(status) = error else { return None };
     let (cause, _) = status.message().rsplit_once(", and the write adds ")?;

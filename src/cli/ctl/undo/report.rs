@@ -1,4 +1,5 @@
-//! What `undo` prints: sentences, or one JSON object a line.
+//! Prints the output of `ctl undo`: the keys that differ, the plan, the result and the list of deletions. The output is
+//! either text for people or one JSON object per line.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -15,10 +16,11 @@ use crate::{
     types::{KeyValue, LeaseId, Revision},
 };
 
-/// How many keys of each kind the simple format lists, unless it is to list all.
+/// The maximum number of keys that the text output lists for each action or failure reason, unless `--list-all` is
+/// given.
 const LISTED_MAX: u64 = 20;
 
-/// Why a write of the plan was not made.
+/// The reason why a planned write was not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Missed {
     Conflict,
@@ -27,7 +29,7 @@ pub enum Missed {
 }
 
 impl Missed {
-    /// Each with its name in JSON, and its part of the last sentence.
+    /// Every reason for a missed write, with its name in the JSON output and its phrase in the final text summary.
     const ALL: [(Self, &str, &str); 3] = [
         (Self::Conflict, "conflict", "changed since the plan was made"),
         (Self::LostLease, "lost_lease", "whose lease has ended since the plan was made"),
@@ -35,12 +37,13 @@ impl Missed {
     ];
 }
 
-/// What has become of a plan's writes.
+/// The outcome of an undo plan's writes: how many were applied for each action, and how many were missed for each
+/// reason.
 #[derive(Debug, Default)]
 pub struct Written {
     done: BTreeMap<Fate, u64>,
     missed: BTreeMap<Missed, u64>,
-    /// The revision of the last transaction.
+    /// The revision of the last successful transaction, if there was one.
     pub revision: Option<i64>,
 }
 
@@ -49,7 +52,7 @@ impl Written {
         *self.done.entry(write.fate()).or_default() += 1;
     }
 
-    /// Returns how many were missed for this reason.
+    /// Counts one write that was not applied for the reason `missed`, and returns the total for that reason so far.
     pub fn miss(&mut self, missed: Missed) -> u64 {
         *self.missed.entry(missed).and_modify(|count| *count += 1).or_insert(1)
     }
@@ -63,7 +66,8 @@ impl Written {
     }
 }
 
-/// `1 key`, `2 deleted keys`. `kind` is empty, or ends with a space.
+/// Formats a number of keys, such as `1 key` or `2 deleted keys`. `kind` is either empty or an adjective followed by a
+/// space.
 pub fn keys(count: u64, kind: &str) -> String {
     format!("{count} {kind}key{}", if count == 1 { "" } else { "s" })
 }
@@ -88,7 +92,8 @@ pub struct Report {
 }
 
 impl Report {
-    /// Prints a sentence that is not a result. Beside JSON, it goes to standard error.
+    /// Prints an informational message. In JSON mode it goes to standard error, so that standard output contains only
+    /// JSON.
     pub fn say(&self, text: &str) -> Outcome {
         if self.json {
             tell!("{}", text.trim());
@@ -97,7 +102,8 @@ impl Report {
         emit(format!("{text}\n").into())
     }
 
-    /// A key or a value, safe for a terminal.
+    /// Formats a key or value so that it is safe to print on a terminal: as a quoted Go string, or as `\xNN` escapes
+    /// with `--hex`.
     pub fn quote(&self, bytes: &[u8]) -> String {
         if self.hex { bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect() } else { go::quote(bytes) }
     }
@@ -106,7 +112,8 @@ impl Report {
         self.json || self.list_all || count <= LISTED_MAX
     }
 
-    /// Lists a key that differs. It is the last one that `totals` counts.
+    /// Prints the key of `step` and its planned action, unless the key is unchanged or the listing limit has been
+    /// reached. `totals` must already include `step`.
     pub fn step(&self, step: &Step, totals: &Totals) -> Outcome {
         if step.fate == Fate::Same || !self.lists(totals.of(step.fate)) {
             return Ok(());
@@ -141,7 +148,8 @@ impl Report {
         state
     }
 
-    /// Sums up a plan to go back to `revision`. `source` is `history`, `snapshot` or `archive`.
+    /// Prints the summary of a plan to go back to `revision`. `source` is where the old values come from: `history`,
+    /// `snapshot` or `archive`.
     pub fn plan(&self, totals: &Totals, policy: &Policy, revision: Revision, source: &str) -> Outcome {
         if self.json {
             let counts: Map<_, _> =
@@ -184,7 +192,8 @@ impl Report {
         if any { emit(text.into()) } else { Ok(()) }
     }
 
-    /// Lists a key that was not written. It is number `count` of those with this reason.
+    /// Prints that `key` was not written, and why. `count` is the number of keys missed for this reason so far,
+    /// including this one; the text output stops listing at `LISTED_MAX`.
     pub fn missed(&self, key: &[u8], missed: Missed, why: &str, count: u64) -> Outcome {
         if self.json {
             let reason = Missed::ALL.iter().find(|(one, ..)| *one == missed).map(|(_, name, _)| *name);
@@ -254,7 +263,7 @@ fn print(line: &Value) -> Outcome {
     emit((go::json(line) + "\n").into())
 }
 
-/// What has happened to a key since the past revision.
+/// Describes how the key of `step` has changed since the past revision, for the text output.
 fn difference(step: &Step) -> String {
     let mut text = match &step.pair {
         Pair::Deleted { then } => format!("deleted; had {}", go::human_size(then.value.len() as u64)),
@@ -273,7 +282,7 @@ fn difference(step: &Step) -> String {
     text
 }
 
-/// What a plan does with `count` keys.
+/// Returns the line of the plan summary that says what the action `fate` does to `count` keys.
 fn intent(fate: Fate, count: u64, revision: Revision) -> String {
     let (plain, since) = (keys(count, ""), format!("since revision {revision}"));
     match fate {

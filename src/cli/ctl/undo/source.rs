@@ -1,4 +1,5 @@
-//! Chooses where the past comes from: the cluster's history, a snapshot, or an archive.
+//! Chooses where `ctl undo` reads the keys of the past revision: the cluster's own key history, a snapshot file, or a
+//! backup archive. The planner reads all three page by page through [`Source`].
 
 use super::{
     archived::Archived,
@@ -21,18 +22,19 @@ use crate::{
     wire::etcdserverpb as pb,
 };
 
-/// What to do about a revision that the cluster no longer has.
+/// The advice in messages about a revision that the cluster has compacted.
 pub const USE_A_BACKUP: &str =
     "name a backup that has it, with --snapshot FILE or --archive URL (the cluster's --backup-url)";
 
-/// A backup that the operator has named.
+/// The backup that the operator named with `--snapshot` or `--archive`.
 pub enum Backup {
     Snapshot(Stored),
     Archive(Box<Archived>),
 }
 
 impl Backup {
-    /// Opens it, and warns if it seems to be another cluster's.
+    /// Opens the backup named by `--snapshot` or `--archive`, or returns `None` if neither flag is given. Warns if the
+    /// backup seems to be from another cluster.
     pub async fn open(flags: &Flags, cluster: &Cluster) -> Result<Option<Self>, Failure> {
         if flags.given("archive") {
             let archived = Archived::open(flags.text("archive"), flags.text("timeline"), cluster).await?;
@@ -80,15 +82,16 @@ fn open_snapshot(path: &str) -> Result<Stored, Fault> {
     Stored::new(database, name)
 }
 
-/// The keys of the past revision.
+/// Reads the keys that a range had at the past revision page by page, from the cluster's history or from a backup.
 pub struct Source {
     pages: Past,
     revision: Revision,
-    /// `history`, `snapshot` or `archive`.
+    /// The kind of source, as the JSON output names it: `history`, `snapshot` or `archive`.
     pub kind: &'static str,
-    /// What messages call it.
+    /// How messages refer to the source, such as `the cluster's history`.
     pub name: String,
-    /// Where the pages of an archive are. It is dropped after them.
+    /// The temporary directory into which an archive was restored. It is declared after `pages`, which reads from it,
+    /// so that it is dropped last.
     _scratch: Option<Scratch>,
 }
 
@@ -98,8 +101,9 @@ enum Past {
 }
 
 impl Source {
-    /// A backup comes first, because after a restore the cluster's revision of that number may be another one. But
-    /// the cluster's own archive only repeats its history.
+    /// Chooses the source for the keys of `range` at `revision`. A given `backup` is preferred, because after a restore
+    /// the same revision number may mean other data in the cluster. The cluster's own archive only duplicates its
+    /// history, so it is used only if the cluster no longer has the revision.
     pub async fn open(
         cluster: &Cluster,
         backup: Option<Backup>,
@@ -165,7 +169,7 @@ impl Source {
     }
 }
 
-/// Why a snapshot does not have a revision, and what to do.
+/// Returns an explanation of why the snapshot `stored` does not contain `revision`, and the remedy to suggest.
 fn lacks(stored: &Stored, revision: Revision) -> (String, String) {
     let (name, (oldest, newest)) = (&stored.name, stored.revisions.clone().into_inner());
     if revision > newest {

@@ -1,6 +1,8 @@
-//! Keeps a plan's writes until they are confirmed: in memory, and beyond that in a temporary file.
+//! Buffers the writes of an undo plan until the user confirms it: in memory, spilling to a temporary file if the plan
+//! is large.
 //!
-//! So exactly the plan that was shown is carried out, even if its revision is compacted in between.
+//! This ensures that `ctl undo` carries out exactly the plan that it showed, even if the past revision is compacted in
+//! the meantime.
 
 #![allow(clippy::disallowed_methods, reason = "a file that only this process sees")]
 
@@ -19,9 +21,10 @@ use crate::{
 
 const MEMORY_BYTES_MAX: usize = 32 << 20;
 
-/// Writes in order. Each is stored as its length and a key-value, whose version is 0 for a deletion.
+/// A first-in, first-out buffer of planned writes that spills to disk. Each write is stored as a length and an encoded
+/// key-value, in which version 0 marks a deletion.
 pub struct Spool {
-    /// The older writes.
+    /// The temporary file with the older writes, once the buffer has outgrown its memory limit.
     file: Option<File>,
     memory: Vec<u8>,
     memory_bytes_max: usize,
@@ -91,7 +94,8 @@ fn read(from: &mut impl Read) -> io::Result<Write> {
     Ok(Write { key: kv.key, seen: kv.modified, value: (kv.version > 0).then_some(kv.value), lease: kv.lease })
 }
 
-/// Values may be secrets, so the file has no name by the time it gets any, and ends with the process.
+/// Creates a temporary file and unlinks it at once. The values written to it may be secrets, so it must not be
+/// reachable by name or outlive the process.
 fn unnamed_file() -> io::Result<File> {
     let path = std::env::temp_dir().join(format!("kontiki-undo-{:016x}", rand::random::<u64>()));
     let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;

@@ -1,7 +1,7 @@
-//! Reads the keys of a past revision from a snapshot, in the order of the keys.
+//! Reads the keys of a past revision in key order from a snapshot file or a restored archive, for `ctl undo`.
 //!
-//! A snapshot is ordered by revision. One pass over it finds the newest change of each key, for as many of the first
-//! keys as fit into a fixed amount of memory. Further passes find the keys after those.
+//! A snapshot is ordered by revision, not by key. One scan over it finds the newest change of each key, for as many of
+//! the lowest keys as fit into a fixed amount of memory. Further scans find the remaining keys.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -16,16 +16,16 @@ use crate::{
 };
 
 const INDEX_BYTES_MAX: usize = 64 << 20;
-/// What a key takes in the index besides its bytes.
+/// The estimated memory overhead of one entry in the in-memory key index, in bytes, excluding the key itself.
 const INDEX_ENTRY_BYTES: usize = 80;
 const PAGE_BYTES: usize = 1 << 20;
 
-/// The tables of a snapshot.
+/// The backend of a snapshot file or a restored archive, opened for reading past revisions.
 pub struct Stored {
     tables: Box<dyn Tables>,
-    /// What messages call it.
+    /// How messages refer to the backup, such as `the snapshot "backup.db"`.
     pub name: String,
-    /// The revisions that can be read.
+    /// The revisions that can be read from the backup, from its compaction revision to its latest.
     pub revisions: RangeInclusive<Revision>,
 }
 
@@ -40,7 +40,7 @@ impl Stored {
         Ok(stored)
     }
 
-    /// The members of the cluster that it was taken from.
+    /// Returns the member ids of the cluster from which the snapshot was taken.
     pub fn members(&self) -> Result<Vec<NodeId>, Fault> {
         let mut members = Vec::new();
         self.tables.scan(Table::Members, b"", None, &mut |id, _| {
@@ -50,7 +50,7 @@ impl Stored {
         Ok(members)
     }
 
-    /// Adds the deletions in a range, from a revision on.
+    /// Adds to `deletions` every deletion of a key in `range` that the snapshot records at revision `since` or later.
     pub fn find_deletions(
         &self,
         range: &KeyRange,
@@ -64,7 +64,8 @@ impl Stored {
         })
     }
 
-    /// Calls `each` with the place and the key of each change in these revisions, and whether it deleted the key.
+    /// Calls `each` for every change in `revisions`, in order, with the change's main and sub revision, its key, and
+    /// whether it is a deletion.
     fn changes(
         &self,
         revisions: RangeInclusive<Revision>,
@@ -88,13 +89,15 @@ impl Stored {
     }
 }
 
-/// The keys that a range had at one revision of a snapshot, page by page.
+/// A cursor that reads the keys of a range at one revision from a snapshot, one page at a time and with bounded memory.
 pub struct StoredPages {
     stored: Stored,
     revision: Revision,
-    /// The keys that no pass has found yet; None if there are none.
+    /// The part of the key range that later scans of the snapshot must still cover, or `None` if all of it has been
+    /// scanned.
     unread: Option<KeyRange>,
-    /// The keys of the last pass that are in no page yet, and where their values are.
+    /// The keys found by the last scan that have not been returned in a page yet, each with the revision under which
+    /// its value is stored.
     index: BTreeMap<Box<[u8]>, SubRevision>,
     index_bytes_max: usize,
 }

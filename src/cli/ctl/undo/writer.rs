@@ -1,7 +1,8 @@
-//! Carries out a plan, one transaction at a time.
+//! Applies the confirmed plan of `ctl undo` to the cluster, one transaction at a time.
 //!
-//! Each transaction compares the mod revisions of its keys with those that the plan saw, so it can be repeated, and it
-//! replaces nothing that was written since. If it fails because of some keys, the others are tried without them.
+//! Each transaction compares the mod revisions of its keys with those that the plan saw, so it is safe to repeat and
+//! never overwrites a later change. If a transaction fails because of some of its keys, the other keys are retried
+//! without them.
 
 use std::collections::VecDeque;
 
@@ -26,9 +27,10 @@ use crate::{
     wire::etcdserverpb::{self as pb, response_op::Response},
 };
 
-/// After this many keys in a row that the user may not write, the rest is not tried.
+/// The number of consecutive keys that may fail with "permission denied" before the rest of the plan is abandoned.
 const DENIED_MAX: u32 = 100;
-/// How often a key is tried whose compare fails although it then is as the plan saw it: it comes and goes.
+/// How many times in a row a transaction's comparison may fail although a re-read finds no conflict, as happens when a
+/// key is repeatedly created and deleted. After that, the batch is split, or its only key is reported as a conflict.
 const SWAPS_MAX: u32 = 3;
 
 pub struct Writer<'a> {
@@ -39,7 +41,7 @@ pub struct Writer<'a> {
     substitute: Option<LeaseId>,
     limits: Limits,
     leases: Leases,
-    /// The parts of the current batch that are still to be sent, the last one first.
+    /// A stack of the sub-batches of the current batch that have yet to be sent. The last element is sent next.
     parts: Vec<Vec<Write>>,
     denied: u32,
     swaps: u32,
@@ -70,7 +72,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Fails at the first error that is not about single keys.
+    /// Applies all writes in `plan` in batches. Keys that fail individually are reported and skipped; any other error
+    /// stops the run.
     pub async fn write_all(&mut self, plan: Spool) -> Outcome {
         let unreadable = |error| {
             Failure::new(Exit::Io, format!("failed to read the plan's file: {}", go::io_text(&error)))
@@ -110,7 +113,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Treats keys whose lease has ended since the plan was made as the plan would have.
+    /// Returns the writes in `part` that can still be applied. A write whose lease has been lost since planning gets
+    /// the `--lost-lease` substitute, or is reported as missed if there is no usable substitute.
     fn with_live_leases(&mut self, part: Vec<Write>) -> Result<Vec<Write>, Failure> {
         let mut live = Vec::new();
         for write in part {
@@ -125,7 +129,8 @@ impl<'a> Writer<'a> {
         Ok(live)
     }
 
-    /// Finds the keys that are no longer as the plan saw them, and queues the others again.
+    /// Handles a batch whose comparison failed. Re-reads its keys, reports those that changed since planning as
+    /// conflicts, and queues the unchanged ones again.
     async fn drop_conflicts(&mut self, batch: Vec<Write>) -> Outcome {
         let read = match batch.len() {
             1 => Some(self.cluster.call(batch::read(&batch)).await?),
@@ -140,7 +145,7 @@ impl<'a> Writer<'a> {
             if write.is_due(now.as_ref()) {
                 due.push(write);
             } else if write.is_done(now.as_ref()) {
-                // By an attempt whose response was lost, or by another run.
+                // Already written, by an attempt whose response was lost or by another run.
                 self.written.add(&write);
             } else {
                 self.miss(&write, Missed::Conflict, CHANGED)?;
@@ -183,7 +188,8 @@ impl<'a> Writer<'a> {
         self.split(batch, Missed::Refused, &error.to_string())
     }
 
-    /// Queues both halves of a batch that has failed. A single key is given up.
+    /// Splits a failed batch and queues both halves. A batch of one key is instead reported as not written, for the
+    /// reason `missed`.
     fn split(&mut self, mut batch: Vec<Write>, missed: Missed, why: &str) -> Outcome {
         if let [write] = &batch[..] {
             return self.miss(write, missed, why);
