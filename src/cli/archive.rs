@@ -1,4 +1,5 @@
-//! What the commands that read an archive share: opening it, choosing a timeline, and restoring a moment into files.
+//! Helpers shared by the commands that read a backup archive: opening the archive, choosing a timeline, and restoring a
+//! point in time into local files.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -22,16 +23,18 @@ use crate::{
     storage::{OsDisk, RocksBackend},
 };
 
-/// A store, and what it had when it was opened: at least one timeline.
+/// An opened backup archive: its object store, and the catalog that was read on opening. The catalog has at least one
+/// timeline.
 pub struct Opened {
-    /// It may be shown.
+    /// The URL of the archive, which is safe to print in messages.
     pub url: ArchiveUrl,
     pub store: Arc<dyn ArchiveStore>,
     pub catalog: Catalog,
 }
 
 impl Opened {
-    /// Opens what a server's `--backup-url` names, and lists it.
+    /// Opens the archive at `url`, which has the format of the server's `--backup-url`, and reads its catalog. Fails if
+    /// the archive has no timeline.
     pub async fn open(url: &str) -> Result<Self, Failure> {
         let refused = |why| Failure::args(format!("cannot open the archive: {why}"));
         let url = ArchiveUrl::parse(url).map_err(refused)?;
@@ -44,7 +47,7 @@ impl Opened {
         Ok(Self { url, store, catalog })
     }
 
-    /// The timeline with this name or number.
+    /// Returns the timeline whose name or number is `name`. Fails unless exactly one timeline matches.
     pub fn named(&self, name: &str) -> Result<&Timeline, Failure> {
         let is_meant = |id: TimelineId| name.parse() == Ok(id) || name.parse() == Ok(id.number);
         let found: Vec<_> = self.catalog.all().filter(|timeline| is_meant(timeline.id)).collect();
@@ -57,12 +60,13 @@ impl Opened {
         }
     }
 
-    /// The same as a list; all timelines if `name` is empty.
+    /// Returns a list with the one timeline whose name or number is `name`, or all timelines if `name` is empty.
     pub fn chosen(&self, name: &str) -> Result<Vec<&Timeline>, Failure> {
         if name.is_empty() { Ok(self.catalog.all().collect()) } else { self.named(name).map(|one| vec![one]) }
     }
 
-    /// Where `target` is, in the history with this name. Without a name, there must be only one that can be meant.
+    /// Returns the timeline and the target to restore, tracing `target` through the timeline `name` and its ancestors.
+    /// If `name` is empty, fails unless `target` has exactly one candidate timeline.
     pub fn meant(&self, name: &str, target: Target) -> Result<(&Timeline, Target), Failure> {
         if !name.is_empty() {
             return Ok(self.catalog.trace(self.named(name)?, target));
@@ -76,13 +80,13 @@ impl Opened {
         }
     }
 
-    /// The names of the timelines, as a part of a message.
+    /// Returns the phrase "the archive has …" with the names of all timelines, for use in an error message.
     pub fn names(&self) -> String {
         let names: Vec<_> = self.catalog.all().map(|timeline| timeline.id.to_string()).collect();
         format!("the archive has {}", names.join(", "))
     }
 
-    /// Makes the tables of a moment in `scratch`, which has to outlive them.
+    /// Restores the state at `target` into a new backend in the directory `scratch`, which must outlive that backend.
     pub async fn restore(
         &self,
         timeline: &Timeline,
@@ -91,7 +95,7 @@ impl Opened {
         observer: Option<Observer<'_>>,
     ) -> Result<(RocksBackend, Restored), Failure> {
         let meter = progress::meter();
-        // An observer prints.
+        // An observer prints its own output, so no progress is shown then.
         let step = observer.is_none().then(|| meter.step("reading the archive", 0));
         let report = |progress: Progress| meter.set(progress.done, progress.total);
         let restore =
@@ -106,7 +110,8 @@ impl Opened {
     }
 }
 
-/// Refuses for the reason `why`, and lists the timelines with the flag for each.
+/// Returns an error that gives the reason `why` and asks the user to choose among `timelines`, listing the `--timeline`
+/// flag for each.
 pub fn choose_among<'a>(why: &str, timelines: impl IntoIterator<Item = &'a Timeline>) -> Failure {
     let line = |timeline: &Timeline| {
         let origin = match (timeline.parent(), timeline.snapshots.first()) {
@@ -129,12 +134,13 @@ pub fn choose_among<'a>(why: &str, timelines: impl IntoIterator<Item = &'a Timel
     Failure::new(Exit::Error, format!("{why}. Choose one:{lines}"))
 }
 
-/// The caveat of a restore whose data may be those of either of two clusters.
+/// Returns the caveat, if any, which warns that the restored data may belong to either of two clusters.
 pub fn mixture(caveats: &[Caveat]) -> Option<&Caveat> {
     caveats.iter().find(|caveat| matches!(caveat, Caveat::TwoHistories(_)))
 }
 
-/// The exit code tells a store that fails from a local file that does, and both from an archive that lacks something.
+/// Converts a `Fault` from reading an archive into a command failure. The exit code distinguishes errors of the object
+/// store, local I/O errors, and an archive that is corrupt or incomplete.
 pub fn failure(fault: Fault) -> Failure {
     let exit = match &fault {
         Fault::Io { source, .. } if StoreError::is_in(source) => Exit::BadConnection,
@@ -144,7 +150,7 @@ pub fn failure(fault: Fault) -> Failure {
     Failure { exit, ..fault.into() }
 }
 
-/// `--temp-dir`, or else the system's.
+/// Returns the directory given by `--temp-dir`, or else the system's temporary directory.
 pub fn temp_dir(flags: &Flags) -> PathBuf {
     Some(flags.text("temp-dir")).filter(|dir| !dir.is_empty()).map_or_else(std::env::temp_dir, PathBuf::from)
 }

@@ -1,16 +1,18 @@
-//! The wall clock, for time stamps that people read. Nothing else depends on it.
+//! Reads and formats wall-clock time for the logs and the command-line tools. The timestamps are for people to read;
+//! the server's behaviour does not depend on them.
 
 use std::{mem::MaybeUninit, time::Duration};
 
 use time::OffsetDateTime;
 
-/// The time since 1970.
+/// Returns the current wall-clock time as a duration since the Unix epoch.
 #[allow(clippy::disallowed_types, reason = "wall-clock time, for display only")]
 pub fn now() -> Duration {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default()
 }
 
-/// The time that reads in UTC as `since` reads in the local time zone.
+/// Adds the local time zone's offset to the Unix time `since`, so that formatting the result as UTC shows the local
+/// time. Returns `since` unchanged if the offset is unknown.
 #[allow(unsafe_code, reason = "only the C library knows the time zone")]
 pub fn local(since: Duration) -> Duration {
     let Ok(seconds) = libc::time_t::try_from(since.as_secs()) else { return since };
@@ -23,7 +25,7 @@ pub fn local(since: Duration) -> Duration {
     Duration::new(since.as_secs().saturating_add_signed(parts.tm_gmtoff), since.subsec_nanos())
 }
 
-/// A time since 1970 as etcd's log has it: UTC, to the millisecond.
+/// Formats a Unix time as in etcd's log: RFC 3339 in UTC, with milliseconds.
 pub fn rfc3339(since: Duration) -> String {
     let at = OffsetDateTime::UNIX_EPOCH + since;
     let (year, month, day) = (at.year(), u8::from(at.month()), at.day());

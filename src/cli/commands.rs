@@ -1,5 +1,6 @@
-//! Runs the command that a line means. `help`, `version` and `completion` are Kontiki's own: under the name `etcd`, these words
-//! are errors, as they are for etcd.
+//! The entry point of the binary: dispatches a command line to the server or to one of the tools. It also implements
+//! Kontiki's own commands `help`, `version` and `completion`. If the binary is invoked as `etcd`, these words are
+//! errors, as they are for etcd.
 
 use clap::{Arg, ArgAction, Command, CommandFactory as _, builder::PossibleValuesParser};
 
@@ -16,7 +17,8 @@ use super::{
     utl,
 };
 
-/// Flags of `ctl` that often stand before its command. The server has none of them.
+/// Flags of `kontiki ctl` that users often put before the subcommand. The server has none of these flags, so they
+/// identify a command line meant for `ctl`.
 const CLIENT_FLAGS: [&str; 7] = ["--endpoints", "--cacert", "--cert", "--key", "--user", "--write-out", "-w"];
 
 /// Runs a command line that begins with the program's name, and returns the exit code.
@@ -33,7 +35,8 @@ pub fn main(args: &[String]) -> i32 {
     }
 }
 
-/// Runs one of Kontiki's own commands, or points to the tool that has the command. None if the line is for the server.
+/// Runs `help`, `version` or `completion` and returns the exit code. For a subcommand of `ctl` or `utl` typed without
+/// the tool's name, prints an error with the correct command. Returns `None` if `line` is meant for the server.
 fn run_own(line: &[String]) -> Option<i32> {
     let (command, rest) = line.split_first()?;
     Some(match command.as_str() {
@@ -49,7 +52,8 @@ fn run_own(line: &[String]) -> Option<i32> {
     })
 }
 
-/// Prints the help of the command that `topic` names, or else the server's, which lists all commands.
+/// Prints the help of the command that `topic` names, or else the server's help, which lists all commands. Returns the
+/// exit code.
 fn print_help(topic: &[String]) -> i32 {
     let mut args = vec!["kontiki".to_owned()];
     args.extend(tool_command(topic).map(|(tool, _)| tool.to_owned()));
@@ -58,11 +62,12 @@ fn print_help(topic: &[String]) -> i32 {
     if role(&args).0 == Role::Server { run_server(&["--help".to_owned()]) } else { main(&args) }
 }
 
-/// The tool that has the command of `line`, and the command's words. If both tools have it, `ctl` comes first.
+/// Returns the tool (`ctl` or `utl`) that has the subcommand in `line`, and the full name of that subcommand. Prefers
+/// `ctl` if both tools have it.
 fn tool_command(line: &[String]) -> Option<(&'static str, String)> {
     let of_ctl = command_name(&ctl::tree::PROGRAM, line);
     match command_name(&utl::tree::PROGRAM, line) {
-        // Of `archive list`, for example, `ctl` has only the first word.
+        // Prefer the longer match: for `archive list`, `ctl` matches only the first word.
         Some(name) if name.len() > of_ctl.as_ref().map_or(0, String::len) => Some(("utl", name)),
         _ => Some(("ctl", of_ctl?)),
     }
@@ -75,7 +80,7 @@ fn command_name<A>(program: &Program<A>, line: &[String]) -> Option<String> {
     is_meant.then(|| found.name())
 }
 
-/// All commands and flags of `kontiki`, for its completion scripts.
+/// Describes all commands and flags of `kontiki` as a clap `Command`, from which the completion scripts are generated.
 fn all_commands() -> Command {
     let server_flags = || help::sections().flat_map(|(_, flags)| flags).map(argument);
     let own = |name: &'static str| Command::new(name).about(help::about(name));

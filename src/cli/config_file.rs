@@ -1,7 +1,8 @@
-//! `--config-file`: the server's options as YAML or JSON, with etcd's keys.
+//! Reads `--config-file`: the server's settings as YAML or JSON, with etcd's keys.
 //!
-//! A key is a flag's name, so its value goes where the flag's would; three sections have names of their own within.
-//! While there is a file it alone counts: flags and variables beside it are ignored, as etcd does.
+//! Most keys are the names of flags, so their values are applied through the server's flag table. Keys inside a section
+//! such as `peer-transport-security` are first mapped to flag names. As in etcd, other flags and environment variables
+//! are ignored when a file is given.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -19,7 +20,7 @@ use super::{
 };
 use crate::server::settings::config::INITIAL_CLUSTER_DEFAULT;
 
-/// Why a file can't be used; Go's sentences where it has one.
+/// An error in the configuration file. The messages are those of etcd where it has an equivalent.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[allow(missing_docs)]
 pub enum FileError {
@@ -35,7 +36,8 @@ pub enum FileError {
     Rule(String),
 }
 
-/// The flag that a key of a section stands for.
+/// Returns the name of the flag that corresponds to `key` in the configuration file. `section` is `None` for a
+/// top-level key.
 fn flag_name(section: Option<&str>, key: &str) -> String {
     match (section, key) {
         (Some("peer-transport-security"), "allowed-cn" | "allowed-hostname") => format!("peer-cert-{key}"),
@@ -51,7 +53,8 @@ fn flag_name(section: Option<&str>, key: &str) -> String {
     }
 }
 
-/// The key that stands for a flag. That of a TLS option is in a section, which would override a key at the top level.
+/// Describes the configuration file key that corresponds to `flag`, for use in a message. For a TLS option it also
+/// names the section, because the section would override a top-level key.
 pub(super) fn key_of(flag: &str) -> String {
     const TLS_KEYS: &str = "cert-file key-file client-cert-file client-key-file client-cert-auth trusted-ca-file auto-tls \
                             allowed-cn allowed-hostname";
@@ -63,7 +66,8 @@ pub(super) fn key_of(flag: &str) -> String {
     flag.to_owned()
 }
 
-/// etcd has this key, and no flag for it.
+/// A pseudo-flag for `allowed-cn` under `client-transport-security`. etcd accepts this key in the configuration file,
+/// but has no flag for it.
 static CLIENT_NAMES: Flag<Settings> = Flag {
     name: "client-cert-allowed-cn",
     value: Value::List(|settings, names| settings.config.client_tls.allowed_names = names),
@@ -71,7 +75,8 @@ static CLIENT_NAMES: Flag<Settings> = Flag {
     help: "",
 };
 
-/// Whether etcd goes by the default for this value in a file, as if its key were missing. Templates write such files.
+/// Returns whether etcd treats the value `text` of `flag` in a configuration file as if the key were missing, and uses
+/// the default. Files generated from templates often have such empty or zero values.
 fn means_default(flag: &Flag<Settings>, text: &str) -> bool {
     match flag.name {
         "self-signed-cert-validity" => text == "0",
@@ -83,9 +88,9 @@ fn means_default(flag: &Flag<Settings>, text: &str) -> bool {
 const SECTIONS: [&str; 4] =
     ["client-transport-security", "peer-transport-security", "socket-options", "discovery-config"];
 
-/// What a key stands for.
+/// The value of one key in the configuration file: a nested mapping, or any other YAML value.
 enum Entry {
-    /// More keys. Of a key that is there twice, the last counts.
+    /// A nested mapping. If a key appears twice, its last value wins.
     Section(BTreeMap<String, Entry>),
     Value(Yaml),
 }
@@ -151,13 +156,14 @@ impl<'de> Visitor<'de> for EntryVisitor {
         Ok(Entry::Value(Yaml::Null))
     }
 
-    /// The file has nothing but comments.
+    /// Treats a file that contains only comments as a null value.
     fn visit_none<E>(self) -> Result<Entry, E> {
         Ok(Entry::Value(Yaml::Null))
     }
 }
 
-/// The keys that YAML's `<<` puts in its place: those of a section, or of a list of them, whose first counts.
+/// Returns the keys that YAML's merge key `<<` inserts, given its value `entry`: a mapping, or a list of mappings in
+/// which earlier ones take precedence.
 fn merged(entry: Entry) -> Result<BTreeMap<String, Entry>, serde_yaml_ng::Error> {
     match entry {
         Entry::Section(keys) => Ok(keys),
@@ -174,7 +180,7 @@ fn merged(entry: Entry) -> Result<BTreeMap<String, Entry>, serde_yaml_ng::Error>
     }
 }
 
-/// Takes the options of a file's text; returns the keys that nobody knows, which etcd ignores in silence.
+/// Applies the configuration file `text` to `settings`. Returns the unknown keys, which etcd silently ignores.
 pub fn read(
     text: &str,
     flags: &[&'static Flag<Settings>],
@@ -190,7 +196,7 @@ pub fn read(
     };
     let mut unknown = Vec::new();
     for (key, entry) in options {
-        // Go takes a key in capitals, too.
+        // Go matches keys case-insensitively.
         let name = key.to_lowercase();
         match entry {
             Entry::Section(values) if SECTIONS.contains(&name.as_str()) => {
@@ -207,14 +213,15 @@ pub fn read(
     if config.discovery.is_asked() && config.initial_cluster == INITIAL_CLUSTER_DEFAULT {
         config.initial_cluster.clear();
     }
-    // Only on the command line is it an error to say where clients are served, but not where they are to connect.
+    // Setting listen-client-urls without advertise-client-urls is an error only on the command line.
     if !config.given.contains("advertise-client-urls") {
         config.given.remove("listen-client-urls");
     }
     Ok(unknown)
 }
 
-/// Takes the values of a section. That for discovery has sections of its own; `path` leads to one.
+/// Applies the values of one section of the configuration file to `settings`, recursing into the subsections of
+/// `discovery-config`. `path` is the section's dotted key, for messages; unknown keys are added to `unknown`.
 fn take_section(
     section: &str,
     path: &str,
@@ -263,7 +270,8 @@ fn take(
     })
 }
 
-/// A value as its flag would have it; None if the file leaves it open.
+/// Converts the YAML value of `key` into the text that `flag` would take on the command line. Returns `None` for a null
+/// value, and an error if the value has the wrong type.
 fn text_of(key: &str, entry: &Entry, flag: &Flag<Settings>) -> Result<Option<String>, FileError> {
     let wanted = match flag.value {
         Value::Bool(_) | Value::Ignored(Shape::Bool) | Value::Unsupported(Shape::Bool, _) => "bool",
@@ -293,7 +301,7 @@ fn text_of(key: &str, entry: &Entry, flag: &Flag<Settings>) -> Result<Option<Str
             Some(whole) if number.is_f64() && whole.fract() == 0.0 => format!("{whole}"),
             _ => number.to_string(),
         })),
-        // Go's durations are nanoseconds in a file.
+        // In a file, a duration without a unit is in nanoseconds, as in Go.
         (Yaml::Number(number), "time.Duration") => Ok(Some(format!("{number}ns"))),
         (Yaml::String(text), "string" | "[]string" | "time.Duration") => Ok(Some(text.clone())),
         (Yaml::Sequence(words), "[]string") => {
@@ -308,7 +316,7 @@ fn text_of(key: &str, entry: &Entry, flag: &Flag<Settings>) -> Result<Option<Str
     }
 }
 
-/// The words that only YAML 1.1 takes for truth values; etcd reads that version.
+/// Parses the booleans that only YAML 1.1 has, such as `yes` and `off`. etcd reads its configuration file as YAML 1.1.
 fn older_bool(text: &str) -> Option<bool> {
     match text.to_lowercase().as_str() {
         "y" | "yes" | "on" => Some(true),
@@ -317,7 +325,7 @@ fn older_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// The numbers that only YAML 1.1 has: `1_000`, and `010` for 8.
+/// Parses the integer forms that only YAML 1.1 has: underscores as in `1_000`, and octal as in `010` for 8.
 fn older_number(text: &str) -> Option<i64> {
     let digits = text.replace('_', "");
     match digits.strip_prefix('0') {

@@ -1,9 +1,9 @@
-//! The endpoints of `ctl --discovery-srv`, for both versions of the API.
+//! Discovers the endpoints for `ctl --discovery-srv` from DNS SRV records. Both the v2 and the v3 commands use it.
 
 use crate::server::discovery::srv;
 
-/// Returns the URLs that SRV records name, best first; none if `domain` is empty. Those without TLS are reported and
-/// left out, unless `insecure`.
+/// Returns the client URLs from the SRV records of `domain` in order of preference, or an empty list if `domain` is
+/// empty. Unless `insecure` is set, URLs without TLS are skipped with a warning.
 pub async fn discover(domain: &str, suffix: &str, insecure: bool) -> Result<Vec<String>, String> {
     if domain.is_empty() {
         return Ok(Vec::new());

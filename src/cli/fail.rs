@@ -1,81 +1,84 @@
-//! How a command ends: etcdctl's exit codes, and the sentence that goes with them.
+//! The error type of the command-line tools: a message for standard error, and one of etcdctl's exit codes. Commands
+//! return an `Outcome`, and `code` turns it into the exit code of the process.
 
 use std::io;
 
 use crate::{error::Advice, go};
 
-/// etcdctl's exit codes that these commands use.
+/// The exit codes of the command-line tools, which match those of etcdctl.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// All went well.
+    /// The command succeeded.
     Success = 0,
-    /// The server refused, or an endpoint is unhealthy.
+    /// A general error: for example, the server rejected the request, or an endpoint is unhealthy.
     Error = 1,
-    /// No connection, or authentication failed.
+    /// The command could not connect, or authentication failed.
     BadConnection = 2,
-    /// What came on standard input makes no sense.
+    /// The input is invalid, such as malformed data on standard input.
     BadInput = 3,
-    /// The feature or output format does not exist here.
+    /// The requested feature or output format is not supported.
     BadFeature = 4,
-    /// The server ended a stream that should have gone on.
+    /// The command was interrupted, or the server closed a stream that should have stayed open, such as a watch.
     Interrupted = 5,
-    /// A local file or pipe failed.
+    /// An I/O error on a local file or pipe.
     Io = 6,
-    /// Arguments or flags are wrong.
+    /// The command's arguments or flags are invalid.
     BadArgs = 128,
-    /// Standard output was closed by its reader; what a shell shows for SIGPIPE.
+    /// The reader of standard output closed the pipe. 141 is the code that a shell reports for `SIGPIPE`.
     BrokenPipe = 141,
 }
 
-/// Why a command failed. Without a text, what there was to say has been printed.
+/// The error of a command-line tool: an exit code and a message. If there is no message, the error has already been
+/// printed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// The process's exit code.
     pub exit: Exit,
-    /// Printed on standard error after `Error: `.
+    /// The message to print on standard error after `Error: `. `None` if the error has already been printed.
     pub text: Option<String>,
-    /// The exit code of a program that was run, which takes the place of `exit`.
+    /// The exit code of a child process that the command ran. If set, the tool exits with this code instead of `exit`.
     pub program: Option<i32>,
-    /// Whether the cause is corrupt data. The text has no advice then.
+    /// Whether the failure was caused by corrupt data. If so, `text` has no recovery advice yet, and `advised` can
+    /// append it.
     pub is_corrupt: bool,
 }
 
 impl Failure {
-    /// A failure with its sentence.
+    /// Creates a failure with the given exit code and error message.
     pub fn new(exit: Exit, text: impl Into<String>) -> Self {
         Self { exit, text: Some(text.into()), program: None, is_corrupt: false }
     }
 
-    /// A failure with exit code 1.
+    /// Creates a failure with the message `text` and exit code 1.
     pub fn error(text: impl Into<String>) -> Self {
         Self::new(Exit::Error, text)
     }
 
-    /// Wrong arguments: exit code 128.
+    /// Creates a failure for invalid arguments, with exit code 128.
     pub fn args(text: impl Into<String>) -> Self {
         Self::new(Exit::BadArgs, text)
     }
 
-    /// A failure whose sentence is already on standard error.
+    /// Creates a failure without a message, for an error that has already been printed.
     pub fn silent(exit: Exit) -> Self {
         Self { exit, text: None, program: None, is_corrupt: false }
     }
 
-    /// Adds `advice` if the cause is corrupt data.
+    /// Appends the recovery `advice` to the message if the failure was caused by corrupt data.
     pub fn advised(self, advice: Advice) -> Self {
         Self { text: self.text.map(|text| if self.is_corrupt { advice.after(&text) } else { text }), ..self }
     }
 
-    /// A program that was run ended with `code`.
+    /// Creates a failure for a child process that exited with `code`. The tool then exits with the same code.
     pub fn of_program(code: i32, text: String) -> Self {
         Self { program: Some(code), ..Self::new(Exit::Error, text) }
     }
 }
 
-/// What commands return.
+/// The result of running a command of the command-line tools.
 pub type Outcome = Result<(), Failure>;
 
-/// Why a program could not be started, as Go writes it.
+/// Formats the error from starting the child process `program`, with the wording of Go's `os/exec`.
 pub fn exec_text(program: &str, error: &io::Error) -> String {
     if error.kind() == io::ErrorKind::NotFound && !program.contains('/') {
         return format!("exec: {}: executable file not found in $PATH", go::quote(program.as_bytes()));
@@ -83,7 +86,7 @@ pub fn exec_text(program: &str, error: &io::Error) -> String {
     format!("fork/exec {program}: {}", go::io_text(error))
 }
 
-/// Runs a command on a runtime of its own.
+/// Runs the future `command` to completion on a new single-threaded Tokio runtime.
 pub fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -95,7 +98,8 @@ pub fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<
     outcome
 }
 
-/// What the process ends with; says why, if that has not been said.
+/// Returns the process exit code for a command's outcome, after printing the failure's message, if any, to standard
+/// error.
 pub fn code(outcome: Outcome) -> i32 {
     match outcome {
         Ok(()) => Exit::Success as i32,

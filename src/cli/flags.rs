@@ -1,8 +1,8 @@
-//! Flags as Go's flag package reads them, which is what etcd's server does.
+//! Parses flags as Go's `flag` package does, because that is what the etcd server uses.
 //!
-//! `-x v`, `--x v`, `-x=v` and `--x=v` are one; a bool takes no word behind it (`--x`, `--x=false`); the first
-//! word that is no flag ends them. Numbers may be `0x10`, durations are `1h30m`. What is refused is refused in
-//! Go's sentences.
+//! `-x v`, `--x v`, `-x=v` and `--x=v` are equivalent. A boolean flag does not consume the next word (`--x`,
+//! `--x=false`). Parsing stops at the first word that is not a flag. Numbers may be written as `0x10`, and durations as
+//! `1h30m`. The error messages are the same as Go's.
 
 use std::time::Duration;
 
@@ -14,61 +14,63 @@ use crate::{
     membership::urls::Url,
 };
 
-/// A flag of a command whose options are a `T`.
+/// The definition of a Go-style flag that stores its value in an options struct of type `T`.
 pub struct Flag<T: 'static> {
-    /// Its name, without dashes.
+    /// The flag's name, without the leading dashes.
     pub name: &'static str,
-    /// What values it takes, and where they go.
+    /// The type of the flag's value, and the function that stores the value in the options.
     pub value: Value<T>,
-    /// What it is if it is not given, as it would be.
+    /// The flag's default value, written as it would be on the command line.
     pub default: &'static str,
-    /// What it is for, or why it has no effect; empty for what needs no mention.
+    /// The help text: what the flag does, or why it has no effect. Empty for a flag that needs no description.
     pub help: &'static str,
 }
 
 impl<T> Flag<T> {
-    /// The flag with the value that it has if it is not given.
+    /// Returns this flag with its default set to `value`.
     pub const fn by_default(mut self, value: &'static str) -> Self {
         self.default = value;
         self
     }
 
-    /// That value, as the help shows it.
+    /// Returns the flag's default value as the help shows it: `false` for a boolean flag with no explicit default.
     pub fn default_text(&self) -> &'static str {
         if self.default.is_empty() && self.value.is_bool() { "false" } else { self.default }
     }
 
-    /// Like [`Value::set`], but a size may have a unit.
+    /// Parses `text` and stores it in `options`, like [`Value::set`]. Flags that take a size in bytes also accept a
+    /// unit, such as `8GiB`.
     pub(super) fn set(&self, options: &mut T, text: &str) -> Result<(), ValueError> {
         self.value.set(options, size::without_unit(self.name, text).as_deref().unwrap_or(text))
     }
 }
 
-/// What values a flag takes, and where they go.
+/// The type of a flag's value. Most variants hold a function that stores the parsed value in the options `T`.
 #[allow(missing_docs)]
 pub enum Value<T: 'static> {
     Bool(fn(&mut T, bool)),
     Uint(fn(&mut T, u64)),
     Int(fn(&mut T, i64)),
-    /// A negative one arrives as zero.
+    /// A Go duration such as `1h30m`. A negative duration is stored as zero.
     Duration(fn(&mut T, Duration)),
     Text(fn(&mut T, &str)),
-    /// URLs with commas between them, without repetitions. An empty value leaves the default.
+    /// A comma-separated list of URLs, with duplicates removed. An empty value keeps the default.
     Urls(fn(&mut T, Vec<Url>)),
-    /// URLs, or `*`.
+    /// A comma-separated list of origin URLs, or `*` for any origin. An empty value also means `*`.
     Origins(fn(&mut T, Vec<String>)),
-    /// Words with commas between them.
+    /// A comma-separated list of strings, with duplicates and empty items removed.
     List(fn(&mut T, Vec<String>)),
     Choice(&'static [&'static str], fn(&mut T, &str)),
-    /// A text with rules of its own; an error is a whole sentence.
+    /// A string that the function both validates and stores. The function's error is a complete message for the user.
     Ruled(fn(&mut T, &str) -> Result<(), String>),
-    /// Read, and then forgotten.
+    /// A value that is checked for syntax and then discarded, for a flag that has no effect.
     Ignored(Shape),
-    /// Read, and refused unless it is one of these values, which change nothing.
+    /// The value of a flag whose feature is not supported. Only the listed values, which have no effect, and `false`
+    /// for a boolean are accepted.
     Unsupported(Shape, &'static [&'static str]),
 }
 
-/// How a value that goes nowhere is read.
+/// The syntax that the value of an ignored or unsupported flag must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Shape {
@@ -77,11 +79,11 @@ pub enum Shape {
     Int,
     Duration,
     Text,
-    /// Anything, and nothing at all: no word behind it belongs to it.
+    /// Accepts any value after `=`, or no value. Like a boolean flag, the flag never consumes the next word.
     Anything,
 }
 
-/// Why an argument is no flag. The command's usage goes with it.
+/// An error in parsing Go-style flags. It is printed together with the command's usage.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[allow(missing_docs)]
 pub enum FlagError {
@@ -95,18 +97,18 @@ pub enum FlagError {
     Value { flag: String, value: String, why: String },
     #[error("invalid boolean value {value:?} for -{flag}: {why}")]
     Bool { flag: String, value: String, why: String },
-    /// Asked for help, which is no error.
+    /// `-h` or `--help` was given. The caller prints the help and does not treat this as a failure.
     #[error("help requested")]
     Help,
 }
 
-/// Why a value is none for its flag.
+/// The reason why a flag's value was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ValueError {
-    /// It is malformed, and this is how.
+    /// The value is malformed; the string says how.
     #[error("{0}")]
     Malformed(String),
-    /// It asks for what is not there yet.
+    /// The value enables a feature that Kontiki does not support.
     #[error("not supported")]
     Unsupported,
 }
@@ -130,7 +132,7 @@ impl<T> Value<T> {
         }
     }
 
-    /// Reads a value and puts it into the options.
+    /// Parses `text` according to this value type, and stores the result in `options`.
     pub fn set(&self, options: &mut T, text: &str) -> Result<(), ValueError> {
         match self {
             Self::Bool(set) => set(options, read_bool(text)?),
@@ -176,11 +178,10 @@ impl Shape {
     }
 }
 
-/// What takes the flags that are found, each with its value.
+/// The callback that [`split`] calls for each flag on the command line, with the flag's unparsed value.
 pub type Found<'f, 'a, T> = dyn FnMut(&'a Flag<T>, &str) -> Result<(), FlagError> + 'f;
 
-/// Takes the flags off `args`: what each is called, and its value as a text. Values are not read yet.
-/// Returns the words behind them.
+/// Calls `found` with each flag in `args` and its unparsed value. Returns the arguments that follow the flags.
 pub fn split<'a, T>(
     flags: &[&'a Flag<T>],
     args: &[String],
@@ -217,7 +218,7 @@ pub fn split<'a, T>(
     Ok(rest.cloned().collect())
 }
 
-/// The error of a flag's malformed value.
+/// Builds the error for a malformed `value` of `flag`. Go words it differently for boolean flags.
 pub fn wrong_value<T>(flag: &Flag<T>, value: &str, why: String) -> FlagError {
     let (name, value) = (flag.name.into(), value.into());
     if flag.value.is_bool() {
@@ -254,7 +255,7 @@ fn read_duration(text: &str) -> Result<Duration, ValueError> {
     })
 }
 
-/// The texts of Go's package `flag`.
+/// Converts a number parsing error into the message that Go's `flag` package uses.
 fn not_number(why: NotNumber) -> ValueError {
     malformed(match why {
         NotNumber::Syntax => "parse error",

@@ -1,61 +1,62 @@
-//! Flags in the GNU manner that etcdctl's users know: anywhere on the line, `--x=v` or `--x v`, short ones
-//! bundled, `--` ends them; unknown flags and bad values are refused in the words that scripts look for.
+//! Parses GNU-style flags as etcdctl does: flags may appear anywhere on the line, as `--x=v` or `--x v`; short flags
+//! may be bundled; `--` ends the flags. Unknown flags and invalid values are rejected with etcdctl's messages, which
+//! scripts may match.
 //!
-//! clap parses by another grammar (no bundled value after `=`, other texts, other exit codes), so this does
-//! it: a table of [`Flag`]s, and [`Flags`] that holds what was given.
+//! clap is not used, because its grammar (no bundled value after `=`), messages and exit codes differ. A command
+//! declares a table of [`Flag`]s, and [`Flags`] holds the parsed result.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use super::size;
 use crate::go;
 
-/// What a flag's value is.
+/// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Alone, or `=true` / `=false`.
+    /// A boolean, given as `--flag`, `--flag=true` or `--flag=false`.
     Bool,
-    /// Any text.
+    /// An arbitrary string.
     Text,
-    /// A 64-bit integer. A size may have a unit: see [`size::without_unit`].
+    /// A 64-bit integer. Flags that take a size in bytes also accept a unit: see [`size::without_unit`].
     Int,
     /// A duration with its unit, such as `5s`.
     Duration,
-    /// Texts separated by commas.
+    /// A comma-separated list of strings. Repeating the flag appends to the list.
     List,
 }
 
-/// A flag that a command knows.
+/// The definition of a GNU-style flag that a command accepts.
 #[derive(Clone, Copy, Debug)]
 pub struct Flag {
-    /// The long name, without its dashes.
+    /// The flag's long name, without the leading dashes.
     pub name: &'static str,
-    /// The short name, if there is one.
+    /// The flag's one-letter name, if it has one.
     pub short: Option<char>,
-    /// What its value is.
+    /// The type of the flag's value.
     pub kind: Kind,
-    /// The value when it isn't given, as text.
+    /// The flag's default value, written as it would be on the command line.
     pub default: &'static str,
-    /// One line for the usage.
+    /// The flag's one-line description in the help.
     pub about: &'static str,
 }
 
 impl Flag {
-    /// A flag with a long name only.
+    /// Defines a flag that has only a long name.
     pub const fn new(name: &'static str, kind: Kind, default: &'static str, about: &'static str) -> Self {
         Self { name, short: None, kind, default, about }
     }
 
-    /// A switch that is off unless given.
+    /// Defines a boolean flag that defaults to false.
     pub const fn switch(name: &'static str, about: &'static str) -> Self {
         Self::new(name, Kind::Bool, "false", about)
     }
 
-    /// The same flag with a short name too.
+    /// Returns this flag with the one-letter name `short` added.
     pub const fn short(self, short: char) -> Self {
         Self { short: Some(short), ..self }
     }
 
-    /// Checks that `value` is of its kind; the error is Go's text.
+    /// Checks that `value` parses as this flag's type. The error message is the same as etcdctl's.
     fn check(&self, value: &str) -> Result<(), String> {
         let checked = match self.kind {
             Kind::Bool => go::parse_bool(value).map(drop),
@@ -77,35 +78,35 @@ impl Flag {
     }
 }
 
-/// Why a command line was not understood.
+/// The reason why parsing a command line did not produce flags to run with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refused {
     /// `-h` or `--help` was given.
     Help,
-    /// The sentence to print.
+    /// The command line is invalid; the string is the error message to print.
     Text(String),
 }
 
-/// The flags and arguments of one command line.
+/// The parsed flags and positional arguments of one command line.
 #[derive(Debug, Default)]
 pub struct Flags {
     known: Vec<Flag>,
     given: BTreeMap<&'static str, String>,
-    /// Each value that a flag was given, in order.
+    /// Every `(flag name, value)` pair in the order given, including those of repeated flags.
     values: Vec<(&'static str, String)>,
-    /// Arguments that are not flags, in order.
+    /// The positional arguments, in order.
     pub args: Vec<String>,
-    /// How many of `args` came before `--`, if there was one.
+    /// The number of positional arguments before `--`, or `None` if the line has no `--`.
     pub before_dash: Option<usize>,
 }
 
 impl Flags {
-    /// These flags, of which none is given.
+    /// Creates a flag set in which all `known` flags have their default values.
     pub fn new(known: impl IntoIterator<Item = Flag>) -> Self {
         Self { known: known.into_iter().collect(), ..Self::default() }
     }
 
-    /// Parses `line` against the flags that the command knows.
+    /// Parses the words of `line`, accepting the flags in `known`.
     pub fn parse(known: impl IntoIterator<Item = Flag>, line: &[String]) -> Result<Self, Refused> {
         let mut flags = Self::new(known);
         let mut rest = line.iter();
@@ -185,7 +186,8 @@ impl Flags {
         Ok(())
     }
 
-    /// Sets a flag; a list grows from its second value on.
+    /// Validates and stores the value of `flag`. A repeated list flag appends to its list; any other flag overwrites
+    /// its value.
     fn set(&mut self, flag: Flag, value: &str) -> Result<(), String> {
         let bytes = size::without_unit(flag.name, value).filter(|_| flag.kind == Kind::Int);
         let value = bytes.as_deref().unwrap_or(value);
@@ -203,7 +205,8 @@ impl Flags {
         Ok(())
     }
 
-    /// Sets a flag from elsewhere (the environment); false if the value is not of its kind.
+    /// Sets a flag from a source other than this parser, such as an environment variable. Returns false if the flag is
+    /// unknown or the value is invalid.
     pub fn set_from(&mut self, name: &str, value: &str) -> bool {
         match self.known.iter().find(|flag| flag.name == name).copied() {
             Some(flag) => self.set(flag, value).is_ok(),
@@ -211,12 +214,13 @@ impl Flags {
         }
     }
 
-    /// True if the flag was given.
+    /// Returns whether the flag `name` was set explicitly.
     pub fn given(&self, name: &str) -> bool {
         self.given.contains_key(name)
     }
 
-    /// The flag's value as text: what was given, or the default.
+    /// Returns the value of the flag `name` as text, or its default if it was not given. Returns an empty string for an
+    /// unknown flag.
     pub fn text(&self, name: &str) -> &str {
         match self.given.get(name) {
             Some(value) => value,
@@ -224,32 +228,32 @@ impl Flags {
         }
     }
 
-    /// The name and the value of each flag that was given.
+    /// Returns the name and value of each flag that was set explicitly.
     pub(crate) fn texts(&self) -> impl Iterator<Item = (&str, &str)> {
         self.given.iter().map(|(name, value)| (*name, value.as_str()))
     }
 
-    /// A switch.
+    /// Returns the value of the boolean flag `name`.
     pub fn on(&self, name: &str) -> bool {
         go::parse_bool(self.text(name)).unwrap_or(false)
     }
 
-    /// An integer.
+    /// Returns the value of the integer flag `name`.
     pub fn int(&self, name: &str) -> i64 {
         go::parse_int(self.text(name), 0).unwrap_or(0)
     }
 
-    /// A duration.
+    /// Returns the value of the duration flag `name`.
     pub fn duration(&self, name: &str) -> Duration {
         go::parse_duration(self.text(name)).unwrap_or(Duration::ZERO)
     }
 
-    /// The values of a flag that may be repeated; commas in them mean nothing.
+    /// Returns one value for each occurrence of the repeatable flag `name`. Values are not split at commas.
     pub fn each(&self, name: &str) -> Vec<String> {
         self.values.iter().filter(|(flag, _)| *flag == name).map(|(_, value)| value.clone()).collect()
     }
 
-    /// A list; an empty text is an empty list.
+    /// Returns the value of the flag `name` split at commas. An empty value gives an empty list.
     pub fn list(&self, name: &str) -> Vec<String> {
         match self.text(name) {
             "" => Vec::new(),

@@ -1,15 +1,16 @@
-//! Keeps a container's data on the volume that it had with the image of release 0.4.
+//! Keeps a container's data on its existing volume after an upgrade from the image of release 0.4.
 //!
-//! That image worked in `/data`. Later ones work in `/var/lib/etcd`, as etcd's does, where a relative data directory
-//! would be a new and empty one.
+//! The working directory of that image was `/data`. Later images use `/var/lib/etcd`, as etcd's does, so a relative
+//! data directory would otherwise resolve to a new, empty directory.
 
 use std::{env, io, os::unix::fs::MetadataExt, path::Path};
 
-/// The variable in which the image names its former working directory.
+/// The environment variable that the container image sets to the working directory of release 0.4's image.
 const OLD_WORKDIR: &str = "KONTIKI_OLD_WORKDIR";
 const WORKDIR: &str = "/var/lib/etcd";
 
-/// Changes to the former working directory if only that has the member's data, or if only that is on a volume.
+/// In a container with a relative `data_dir`, changes to the working directory of release 0.4's image if only that
+/// directory has the member's data, or only that directory is on a volume.
 pub(super) fn choose_working_directory(data_dir: &Path) -> io::Result<()> {
     let Some(old) = env::var_os(OLD_WORKDIR) else { return Ok(()) };
     let (old, new) = (Path::new(&old), Path::new(WORKDIR));

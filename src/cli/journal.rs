@@ -1,6 +1,8 @@
-//! systemd's journal as a log output (`--log-outputs systemd/journal`).
+//! Sends the server's log to systemd's journal (`--log-outputs systemd/journal`). It is one of the outputs that
+//! `logging` writes to.
 //!
-//! `tracing-journald` blocks while the journal is busy, drops what it can't send, and has no JSON line as `MESSAGE`.
+//! The `tracing-journald` crate is not used, because it blocks while the journal is busy, drops what it can't send, and
+//! does not put the JSON line in `MESSAGE`.
 
 use std::{
     io::{self, Write as _},
@@ -10,19 +12,20 @@ use std::{
 
 use tracing::Level;
 
-/// Where systemd takes entries.
+/// The datagram socket on which systemd's journal accepts entries.
 const SOCKET: &str = "/run/systemd/journal/socket";
 
-/// A connection to the journal. Without one, lines go to stderr, as with etcd.
+/// A connection to systemd's journal, or `None` if connecting failed. Log lines then go to stderr, as in etcd.
 pub(super) struct Journal(Option<UnixDatagram>);
 
 impl Journal {
-    /// Connects to the machine's journal.
+    /// Connects to systemd's journal. If that fails, the returned value writes to stderr instead.
     pub fn open() -> Self {
         Self(connect(Path::new(SOCKET)).ok())
     }
 
-    /// Sends a line. A journal that is too busy to take it must not stop the server: stderr gets the line then.
+    /// Sends one log line to the journal without blocking. If the journal is busy or unavailable, the line goes to
+    /// stderr, so that logging never stalls the server.
     pub fn write(&self, line: &[u8], level: Level) -> io::Result<()> {
         match &self.0 {
             Some(socket) if socket.send(&entry(line, level)).is_ok() => Ok(()),
@@ -38,7 +41,8 @@ fn connect(path: &Path) -> io::Result<UnixDatagram> {
     Ok(socket)
 }
 
-/// An entry in the journal's own format. The text has its length before it, so whatever it holds, it adds no fields.
+/// Encodes a log line in the journal's native protocol. The message is length-prefixed, so its contents can't inject
+/// other fields.
 fn entry(line: &[u8], level: Level) -> Vec<u8> {
     let priority = match level {
         Level::ERROR => 3,

@@ -1,8 +1,8 @@
-//! A file of the log of events, and the older ones beside it once it was rotated.
+//! A log file with optional rotation, used by `logging` for each file in `--log-outputs`.
 //!
-//! `etcd.log` becomes `etcd-2026-11-21T02-05-10.824.log`, as with etcd, so what collects its logs finds these, too. The
-//! thread that has something to say rotates the file: it renames and removes. A thread of its own compresses older files, if
-//! that is asked for: `etcd-2026-11-21T02-05-10.824.log.gz`.
+//! On rotation, `etcd.log` is renamed to `etcd-2026-11-21T02-05-10.824.log`, as in etcd, so that existing log
+//! collectors find it. The thread that writes a log line also renames the file and deletes expired ones. If compression
+//! is enabled, a separate thread compresses the rotated files, giving `etcd-2026-11-21T02-05-10.824.log.gz`.
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "log files are not member state")]
 
 use std::{
@@ -21,19 +21,19 @@ use crate::server::settings::LogRotation;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// See the module.
+/// A log file that is opened for appending and, if rotation is configured, rotated when it reaches its size limit.
 pub(super) struct LogFile {
     path: PathBuf,
     file: File,
     bytes: u64,
     rotation: Option<LogRotation>,
-    /// Compresses older files.
+    /// The most recently started thread that compresses rotated log files.
     compressing: Option<JoinHandle<()>>,
 }
 
 impl LogFile {
-    /// Opens the file to write behind what it holds. A new file gets etcd's mode: 0600 if it will be rotated, and else
-    /// what the umask leaves.
+    /// Opens the log file at `path` for appending. A new file gets the same mode as in etcd: 0600 with rotation, and
+    /// otherwise 0666 minus the umask.
     pub fn open(path: &Path, rotation: Option<LogRotation>) -> io::Result<Self> {
         let mode = if rotation.is_some() { 0o600 } else { 0o666 };
         let file = OpenOptions::new().create(true).append(true).mode(mode).open(path)?;
@@ -41,14 +41,14 @@ impl LogFile {
         Ok(Self { path: path.into(), file, bytes, rotation, compressing: None })
     }
 
-    /// Writes a line, to another file if this one is full.
+    /// Appends a log line, first rotating the file if the line would exceed its size limit.
     pub fn write_all(&mut self, line: &[u8]) -> io::Result<()> {
         let next = self.bytes + line.len() as u64;
         if let Some(rotation) = self.rotation
             && self.bytes > 0
             && next > rotation.bytes_max()
         {
-            // If that fails the log goes on where it is: better a large file than no log.
+            // If rotation fails, keep writing to the current file: a large log is better than none.
             let _ = self.rotate(rotation, if rotation.localtime { local(now()) } else { now() });
         }
         self.file.write_all(line)?;
@@ -59,10 +59,10 @@ impl LogFile {
     fn rotate(&mut self, rotation: LogRotation, now: Duration) -> io::Result<()> {
         match fs::rename(&self.path, self.path.with_file_name(Names::of(&self.path).at(now))) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            // Somebody else has moved it away.
+            // The file may already have been moved by another process.
             Ok(()) | Err(_) => {}
         }
-        // The operator may have given the file another mode, which the next one keeps.
+        // The operator may have changed the file's mode, so copy it to the new file.
         let next = Self::open(&self.path, Some(rotation))?;
         copy_mode(&self.file, &next.file);
         *self = Self { compressing: self.compressing.take(), ..next };
@@ -73,12 +73,12 @@ impl LogFile {
             fs::remove_file(self.path.with_file_name(&name))?;
             names.retain(|kept| *kept != name);
         }
-        // While some are being compressed, others wait for the next time.
+        // If a compression is still running, the remaining files wait for the next rotation.
         if rotation.compress && self.compressing.as_ref().is_none_or(JoinHandle::is_finished) {
             let plain = names.iter().filter(|name| !name.ends_with(ZIPPED));
             let plain: Vec<_> = plain.map(|name| self.path.with_file_name(name)).collect();
             self.compressing = Some(std::thread::spawn(move || {
-                // What can't be compressed stays as it is.
+                // A file that can't be compressed is left as it is.
                 plain.iter().for_each(|path| drop(compress(path)));
             }));
         }
@@ -86,7 +86,7 @@ impl LogFile {
     }
 }
 
-/// The end of a compressed file's name.
+/// The file name suffix of a compressed log file.
 const ZIPPED: &str = ".gz";
 
 fn copy_mode(from: &File, to: &File) {
@@ -94,7 +94,7 @@ fn copy_mode(from: &File, to: &File) {
     let _ = from.metadata().and_then(|found| to.set_permissions(found.permissions()));
 }
 
-/// Puts a compressed file with the same mode in the place of a file.
+/// Replaces the file at `path` with a gzip-compressed copy that has the same mode. On failure, the original is kept.
 fn compress(path: &Path) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(ZIPPED);
@@ -107,7 +107,7 @@ fn compress(path: &Path) -> io::Result<()> {
     written
 }
 
-/// What the older files of a log are called: the log's name with a time before its extension.
+/// The naming pattern of a log's rotated files: the log's file name with a timestamp inserted before the extension.
 struct Names {
     before: String,
     behind: String,
@@ -126,19 +126,20 @@ impl Names {
         format!("{}{}{}", self.before, time.trim_end_matches('Z'), self.behind)
     }
 
-    /// Those of `names` that are older files of this log, the newest first.
+    /// Returns the file names in `names` that belong to rotated files of this log, newest first.
     fn older(&self, mut names: Vec<String>) -> Vec<String> {
         let length = self.at(Duration::ZERO).len();
         names.retain(|name| {
             let name = name.strip_suffix(ZIPPED).unwrap_or(name);
             name.len() == length && name.starts_with(&self.before) && name.ends_with(&self.behind)
         });
-        // Names are in the order of their times.
+        // The names sort in the order of their timestamps.
         names.sort_by(|a, b| b.cmp(a));
         names
     }
 
-    /// Those of the older files that are to go.
+    /// Returns the rotated files that exceed the count or age limit of `rotation`, and should be deleted. `older` lists
+    /// all rotated files, newest first.
     fn outdated(&self, older: &[String], rotation: LogRotation, now: Duration) -> Vec<String> {
         let oldest = match rotation.days_max {
             0 => String::new(),

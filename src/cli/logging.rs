@@ -1,4 +1,5 @@
-//! Logging in etcd's format: one JSON object a line, or plain text for a console.
+//! Sets up `tracing` to write the log in etcd's format: one JSON object per line, or plain text with
+//! `--log-format console`. Lines go to standard output, standard error, files or systemd's journal.
 
 use std::{
     borrow::Cow,
@@ -34,15 +35,16 @@ use crate::{
     sync::{Mutex, lock},
 };
 
-/// Starts the log; once a process. Returns what changes its level.
+/// Installs the global logger; call it once per process. Returns a function that changes the log level at run time.
 ///
 /// # Errors
-/// A file that can't be opened.
+/// Fails if a log file can't be opened, or if the rotation settings are invalid.
 pub fn start(logging: &Logging) -> io::Result<SetLevel> {
     start_for_server(logging, None)
 }
 
-/// As [`start`]. With a `config_file`, each warning or error that names a flag gets a field `hint` with the key in that file.
+/// Installs the global logger, like [`start`]. If the server uses a `config_file`, each warning or error that mentions
+/// a flag gets a `hint` field that names the corresponding key in that file.
 pub(super) fn start_for_server(logging: &Logging, config_file: Option<&str>) -> io::Result<SetLevel> {
     let (filter, level) = reload::Layer::new(targets(level_of(&logging.level).unwrap_or(LevelFilter::INFO)));
     let rotation = logging.file_rotation().map_err(io::Error::other)?;
@@ -58,8 +60,8 @@ pub(super) fn start_for_server(logging: &Logging, config_file: Option<&str>) -> 
     Ok(Arc::new(move |name| level_of(name).is_some_and(|to| level.reload(targets(to)).is_ok())))
 }
 
-/// What is logged at a level. The libraries' debug lines, such as one for each HTTP/2 frame, never are. Nor are the
-/// object store's lines about retries, which no filter for secrets has seen.
+/// Returns the log filter for `level`. It always drops the debug lines of libraries, such as one for each HTTP/2 frame.
+/// It also drops all lines of `object_store`, because its messages about retries are not filtered for secrets.
 fn targets(level: LevelFilter) -> Targets {
     Targets::new()
         .with_target(env!("CARGO_CRATE_NAME"), level)
@@ -67,7 +69,7 @@ fn targets(level: LevelFilter) -> Targets {
         .with_default(level.min(LevelFilter::INFO))
 }
 
-/// A level by etcd's name for it.
+/// Parses one of etcd's log level names, such as `warn`. Returns `None` for an unknown name.
 fn level_of(name: &str) -> Option<LevelFilter> {
     Some(match name.to_ascii_lowercase().as_str() {
         "debug" => LevelFilter::DEBUG,
@@ -78,7 +80,7 @@ fn level_of(name: &str) -> Option<LevelFilter> {
     })
 }
 
-/// Where lines go.
+/// One destination of log lines, as named in `--log-outputs`.
 enum Output {
     Stdout,
     Stderr,
@@ -93,7 +95,7 @@ impl Output {
             "default" | "stderr" => Ok(Self::Stderr),
             JOURNAL => Ok(Self::Journal(Journal::open())),
             path => {
-                // etcd takes such URLs, too.
+                // etcd also accepts `file://` URLs.
                 let path = path.strip_prefix("file://").filter(|path| path.starts_with('/')).unwrap_or(path);
                 let named = |error: io::Error| io::Error::new(error.kind(), format!("{path}: {error}"));
                 Ok(Self::File(LogFile::open(Path::new(path), rotation).map_err(named)?))
@@ -116,13 +118,14 @@ struct Outputs(Vec<Output>);
 
 impl Outputs {
     fn write_all(&mut self, line: &[u8], level: Level) -> io::Result<()> {
-        // One that fails keeps nothing from the others.
+        // Write to all outputs before reporting an error, so that one failing output does not block the others.
         let written: Vec<_> = self.0.iter_mut().map(|output| output.write_all(line, level)).collect();
         written.into_iter().collect()
     }
 }
 
-/// A line is written whole.
+/// The writer for one log event at the given level. Each write sends a whole line to all outputs under one lock, so
+/// lines never interleave.
 struct Line<'a>(&'a Mutex<Outputs>, Level);
 
 impl io::Write for Line<'_> {
@@ -191,7 +194,8 @@ where
     }
 }
 
-/// A JSON object with its fields in order, named as in etcd's log: `remote-peer-id`.
+/// Formats log fields as a JSON object, keeping their order. Underscores in names become dashes, as in etcd's
+/// `remote-peer-id`.
 fn object(fields: &[(Cow<'static, str>, Value)]) -> String {
     let mut text = String::from("{");
     for (i, (name, value)) in fields.iter().enumerate() {
@@ -208,10 +212,12 @@ struct Fields {
     others: Vec<(Cow<'static, str>, Value)>,
 }
 
-/// The name of a field that stands for others, whose names are not known to the compiler: pairs in JSON.
+/// The name of a special log field that carries fields whose names are only known at run time. Its value is a JSON
+/// array of name-value pairs, which the formatter expands.
 const FIELDS: &str = "fields";
 
-/// The name of a field that gives an error the level `fatal`, which `tracing` lacks: the process exits because of it.
+/// The name of a boolean log field that raises an error to the level `fatal`, which `tracing` lacks. It marks the error
+/// that makes the process exit.
 const FATAL: &str = "fatal";
 
 impl Visit for Fields {

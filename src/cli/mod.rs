@@ -1,12 +1,12 @@
-//! The command line: which command is meant, and the server's flags.
+//! The command line of the `kontiki` binary: selects the command to run, and starts the server process.
 //!
-//! `kontiki [flags]` is the server, and `kontiki managed [flags]` the same with managed membership.
-//! `kontiki ctl …` and `kontiki utl …` are etcdctl and etcdutl, `kontiki bench …`
-//! is the load generator, `kontiki gateway …` and `kontiki grpc-proxy …` are etcd's proxies. Called through a link named
-//! `etcd`, `etcdctl` or `etcdutl`, the binary is that command. [`server::parse`] reads the server's flags without starting
-//! anything.
+//! `kontiki [flags]` runs the server, and `kontiki managed [flags]` runs it with managed membership. `kontiki ctl …`
+//! and `kontiki utl …` replace etcdctl and etcdutl, `kontiki bench …` is the load generator, and `kontiki gateway …`
+//! and `kontiki grpc-proxy …` are etcd's proxies. When invoked through a link named `etcd`, `etcdctl` or `etcdutl`, the
+//! binary acts as that program. [`server::parse`] parses the server's flags without starting anything.
 
-/// Writes a line on standard error. If nobody reads it any more, the command goes on.
+/// Writes a diagnostic line to standard error. Unlike `eprintln!`, it ignores write errors, so a closed pipe does not
+/// stop the command.
 #[cfg(not(fuzzing))]
 macro_rules! tell {
     ($($text:tt)*) => {{
@@ -78,22 +78,23 @@ use self::output::emit;
 #[cfg(not(fuzzing))]
 use crate::server::{Exit, member::StopReason, process::restart, proxy::v2 as proxy_v2};
 
-/// What the binary was called to be.
+/// The program that the binary acts as, selected by the name it was invoked with or by its first argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// The server.
+    /// The server, which runs one member of a cluster.
     Server,
-    /// etcdctl.
+    /// The replacement for etcdctl: `kontiki ctl`.
     Ctl,
-    /// etcdutl.
+    /// The replacement for etcdutl: `kontiki utl`.
     Utl,
-    /// The load generator.
+    /// The load generator: `kontiki bench`.
     Bench,
-    /// `gateway` or `grpc-proxy`.
+    /// One of etcd's proxies: `kontiki gateway` or `kontiki grpc-proxy`.
     Proxy,
 }
 
-/// The role that a command line means, and the arguments that are left for it.
+/// Returns the role that a command line selects, and the remaining arguments for that role. `args` starts with the
+/// program name.
 pub fn role(args: &[String]) -> (Role, &[String]) {
     let Some((program, rest)) = args.split_first() else { return (Role::Server, args) };
     match (program.rsplit('/').next(), rest.first().map(String::as_str)) {
@@ -108,7 +109,7 @@ pub fn role(args: &[String]) -> (Role, &[String]) {
     }
 }
 
-/// Runs the server until it ends; what its process is to end with.
+/// Parses the server's flags, runs the server until it stops, and returns the exit code for the process.
 #[cfg(not(fuzzing))]
 pub fn run_server(args: &[String]) -> i32 {
     outlive_signals();
@@ -132,7 +133,7 @@ pub fn run_server(args: &[String]) -> i32 {
     code
 }
 
-/// Starts the logger and the runtime, serves, and returns the exit code.
+/// Starts the logger and the Tokio runtime, runs the server until it stops, and returns the exit code.
 #[cfg(not(fuzzing))]
 fn serve(mut start: server::Start, extensions: crate::server::settings::Extensions, managed: bool) -> i32 {
     let set_level = match logging::start_for_server(&start.config.logging, start.config_file()) {
@@ -169,7 +170,7 @@ fn serve(mut start: server::Start, extensions: crate::server::settings::Extensio
     };
     restart::skip_one_time_actions(&mut start.config);
     let restart = restart::Restart::prepare();
-    // Boxed, it is compiled once, and not for each kind of runtime.
+    // Boxed so that the future is compiled once, not once for each kind of runtime.
     let ended = runtime.block_on(proxy_v2::serve(start.config, extensions, set_level, managed).boxed_local());
     let awaits_repair = matches!(ended, Err(StopReason::Repair { .. }));
     let ended = ended.map_err(Exit::from);
@@ -177,7 +178,7 @@ fn serve(mut start: server::Start, extensions: crate::server::settings::Extensio
         tracing::error!(error = %fault, "stopped serving; starting again");
         tracing::error!(error = %restart.exec(), "failed to start again");
     }
-    // Whoever is still at work there has nobody left to work for.
+    // The server has stopped, so there is no reason to wait for the remaining tasks.
     runtime.shutdown_background();
     match ended {
         Err(Exit::Fault(fault)) => {
@@ -189,8 +190,8 @@ fn serve(mut start: server::Start, extensions: crate::server::settings::Extensio
     }
 }
 
-/// Ends the process as etcd does: whoever waits for it sees that the signal ended it. The first process of a container
-/// can't be ended so, because the kernel does nothing there where a signal has no handler: it ends with 0.
+/// Terminates the process with `signal`, as etcd does, so that the parent sees that the signal killed it. For PID 1 in
+/// a container this returns the exit code 0 instead, because the kernel ignores signals that PID 1 has no handler for.
 #[cfg(not(any(madsim, fuzzing)))]
 fn end_by(signal: i32) -> i32 {
     if std::process::id() == 1 {
@@ -200,8 +201,8 @@ fn end_by(signal: i32) -> i32 {
     128 + signal
 }
 
-/// Goes on at the signals that do nothing to etcd: Go's runtime catches them. If there is a handler, whatever it does, the
-/// kernel does not end the process.
+/// Installs no-op handlers for `SIGALRM`, `SIGUSR1` and `SIGUSR2`, so that they don't terminate the process. etcd
+/// survives these signals because Go's runtime catches them.
 #[cfg(not(any(madsim, fuzzing)))]
 fn outlive_signals() {
     use signal_hook::{
@@ -218,8 +219,9 @@ fn outlive_signals() {
 const MEMORY_NOT_LOCKED: &str =
     "--memory-mlock: failed to lock the memory; allow it (ulimit -l unlimited, LimitMEMLOCK=infinity)";
 
-/// Keeps all that the process uses, now and later, out of the swap. It needs the right to lock any amount: with a limit,
-/// memory would run out at some later moment. No limit applies to who has `CAP_IPC_LOCK`.
+/// Locks all current and future memory of the process, so that it is never swapped out. Fails unless the process may
+/// lock any amount (an unlimited `RLIMIT_MEMLOCK`, or `CAP_IPC_LOCK`), because with a limit, allocations would fail at
+/// some later point.
 #[cfg(not(any(madsim, fuzzing)))]
 #[allow(unsafe_code, reason = "there is no safe call for it among the libraries that are here")]
 fn lock_memory() -> std::io::Result<()> {
@@ -229,7 +231,7 @@ fn lock_memory() -> std::io::Result<()> {
     #[cfg(target_os = "linux")]
     let unlimited = unlimited.or_else(|refused| {
         let rights = rustix::thread::capabilities(None)?.effective;
-        // In a user namespace of its own, the process only seems to have the right.
+        // Outside the initial user namespace, the capability is reported but does not lift the limit.
         let users = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
         let is_first = users.split_whitespace().eq(["0", "0", "4294967295"]);
         let unbound = is_first && rights.contains(rustix::thread::CapabilitySet::IPC_LOCK);
@@ -240,15 +242,16 @@ fn lock_memory() -> std::io::Result<()> {
     let flags = libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT;
     #[cfg(not(target_os = "linux"))]
     let flags = libc::MCL_CURRENT | libc::MCL_FUTURE;
-    // SAFETY: it takes a number, and changes no memory.
+    // SAFETY: `mlockall` takes only integer flags, and modifies no memory.
     match unsafe { libc::mlockall(flags) } {
         0 => Ok(()),
         _ => Err(std::io::Error::last_os_error()),
     }
 }
 
-/// From now on a panic on any thread ends the process at once, with one line. The others would wait for what that
-/// thread was to do, or go on with what it left half done, while the cluster takes this member for a healthy one.
+/// Installs a panic hook that logs one line and exits the process immediately, whichever thread panics. Otherwise the
+/// other threads would wait for the dead thread or continue with its half-finished work, while the cluster considers
+/// this member healthy.
 #[cfg(not(any(madsim, fuzzing)))]
 fn stop_on_panic() {
     std::panic::set_hook(Box::new(|panic| {
@@ -264,7 +267,7 @@ fn stop_on_panic() {
 mod tests {
     use std::{env, process::Command, thread};
 
-    /// Runs itself again in a process of its own, where a thread panics and another waits for it.
+    /// Reruns this test in a child process, in which one thread panics while another waits for it.
     #[test]
     fn a_panic_on_any_thread_ends_the_process_with_one_line() {
         const INSIDE: &str = "KONTIKI_TEST_PANICS";

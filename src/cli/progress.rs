@@ -8,15 +8,18 @@ use crate::server::progress::{LINE_PERIOD, Meter, Sample, Show};
 
 const BAR_PERIOD: Duration = Duration::from_millis(200);
 
-/// A step with fewer bytes gets no lines, so that the output for a small store does not depend on the machine's load.
+/// The minimum size in bytes of a step for which progress lines are printed. Smaller steps print none, so that the
+/// output for a small store does not depend on the machine's load.
 const LINE_BYTES_MIN: u64 = 4 << 20;
 
-/// A meter for work that counts bytes.
+/// Returns a progress meter for work measured in bytes. It draws a bar on a terminal, and otherwise prints periodic
+/// lines for large steps.
 pub fn meter() -> Meter {
     meter_with(|samples| samples.filter(is_large).for_each(|sample| tell!("{sample}")))
 }
 
-/// A meter that shows its own `lines` where there is no terminal.
+/// Returns a progress meter that draws a bar if standard error is a terminal, and otherwise reports through the
+/// function `lines`.
 pub fn meter_with(lines: Show) -> Meter {
     if ProgressDrawTarget::stderr().is_hidden() {
         Meter::new(LINE_PERIOD, lines)

@@ -1,4 +1,5 @@
-//! Reads passwords and confirmations from the terminal, or from standard input if that is not a terminal.
+//! Prompts for passwords and confirmations for the command-line tools. It reads from the terminal, or from standard
+//! input if that is not a terminal.
 
 use std::io::{Read, Write};
 
@@ -6,17 +7,16 @@ use rustix::termios::{self, LocalModes, OptionalActions};
 
 use crate::cli::fail::{Exit, Failure};
 
-/// The byte that Ctrl-C sends while the terminal does not handle it.
+/// The byte that Ctrl-C produces when the terminal's signal handling is turned off.
 const INTERRUPT: u8 = 3;
-/// The byte that ends the input at the start of a line (Ctrl-D).
+/// The byte that Ctrl-D produces. It ends the input.
 const END: u8 = 4;
 /// The byte that Ctrl-U sends. It clears the line.
 const KILL: u8 = 21;
-/// The bytes that the two kinds of backspace send.
+/// The two bytes that terminals send for the backspace key: BS and DEL.
 const BACK: [u8; 2] = [8, 127];
 
-/// Asks for a password: the prompt goes to standard output, and what is typed is not shown. Standard input need not be
-/// a terminal.
+/// Prints `prompt` to standard output, and reads a password without echoing it. Standard input need not be a terminal.
 pub fn password(prompt: &str) -> Result<String, Failure> {
     let io = |error: std::io::Error| Failure::args(format!("failed to ask password: {error}"));
     let mut out = std::io::stdout().lock();
@@ -29,7 +29,7 @@ pub fn password(prompt: &str) -> Result<String, Failure> {
     line.ok_or_else(|| Failure::silent(Exit::Interrupted))
 }
 
-/// Asks for the new password of a user, twice.
+/// Prompts twice for the new password of `user`. Fails if the password is empty or the two entries differ.
 pub fn new_password(user: &str) -> Result<String, Failure> {
     let first = password(&format!("Password of {user}: "))?;
     if first.is_empty() {
@@ -41,22 +41,23 @@ pub fn new_password(user: &str) -> Result<String, Failure> {
     Ok(first)
 }
 
-/// Asks a question on standard error. Returns whether the line that is typed says yes.
+/// Prints a yes/no `question` to standard error, and returns whether the user answers `y` or `yes`.
 pub fn confirm(question: &str) -> bool {
     let asked = write!(std::io::stderr(), "{question} [y/N] ");
     let answer = asked.and_then(|()| line(&mut std::io::stdin().lock(), false)).ok().flatten();
     matches!(answer.unwrap_or_default().trim().to_lowercase().as_str(), "y" | "yes")
 }
 
-/// The first word of standard input's first line; empty if there is none.
+/// Reads a password from standard input without a prompt: the first word of the first line, or an empty string if there
+/// is none.
 pub fn piped_password() -> String {
     let line = line(&mut std::io::stdin().lock(), false).ok().flatten().unwrap_or_default();
     line.split_whitespace().next().unwrap_or_default().to_owned()
 }
 
-/// Reads a line byte by byte, so that the bytes after it stay for the next reader. `edited` lines come from a
-/// terminal that does not edit them, so this handles the editing keys. Returns None if the user has interrupted the
-/// input.
+/// Reads one line byte by byte, so that the following bytes remain for the next reader. If `edited` is true, the input
+/// is a terminal with line editing turned off, and the editing keys are handled here. Returns `None` if the user
+/// presses Ctrl-C.
 fn line(input: &mut impl Read, edited: bool) -> std::io::Result<Option<String>> {
     let mut line = Vec::new();
     let mut byte = [0];
@@ -77,8 +78,8 @@ fn line(input: &mut impl Read, edited: bool) -> std::io::Result<Option<String>> 
     Ok(Some(String::from_utf8_lossy(&line).into_owned()))
 }
 
-/// While this value lives, the terminal shows no input and passes on every key. That includes Ctrl-C: if its signal
-/// killed the process, the terminal would stay in this state.
+/// A guard that turns off the terminal's echo, line editing and signal keys until it is dropped. Ctrl-C is read as a
+/// byte, because a `SIGINT` would kill the process and leave the terminal in this mode.
 pub struct Quiet(termios::Termios);
 
 impl Quiet {

@@ -1,12 +1,15 @@
-//! Tables of figures in each output format, for commands that read files: what `snapshot status` prints and its like.
+//! Prints rows of values in each `--write-out` format. It serves the commands of `utl` and `ctl` whose results are not
+//! etcd responses, such as `snapshot status`.
 
 use super::output::{Format, Printed, Unsupported, json, table};
 use crate::go;
 
-/// A column's names: as a table's head, as a field, and in JSON.
+/// The three names of a report column: its header in the `table` format, its name in the `fields` format, and its JSON
+/// key.
 pub struct Column(pub &'static str, pub &'static str, pub &'static str);
 
-/// One figure, for people and for programs.
+/// One value in a report, in a human-readable form for the `simple` and `table` formats and a machine-readable form for
+/// `fields` and `json`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cell {
     shown: String,
@@ -14,18 +17,19 @@ pub struct Cell {
 }
 
 impl Cell {
-    /// A number.
+    /// Creates a cell with a decimal number.
     pub fn number(number: impl Into<i128>) -> Self {
         let text = number.into().to_string();
         Self { shown: text.clone(), raw: text }
     }
 
-    /// A hash, which people read in hexadecimal.
+    /// Creates a cell for a hash: hexadecimal in the human-readable formats, and a decimal number in the others.
     pub fn hash(hash: u32) -> Self {
         Self { shown: format!("{hash:x}"), ..Self::number(hash) }
     }
 
-    /// A text, which programs get in quotes. JSON has only UTF-8, so other bytes come as a Go string literal within its string.
+    /// Creates a cell for a byte string, which the machine-readable formats print as a JSON string. If the bytes are
+    /// not valid UTF-8, that string contains a Go string literal of them.
     pub fn text(text: &[u8]) -> Self {
         let quoted = go::quote(text);
         let raw = json::string(str::from_utf8(text).unwrap_or(&quoted));
@@ -34,37 +38,39 @@ impl Cell {
         Self { shown, raw }
     }
 
-    /// The same cell, which programs get as people do.
+    /// Returns this cell with its human-readable form used in the machine-readable formats too, so without JSON quotes.
     pub fn unquoted(self) -> Self {
         Self { raw: self.shown.clone(), ..self }
     }
 
-    /// The text of a name or a time.
+    /// Creates a text cell from a displayable value, such as a name or a time.
     pub fn of(value: impl ToString) -> Self {
         Self::text(value.to_string().as_bytes())
     }
 
-    /// A figure that does not exist.
+    /// Creates a cell for a missing value: `-` in the human-readable formats, and `null` in the others.
     pub fn none() -> Self {
         Self { shown: "-".into(), raw: "null".into() }
     }
 
-    /// A cell for a size in bytes.
+    /// Creates a cell for a size in bytes: with a unit in the human-readable formats, and a plain number in the others.
     pub fn size(bytes: u64) -> Self {
         Self { shown: go::human_size(bytes), ..Self::number(bytes) }
     }
 }
 
-/// How many there are.
+/// Whether a report always has one row or is a list of rows, which determines its layout in the `json` and `fields`
+/// formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Count {
-    /// Just one row: JSON is an object.
+    /// The report has exactly one row, which JSON prints as an object.
     One,
-    /// Any number: JSON is an array, and fields have an empty line after each row.
+    /// The report has any number of rows. JSON prints them as an array, and the `fields` format puts an empty line
+    /// after each row.
     Many,
 }
 
-/// Rows in a format.
+/// Formats the `rows` of a report in `format`. The protobuf format is not supported.
 pub fn print<const N: usize>(
     format: Format,
     columns: &[Column; N],

@@ -1,7 +1,8 @@
-//! Directories for the files of a restore or a trial, which are a copy of all keys.
+//! Private temporary directories for restores from an archive and for `ctl trial`. Their files hold a copy of all keys,
+//! so they must not be left behind.
 //!
-//! Each has a lock file, which is created first and removed last. The kernel releases the lock of a process that is
-//! killed, so the next run can tell what is abandoned.
+//! Each directory has a lock file, which is created first and removed last. The kernel releases the lock when a process
+//! is killed, so a later run can recognize an abandoned directory and remove it.
 #![allow(clippy::disallowed_methods, reason = "it works on files of production only")]
 
 use std::{
@@ -22,16 +23,18 @@ const TRIAL_PREFIX: &str = "kontiki-trial-";
 const SUFFIX: &str = ".archive.part";
 const LOCK: &str = "kontiki-scratch.lock";
 
-/// A private directory for the files of a restore, and its lock. The directory is removed when this is dropped.
+/// A private temporary directory for the files of a restore or a trial, with its open lock file. The directory is
+/// removed when this value is dropped.
 pub struct Scratch(PathBuf, Option<File>);
 
 impl Scratch {
-    /// Creates a scratch directory with a unique name in `dir`, and removes the abandoned ones there.
+    /// Creates a scratch directory with a unique name in `dir`, and removes any abandoned scratch directories in `dir`.
     pub fn within(dir: &Path) -> Result<Self, Failure> {
         Self::unique(dir, PREFIX)
     }
 
-    /// As [`Self::within`], for the learner of a trial.
+    /// Creates a uniquely named scratch directory in `dir` for the data of the learner that `ctl trial` runs. Like
+    /// [`Self::within`], it removes abandoned ones.
     pub fn for_trial(dir: &Path) -> Result<Self, Failure> {
         Self::unique(dir, TRIAL_PREFIX)
     }
@@ -39,17 +42,18 @@ impl Scratch {
     fn unique(dir: &Path, prefix: &str) -> Result<Self, Failure> {
         remove_abandoned(dir);
         let create = || Self::create(&dir.join(format!("{prefix}{:016x}", rand::random::<u64>())));
-        // Another run may take a directory for abandoned just before it is locked.
+        // Retry once: another run may mistake the directory for abandoned just before it is locked.
         create().or_else(|_| create())
     }
 
-    /// Creates a scratch directory beside `target`, and removes the abandoned ones there and in `TMPDIR`.
+    /// Creates a scratch directory next to `target` and named after it. Also removes abandoned scratch directories
+    /// there and in `TMPDIR`.
     pub fn beside(target: &Path) -> Result<Self, Failure> {
         let mut path = OsDisk.resolve(target).map_err(|error| cannot_create(target, &error))?;
         path.as_mut_os_string().push(SUFFIX);
         path.parent().into_iter().for_each(remove_abandoned);
         remove_abandoned(&std::env::temp_dir());
-        // If it stays, it can't be created.
+        // If this fails, creating the directory reports the error.
         let _ = remove_without_lock(&path);
         Self::create(&path)
     }
@@ -62,7 +66,7 @@ impl Scratch {
         let create = || {
             fs::DirBuilder::new().mode(0o700).create(path)?;
             let lock = File::create_new(path.join(LOCK))?;
-            // On a file system without locks, no other run gets the lock either.
+            // Other lock errors are ignored: on a file system without locks, no other run gets the lock either.
             if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) || lock.metadata()?.nlink() == 0 {
                 return Err(ErrorKind::AlreadyExists.into());
             }
@@ -71,7 +75,8 @@ impl Scratch {
         create().map_err(|error| cannot_create(path, &error))
     }
 
-    /// Takes over the scratch directory at `path`, if its process has ended.
+    /// Takes ownership of the scratch directory at `path` if the process that created it has exited. Returns `None` if
+    /// it can't be locked.
     fn abandoned(path: PathBuf) -> Option<Self> {
         let lock = File::options().read(true).write(true).open(path.join(LOCK)).ok()?;
         lock.try_lock().ok()?;
@@ -83,7 +88,7 @@ impl Scratch {
             remove_all(&self.0.join(name))?;
         }
         fs::remove_file(self.0.join(LOCK))?;
-        // NFS keeps a file that is open.
+        // Close the lock file first, because NFS does not delete a file that is open.
         drop(self.1.take());
         fs::remove_dir(&self.0)
     }
@@ -97,7 +102,7 @@ impl Drop for Scratch {
     }
 }
 
-/// Removes the scratch directories in `dir` whose processes have ended.
+/// Removes the scratch directories in `dir` that were left behind by processes that have exited.
 pub fn remove_abandoned(dir: &Path) {
     for name in OsDisk.list(&dir.join(".")).iter().flatten() {
         let id = name.strip_prefix(PREFIX).or(name.strip_prefix(TRIAL_PREFIX));
@@ -108,7 +113,8 @@ pub fn remove_abandoned(dir: &Path) {
     }
 }
 
-/// Removes a scratch directory of a version that took no lock, unless it has anything else than a restore's files.
+/// Removes a scratch directory left by an older Kontiki version that created no lock file. Does nothing if it contains
+/// anything but the files of a restore.
 fn remove_without_lock(dir: &Path) -> io::Result<()> {
     let names = OsDisk.list(dir)?;
     if is_own_directory(dir)
@@ -120,7 +126,7 @@ fn remove_without_lock(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// False for a link, and for a directory of another user.
+/// Returns whether `path` is a directory that the current user owns. A symbolic link does not count.
 fn is_own_directory(path: &Path) -> bool {
     path.symlink_metadata()
         .is_ok_and(|found| found.is_dir() && found.uid() == rustix::process::geteuid().as_raw())
@@ -142,7 +148,7 @@ fn cannot_create(path: &Path, error: &io::Error) -> Failure {
 mod tests {
     use super::*;
 
-    /// Leaves the directory as a killed process does.
+    /// Leaves the scratch directory on disk and unlocked, as a killed process would, and returns its path.
     fn abandon(mut scratch: Scratch) -> PathBuf {
         let path = scratch.0.clone();
         fs::create_dir_all(path.join("tables/data")).unwrap();

@@ -1,33 +1,38 @@
-//! Keeps passwords and tokens out of the log.
+//! Redacts passwords and tokens in what the server logs: the values of flags and environment variables, and the
+//! credentials in URLs.
 
 use std::borrow::Cow;
 
-/// What the log has in place of a secret; Go's package `url` uses the same.
+/// The placeholder that replaces a secret in the log. Go's `net/url` package uses the same string.
 const HIDDEN: &str = "xxxxx";
 
-/// The flags whose values are secret, or may be: a user is `NAME:PASSWORD`, and a discovery URL ends with its token.
+/// The flags whose values may be secret. `--discovery-user` can be `NAME:PASSWORD`, and the `--discovery` URL ends with
+/// its token.
 const SECRET_FLAGS: [&str; 4] = ["discovery", "discovery-password", "discovery-token", "discovery-user"];
 
-/// If a variable that is not ours has one of these in its name, it counts as a secret: `ETCD_ROOT_PASSWORD`.
+/// Words that mark an unrecognized `ETCD_` environment variable as secret if its name contains one, as in
+/// `ETCD_ROOT_PASSWORD`.
 const SECRET_WORDS: [&str; 8] = ["AUTH", "CRED", "KEY", "PASS", "PWD", "SECRET", "TOKEN", "USER"];
 
-/// What the log may show of the value of a flag.
+/// Returns the value of `flag` as it may be logged: unchanged, or a placeholder if it may contain a secret.
 pub(super) fn of_flag<'v>(flag: &str, value: &'v str) -> &'v str {
-    // A query may be a signature.
+    // The query string of a backup URL may hold a signature.
     hide_if(SECRET_FLAGS.contains(&flag) || (flag == "backup-url" && value.contains(['?', '#'])), value)
 }
 
-/// What the log may show of the value of a variable that belongs to no flag.
+/// Returns the value of an unrecognized environment variable as it may be logged: unchanged, or a placeholder if it may
+/// be a secret.
 pub(super) fn of_unknown_variable<'v>(name: &str, value: &'v str) -> &'v str {
     hide_if(SECRET_WORDS.iter().any(|word| name.contains(word)), value)
 }
 
-/// A value with `@` is hidden, too. It may be an address with a password, in any syntax.
+/// Returns the placeholder if `is_secret` is true, and otherwise `value`. A value that contains `@` is always hidden,
+/// because it may be an address with a password.
 fn hide_if(is_secret: bool, value: &str) -> &str {
     if is_secret || value.contains('@') { HIDDEN } else { value }
 }
 
-/// A line of the log without the user and the password of any URL in it.
+/// Returns a log line with the user name and password of every URL replaced by a placeholder.
 pub(super) fn without_userinfo(line: &str) -> Cow<'_, str> {
     if !line.contains('@') {
         return line.into();
@@ -37,7 +42,7 @@ pub(super) fn without_userinfo(line: &str) -> Cow<'_, str> {
     for part in parts {
         let authority = part.split(['/', '"', ' ']).next().unwrap_or_default();
         match authority.rfind('@') {
-            // With nothing before it, `@` begins the name of an abstract unix socket.
+            // A leading `@` starts the name of an abstract Unix socket.
             None | Some(0) => shown.extend(["://", part]),
             Some(at) => shown.extend(["://", HIDDEN, &part[at..]]),
         }

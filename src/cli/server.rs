@@ -1,7 +1,8 @@
-//! The server's command line: flags and `ETCD_` variables in, a checked [`Config`] or the reason to stop out.
+//! Parses the server's flags, `ETCD_` environment variables and configuration file into a validated [`Config`], or into
+//! the reason not to start.
 //!
-//! As with etcd, a flag and its variable together are an error; an unknown variable is a warning; a malformed
-//! flag ends with 2 and the usage, anything else that is wrong with 1 and a line of the log.
+//! As in etcd, giving both a flag and its variable is an error, and an unknown variable is a warning. A malformed flag
+//! prints the usage and exits with 2. Any other error is logged, and exits with 1.
 
 #[cfg(not(fuzzing))]
 pub mod check_takeover;
@@ -29,21 +30,22 @@ use crate::server::settings::{
     config::{ConfigError, VERSION},
 };
 
-/// Prefix of the environment's variables.
+/// The prefix of the environment variables that set the server's flags.
 const PREFIX: &str = "ETCD_";
 
-/// What etcd logs, with the field `path`, when it has read a configuration file.
+/// The message that etcd logs, with the field `path`, after it has read a configuration file.
 const FILE_LOADED: &str = "loaded server configuration, other configuration command line flags and environment variables \
                            will be ignored if provided";
 
-/// A note for the log, from before there was one.
+/// A log message produced while parsing the server's options. It is kept until it can be written, because the logger is
+/// not running yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
-    /// `info`, `warn` or `fatal`.
+    /// The log level: `info`, `warn` or `fatal`.
     pub level: &'static str,
     /// The `msg` field of the log line.
     pub message: String,
-    /// The details, in order.
+    /// The additional fields of the log line, as names and values in output order.
     pub fields: Vec<(&'static str, Json)>,
 }
 
@@ -52,7 +54,8 @@ impl Note {
         Self { level, message: message.into(), fields }
     }
 
-    /// A line of etcd's log. `time` is RFC 3339.
+    /// Formats the message as a JSON log line in etcd's format, with URL credentials redacted. `time` is an RFC 3339
+    /// timestamp.
     pub fn line(&self, time: &str) -> String {
         let mut line = String::new();
         let mut put = |name: &str, value: &Json| {
@@ -70,36 +73,37 @@ impl Note {
     }
 }
 
-/// A server to be run.
+/// The result of successfully parsing the server's command line: what the server needs in order to start.
 #[derive(Debug)]
 pub struct Start {
-    /// The configuration from flags, environment or file.
+    /// The validated configuration from the flags, the environment or the configuration file.
     pub config: Config,
-    /// What is to be logged first.
+    /// The messages from parsing, to be logged as soon as the logger has started.
     pub notes: Vec<Note>,
 }
 
 impl Start {
-    /// The path of the configuration file, if the options came from one.
+    /// Returns the path of the configuration file, if the options came from one.
     #[cfg(not(fuzzing))]
     pub(super) fn config_file(&self) -> Option<&str> {
         self.notes.iter().find(|note| note.message == FILE_LOADED)?.fields.first()?.1.as_str()
     }
 }
 
-/// Why there is no server to be run.
+/// The reason why the process exits after parsing the command line, instead of starting the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// What was asked for is this text on stdout; all is well.
+    /// The user asked for the help or the version. The text goes to stdout, and the exit code is 0.
     Say(String),
-    /// The arguments are no flags: text for stderr, code 2.
+    /// A flag is unknown or malformed. The text, which includes the usage, goes to stderr, and the exit code is 2.
     Usage(String),
-    /// The options are wrong: lines for the log, code 1.
+    /// The configuration is invalid. The messages go to stderr as log lines, and the exit code is 1.
     Refuse(Vec<Note>),
 }
 
 impl Stop {
-    /// What the process ends with.
+    /// Returns the exit code for the process: 0 for help or version, 2 for a usage error, and 1 for an invalid
+    /// configuration.
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Say(_) => 0,
@@ -108,7 +112,7 @@ impl Stop {
         }
     }
 
-    /// What goes to stdout, and what to stderr, at a time since 1970.
+    /// Returns the texts to print as `(stdout, stderr)`. `now` is the Unix time for the timestamps of log lines.
     pub fn output(&self, now: Duration) -> (String, String) {
         match self {
             Self::Say(text) => (text.clone(), String::new()),
@@ -121,18 +125,20 @@ impl Stop {
     }
 }
 
-/// [`clock::rfc3339`] of milliseconds since 1970.
+/// Formats a Unix time in milliseconds as RFC 3339, like [`clock::rfc3339`].
 #[deprecated = "use `cli::clock::rfc3339`"]
 pub fn rfc3339(unix_millis: u64) -> String {
     clock::rfc3339(Duration::from_millis(unix_millis))
 }
 
-/// As [`parse_extended`], for a caller that needs only the [`Config`].
+/// Parses the server's arguments and environment like [`parse_extended`], for a caller that needs only the [`Config`]
+/// and not the `Extensions`.
 pub fn parse(args: &[String], env: &BTreeMap<String, String>) -> Result<Start, Stop> {
     parse_extended(args, env).map(|(start, _)| start)
 }
 
-/// Reads the arguments (without the program's name) and the environment.
+/// Parses and validates the server's arguments (without the program name), environment variables and configuration
+/// file. Returns a [`Stop`] if the process should exit instead of starting the server.
 pub fn parse_extended(args: &[String], env: &BTreeMap<String, String>) -> Result<(Start, Extensions), Stop> {
     let mut settings = Settings::default();
     let mut version = false;
@@ -151,7 +157,7 @@ pub fn parse_extended(args: &[String], env: &BTreeMap<String, String>) -> Result
         return Err(refuse(Vec::new(), format!("'{word}' is not a valid flag")));
     }
     if version {
-        // Of the environment only this variable counts, and as in etcd, no mistake there is an error.
+        // Only ETCD_REPORTED_VERSION matters here. As in etcd, `--version` does not fail on a bad environment.
         let mut env = env.clone();
         env.retain(|key, _| *key == variable("reported-version"));
         let _ = read_env(&mut settings, &env);
@@ -169,7 +175,8 @@ pub fn parse_extended(args: &[String], env: &BTreeMap<String, String>) -> Result
     check(settings, notes)
 }
 
-/// The configuration file that the flag's value names, or else its variable.
+/// Returns the path of the configuration file: `flag`, the value of `--config-file`, or else `ETCD_CONFIG_FILE`.
+/// Returns `None` if both are empty.
 fn config_path<'a>(flag: &'a str, env: &'a BTreeMap<String, String>) -> Option<&'a str> {
     let variable = env.get(&variable(FILE_FLAG)).map_or("", String::as_str);
     [flag, variable].into_iter().find(|path| !path.is_empty())
@@ -177,14 +184,15 @@ fn config_path<'a>(flag: &'a str, env: &'a BTreeMap<String, String>) -> Option<&
 
 fn set_flag(settings: &mut Settings, flag: &Flag<Settings>, value: &str) -> Result<(), FlagError> {
     settings.config.given.insert(flag.name);
-    // etcd's help prints an empty default for --backend-batch-interval, which is no duration.
+    // etcd's help shows an empty default for --backend-batch-interval. Accept it, although it is not a valid duration.
     if matches!(flag.value, Value::Ignored(Shape::Duration)) && value == flag.default {
         return Ok(());
     }
     flag.set(settings, value).map_err(|why| wrong_value(flag, value, why.to_string()))
 }
 
-/// Takes in the options of a file, which alone count then.
+/// Reads the configuration file at `path` into `settings`, and returns the messages to log, including a warning about
+/// unknown keys.
 fn read_file(settings: &mut Settings, path: &str) -> Result<Vec<Note>, Stop> {
     let text = std::fs::read_to_string(path).map_err(|error| {
         let why = match error.kind() {
@@ -203,7 +211,8 @@ fn read_file(settings: &mut Settings, path: &str) -> Result<Vec<Note>, Stop> {
     Ok(notes)
 }
 
-/// This machine's address on the way to other networks. To connect a UDP socket sends nothing; it only looks up the route.
+/// Returns this machine's IPv4 address on its default route. It connects a UDP socket to find the address, which only
+/// looks up the route and sends nothing.
 fn default_host() -> Option<Ipv4Addr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect((Ipv4Addr::new(203, 0, 113, 1), 9)).ok()?;
@@ -216,7 +225,7 @@ fn default_host() -> Option<Ipv4Addr> {
 fn check(settings: Settings, mut notes: Vec<Note>) -> Result<(Start, Extensions), Stop> {
     let Settings { mut config, extensions } = settings;
     if extensions.proxy.may_run(&config) && !config.given.contains("advertise-client-urls") {
-        // The rule that the one flag requires the other does not hold for a proxy.
+        // For a v2 proxy, --listen-client-urls does not require --advertise-client-urls.
         config.given.remove("listen-client-urls");
     }
     if let Some(host) = default_host()
@@ -256,7 +265,7 @@ const VERSION_FLAG: &str = "version";
 const FILE_FLAG: &str = "config-file";
 const GATES_FLAG: &str = "feature-gates";
 
-/// Those that this module reads itself.
+/// The flags that control parsing itself and are not stored in the configuration: `--version` and `--config-file`.
 static OWN_FLAGS: &[Flag<Settings>] = &[
     Flag {
         name: VERSION_FLAG,
@@ -294,7 +303,8 @@ fn refuse(mut notes: Vec<Note>, error: String) -> Stop {
     Stop::Refuse(notes)
 }
 
-/// Takes in the variables of those flags that were not given; an empty one says nothing.
+/// Applies the `ETCD_` environment variables to `settings`, and returns the messages to log. An empty variable is
+/// ignored. A variable whose flag was also given is an error.
 fn read_env(settings: &mut Settings, env: &BTreeMap<String, String>) -> Result<Vec<Note>, Stop> {
     let mut notes = Vec::new();
     for (key, value) in env.iter().filter(|(key, _)| key.starts_with(PREFIX)) {
@@ -334,7 +344,8 @@ fn variable(flag: &str) -> String {
     format!("{PREFIX}{}", flag.to_ascii_uppercase().replace('-', "_"))
 }
 
-/// What etcd 3.7 logs if these flags are given. Scripts may wait for it.
+/// Flags without an effect for which etcd 3.7 logs a specific message, each with the message to log here. Scripts may
+/// wait for these messages.
 const LATER: [(&str, &str); 2] = [
     (
         "max-snapshots",
@@ -344,7 +355,8 @@ const LATER: [(&str, &str); 2] = [
     ("bootstrap-defrag-threshold-megabytes", "Skipping defragmentation: the backend is compacted online"),
 ];
 
-/// What is said of the options that were given and change nothing: why, or else that they tune what is not here.
+/// Returns log messages about the given flags and feature gates that have no effect in Kontiki. Each message gives the
+/// option's own reason; flags without one share a general message.
 fn idle_notes(config: &Config) -> Vec<Note> {
     let idle = IGNORED.iter().filter(|flag| {
         matches!(flag.value, Value::Ignored(_)) && LATER.iter().all(|(later, _)| *later != flag.name)
@@ -372,7 +384,8 @@ fn idle_notes(config: &Config) -> Vec<Note> {
     notes
 }
 
-/// The lines that tools read etcd's version from, and our own behind them.
+/// Returns the output of `--version`: the lines from which tools parse etcd's version, here `etcd`, followed by
+/// Kontiki's version.
 fn version_text(etcd: &str) -> String {
     let arch = match ARCH {
         "x86_64" => "amd64",

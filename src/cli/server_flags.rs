@@ -1,4 +1,6 @@
-//! The server's flags: etcd's names, and where their values go.
+//! The tables of the server's flags. Each entry has the flag's name, default and help text, and a function that stores
+//! its value in `Settings`. The command line, the environment, the configuration file and `--help` all use these
+//! tables.
 
 mod backup;
 mod checks;
@@ -16,7 +18,7 @@ use super::{
 };
 use crate::server::settings::{Config, Extensions, ReportedVersion, config::InitialState};
 
-/// What the flags fill.
+/// The values that the server's flags set: the main `Config`, and the additional settings in `Extensions`.
 #[derive(Debug, Default, PartialEq)]
 pub struct Settings {
     pub config: Config,
@@ -33,12 +35,12 @@ fn limit(value: u64) -> usize {
     usize::try_from(value).unwrap_or(usize::MAX)
 }
 
-/// A negative count means the same as zero.
+/// Converts a flag's signed value into a count, treating a negative value as zero.
 fn count(value: i64) -> usize {
     usize::try_from(value).unwrap_or(0)
 }
 
-/// The flags that have an effect, under the titles of `--help`.
+/// All server flags that have an effect, grouped under their section titles in `--help`.
 pub static SECTIONS: &[(&str, &[F])] = &[
     ("Member", MEMBER),
     ("Clustering", CLUSTERING),
@@ -266,7 +268,7 @@ static SERVING: &[F] = &[
     flag("socket-reuse-port", Value::Bool(|s, v| s.config.reuse_port = v), "set SO_REUSEPORT on listeners"),
     flag(
         "host-whitelist",
-        // An empty value allows the empty name alone, and so nobody.
+        // An empty value allows only the empty host name, so in effect no host.
         Value::List(|s, v| s.config.host_whitelist = if v.is_empty() { vec![String::new()] } else { v }),
         "allowed Host headers; * allows all",
     )
@@ -458,7 +460,7 @@ mod tests {
             }
             let mut settings = Settings::default();
             let set = flag.value.set(&mut settings, flag.default_text());
-            // The gates remember that a flag was given, whatever its value.
+            // The gates record that their flag was given, whatever its value, so they are compared separately.
             let gates = std::mem::take(&mut settings.config.gates);
             assert!(gates.all().eq(settings.config.gates.all()), "--{}", flag.name);
             assert_eq!((set, settings), (Ok(()), Settings::default()), "--{}", flag.name);

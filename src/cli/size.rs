@@ -1,6 +1,8 @@
-//! Sizes with a unit, such as `8GiB` or `1.5GB`, in the flags of all commands.
+//! Parses sizes with a unit, such as `8GiB` or `1.5GB`. The flag parsers of the server and of all tools use it for
+//! flags that take a number of bytes.
 
-/// A number of bytes, which may have a decimal or binary unit.
+/// Parses a size with an optional decimal (`kB`) or binary (`KiB`) unit into a number of bytes. Returns `None` if it is
+/// malformed or too large.
 pub(super) fn parse(text: &str) -> Option<u64> {
     let (digits, unit) =
         text.split_at(text.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'.').count());
@@ -17,8 +19,9 @@ pub(super) fn parse(text: &str) -> Option<u64> {
     (scaled / 10_u128.checked_pow(fraction.len() as u32)?).try_into().ok()
 }
 
-/// Converts the value of a numeric flag to bytes, if the flag's name has the word `bytes` or `size` and the value has a unit.
-/// Any other value is left to the flag's own parser, which has etcd's syntax and errors.
+/// Converts a `value` with a unit, such as `8GiB`, into a plain number of bytes, if the name of `flag` contains the
+/// word `bytes` or `size`. Otherwise returns `None`, which leaves the value to the flag's own parser with etcd's syntax
+/// and errors.
 pub(super) fn without_unit(flag: &str, value: &str) -> Option<String> {
     let is_size = flag.split('-').any(|word| matches!(word, "bytes" | "size"));
     let bytes = parse(value).filter(|_| is_size && value.ends_with(char::is_alphabetic))?;

@@ -1,6 +1,6 @@
-//! The value of `--time`, as an operator types it or copies it from a log.
+//! Parses the value of `--time` and similar flags, in the formats that an operator types or copies from a log.
 //!
-//! A zone is never guessed: a restore that is off by an hour would look right.
+//! The time zone is never guessed, because a restore that is off by an hour would look correct.
 
 use std::time::Duration;
 
@@ -9,16 +9,17 @@ use time::{Date, OffsetDateTime, PrimitiveDateTime, Time, UtcOffset, macros::for
 use super::{clock, fail::Failure};
 use crate::{archive::UnixMillis, go};
 
-/// Parses `text`, the value of `flag`, which may be given with or without its dashes. Rounds down to the millisecond.
+/// Parses `text` as a point in time, rounded down to the millisecond. `flag` is the flag's name for the error message,
+/// with or without its dashes.
 pub fn parse(flag: &str, text: &str) -> Result<UnixMillis, Failure> {
     let upper = text.trim().trim_matches(['"', '\'']).to_ascii_uppercase();
     let mut advice = "2026-03-01T14:30:00Z, 2026-03-01T15:30:00+01:00, @1772375400 or \"15m ago\"".to_owned();
-    // The logs of some clients have seconds with a fraction.
+    // Some clients log Unix seconds with a fraction; accept those without `@`.
     let logged = (upper.find('.') == Some(10)).then_some(&*upper);
     let since_1970 = if let Some(seconds) = upper.strip_prefix('@').or(logged) {
         seconds.parse::<f64>().ok().and_then(|_| duration(&format!("{seconds}S")))
     } else if let Some(span) = upper.strip_suffix(" AGO").filter(|_| !text.contains("M ")) {
-        // Elsewhere, a capital M stands for months.
+        // A capital M is rejected, because other tools use it for months.
         duration(span).and_then(|span| clock::now().checked_sub(span))
     } else {
         split_zone(&upper).and_then(|(local, zone)| {
@@ -40,7 +41,7 @@ pub fn parse(flag: &str, text: &str) -> Result<UnixMillis, Failure> {
     })
 }
 
-/// Parses Go's `1H30M`, or a number with one unit, such as `2 DAYS`.
+/// Parses an upper-cased duration: either Go's syntax, as in `1H30M`, or a number with one unit, as in `2 DAYS`.
 fn duration(text: &str) -> Option<Duration> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).filter(|at| *at > 0)?);
     let seconds = match unit.trim() {
@@ -50,11 +51,11 @@ fn duration(text: &str) -> Option<Duration> {
         "D" | "DAY" | "DAYS" => 86_400,
         _ => return go::parse_duration(&text.to_ascii_lowercase()).ok(),
     };
-    // Milliseconds since 1970 do not fit, so they can't pass for seconds.
+    // A Unix time in milliseconds overflows `u32`, so it is rejected instead of being read as seconds.
     Some(Duration::from_secs(seconds) * number.parse::<u32>().ok()?)
 }
 
-/// Parses the date and the time of day. Returns them with the remaining words, which should be the zone.
+/// Parses the date and the time of day in `text`. Also returns the remaining words, which should name the time zone.
 fn split_zone(text: &str) -> Option<(PrimitiveDateTime, Vec<&str>)> {
     let letter = text.as_bytes().windows(2).position(|pair| matches!(pair, [b'0'..=b'9', b'T']));
     let separator = letter.map(|at| at + 1).or_else(|| text[..text.find(':')?].rfind(' '))?;
@@ -65,7 +66,7 @@ fn split_zone(text: &str) -> Option<(PrimitiveDateTime, Vec<&str>)> {
     for word in after.split_whitespace() {
         match word {
             "AM" | "PM" => time.push_str(word),
-            // Go appends its monotonic clock, and `date` the year.
+            // Go appends its monotonic clock reading, and `date` prints the year last.
             _ if word.starts_with("M=") => {}
             _ if word.bytes().all(|byte| byte.is_ascii_digit()) => day.push(word),
             _ => zone.push(word),

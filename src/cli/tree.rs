@@ -1,6 +1,7 @@
-//! Commands in a tree, and what a line means: the same for etcd, etcdctl and etcdutl.
+//! A tree of commands and subcommands, shared by `ctl`, `utl` and the proxies. It finds the command that a command line
+//! names, and formats usage texts, as cobra does for etcd's tools.
 //!
-//! A command is named by its whole word or by the start of just one; flags may stand before, between and behind the words.
+//! A command may be abbreviated to any unambiguous prefix. Flags may come before, between and after the command words.
 
 use std::fmt::Write as _;
 
@@ -10,36 +11,39 @@ use super::{
 };
 use crate::go;
 
-/// The version of etcd's programs whose behaviour this is.
+/// The release of etcdctl and etcdutl whose behaviour these tools reproduce, and which they report as their version.
 pub const VERSION: &str = "3.5.1";
-/// The API that they speak.
+/// The API version that the `version` commands of `ctl` and `utl` report.
 pub const API_VERSION: &str = "3.5";
 
-/// Commands that etcd lacks. They never make an abbreviation of another one ambiguous.
+/// The commands that Kontiki has and etcdctl lacks. They are ignored when resolving an ambiguous prefix, so that
+/// etcdctl's abbreviations keep working.
 const ADDED: [&str; 4] = ["copy-v2", "top", "trial", "undo"];
 
-/// A command or a group of commands. `A` names what commands do.
+/// A command, or a group of subcommands, in the command tree. `A` is the type that identifies which action a command
+/// runs.
 #[derive(Debug)]
 pub struct Command<A: 'static> {
-    /// Its word on the line.
+    /// The word that selects this command on the command line.
     pub name: &'static str,
-    /// What follows its name, for the usage.
+    /// The syntax of the command's arguments, such as `<key> <value>`, as shown in its usage line.
     pub form: &'static str,
-    /// One line about it.
+    /// The command's one-line description in the help. A command with an empty description is hidden from the help.
     pub about: &'static str,
-    /// More about it, if one line is not enough.
+    /// A longer description of the command for the help, or an empty string.
     pub more: &'static str,
-    /// Its own flags.
+    /// The flags that only this command accepts, and its subcommands don't inherit.
     pub flags: &'static [Flag],
-    /// Flags of its own that its subcommands know too.
+    /// The flags that this command and all its subcommands accept.
     pub shared: &'static [Flag],
-    /// Its subcommands, in the order in which suggestions name them.
+    /// The subcommands, in the order in which "Did you mean this?" suggests them.
     pub children: &'static [Command<A>],
-    /// What it does; a group does nothing but print its usage.
+    /// The action that the command runs. `None` for a group, which only prints its usage.
     pub action: Option<A>,
 }
 
-/// A command that does something.
+/// Defines a command that runs `action` and has no subcommands. `form` is the syntax of its arguments for the usage
+/// line.
 pub const fn leaf<A: Copy>(
     name: &'static str,
     form: &'static str,
@@ -50,7 +54,7 @@ pub const fn leaf<A: Copy>(
     Command { name, form, about, more: "", flags, shared: &[], children: &[], action: Some(action) }
 }
 
-/// A group of commands.
+/// Defines a group of subcommands, which has no action of its own. The subcommands inherit the flags in `shared`.
 pub const fn group<A: Copy>(
     name: &'static str,
     about: &'static str,
@@ -60,40 +64,40 @@ pub const fn group<A: Copy>(
     Command { name, form: "<subcommand>", about, more: "", flags: &[], shared, children, action: None }
 }
 
-/// A program's commands.
+/// The command tree of one program, such as etcdctl or etcdutl.
 #[derive(Debug)]
 pub struct Program<A: 'static> {
-    /// The root of all commands; its name is the program's.
+    /// The root command, whose name is the program's name.
     pub root: &'static Command<A>,
 }
 
-/// A command that was found: the way to it from the root, and the rest of the line.
+/// The command that a command line names: its path from the root of the tree, and the rest of the line.
 #[derive(Debug)]
 pub struct Found<A: 'static> {
-    /// From the root to the command itself.
+    /// The chain of commands from the root to the selected command, including both.
     pub path: Vec<&'static Command<A>>,
-    /// The line without the commands' words.
+    /// The command line without the command names: the flags and arguments that remain to be parsed.
     pub line: Vec<String>,
 }
 
 impl<A> Found<A> {
-    /// The command itself.
+    /// Returns the selected command, which is the last one in `path`.
     pub fn command(&self) -> &'static Command<A> {
         self.path.last().expect("command path is empty")
     }
 
-    /// All flags that it knows, its own and its parents'.
+    /// Returns all flags that the selected command accepts: its own, and those inherited from its ancestors.
     pub fn flags(&self) -> impl Iterator<Item = Flag> + '_ {
         let own = self.command().flags.iter();
         own.chain(self.path.iter().flat_map(|command| command.shared)).copied()
     }
 
-    /// Its words, without the root's.
+    /// Returns the full name of the selected command without the program name, such as `member add`.
     pub fn name(&self) -> String {
         self.path.iter().skip(1).map(|command| command.name).collect::<Vec<_>>().join(" ")
     }
 
-    /// The first word that is neither a flag nor a flag's value.
+    /// Returns the index in `line` of the first word that is neither a flag nor a flag's value.
     fn first_word(&self) -> Option<usize> {
         let mut skip = false;
         for (at, word) in self.line.iter().enumerate() {
@@ -124,12 +128,13 @@ impl<A> Found<A> {
 }
 
 impl<A> Program<A> {
-    /// The root, with a line that nothing was taken from.
+    /// Returns a `Found` that selects the root command, with all of `line` left to parse.
     pub fn whole(&self, line: Vec<String>) -> Found<A> {
         Found { path: vec![self.root], line }
     }
 
-    /// Finds the command of `line`. An error is the whole text for a word that means nothing at the root.
+    /// Finds the command that `line` names. If its first command word is unknown, the error is the complete message,
+    /// with suggestions.
     pub fn find(&self, line: &[String]) -> Result<Found<A>, String> {
         let mut found = self.whole(line.to_vec());
         loop {
@@ -144,14 +149,14 @@ impl<A> Program<A> {
                     found.line.remove(at);
                     found.path.push(next);
                 }
-                // A group answers a word it does not know with its usage.
+                // For an unknown subcommand, select the group, which prints its usage.
                 None if found.path.len() > 1 => return Ok(found),
                 None => return Err(self.unknown(&word)),
             }
         }
     }
 
-    /// The subcommand that `word` names: by its whole name, or by the start of just one.
+    /// Returns the subcommand of `command` whose name is `word`, or else the only one whose name starts with `word`.
     fn child(&self, command: &'static Command<A>, word: &str) -> Option<&'static Command<A>> {
         if let Some(exact) = command.children.iter().find(|child| child.name == word) {
             return Some(exact);
@@ -169,7 +174,8 @@ impl<A> Program<A> {
         let mut text = format!("unknown command {} for \"{program}\"", go::quote(word.as_bytes()));
         let lower = word.to_lowercase();
         let children = self.root.children.iter().map(|command| command.name);
-        // Two edits lead from many a word to a short name, where etcdctl suggests nothing.
+        // Many words are within two edits of a short added name. Allow fewer edits, since etcdctl suggests nothing for
+        // them.
         let edits = |name: &str| if ADDED.contains(&name) { 2.min(name.len() / 2) } else { 2 };
         let close: Vec<_> = children
             .filter(|name| distance(name, &lower) <= edits(name) || name.starts_with(&lower))
@@ -184,7 +190,7 @@ impl<A> Program<A> {
     }
 }
 
-/// How many single-letter edits lead from `a` to `b`.
+/// Returns the Levenshtein edit distance between `a` and `b`.
 fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
@@ -199,7 +205,7 @@ fn distance(a: &str, b: &str) -> usize {
     row[b.len()]
 }
 
-/// The usage text of a command, in the layout that etcd and etcdutl have.
+/// Returns the usage text of a command, in the layout of etcd and etcdutl.
 pub fn usage<A>(found: &Found<A>) -> String {
     let command = found.command();
     let path = found.path.iter().map(|command| command.name).collect::<Vec<_>>().join(" ");
@@ -235,7 +241,8 @@ pub fn usage<A>(found: &Found<A>) -> String {
     out
 }
 
-/// Handles a wrong command line: prints the error and the usage, and returns the error, which is printed again.
+/// Prints the error `text` and the command's usage for an invalid command line. Returns a failure with the same text,
+/// so the error is printed a second time at exit.
 pub fn misused<A>(found: &Found<A>, text: String) -> Failure {
     tell!("Error: {text}\n{}", usage(found));
     Failure::new(Exit::Error, text)
@@ -261,7 +268,7 @@ fn about(flag: &Flag) -> String {
     }
 }
 
-/// Two columns, sorted by the flags' names.
+/// Formats `(flag syntax, description)` pairs as two aligned columns, sorted by the flags' long names.
 fn columns(mut rows: Vec<(String, String)>) -> String {
     rows.sort_by_key(|(form, _)| form.split_once("--").map(|(_, name)| name.to_owned()));
     let width = rows.iter().map(|(form, _)| form.len()).max().unwrap_or(0) + 3;

@@ -1,6 +1,8 @@
-//! The calls with one request and one answer. A request's type says which method is meant, and what it answers.
+//! Unary gRPC calls for the command-line tools. The type of a request determines the method to call and the type of the
+//! response.
 //!
-//! Messages cross the connection as bytes ([`call`]), so the compiler makes one client for all methods.
+//! Messages are sent and received as encoded bytes ([`call`]), so the compiler generates one client for all methods
+//! instead of one for each.
 
 use bytes::Bytes;
 use prost::Message;
@@ -8,11 +10,11 @@ use tonic::{Request, Status, client::Grpc, codegen::http::uri::PathAndQuery, tra
 
 use crate::wire::{codec::Raw, etcdserverpb as pb, kontikipb as own};
 
-/// A request of a method with one answer.
+/// The request message of a unary gRPC method, linked to that method's path and response type.
 pub trait Unary: Message {
-    /// The answer.
+    /// The type of the method's response message.
     type Answer: Message + Default;
-    /// The method.
+    /// The gRPC path of the method, such as `/etcdserverpb.KV/Range`.
     const PATH: &'static str;
 }
 
@@ -95,7 +97,8 @@ unary! {
     }
 }
 
-/// Calls the method at `path` with an encoded message. Returns the encoded answer, unless it has more than `bytes_max`.
+/// Calls the unary gRPC method at `path` with an encoded request, and returns the encoded response. Fails if the
+/// response is larger than `bytes_max` bytes.
 pub async fn call(
     channel: Channel,
     path: &'static str,

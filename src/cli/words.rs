@@ -1,5 +1,8 @@
-//! The words of a command line. Keys and values may be any bytes, but commands read texts. So a byte that is not UTF-8
-//! travels as one of the last 128 characters of Unicode. If a word has one of those, each of its four bytes travels that way.
+//! Converts command-line arguments to strings and back without loss. Keys and values may be arbitrary bytes, but the
+//! commands parse `String`s.
+//!
+//! Each byte that is not valid UTF-8 is therefore escaped as one of the last 128 Unicode code points. If an argument
+//! really contains one of those code points, each of its four UTF-8 bytes is escaped in the same way.
 
 use std::{ffi::OsString, os::unix::ffi::OsStringExt, path::PathBuf};
 
@@ -7,15 +10,17 @@ use bytes::Bytes;
 
 use crate::go;
 
-/// Stands for the byte 0x80; the next ones follow.
+/// The code point that escapes the byte 0x80 in an argument string. The following code points escape the bytes 0x81 to
+/// 0xff.
 const FIRST: u32 = 0x10_ff80;
 
-/// A word as a text.
+/// Converts a command-line argument to a `String`, escaping bytes that are not valid UTF-8 so that [`bytes()`] can
+/// recover them.
 pub fn text(word: OsString) -> String {
     of_bytes(&word.into_vec())
 }
 
-/// The text from which [`bytes()`] gets these bytes back.
+/// Converts arbitrary bytes to a `String`, escaping those that are not valid UTF-8. [`bytes()`] is the inverse.
 pub(crate) fn of_bytes(word: &[u8]) -> String {
     let carried =
         |byte: &u8| char::from_u32(FIRST + u32::from(*byte) - 0x80).unwrap_or(char::REPLACEMENT_CHARACTER);
@@ -32,7 +37,7 @@ pub(crate) fn of_bytes(word: &[u8]) -> String {
     text
 }
 
-/// The bytes of a word that is a key or a value.
+/// Returns the original bytes of a command-line argument, such as a key or value, by undoing the escaping of [`text`].
 pub fn bytes(text: &str) -> Bytes {
     let mut bytes = Vec::with_capacity(text.len());
     text.chars().for_each(|letter| push(letter, &mut bytes));
@@ -46,13 +51,15 @@ fn push(letter: char, bytes: &mut Vec<u8>) {
     }
 }
 
-/// A word as it was typed, for a field that holds only UTF-8. The error does not show the word, which may be a password.
+/// Undoes the byte escaping of a command-line argument, for a field that must be UTF-8. Fails if the original is not
+/// valid UTF-8; the error omits the argument, which may be a password.
 #[cfg_attr(fuzzing, allow(dead_code, reason = "only the commands use it"))]
 pub(crate) fn utf8(text: &str) -> Result<String, &'static str> {
     String::from_utf8(bytes(text).into()).map_err(|_| "an argument is not valid UTF-8")
 }
 
-/// Reads a Go string literal at the start of `text`. Returns its bytes, and what follows it.
+/// Parses a Go string literal at the start of `text`. Returns the literal's bytes and the rest of `text`, or `None` if
+/// there is no valid literal.
 #[cfg_attr(fuzzing, allow(dead_code, reason = "only the commands use it"))]
 pub(crate) fn unquote(text: &str) -> Option<(Vec<u8>, &str)> {
     match text.strip_prefix('`') {
@@ -61,7 +68,7 @@ pub(crate) fn unquote(text: &str) -> Option<(Vec<u8>, &str)> {
     }
 }
 
-/// The path that a word names.
+/// Converts a command-line argument to a path, restoring any bytes that are not valid UTF-8.
 pub fn path(text: &str) -> PathBuf {
     OsString::from_vec(bytes(text).into()).into()
 }

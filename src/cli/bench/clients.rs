@@ -1,4 +1,5 @@
-//! Clients that read, write and renew leases: tasks with one operation under way each, over connections that they share.
+//! The clients of `kontiki bench` that read keys, write keys and renew leases. Each client is a task with one operation
+//! in flight, and the clients share connections.
 
 use std::{
     sync::{
@@ -23,29 +24,30 @@ use crate::wire::etcdserverpb::{
     self as pb, kv_client::KvClient, lease_client::LeaseClient, request_op::Request,
 };
 
-/// Pause after a failure, so that a server that is down is not flooded.
+/// How long a client pauses after a failed operation, so that it doesn't flood a server that is down.
 const FAILURE_PAUSE: Duration = Duration::from_millis(10);
-/// Lifetime of the leases that are renewed, in seconds.
+/// The TTL, in seconds, of the leases that the `keep-alive` workload renews.
 const LEASE_TTL: i64 = 600;
 
-/// What all clients share: the clock, the work that is left, keys and value.
+/// The state that all benchmark clients share: the options, the keys and the value, the start time, and the operation
+/// counters.
 pub struct Shared {
-    /// What to do.
+    /// The command-line options of the benchmark run.
     pub options: BenchOptions,
-    /// All keys.
+    /// All keys that the benchmark may read or write.
     pub keys: Arc<Keys>,
-    /// What is written.
+    /// The value that the benchmark's puts write.
     pub value: Bytes,
-    /// When the run began.
+    /// When the benchmark run began.
     pub start: Instant,
-    /// Tickets that were given out.
+    /// The number of tickets issued so far. A client takes one ticket before each operation.
     tickets: AtomicU64,
-    /// Operations that have ended, for the progress bar.
+    /// The number of operations that have finished, successfully or not, for the progress bar.
     pub ended: AtomicU64,
 }
 
 impl Shared {
-    /// The clock starts now.
+    /// Creates the state that the clients share. The benchmark's measured time starts with this call.
     pub fn new(options: BenchOptions, keys: Arc<Keys>, value: Bytes) -> Self {
         let start = Instant::now();
         Self { options, keys, value, start, tickets: AtomicU64::new(0), ended: AtomicU64::new(0) }
@@ -55,7 +57,8 @@ impl Shared {
         &self.options.common
     }
 
-    /// The right to one more operation, and when it is due; waits until then.
+    /// Claims the next operation, waits until it is due under `--rate`, and returns its scheduled time. Returns `None`
+    /// once `--total` or `--duration` is reached.
     pub async fn ticket(&self) -> Option<Instant> {
         let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
         let due = match self.common().rate {
@@ -73,7 +76,7 @@ impl Shared {
         (!over).then_some(due)
     }
 
-    /// Notes how an operation went.
+    /// Records an operation's latency, measured from `due`, or its error in `tally`. Pauses briefly after an error.
     async fn note(&self, tally: &mut Tally, kind: &'static str, due: Instant, outcome: Result<(), Status>) {
         self.ended.fetch_add(1, Ordering::Relaxed);
         match outcome {
@@ -86,7 +89,8 @@ impl Shared {
     }
 }
 
-/// Reads and writes, as client number `number`.
+/// Runs one client of the `put`, `txn-put`, `range` or `mixed` workload, and returns its statistics. `number` is the
+/// client's index, which seeds its random choices.
 pub async fn key_values(shared: Arc<Shared>, channel: Channel, number: u64) -> Tally {
     let shared = &*shared;
     let mut client = KvClient::new(channel.clone());
@@ -145,12 +149,12 @@ async fn range(
         pb::RangeRequest { key: shared.keys.get(first), range_end, serializable, ..Default::default() };
     match raw::range(channel.clone(), request).await? {
         came if came as u64 == count => Ok(()),
-        // It would measure nothing.
+        // Reads of missing keys would give meaningless measurements.
         _ => Err(Status::not_found("some keys are missing; use --fill")),
     }
 }
 
-/// Writes every key once, a few at a time.
+/// Writes `value` to every key of the key space once, with several concurrent writers. Implements `--fill`.
 pub async fn fill(keys: Arc<Keys>, value: Bytes, channels: &[Channel]) -> Result<(), Status> {
     const WRITERS: u64 = 64;
     let mut writers = tokio::task::JoinSet::new();
@@ -170,7 +174,8 @@ pub async fn fill(keys: Arc<Keys>, value: Bytes, channels: &[Channel]) -> Result
     Ok(())
 }
 
-/// Renews one lease, a request after each answer.
+/// Runs one client of the `keep-alive` workload, and returns its statistics. The client renews one lease, and waits for
+/// each response before it sends the next request.
 pub async fn keep_alive(shared: Arc<Shared>, channel: Channel) -> Tally {
     let mut tally = Tally::new();
     let mut client = LeaseClient::new(channel);
@@ -188,7 +193,8 @@ async fn renewals(
     let id = client.lease_grant(pb::LeaseGrantRequest { ttl: LEASE_TTL, id: 0 }).await?.into_inner().id;
     let (sender, receiver) = mpsc::channel(1);
     let request = pb::LeaseKeepAliveRequest { id };
-    // The first answer opens the stream; it counts from the first ticket on.
+    // The stream is opened only after the first request is queued, so opening it counts toward the first operation's
+    // latency.
     let mut stream = None;
     let mut waiting = Some(receiver);
     while let Some(due) = shared.ticket().await {

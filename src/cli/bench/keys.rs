@@ -1,4 +1,5 @@
-//! Keys and values, laid out before the clock starts: an operation takes a slice and copies nothing.
+//! The keys and values that `kontiki bench` uses. They are generated before the measurement starts, so an operation
+//! only takes a slice and copies nothing.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -6,18 +7,19 @@ use bytes::Bytes;
 
 use super::options::Common;
 
-/// All keys in one buffer, in byte order.
+/// All keys of a benchmark run, stored in one buffer in ascending byte order.
 #[derive(Debug)]
 pub struct Keys {
     buffer: Bytes,
     size: usize,
     count: u64,
-    /// The next key if they are taken in order.
+    /// With `--sequential-keys`, the counter from which the next key's index is derived. `None` if keys are chosen at
+    /// random.
     next: Option<AtomicU64>,
 }
 
 impl Keys {
-    /// Lays the keys out: their number in decimal, zeros before it.
+    /// Generates `--key-space-size` keys. Each key is its index in decimal, zero-padded to `--key-size` bytes.
     pub fn new(common: &Common) -> Self {
         let (size, count) = (common.key_size, common.key_space_size);
         let mut buffer = Vec::with_capacity(size * count as usize);
@@ -27,25 +29,25 @@ impl Keys {
         Self { buffer: buffer.into(), size, count, next: common.sequential_keys.then(AtomicU64::default) }
     }
 
-    /// How many there are.
+    /// Returns the number of keys in the key space.
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// Key number `at`.
+    /// Returns the key at index `at`, modulo the number of keys.
     pub fn get(&self, at: u64) -> Bytes {
         let start = (at % self.count) as usize * self.size;
         self.buffer.slice(start..start + self.size)
     }
 
-    /// What comes right after key number `at`: the end of a range that has it as its last.
+    /// Returns the key at index `at` with a zero byte appended: the `range_end` of a range whose last key is that key.
     pub fn after(&self, at: u64) -> Bytes {
         let mut end = self.get(at).to_vec();
         end.push(0);
         end.into()
     }
 
-    /// The number of the next key, such that `group` keys follow from there.
+    /// Chooses the first of `group` consecutive keys, sequentially or at random, and returns its index.
     pub fn choose(&self, group: u64, random: &mut Random) -> u64 {
         let places = self.count - group + 1;
         match &self.next {
@@ -55,17 +57,17 @@ impl Keys {
     }
 }
 
-/// A small fast generator (xorshift64*), one for each client.
+/// A small, fast pseudo-random number generator (xorshift64*). Each benchmark client has its own.
 #[derive(Debug)]
 pub struct Random(u64);
 
 impl Random {
-    /// A generator of its own for each seed.
+    /// Creates a pseudo-random number generator whose sequence is determined by `seed`.
     pub fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
 
-    /// A number below `bound`, which is not zero.
+    /// Returns a pseudo-random number in `0..bound`. `bound` must not be zero.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
@@ -75,7 +77,7 @@ impl Random {
     }
 }
 
-/// A value of `size` bytes that does not compress to nothing.
+/// Returns a value of `size` pseudo-random bytes, so that compression can't shrink it.
 pub fn value(size: usize) -> Bytes {
     let mut random = Random::new(size as u64 + 1);
     (0..size).map(|_| random.below(256) as u8).collect()

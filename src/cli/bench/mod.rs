@@ -1,4 +1,5 @@
-//! `kontiki bench`: puts load on any etcd endpoint and says what it took, on both sides.
+//! `kontiki bench`: a load generator for any etcd endpoint. It reports throughput and latency, and the resources that
+//! the servers and the generator itself used.
 //!
 //! ```text
 //! options ──▶ connections ──▶ clients (tasks) ── tallies ──▶ Report: throughput, latencies, errors, CPU, memory
@@ -6,12 +7,12 @@
 //!                       tickets: how many are left, when each is due
 //! ```
 //!
-//! - The generator must be cheap, since it often shares its cores with what it measures: keys and values are laid
-//!   out before the clock starts, clients share connections, each has its own histogram.
-//! - With `--rate`, latency counts from when an operation was due, so a server that stalls can't hide it.
-//! - The servers' CPU time is read from /proc before and after; `--server-pid` says whose.
+//! - The generator must be cheap, since it often shares its cores with the servers: keys and values are generated
+//!   before the measurement starts, clients share connections, and each client has its own histogram.
+//! - With `--rate`, latency counts from when an operation was scheduled, so a server that stalls can't hide the stall.
+//! - The CPU time of the processes named by `--server-pid` is read from /proc before and after the run.
 //!
-//! Left out: TLS and users, as in `ctl`.
+//! TLS is supported; authentication with a user name and password is not.
 
 mod clients;
 mod keys;
@@ -43,15 +44,16 @@ use self::{
 };
 use crate::server::net::Security;
 
-/// How long a connection may take to open.
+/// The timeout for opening one connection to an endpoint.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 
-/// Runs a line, without `bench` itself; returns the exit code.
+/// Runs `kontiki bench` with the arguments that follow the word `bench`, and returns the exit code.
 pub fn main(line: &[String]) -> i32 {
     let options = match BenchOptions::try_parse_from(line) {
         Ok(options) => options,
         Err(error) => {
-            // Help goes to standard output, the rest to standard error; a closed one can't be told.
+            // Help goes to standard output and errors to standard error. If that stream is closed, there is nowhere to
+            // report it.
             let _ = error.print();
             return error.exit_code();
         }
@@ -127,7 +129,7 @@ async fn measure(options: BenchOptions) -> Result<Report, String> {
     })
 }
 
-/// Opens all connections, to the endpoints in turn.
+/// Opens `--conns` connections, assigning them to the endpoints round-robin.
 async fn connect(common: &Common) -> Result<Vec<Channel>, String> {
     let security = Security::new([&common.cert, &common.key, &common.cacert], false, false)?;
     let mut channels = Vec::with_capacity(common.conns);
@@ -151,7 +153,7 @@ fn share(channels: &[Channel], client: usize) -> Channel {
     channels[client % channels.len()].clone()
 }
 
-/// Runs clients at once, and adds up what they saw.
+/// Runs the benchmark clients concurrently, and returns the sum of their latency and error statistics.
 async fn gather(clients: impl Iterator<Item = impl Future<Output = Tally> + Send + 'static>) -> Tally {
     let mut tasks: JoinSet<Tally> = clients.collect();
     let mut sum = Tally::new();
@@ -164,7 +166,8 @@ async fn gather(clients: impl Iterator<Item = impl Future<Output = Tally> + Send
     sum
 }
 
-/// All watches stand before the first write; they end when each has seen them all.
+/// Runs the `watch` workload. All watches are created before the first write, and each finishes when it has received an
+/// event for every successful write.
 async fn watch_load(shared: &Arc<Shared>, channels: &[Channel]) -> Result<Tally, String> {
     let mut standing = Vec::new();
     for at in 0..shared.options.common.clients {
@@ -176,13 +179,13 @@ async fn watch_load(shared: &Arc<Shared>, channels: &[Channel]) -> Result<Tally,
         standing.into_iter().map(|stream| watchers::count_events(shared.clone(), stream, expected.clone()));
     let events = tokio::spawn(gather(counters.collect::<Vec<_>>().into_iter()));
     let (written, mut tally) = watchers::write_watched(shared.clone(), channels[0].clone()).await;
-    // The watches may all have failed; then nobody is there to be told.
+    // If all watches have failed, no receiver is left.
     let _ = expect.send(Some(written));
     tally.merge(events.await.map_err(|error| error.to_string())?);
     Ok(tally)
 }
 
-/// Shows how far the run is, if somebody is looking.
+/// Spawns a task that draws a progress bar for the run. Returns `None` if standard error is not a terminal.
 fn progress(shared: Arc<Shared>) -> Option<JoinHandle<()>> {
     const EVERY: Duration = Duration::from_millis(200);
     if !std::io::stderr().is_terminal() {

@@ -1,4 +1,4 @@
-//! The load generator's flags.
+//! The flags of the load generator `kontiki bench`, parsed with clap, and their validation.
 
 use std::time::Duration;
 
@@ -114,11 +114,11 @@ fn parse_size(text: &str) -> Result<usize, &'static str> {
     bytes.ok_or("not a size such as 256 or 4KiB")
 }
 
-/// Keys that a run may have; they are laid out in memory before it starts.
+/// The largest allowed `--key-space-size`. All keys are generated in memory before the run starts.
 const KEY_SPACE_MAX: u64 = 20_000_000;
 
 impl BenchOptions {
-    /// What is wrong with the options, if anything is.
+    /// Validates the benchmark's options, and returns a message for the user if they are invalid.
     pub fn check(&self) -> Result<(), String> {
         let common = &self.common;
         if common.clients == 0 || common.conns == 0 || common.total == 0 || common.key_space_size == 0 {
@@ -145,7 +145,7 @@ impl BenchOptions {
         Ok(())
     }
 
-    /// The load's name.
+    /// Returns the name of the workload as it is written on the command line, such as `txn-put`.
     pub fn name(&self) -> &'static str {
         match self.load {
             Load::Put => "put",

@@ -1,4 +1,5 @@
-//! Ranges whose answers are counted, not decoded: the load generator only needs to know that the keys came.
+//! Sends Range requests for `kontiki bench`, and counts the key-value pairs in each response without decoding them. The
+//! load generator only needs to know that the keys arrived.
 
 use bytes::{Buf, Bytes};
 use prost::{
@@ -12,9 +13,9 @@ use crate::{
     wire::etcdserverpb as pb,
 };
 
-/// The key-values of an encoded answer.
+/// Counts the key-value pairs in an encoded `RangeResponse` without decoding them.
 fn count(mut answer: Bytes) -> Result<usize, DecodeError> {
-    /// Number of `RangeResponse.kvs`.
+    /// The protobuf field number of `RangeResponse.kvs`.
     const KVS: u32 = 2;
     let mut count = 0;
     while answer.has_remaining() {
@@ -25,7 +26,7 @@ fn count(mut answer: Bytes) -> Result<usize, DecodeError> {
     Ok(count)
 }
 
-/// Reads a range; returns how many key-values came.
+/// Sends a Range request, and returns the number of key-value pairs in the response.
 pub async fn range(channel: Channel, request: pb::RangeRequest) -> Result<usize, Status> {
     let request = Request::new(request.encode_to_vec().into());
     let answer = unary::call(channel, pb::RangeRequest::PATH, request, usize::MAX).await?;

@@ -1,43 +1,44 @@
-//! What a run took: latencies, errors, the servers' CPU time and memory; as text or JSON.
+//! The results of a `kontiki bench` run: latencies, errors, and the servers' CPU time and memory. This module collects
+//! them and formats them as text or JSON.
 
 use std::{collections::BTreeMap, fmt::Write, time::Duration};
 
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
-/// The longest latency that is told apart from longer ones.
+/// The upper bound of the latency histograms. Longer latencies are recorded as this value.
 const LATENCY_MAX: Duration = Duration::from_secs(120);
 
-/// What one client, or all of them, saw.
+/// The latencies and errors that one benchmark client observed, or their sum over all clients.
 #[derive(Clone, Debug)]
 pub struct Tally {
-    /// Latencies in nanoseconds, by kind of operation; a percent off at most.
+    /// A histogram of latencies in nanoseconds for each kind of operation, accurate to 1 %.
     pub kinds: BTreeMap<&'static str, Histogram<u32>>,
-    /// Failures by their text.
+    /// The number of failed operations for each error message.
     pub errors: BTreeMap<String, u64>,
 }
 
 impl Tally {
-    /// Nothing seen yet.
+    /// Creates a tally with no recorded operations.
     pub fn new() -> Self {
         Self { kinds: BTreeMap::new(), errors: BTreeMap::new() }
     }
 
-    /// An operation that went well.
+    /// Records the latency of a successful operation of the given kind, such as `put`.
     pub fn done(&mut self, kind: &'static str, latency: Duration) {
         let histogram = self.kinds.entry(kind).or_insert_with(empty);
         histogram.saturating_record(latency.as_nanos() as u64);
     }
 
-    /// One that did not.
+    /// Records a failed operation under its error message `text`.
     pub fn failed(&mut self, text: String) {
         *self.errors.entry(text).or_default() += 1;
     }
 
-    /// Adds another client's.
+    /// Adds the latencies and errors of another client to this tally.
     pub fn merge(&mut self, other: Self) {
         for (kind, histogram) in other.kinds {
-            // All have the same bounds.
+            // This can't fail, because all histograms have the same bounds.
             let _ = self.kinds.entry(kind).or_insert_with(empty).add(histogram);
         }
         for (text, count) in other.errors {
@@ -45,7 +46,7 @@ impl Tally {
         }
     }
 
-    /// Operations that went well.
+    /// Returns the number of successful operations.
     pub fn ops(&self) -> u64 {
         self.kinds.values().map(|histogram| histogram.len()).sum()
     }
@@ -55,19 +56,20 @@ fn empty() -> Histogram<u32> {
     Histogram::new_with_bounds(1_000, LATENCY_MAX.as_nanos() as u64, 2).expect("invalid histogram bounds")
 }
 
-/// CPU time and memory of some processes.
+/// The total CPU time and memory usage of a set of processes.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Usage {
     /// CPU seconds, user and system.
     pub cpu_seconds: f64,
-    /// Resident bytes.
+    /// The current resident set size, in bytes.
     pub rss: u64,
-    /// The most that they have ever been.
+    /// The peak resident set size in bytes (`VmHWM`), summed over the processes.
     pub rss_peak: u64,
 }
 
-/// Reads the usage of processes from /proc; one that is gone counts nothing.
-#[allow(clippy::disallowed_methods)] // /proc is no disk.
+/// Returns the total CPU time and memory usage of the processes `pids`, read from /proc. A process that has exited
+/// counts as zero.
+#[allow(clippy::disallowed_methods)] // /proc is not on a disk.
 pub fn usage(pids: &[String]) -> Usage {
     let mut sum = Usage::default();
     for pid in pids {
@@ -81,9 +83,10 @@ pub fn usage(pids: &[String]) -> Usage {
     sum
 }
 
-/// utime and stime of a /proc/PID/stat line, which Linux counts in hundredths of a second.
+/// Returns the sum of `utime` and `stime` from a /proc/PID/stat line, in seconds. Linux reports both in hundredths of a
+/// second.
 fn cpu_seconds(stat: &str) -> f64 {
-    // The name, in parentheses, may hold anything.
+    // The process name, in parentheses, may contain any character.
     let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     let ticks: u64 =
         after_name.split_whitespace().skip(11).take(2).filter_map(|word| word.parse::<u64>().ok()).sum();
@@ -95,22 +98,22 @@ fn kilobytes(status: &str, name: &str) -> u64 {
     line.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0)
 }
 
-/// A finished run.
+/// The results of a finished benchmark run.
 #[derive(Debug)]
 pub struct Report {
-    /// The load's name.
+    /// The name of the workload, such as `put`.
     pub load: &'static str,
-    /// Clients that ran.
+    /// The number of concurrent clients in the run.
     pub clients: usize,
-    /// Connections that they shared.
+    /// The number of connections that the clients shared.
     pub conns: usize,
-    /// How long it took.
+    /// The duration of the benchmark run.
     pub elapsed: Duration,
-    /// What all clients saw.
+    /// The latencies and errors of all clients, combined.
     pub tally: Tally,
-    /// What the servers used, if their processes are known.
+    /// The CPU time that the servers used during the run, and their memory usage. `None` without `--server-pid`.
     pub servers: Option<Usage>,
-    /// CPU seconds of the load generator.
+    /// The CPU time in seconds that the load generator itself used during the run.
     pub own_cpu_seconds: f64,
 }
 
@@ -125,7 +128,7 @@ impl Report {
         seconds * 1e6 / (self.tally.ops().max(1)) as f64
     }
 
-    /// The report as human-readable text.
+    /// Formats the report as human-readable text.
     pub fn text(&self) -> String {
         let mut out = String::new();
         let _ = writeln!(
@@ -163,7 +166,7 @@ impl Report {
         out
     }
 
-    /// For programs. Latencies are microseconds.
+    /// Returns the report as JSON, for `--json`. Latencies are in microseconds.
     pub fn json(&self) -> Value {
         let kinds: BTreeMap<&str, Value> = self
             .tally

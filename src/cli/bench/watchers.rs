@@ -1,5 +1,5 @@
-//! Watches of one key, and the client that writes to it. A value starts with the time when its write was due, so
-//! each event tells how long it took to arrive.
+//! The `watch` workload of `kontiki bench`: many watches of one key, and one client that writes to it. Each value
+//! starts with the scheduled time of its write, so a watcher can compute the latency of each event.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -18,15 +18,16 @@ use crate::{
     },
 };
 
-/// How long watches wait for events after the last write.
+/// How long the watches wait for outstanding events after the last write.
 const LAST_EVENT: Duration = Duration::from_secs(10);
 
-/// The key that is written and watched.
+/// Returns the one key that the `watch` workload writes and watches.
 fn watched(shared: &Shared) -> Bytes {
     shared.keys.get(0)
 }
 
-/// Writes to the watched key; each value starts with when it was due. Returns how many writes went well.
+/// Writes to the watched key until the run is over; each value starts with the scheduled time of its write. Returns the
+/// number of successful writes, and a tally of the errors.
 pub async fn write_watched(shared: Arc<Shared>, channel: Channel) -> (u64, Tally) {
     let mut client = KvClient::new(channel);
     let mut tally = Tally::new();
@@ -45,10 +46,10 @@ pub async fn write_watched(shared: Arc<Shared>, channel: Channel) -> (u64, Tally
     (written, tally)
 }
 
-/// A watch that stands, before the first write, and what keeps its requests open.
+/// An established watch: its response stream, and a guard that keeps its request stream open until dropped.
 pub type Standing = (tonic::Streaming<pb::WatchResponse>, oneshot::Sender<()>);
 
-/// Opens a watch and waits until it stands.
+/// Opens a watch on the benchmark's watched key, and waits until the server confirms its creation.
 pub async fn open_watch(shared: &Shared, channel: Channel) -> Result<Standing, Status> {
     let create = pb::WatchCreateRequest { key: watched(shared), ..Default::default() };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
@@ -61,7 +62,8 @@ pub async fn open_watch(shared: &Shared, channel: Channel) -> Result<Standing, S
     }
 }
 
-/// Counts events until `expect` of them came, which is known only once the writer is done.
+/// Records the latency of each event of one watch until the expected number has arrived, or the watch fails or times
+/// out. `expect` delivers that number once the writer has finished.
 pub async fn count_events(
     shared: Arc<Shared>,
     (mut stream, _guard): Standing,

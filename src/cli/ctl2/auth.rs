@@ -1,4 +1,5 @@
-//! `user`, `role` and `auth`. The v2 API has users and roles of its own.
+//! The `user`, `role` and `auth` commands of etcdctl for the v2 API. The v2 API has its own users and roles, separate
+//! from those of v3.
 
 use hyper::Method;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -20,13 +21,13 @@ use crate::{
     v2,
 };
 
-/// A user that is to be added or changed.
+/// The JSON body of a v2 request that creates or updates a user.
 #[derive(Default, Serialize)]
 struct UserUpdate<'a> {
     user: &'a str,
     #[serde(skip_serializing_if = "str::is_empty")]
     password: &'a str,
-    /// etcdctl sends it as null.
+    /// Always serialized as `"roles": null`, which is what etcdctl sends.
     roles: (),
     #[serde(skip_serializing_if = "Option::is_none")]
     grant: Option<&'a [String]>,
@@ -63,7 +64,8 @@ struct Paths {
 }
 
 impl Change {
-    /// The value as the field `grant`, or as the field `revoke`.
+    /// Returns the `(grant, revoke)` fields of an update request, with `value` in the field that matches this change
+    /// and `None` in the other.
     fn fields<T>(self, value: T) -> (Option<T>, Option<T>) {
         match self {
             Self::Grant => (Some(value), None),
@@ -157,7 +159,7 @@ pub async fn role_add(call: &Call) -> Outcome {
 pub async fn role_paths(call: &Call, change: Change) -> Outcome {
     let (grant, revoke) = change.fields(permissions(call)?);
     let (mut session, name) = with_name(call, "role name").await?;
-    // etcdctl reads the role first, and reports that error.
+    // etcdctl reads the role first, so a missing role is reported with the error of that read.
     get::<Role>(&mut session, "roles", name).await.map_err(bare)?;
     let update = Role { role: name.into(), grant, revoke, ..Role::default() };
     send(&mut session, &request(Method::PUT, "roles", name).json(&update)).await.map_err(bare)?;
@@ -170,7 +172,7 @@ pub async fn role_remove(call: &Call) -> Outcome {
     emit(format!("Role {name} removed\n").into())
 }
 
-/// The permissions that the flags name.
+/// Builds the permissions to grant or revoke from `--path` and exactly one of `--read`, `--write` and `--readwrite`.
 fn permissions(call: &Call) -> Result<Permissions, Failure> {
     let path = call.flags.text("path");
     if path.is_empty() {
@@ -195,7 +197,8 @@ async fn without_arguments(call: &Call) -> Result<Session, Failure> {
     connect(call).await
 }
 
-/// Connects for a command whose only argument is `what`.
+/// Connects for a command that takes exactly one argument, and returns the session and that argument. `what` describes
+/// the argument in the error message, such as "username".
 async fn with_name<'a>(call: &'a Call, what: &str) -> Result<(Session, &'a str), Failure> {
     let [name] = &call.flags.args[..] else { return Err(bare(format_args!("Please provide a {what}"))) };
     Ok((connect(call).await?, name))
@@ -203,7 +206,7 @@ async fn with_name<'a>(call: &'a Call, what: &str) -> Result<(Session, &'a str),
 
 async fn connect(call: &Call) -> Result<Session, Failure> {
     let session = call.connect().await?;
-    // etcdctl prints them a second time.
+    // With `--debug`, etcdctl prints the endpoints a second time here.
     call.debug_endpoints(&session.client);
     Ok(session)
 }

@@ -1,5 +1,6 @@
-//! A client of the v2 API with several endpoints, as etcd's: it tries them in a random order, and stays with the one that
-//! responds. An endpoint has failed if it can't be reached, is too slow, or responds with a status of 500 or more.
+//! A v2 API client that fails over between endpoints, like etcd's Go client. It tries the endpoints in a random order,
+//! and keeps using the first one that responds. An endpoint has failed if it can't be reached, is too slow, or responds
+//! with a status of 500 or more.
 
 use std::{cell::Cell, time::Duration};
 
@@ -15,20 +16,20 @@ use crate::{cli::words, go, v2};
 
 const REDIRECTS_MAX: usize = 10;
 
-/// Why a request failed, in the words of etcd's client.
+/// The error of a failed v2 request. The messages match those of etcd's Go client.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// All endpoints failed.
     #[error("client: etcd cluster is unavailable or misconfigured{}", numbered("; ", .0))]
     Cluster(Vec<http::Error>),
-    /// One endpoint failed, and the request must not be sent twice.
+    /// The request failed on one endpoint, and was not retried because it must not be sent twice.
     #[error(transparent)]
     Endpoint(http::Error),
     #[error("context deadline exceeded")]
     Deadline,
     #[error("{}: {} ({}) [{}]", .0.code.0, .0.message, .0.cause, .0.index)]
     Store(v2::Error),
-    /// A refusal by the API for members, users or roles.
+    /// An error response from the v2 API for members, users or roles. Holds the server's message.
     #[error("{0}")]
     Refused(String),
     #[error("unexpected status code {}", .0.as_u16())]
@@ -39,13 +40,13 @@ pub enum Error {
     EmptyBody,
 }
 
-/// A line for the error of each endpoint.
+/// Formats the errors of the endpoints as lines of the form `error #N: …`, each preceded by `prefix`.
 pub fn numbered(prefix: &str, errors: &[http::Error]) -> String {
     errors.iter().enumerate().map(|(at, error)| format!("{prefix}error #{at}: {error}\n")).collect()
 }
 
 impl Error {
-    /// Whether no endpoint could be reached in time.
+    /// Returns whether the request failed because no endpoint could be reached, or because the overall deadline passed.
     pub fn is_unreachable(&self) -> bool {
         match self {
             Self::Cluster(errors) => errors.iter().all(|error| matches!(error, http::Error::Connection(_))),
@@ -54,14 +55,15 @@ impl Error {
     }
 }
 
-/// A request that any endpoint can serve.
+/// A v2 API request that is not bound to an endpoint, so that the client can fail over.
 #[derive(Clone, Debug)]
 pub struct Request {
     pub method: Method,
     pub path: String,
     pub query: Form,
     pub body: Option<Body>,
-    /// It is sent to one endpoint only, because a second attempt would fail if the first has taken effect.
+    /// If true, the request is sent to one endpoint only, because a retry would fail if the first attempt has taken
+    /// effect.
     pub once: bool,
 }
 
@@ -78,12 +80,13 @@ impl Request {
 
 pub type Response = hyper::Response<Bytes>;
 
-/// Decodes a response's body.
+/// Decodes the JSON body of a response.
 pub fn decode<T: DeserializeOwned>(response: &Response) -> Result<T, Error> {
     serde_json::from_slice(response.body()).map_err(|_| Error::InvalidJson)
 }
 
-/// The error in a response of the API for members, users or roles.
+/// Converts an error response of the v2 API for members, users or roles into an `Error`. Falls back to the HTTP status
+/// if the body has no message.
 pub fn refusal(response: &Response) -> Error {
     #[derive(Deserialize)]
     struct Refusal {
@@ -95,11 +98,12 @@ pub fn refusal(response: &Response) -> Error {
 #[derive(Debug)]
 pub struct Options {
     pub transport: Transport,
-    /// Name and password.
+    /// The user name and password for HTTP basic authentication.
     pub user: Option<(String, String)>,
-    /// How long one endpoint may take to begin its response, unless the request waits; zero for no limit.
+    /// How long one endpoint may take to send its response headers; zero for no limit. It does not apply to watch
+    /// requests.
     pub header_timeout: Duration,
-    /// Prints each request as a curl command.
+    /// Whether to print each request to standard error as a curl command.
     pub debug: bool,
 }
 
@@ -107,7 +111,7 @@ pub struct Options {
 pub struct Client {
     options: Options,
     endpoints: Vec<Endpoint>,
-    /// The endpoint that is tried first.
+    /// The index in `endpoints` of the endpoint that the next request tries first.
     pinned: Cell<usize>,
 }
 
@@ -117,7 +121,8 @@ impl Client {
         Self { options, endpoints, pinned: Cell::new(0) }
     }
 
-    /// The same client for other endpoints. If they are the same, it stays with the one that has responded.
+    /// Returns a client with the same options for `endpoints`. If the set of endpoints is unchanged, the client keeps
+    /// preferring the endpoint that last responded.
     #[must_use]
     pub fn with_endpoints(self, endpoints: Vec<Endpoint>) -> Self {
         let is_same = endpoints.len() == self.endpoints.len()
@@ -125,12 +130,12 @@ impl Client {
         if is_same { self } else { Self::new(endpoints, self.options) }
     }
 
-    /// The endpoints as one text.
+    /// Returns the URLs of the client's endpoints, joined with `separator`.
     pub fn endpoints(&self, separator: &str) -> String {
         self.endpoints.iter().map(Endpoint::to_string).collect::<Vec<_>>().join(separator)
     }
 
-    /// Sends a request, and gives up after `limit`.
+    /// Sends a request with failover, and returns `Error::Deadline` if it takes longer than `limit` in total.
     pub async fn send_within(&self, limit: Duration, request: &Request) -> Result<Response, Error> {
         if limit.is_zero() {
             return Err(Error::Deadline);
@@ -138,7 +143,7 @@ impl Client {
         timeout(limit, self.send(request)).await.map_err(|_| Error::Deadline)?
     }
 
-    /// Sends a request to one endpoint after the other, until one serves it.
+    /// Sends a request to each endpoint in turn until one serves it. A request marked `once` is not retried.
     pub async fn send(&self, request: &Request) -> Result<Response, Error> {
         let mut errors = Vec::new();
         for _ in &self.endpoints {

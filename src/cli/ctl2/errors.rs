@@ -1,29 +1,30 @@
-//! Errors in etcdctl's two forms. The commands for keys write `Error:` first and have several exit codes; those for
-//! members, users and roles write the bare text and exit with 1.
+//! Prints the errors of the v2 commands in etcdctl's two formats. The key commands prefix the message with `Error:` and
+//! have several exit codes. The member, user and role commands print only the message and exit with 1.
 
 use std::fmt::Display;
 
 use super::client::{Error, numbered};
 use crate::cli::fail::{Exit, Failure};
 
-/// The exit code of a request that failed.
+/// The exit code of a v2 key command whose request failed.
 pub const SERVER_ERROR: Exit = Exit::BadFeature;
 /// The exit code of `cluster-health` if a member is not healthy.
 pub const NOT_HEALTHY: Exit = Exit::Interrupted;
 
-/// Prints the bare text; the exit code is 1.
+/// Prints `text` to standard error without a prefix, and returns a failure with the exit code 1.
 pub fn bare(text: impl Display) -> Failure {
     tell!("{text}");
     Failure::silent(Exit::Error)
 }
 
-/// Prints the text after `Error:`.
+/// Prints `text` to standard error after `Error:`, and returns a failure with the exit code `exit`.
 pub fn labelled(exit: Exit, text: impl Display) -> Failure {
     tell!("Error:  {text}");
     Failure::silent(exit)
 }
 
-/// The same for a request's error. That of each endpoint is repeated below.
+/// Prints a request's error after `Error:`, and returns a failure with the exit code `exit`. If all endpoints failed,
+/// it repeats the error of each endpoint on its own line.
 pub fn detailed(exit: Exit, error: &Error) -> Failure {
     let failure = labelled(exit, error);
     if let Error::Cluster(errors) = error {
@@ -32,7 +33,7 @@ pub fn detailed(exit: Exit, error: &Error) -> Failure {
     failure
 }
 
-/// Prints the error of a request for keys.
+/// Prints the error of a v2 keys request, and returns a failure with the exit code [`SERVER_ERROR`].
 pub fn failed(error: Error) -> Failure {
     detailed(SERVER_ERROR, &error)
 }

@@ -1,4 +1,5 @@
-//! From the global flags and their variables to a client. A flag has precedence over its variable.
+//! Builds the client of the v2 commands from etcdctl's global flags and their `ETCDCTL_*` environment variables. A flag
+//! takes precedence over its variable.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use crate::{
     server::{net::Security, settings::TlsFiles},
 };
 
-/// The longest time that a connection may take to open.
+/// The upper limit on the timeout for opening a connection to an endpoint.
 pub const DIAL_MAX: Duration = Duration::from_secs(30);
 
 pub const MEMBERS: &str = "/v2/members";
@@ -39,7 +40,7 @@ pub struct Member {
     pub client_urls: Vec<String>,
 }
 
-/// The members in a response to a request for [`MEMBERS`].
+/// Decodes the member list from the response to a request for [`MEMBERS`].
 pub fn members(response: &Response) -> Result<Vec<Member>, Error> {
     #[derive(Deserialize)]
     struct Members {
@@ -51,7 +52,8 @@ pub fn members(response: &Response) -> Result<Vec<Member>, Error> {
     }
 }
 
-/// A client whose requests share `--total-timeout`. Only they use it up, not a prompt.
+/// A v2 client whose requests share the time budget of `--total-timeout`. Only time spent in requests counts, not time
+/// at a password prompt.
 pub struct Session {
     pub client: Client,
     left: Duration,
@@ -70,7 +72,7 @@ impl Session {
     }
 }
 
-/// Splits `name:password`, or asks for the password.
+/// Splits `text` of the form `name:password`. If it has no colon, prompts for the password with `question`.
 pub fn name_and_password(text: &str, question: &str) -> Result<(String, String), Failure> {
     match text.split_once(':') {
         Some((name, password)) => Ok((name.into(), password.into())),
@@ -78,13 +80,14 @@ pub fn name_and_password(text: &str, question: &str) -> Result<(String, String),
     }
 }
 
-/// Asks for a password. etcdctl drops white space around it.
+/// Prompts for a password, and trims the surrounding white space, as etcdctl does.
 pub fn password(question: &str) -> Result<String, Failure> {
     Ok(prompt::password(question)?.trim().to_owned())
 }
 
 impl Call {
-    /// The value of a global flag, or else of its variable; None if both are empty.
+    /// Returns the value of the global flag `name`, or else of its environment variable. Returns `None` if both are
+    /// unset or empty.
     fn setting(&self, name: &str) -> Option<String> {
         let flag = self.global.given(name).then(|| self.global.text(name).to_owned());
         flag.filter(|text| !text.is_empty()).or_else(|| variable(name))
@@ -109,7 +112,7 @@ impl Call {
     pub fn transport(&self) -> Result<Transport, String> {
         let [cert, key, trusted_ca, domain] = ["cert-file", "key-file", "ca-file", "discovery-srv"]
             .map(|name| self.setting(name).unwrap_or_default());
-        // Members that were found by their domain must have certificates for it.
+        // Members found by DNS discovery must have certificates for the discovery domain.
         let server_name = if self.accepts_insecure_discovery() { String::new() } else { domain };
         let files = TlsFiles { cert, key, trusted_ca, server_name, ..TlsFiles::default() };
         let dial_timeout = match self.global.duration("total-timeout") {
@@ -119,7 +122,8 @@ impl Call {
         Ok(Transport { security: Security::of_files(files, false)?, dial_timeout })
     }
 
-    /// A client of the endpoints as they were given.
+    /// Creates a client for the endpoints given by flags, environment variables or DNS discovery, without syncing them
+    /// with the member list.
     pub async fn client(&self) -> Result<Client, Failure> {
         let endpoints = self.endpoints().await.map_err(bare)?;
         let transport = self.transport().map_err(bare)?;
@@ -133,7 +137,8 @@ impl Call {
         Ok(Client::new(endpoints, options))
     }
 
-    /// A client of the URLs that the members advertise, unless `--no-sync` is given.
+    /// Creates the session for a v2 command. Unless `--no-sync` is given, it replaces the configured endpoints with the
+    /// client URLs that the members advertise.
     pub async fn connect(&self) -> Result<Session, Failure> {
         let mut client = self.client().await?;
         if !self.global.on("no-sync") {
@@ -145,7 +150,8 @@ impl Call {
         Ok(Session { client, left: self.global.duration("total-timeout") })
     }
 
-    /// Replaces the endpoints. If they respond but list no members, they stay: the command's own request then says more.
+    /// Replaces the endpoints of `client` with the members' advertised client URLs. If the endpoints are reachable but
+    /// return no usable member list, they are kept, because the command's own request then gives a more helpful error.
     async fn sync(&self, client: Client) -> Result<Client, Failure> {
         let mut session = Session { client, left: self.global.duration("total-timeout") };
         let members = match session.members().await {
@@ -177,7 +183,7 @@ impl Call {
     }
 }
 
-/// The value of a flag's variable, unless it is empty.
+/// Returns the value of the `ETCDCTL_*` environment variable for `flag`, or `None` if it is unset or empty.
 fn variable(flag: &str) -> Option<String> {
     let name = format!("ETCDCTL_{}", flag.to_uppercase().replace('-', "_"));
     std::env::var_os(name).map(words::text).filter(|text| !text.is_empty())

@@ -1,4 +1,5 @@
-//! `cluster-health`.
+//! The v2 command `cluster-health`. It lists the members, requests `/health` from each of them, and reports whether the
+//! cluster is healthy, degraded or unavailable.
 
 use std::time::Duration;
 
@@ -18,9 +19,9 @@ use crate::cli::{
     fail::{Failure, Outcome},
 };
 
-/// The pause between checks with `--forever`.
+/// The pause between two health checks of `cluster-health --forever`.
 const PERIOD: Duration = Duration::from_secs(10);
-/// How long a member may take to respond. etcdctl waits for a frozen member forever.
+/// The timeout for a member's response to `/health`. etcdctl has none, and waits forever for a frozen member.
 const CHECK_MAX: Duration = Duration::from_secs(30);
 
 pub async fn cluster_health(call: &Call) -> Outcome {
@@ -59,7 +60,8 @@ fn say(line: String) -> Outcome {
     emit((line + "\n").into())
 }
 
-/// Prints and returns whether a member is healthy. The first of its URLs that responds decides.
+/// Prints and returns whether a member is healthy. The first of the member's client URLs that responds determines the
+/// result.
 async fn check(transport: &Transport, member: &Member) -> Result<bool, Failure> {
     let Member { id, client_urls, .. } = member;
     for url in client_urls {
@@ -86,6 +88,6 @@ async fn is_healthy(transport: &Transport, url: &str) -> Result<bool, String> {
     let response = response.map_err(|error| format!("Get \"{url}\": {error}"))?;
     let page: Value = serde_json::from_slice(response.body())
         .map_err(|_| format!("the response has the status {} and no JSON", response.status()))?;
-    // etcdctl takes a boolean, too.
+    // etcdctl also accepts a JSON boolean.
     Ok(page["health"] == "true" || page["health"] == true)
 }

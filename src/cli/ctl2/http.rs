@@ -1,4 +1,5 @@
-//! One HTTP request to one endpoint, with the URLs and the error texts of Go's client.
+//! The HTTP layer of the v2 client: sends one request to one endpoint. URL parsing, escaping and error messages match
+//! those of Go's HTTP client.
 
 use std::{collections::BTreeMap, fmt, io, time::Duration};
 
@@ -16,7 +17,7 @@ use crate::{
     v2,
 };
 
-/// What Go escapes in a form, and in a path.
+/// The bytes that Go percent-encodes in a query string or form body.
 const IN_FORM: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 const IN_PATH: &AsciiSet = &IN_FORM
     .remove(b'$')
@@ -29,7 +30,7 @@ const IN_PATH: &AsciiSet = &IN_FORM
     .remove(b'=')
     .remove(b'@');
 
-/// The fields of a query or a form. Go sends them in this order.
+/// The fields of a query string or form body, sorted by name, which is the order in which Go sends them.
 pub type Form = BTreeMap<&'static str, Bytes>;
 
 pub fn encode_form(form: &Form) -> String {
@@ -37,22 +38,23 @@ pub fn encode_form(form: &Form) -> String {
     form.iter().map(pair).collect::<Vec<_>>().join("&").replace("%20", "+")
 }
 
-/// The cleaned path. A slash at its end stays.
+/// Normalizes `path` like Go's `path.Clean`, but keeps a trailing slash.
 pub fn canonical_path(path: &str) -> String {
     let cleaned = v2::clean(path);
     if path.ends_with('/') && cleaned != "/" { cleaned + "/" } else { cleaned }
 }
 
-/// The URL of a member, or of a proxy before it. It may have a path.
+/// The URL of a member, or of a proxy in front of it. The URL may include a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// The scheme, the host and the port.
+    /// The scheme, host and port of the URL, such as `http://host:2379`.
     origin: String,
     path: String,
 }
 
 impl Endpoint {
-    /// Reads a URL. Without a scheme it is `http`, but as in Go, `host:port` is not such a URL.
+    /// Parses an endpoint URL. The scheme defaults to `http`, except that `host:port` is read as having the scheme
+    /// `host`, as in Go.
     pub fn parse(text: &str) -> Result<Self, String> {
         go::url::parse(text).map_err(|why| UrlError::Syntax(text.into(), why).to_string())?;
         let (scheme, rest) = match text.split_once("://") {
@@ -64,12 +66,12 @@ impl Endpoint {
         Ok(Self { origin: format!("{}://{host}", scheme.to_lowercase()), path: path.into() })
     }
 
-    /// An endpoint without a path.
+    /// Creates an endpoint from `scheme://host:port`, with an empty path.
     pub fn of_origin(origin: String) -> Self {
         Self { origin, path: String::new() }
     }
 
-    /// The URL of a path below this one.
+    /// Returns this endpoint's URL with `path` and `query` appended, both percent-encoded.
     pub fn join(&self, path: &str, query: &Form) -> Self {
         let path = words::bytes(&canonical_path(path));
         let mut path = format!("{}{}", self.path.trim_end_matches('/'), percent_encode(&path, IN_PATH));
@@ -79,7 +81,8 @@ impl Endpoint {
         Self { origin: self.origin.clone(), path }
     }
 
-    /// The network, and the origin with its port.
+    /// Returns the network (`tcp` or `unix`) and the `scheme://host:port` to dial, adding the scheme's default port if
+    /// needed. Fails if the host is missing or the scheme is unsupported.
     fn address(&self) -> Result<(&'static str, String), Error> {
         let (scheme, host) = self
             .origin
@@ -111,7 +114,7 @@ pub enum Error {
     /// The endpoint can't be reached.
     #[error("{0}")]
     Connection(String),
-    /// Any other cause, such as a certificate.
+    /// A failure other than an unreachable endpoint, such as an invalid certificate.
     #[error("{0}")]
     Other(String),
 }
@@ -133,14 +136,14 @@ impl From<hyper::Error> for Error {
     }
 }
 
-/// A request's body.
+/// The body of an HTTP request, with its content type.
 #[derive(Clone, Debug)]
 pub struct Body {
     pub content_type: &'static str,
     pub text: String,
 }
 
-/// How connections are made.
+/// Sends HTTP requests to endpoints, with the given TLS settings and dial timeout.
 #[derive(Clone, Debug)]
 pub struct Transport {
     pub security: Security,
@@ -191,7 +194,7 @@ impl Transport {
     }
 }
 
-/// Waits for the whole body.
+/// Reads the whole body of `response` into memory.
 pub async fn read(response: Response<Incoming>) -> Result<Response<Bytes>, Error> {
     let (head, body) = response.into_parts();
     Ok(Response::from_parts(head, body.collect().await?.to_bytes()))

@@ -1,4 +1,5 @@
-//! The commands that read and write keys and directories, and the three formats of their output.
+//! The v2 commands that read, write and delete keys and directories, and their three output formats: simple, extended
+//! and JSON.
 
 use std::{fmt::Write as _, io::Read as _};
 
@@ -53,7 +54,8 @@ fn list(nodes: &[Node], dir_suffix: &str, out: &mut String) {
     }
 }
 
-/// `set`, `mk` and `update`. `exists` says whether the key must exist, or must not.
+/// Runs the v2 commands `set`, `mk` and `update`. `exists` is `Some(true)` if the key must already exist, `Some(false)`
+/// if it must not, and `None` if either is allowed.
 pub async fn set(call: &Call, exists: Option<bool>) -> Outcome {
     let session = call.connect().await?;
     let key = key(call)?;
@@ -69,7 +71,8 @@ pub async fn set(call: &Call, exists: Option<bool>) -> Outcome {
     print(call, &send(session, &with_form(call, write, form)).await?)
 }
 
-/// `setdir`, `mkdir` and `updatedir`.
+/// Runs the v2 commands `setdir`, `mkdir` and `updatedir`. If `exists` is set, it says whether the directory must
+/// already exist or must not.
 pub async fn set_dir(call: &Call, exists: Option<bool>) -> Outcome {
     let session = call.connect().await?;
     check_utf8(&words::bytes(key(call)?))?;
@@ -78,7 +81,7 @@ pub async fn set_dir(call: &Call, exists: Option<bool>) -> Outcome {
     if is_simple(call) { Ok(()) } else { print(call, &reply) }
 }
 
-/// `rm`, and with `dir`, `rmdir`.
+/// Runs the v2 command `rm`, or `rmdir` if `dir` is true.
 pub async fn remove(call: &Call, dir: bool) -> Outcome {
     let session = call.connect().await?;
     check_utf8(&words::bytes(key(call)?))?;
@@ -96,18 +99,19 @@ async fn send(mut session: Session, request: &Request) -> Result<Reply, Failure>
     session.send(request).await.and_then(|response| Reply::of(&response)).map_err(failed)
 }
 
-/// Refuses to write bytes that the server would return as U+FFFD.
+/// Fails if a key or value to be written is not valid UTF-8, because the v2 API would return the invalid bytes as
+/// U+FFFD.
 fn check_utf8(bytes: &[u8]) -> Outcome {
     let refusal = |_| labelled(Exit::BadArgs, "the v2 API keeps only keys and values that are valid UTF-8");
     std::str::from_utf8(bytes).map(drop).map_err(refusal)
 }
 
-/// The first argument.
+/// Returns the key, which is the command's first argument. Fails if it is missing.
 pub fn key(call: &Call) -> Result<&str, Failure> {
     call.flags.args.first().map(String::as_str).ok_or_else(|| labelled(Exit::BadArgs, "key required"))
 }
 
-/// The second argument, or else all of standard input.
+/// Returns the value to write: the command's second argument, or else all of standard input.
 fn value(call: &Call) -> Result<Bytes, Failure> {
     if let Some(value) = call.flags.args.get(1) {
         return Ok(words::bytes(value));
@@ -129,14 +133,15 @@ fn put_request(key: &str, exists: Option<bool>, mut query: Vec<(&'static str, St
     Request { once: exists == Some(false), ..request(Method::PUT, key, query) }
 }
 
-/// The fields for the value and the index that a key must have.
+/// Returns the query fields `prevValue` and `prevIndex` of a compare-and-swap or compare-and-delete, taken from the two
+/// named flags. Flags that are not set are left out.
 fn conditions(call: &Call, value_flag: &str, index_flag: &str) -> Vec<(&'static str, String)> {
     let (value, index) = (call.flags.text(value_flag), call.flags.int(index_flag).cast_unsigned());
     let value = (!value.is_empty()).then(|| ("prevValue", value.to_owned()));
     value.into_iter().chain((index != 0).then(|| ("prevIndex", index.to_string()))).collect()
 }
 
-/// Adds the form, with the TTL if there is one.
+/// Sets `form` as the URL-encoded body of `request`, adding a `ttl` field if `--ttl` is positive.
 fn with_form(call: &Call, request: Request, mut form: Form) -> Request {
     if let ttl @ 1.. = call.flags.int("ttl") {
         form.insert("ttl", ttl.to_string().into());
@@ -149,7 +154,7 @@ fn is_simple(call: &Call) -> bool {
     call.global.text("output") == "simple"
 }
 
-/// Prints a reply in the format of `--output`.
+/// Prints the response to a v2 keys request in the format selected by `--output`.
 pub fn print(call: &Call, reply: &Reply) -> Outcome {
     let Reply { action, node, prev_node, index } = reply;
     let value = |node: &Node| format!("{}\n", node.value.as_deref().unwrap_or_default());
@@ -178,7 +183,8 @@ pub fn print(call: &Call, reply: &Reply) -> Outcome {
     emit(text.into())
 }
 
-/// etcdctl's JSON is not the server's: it has another order, and keeps more of the empty fields.
+/// A v2 keys response as etcdctl prints it with `--output json`. Compared with the server's JSON, it orders the fields
+/// differently and keeps more empty ones.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct JsonReply<'a> {

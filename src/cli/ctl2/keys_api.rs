@@ -1,4 +1,4 @@
-//! Requests to `/v2/keys`, and their responses.
+//! Builds requests to `/v2/keys` and decodes their responses, for the commands that use the v2 key-value API.
 
 use hyper::{Method, StatusCode};
 use serde::Deserialize;
@@ -10,7 +10,7 @@ use crate::{
     v2::{Action, DEPTH_MAX, Node},
 };
 
-/// A request for a key, with these fields in its query.
+/// Builds a request to `/v2/keys/<key>` with the query parameters `query`.
 pub fn request(
     method: Method,
     key: &str,
@@ -21,18 +21,18 @@ pub fn request(
     Request { query, ..Request::new(method, format!("/v2/keys{slash}{key}")) }
 }
 
-/// A response that has a node.
+/// A decoded, successful response of the v2 keys API.
 #[derive(Debug)]
 pub struct Reply {
     pub action: Action,
     pub node: Node,
     pub prev_node: Option<Node>,
-    /// The store's index.
+    /// The current index of the v2 store, from the `X-Etcd-Index` header; 0 if the header is missing.
     pub index: u64,
 }
 
 impl Reply {
-    /// Decodes a response, or its error.
+    /// Decodes a response of the v2 keys API. An error response is returned as `Error::Store`.
     pub fn of(response: &Response) -> Result<Self, Error> {
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
@@ -55,7 +55,8 @@ impl Reply {
     }
 }
 
-/// Decodes a directory level by level, because serde_json refuses to go deeper than 63 directories at once.
+/// Decodes a v2 node and its descendants one level at a time, because serde_json's recursion limit allows only 63
+/// nested directories in one call.
 fn tree(json: &RawValue, depth: usize) -> Result<Node, Error> {
     #[derive(Deserialize)]
     struct Level<'a> {

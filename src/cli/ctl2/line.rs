@@ -1,7 +1,7 @@
-//! What a command line means, by the rules of Go's urfave/cli.
+//! Parses an etcdctl v2 command line by the rules of Go's urfave/cli library.
 //!
-//! Each command on the way has its own flags, which Go's `flag` package reads: the global ones must stand before the
-//! command. Only the last command may have flags behind its arguments.
+//! Each command and subcommand has its own flags, which are parsed as by Go's `flag` package. Global flags must
+//! therefore come before the command. Only the last subcommand may have flags after its arguments.
 
 use super::tree::{self, Action, Command, HELP, Path, ROOT};
 use crate::cli::{
@@ -9,24 +9,24 @@ use crate::cli::{
     gnu_flags::{Flag, Flags, Kind},
 };
 
-/// A command's flags and arguments.
+/// One invocation of a v2 command: its parsed flags and arguments.
 #[derive(Debug)]
 pub struct Call {
-    /// The flags before the command.
+    /// The global flags, which come before the command.
     pub global: Flags,
-    /// Its own flags, and its arguments.
+    /// The command's own flags and its positional arguments.
     pub flags: Flags,
 }
 
-/// What a line asks for.
+/// The result of parsing an etcdctl v2 command line.
 #[derive(Debug)]
 pub enum Parsed {
     Run(Action, Call),
     Help(Path),
     Version,
-    /// A word that is no command.
+    /// The line has this word where a command was expected, and there is no such command.
     Unknown(String),
-    /// The command's flags are wrong, and this is how.
+    /// The flags of a command are invalid. Holds the path to that command and the error message.
     Misused(Path, String),
 }
 
@@ -63,7 +63,7 @@ pub fn parse(line: &[String]) -> Parsed {
     }
 }
 
-/// Reads the flags of `command`; the words that are left are the arguments.
+/// Parses the flags of `command` from `words`. The remaining words become the positional arguments.
 fn read_flags(command: &Command, words: &[String]) -> Result<Flags, String> {
     let known = || command.flags.iter().copied().chain([HELP]);
     let names = |flag: &Flag| [flag.name].into_iter().chain(tree::alias(flag));
@@ -92,7 +92,7 @@ fn read_flags(command: &Command, words: &[String]) -> Result<Flags, String> {
     Ok(flags)
 }
 
-/// A flag that only checks its value.
+/// Builds a Go-style flag definition that validates a value of `kind` but does not store it.
 fn go_flag(name: &'static str, kind: Kind) -> go_flags::Flag<()> {
     let shape = match kind {
         Kind::Bool => Shape::Bool,
@@ -103,8 +103,9 @@ fn go_flag(name: &'static str, kind: Kind) -> go_flags::Flag<()> {
     go_flags::Flag { name, value: Value::Ignored(shape), default: "", help: "" }
 }
 
-/// Moves the known flags before `--` to the front, each with the next word that has no dash. A switch takes such a word
-/// along, too, and that word then ends the flags: `ls -r /a -p` ignores `-p`, as etcdctl does.
+/// Moves the known flags before `--` to the front of `words`, each together with the next word that has no leading
+/// dash. A boolean flag also takes such a word along, and that word then ends flag parsing: `ls -r /a -p` ignores `-p`,
+/// as etcdctl does.
 fn flags_first(known: &[go_flags::Flag<()>], words: &[String]) -> Vec<String> {
     let is_flag = |word: &str| {
         let name = word.trim_start_matches('-').split('=').next();

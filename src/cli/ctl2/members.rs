@@ -1,4 +1,4 @@
-//! `member list`, `add`, `remove` and `update`.
+//! The v2 commands `member list`, `member add`, `member remove` and `member update`, which call `/v2/members`.
 
 use std::io::Write as _;
 
@@ -108,7 +108,8 @@ fn with_peer_urls(request: Request, urls: &[String]) -> Result<Request, Failure>
     Ok(request.json(&json!({ "peerURLs": urls::normalize(urls).map_err(bare)? })))
 }
 
-/// Sends a request. etcdctl shows the server's message for the statuses in `explained`, and the number for others.
+/// Sends a request to the v2 members API. As in etcdctl, the error has the server's message if the HTTP status is in
+/// `explained`, and otherwise only the status code.
 async fn send(session: &mut Session, request: &Request, explained: &[StatusCode]) -> Result<Response, Error> {
     let response = session.send(request).await?;
     match response.status() {

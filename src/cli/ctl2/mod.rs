@@ -1,4 +1,5 @@
-//! `kontiki ctl` with `ETCDCTL_API=2`: the commands, flags, outputs and exit codes of etcdctl 3.5 for the v2 API.
+//! Implements `kontiki ctl` with `ETCDCTL_API=2`: the commands, flags, output and exit codes of etcdctl 3.5 for the v2
+//! API.
 //!
 //! ```text
 //! line ── line::parse ──▶ Call ── Call::connect ──▶ Client ── HTTP, with failover ──▶ members
@@ -34,7 +35,7 @@ use super::{
     utl,
 };
 
-/// Runs a line, without the program's name.
+/// Runs an etcdctl v2 command line. `line` does not include the program name.
 pub(super) fn run(line: &[String]) -> Outcome {
     match line::parse(line) {
         Parsed::Help(path) => emit(tree::usage(&path).into()),
@@ -83,7 +84,7 @@ async fn act(action: Action, call: &Call) -> Outcome {
     if !matches!(action, Action::Watch | Action::ExecWatch) && !call.flags.on("forever") {
         return command.await;
     }
-    // SIGINT is the normal end of these.
+    // SIGINT is the normal way to end a watch or a `--forever` command.
     let mut interrupt = signal(SignalKind::interrupt()).map_err(bare)?;
     tokio::select! {
         biased;
@@ -92,7 +93,8 @@ async fn act(action: Action, call: &Call) -> Outcome {
     }
 }
 
-/// `backup` is that of `utl`, except that `--with-v3` is off by default.
+/// Runs the v2 `backup` command by forwarding it to `kontiki utl backup`. The only difference is that `--with-v3` is
+/// off by default.
 fn backup(call: &Call) -> Outcome {
     let given = tree::BACKUP.iter().filter(|flag| !call.flags.text(flag.name).is_empty());
     let flags = given.map(|flag| format!("--{}={}", flag.name, call.flags.text(flag.name)));

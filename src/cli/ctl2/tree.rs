@@ -1,4 +1,5 @@
-//! The table of commands, and the usage texts.
+//! The commands and flags of etcdctl for the v2 API, as tables that the parser in `line` reads. This module also
+//! formats the help texts from these tables.
 
 use std::fmt::Write as _;
 
@@ -7,14 +8,15 @@ use crate::cli::{
     tree::{self, VERSION, group, leaf},
 };
 
-/// What a command does.
+/// Identifies the v2 command to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     Backup,
     ClusterHealth,
     Get,
     Ls,
-    /// With whether the key must exist, or must not.
+    /// The commands `set` (`None`), `update` (`Some(true)`: the key must exist) and `mk` (`Some(false)`: the key must
+    /// not exist).
     Set(Option<bool>),
     SetDir(Option<bool>),
     Remove {
@@ -42,7 +44,7 @@ pub enum Action {
     },
 }
 
-/// What is done with a user's roles, or a role's permissions.
+/// Whether a command grants or revokes a user's roles or a role's permissions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     Grant,
@@ -51,10 +53,10 @@ pub enum Change {
 
 pub type Command = tree::Command<Action>;
 
-/// The commands from the root down to one.
+/// The chain of commands from the root down to a subcommand, such as `etcdctl`, `member`, `add`.
 pub type Path = Vec<&'static Command>;
 
-/// The second name of a flag. It is the same for all commands.
+/// Returns the short alias of a flag, such as `r` for `recursive`. A flag has the same alias in all commands.
 pub fn alias(flag: &Flag) -> Option<&'static str> {
     Some(match flag.name {
         "discovery-srv" => "D",
@@ -79,7 +81,7 @@ const fn number(name: &'static str, about: &'static str) -> Flag {
     Flag::new(name, Kind::Int, "0", about)
 }
 
-/// A flag of all commands.
+/// The `--help` flag, which every v2 command accepts.
 pub const HELP: Flag = Flag::switch("help", "show this help");
 
 pub const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
@@ -225,11 +227,11 @@ const COMMANDS: &[Command] = &[
     group("auth", "Enables or disables authentication", &[], AUTH),
 ];
 
-/// The root of all commands. Its flags are the global ones, which stand before the command.
+/// The root of the v2 command tree. Its flags are the global ones, which come before the command.
 pub static ROOT: Command =
     Command { flags: GLOBAL, ..group("etcdctl", "A command-line client for the etcd v2 API", &[], COMMANDS) };
 
-/// The usage of the last command of `path`, in etcdctl's layout.
+/// Returns the help text of the last command in `path`, in etcdctl's layout.
 pub fn usage(path: &[&'static Command]) -> String {
     let Some(command) = path.last() else { return String::new() };
     let name = path.iter().map(|command| command.name).collect::<Vec<_>>().join(" ");

@@ -1,4 +1,5 @@
-//! `watch` and `exec-watch`.
+//! The v2 commands `watch` and `exec-watch`. They long-poll for the changes of a key, and print each change or run a
+//! program for it.
 
 use std::{io::Write as _, process::Stdio};
 
@@ -17,12 +18,13 @@ use crate::cli::{
     words,
 };
 
-/// Waits for one change after the other.
+/// Watches a v2 key by long polling, and returns its changes one at a time.
 struct Watcher<'a> {
     client: Client,
     key: &'a str,
     recursive: bool,
-    /// The index of the last change that was seen; 0 to wait for the next one.
+    /// The modified index of the last change received, after which the watch resumes. 0 means that it waits for the
+    /// next change from now on.
     after: u64,
 }
 
@@ -42,7 +44,7 @@ impl<'a> Watcher<'a> {
         let wait = request(Method::GET, self.key, query);
         loop {
             match self.client.send(&wait).await.and_then(|response| Reply::of(&response)) {
-                // The server has ended the wait without a change.
+                // The server closed the long poll without an event, so poll again.
                 Err(Error::EmptyBody) => {}
                 Err(error) => return Err(failed(error)),
                 Ok(reply) => {
@@ -72,7 +74,8 @@ pub async fn watch(call: &Call) -> Outcome {
     }
 }
 
-/// Starts the command for each change, and does not wait for it.
+/// Runs the v2 command `exec-watch`: starts the given program for each change of the key, without waiting for it to
+/// exit.
 pub async fn exec_watch(call: &Call) -> Outcome {
     let client = call.connect().await?.client;
     let words = &call.flags.args[..];

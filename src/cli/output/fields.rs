@@ -1,4 +1,5 @@
-//! The `fields` format: `"Name" : value` lines, header first, for use with `grep`.
+//! The printer for etcdctl's `fields` output format. It prints one `"Name" : value` line for each field, starting with
+//! the response header, for use with `grep`.
 
 use std::fmt::Write;
 
@@ -60,7 +61,7 @@ impl Printer for Fields {
                 }
             }
             Reply::Alarms(response) => {
-                // etcdctl crashes here after `alarm disarm`, which has no header of its own to print.
+                // The reply of `alarm disarm` has no header. etcdctl crashes on that.
                 if response.header.is_some() {
                     header(&response.header, &mut out);
                 }
@@ -203,7 +204,7 @@ fn status(endpoint: &str, status: &pb::StatusResponse, out: &mut String) {
     field("RaftAppliedIndex", status.raft_applied_index, out);
     field("Errors", format!("[{}]", status.errors.join(" ")), out);
     quoted("Endpoint", endpoint.as_bytes(), out);
-    // The fields that etcdctl 3.5.1 lacks come last, so that the others keep their lines.
+    // The fields that etcdctl 3.5.1 lacks come last, so that the other fields keep their line numbers.
     let downgrade = status.downgrade_info.clone().unwrap_or_default();
     quoted("StorageVersion", status.storage_version.as_bytes(), out);
     field("DBSizeInUse", status.db_size_in_use, out);

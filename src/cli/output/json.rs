@@ -1,4 +1,5 @@
-//! Go's JSON of an answer: snake_case keys, numbers, bytes in base64, zero fields left out, one line.
+//! The printer for etcdctl's `json` output format. It reproduces Go's encoding of each response: one line, snake_case
+//! keys, unquoted numbers, bytes in base64, and no fields with zero values.
 
 use std::fmt::{Display, Write};
 
@@ -9,7 +10,7 @@ use crate::wire::{RawKeyValue, etcdserverpb as pb, mvccpb};
 
 /// Prints the `json` format.
 pub struct Json {
-    /// Ids of `member list` in hexadecimal; nothing else changes.
+    /// Whether `member list` prints IDs in hexadecimal (`--hex`). It does not affect the JSON of other commands.
     pub hex: bool,
 }
 
@@ -90,7 +91,7 @@ impl Printer for Json {
     }
 }
 
-/// A JSON string as Go writes it: `<`, `>` and `&` escaped too.
+/// Quotes `text` as a JSON string the way Go does, which also escapes `<`, `>` and `&`.
 pub fn string(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');
@@ -113,7 +114,8 @@ fn array<T>(items: &[T], one: impl Fn(&T) -> String) -> String {
     format!("[{}]", items.iter().map(one).collect::<Vec<_>>().join(","))
 }
 
-/// An object under construction. Zero values are left out, except by `always`.
+/// A builder for the text of a JSON object. All methods except `always` omit a field that has a zero value, like Go's
+/// `omitempty`.
 struct Object(String);
 
 impl Object {
@@ -149,7 +151,8 @@ impl Object {
         if value.is_empty() { self } else { self.always(name, string(&STANDARD.encode(value))) }
     }
 
-    /// Adds `rendered`, unless `items` is empty.
+    /// Adds the field `name` with the JSON array `rendered`, which was made from `items`. Omits the field if `items` is
+    /// empty.
     fn list<T>(self, name: &str, items: &[T], rendered: String) -> Self {
         if items.is_empty() { self } else { self.always(name, rendered) }
     }
@@ -167,7 +170,8 @@ impl Object {
     }
 }
 
-/// An object that starts with the header's own fields, as lease answers do.
+/// Starts a JSON object with the fields of the response header at its top level, which is how etcdctl prints lease
+/// responses.
 fn flat(header: &Option<pb::ResponseHeader>) -> Object {
     let header = header.unwrap_or_default();
     Object::new()
@@ -296,7 +300,8 @@ fn members(object: Object, members: &[pb::Member]) -> String {
     object.list("members", members, array(members, member)).end()
 }
 
-/// `member list --hex` has a shape of its own. etcdctl 3.5.1 spells `clientURLS`, and 3.7 `clientURLs`.
+/// Formats the JSON of `member list --hex`, which has its own layout. The client URLs appear under two names, because
+/// etcdctl 3.5.1 prints `clientURLS` and 3.7 prints `clientURLs`.
 fn hex_member_list(response: &pb::MemberListResponse) -> String {
     let header = response.header.unwrap_or_default();
     let header = Object::new()

@@ -1,7 +1,9 @@
-//! Prints what commands return: one [`Reply`] for each kind of answer, one [`Printer`] for each format.
+//! Formats the results of `kontiki ctl` commands in etcdctl's output formats. [`Reply`] has a variant for each kind of
+//! response, and each format has a [`Printer`].
 //!
-//! Printers are pure: they turn a reply into the bytes for standard output and error. If a format does not support
-//! a reply, the result is [`Unsupported`]. As in etcdctl, this shows only after the call was made.
+//! Printers do no I/O: they turn a reply into the bytes for standard output and standard error. If a format does not
+//! support a reply, the result is [`Unsupported`]. As in etcdctl, this error appears only after the request has been
+//! sent.
 //!
 //! ```text
 //! Reply::Put ── simple ──▶ OK
@@ -27,78 +29,79 @@ use crate::{
     wire::{RawKeyValue, etcdserverpb as pb},
 };
 
-/// The answer of a command, before it is formatted.
+/// The result of a `ctl` command, before it is formatted for output.
 #[derive(Clone, Debug)]
 pub enum Reply {
-    /// `get`; `value_only` leaves the keys out of the simple format.
+    /// The result of `get`.
     Get {
-        /// The server's answer.
+        /// The server's response to the Range request.
         response: pb::RangeResponse,
-        /// From `--print-value-only`.
+        /// Whether the simple format prints only the values and not the keys (`--print-value-only`).
         value_only: bool,
     },
-    /// `put`.
+    /// The response to `put`.
     Put(pb::PutResponse),
-    /// `del`.
+    /// The response to `del`.
     Del(pb::DeleteRangeResponse),
-    /// `txn`.
+    /// The response to `txn`.
     Txn(pb::TxnResponse),
-    /// One message of `watch`.
+    /// One response from the stream of `watch`.
     Watch(pb::WatchResponse),
-    /// `lease grant`.
+    /// The response to `lease grant`.
     Grant(pb::LeaseGrantResponse),
-    /// `lease revoke`, with the lease it was about.
+    /// The result of `lease revoke`: the ID of the revoked lease, and the response.
     Revoke(i64, pb::LeaseRevokeResponse),
-    /// `lease timetolive`; true if keys were asked for.
+    /// The result of `lease timetolive`: the response, and whether the attached keys were requested with `--keys`.
     TimeToLive(pb::LeaseTimeToLiveResponse, bool),
-    /// `lease list`.
+    /// The response to `lease list`.
     Leases(pb::LeaseLeasesResponse),
-    /// One renewal of `lease keep-alive`.
+    /// The response to one renewal by `lease keep-alive`.
     KeepAlive(pb::LeaseKeepAliveResponse),
-    /// `member list`.
+    /// The response to `member list`.
     MemberList(pb::MemberListResponse),
-    /// `member add`.
+    /// The response to `member add`.
     MemberAdd(pb::MemberAddResponse),
-    /// `member remove`, with the member it was about.
+    /// The result of `member remove`: the ID of the removed member, and the response.
     MemberRemove(u64, pb::MemberRemoveResponse),
-    /// `member update`, with the member it was about.
+    /// The result of `member update`: the ID of the updated member, and the response.
     MemberUpdate(u64, pb::MemberUpdateResponse),
-    /// `member promote`, with the member it was about.
+    /// The result of `member promote`: the ID of the promoted member, and the response.
     MemberPromote(u64, pb::MemberPromoteResponse),
-    /// `endpoint status`: endpoints with their answers.
+    /// The result of `endpoint status`: each endpoint with its response.
     Status(Vec<(String, pb::StatusResponse)>),
-    /// `endpoint health`.
+    /// The result of `endpoint health`, with one item for each endpoint.
     Health(Vec<Health>),
-    /// `endpoint hashkv`: endpoints with their answers.
+    /// The result of `endpoint hashkv`: each endpoint with its response.
     HashKv(Vec<(String, pb::HashKvResponse)>),
-    /// `alarm list` and `alarm disarm`.
+    /// The response to `alarm list` or `alarm disarm`.
     Alarms(pb::AlarmResponse),
-    /// `move-leader`: from, to.
+    /// The result of `move-leader`: the ID of the old leader, the ID of the new leader, and the response.
     MoveLeader(u64, u64, pb::MoveLeaderResponse),
-    /// `downgrade`, with the subcommand's name.
+    /// The result of `downgrade`: the name of the subcommand, and the response.
     Downgrade(&'static str, pb::DowngradeResponse),
-    /// A change of users or roles: the sentence to print, and the answer's header. The answer has nothing else.
+    /// The result of a command that changes users or roles: the confirmation message to print, and the response header.
+    /// These responses have no other fields.
     Changed(String, Option<pb::ResponseHeader>),
-    /// `auth status`.
+    /// The response to `auth status`.
     AuthStatus(pb::AuthStatusResponse),
-    /// `user get`, with the user's name.
+    /// The result of `user get`: the user's name, and the response.
     UserGet(String, pb::AuthUserGetResponse),
-    /// `user list`.
+    /// The response to `user list`.
     UserList(pb::AuthUserListResponse),
-    /// `role get`, with the role's name.
+    /// The result of `role get`: the role's name, and the response.
     RoleGet(String, pb::AuthRoleGetResponse),
-    /// `role list`.
+    /// The response to `role list`.
     RoleList(pb::AuthRoleListResponse),
 }
 
-/// One endpoint's health.
+/// The result of checking one endpoint with `endpoint health`.
 #[derive(Clone, Debug)]
 pub struct Health {
-    /// The endpoint, as it was given.
+    /// The address of the checked endpoint, exactly as it was given to the command.
     pub endpoint: String,
-    /// How long the linearizable read took; None if the endpoint could not be asked.
+    /// How long the health check's linearizable read took. `None` if no request could be sent to the endpoint.
     pub took: Option<Duration>,
-    /// What is wrong; None if the endpoint is healthy.
+    /// Why the endpoint is unhealthy, or `None` if it is healthy.
     pub error: Option<String>,
 }
 
@@ -108,12 +111,12 @@ impl Health {
     }
 }
 
-/// What goes to standard output, and what to standard error.
+/// The formatted output of a command, split into standard output and standard error.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Printed {
-    /// Standard output.
+    /// The bytes to write to standard output.
     pub out: Vec<u8>,
-    /// Standard error.
+    /// The text to write to standard error.
     pub err: String,
 }
 
@@ -129,46 +132,47 @@ impl From<String> for Printed {
     }
 }
 
-/// Writes the output. If its reader has gone, the command ends silently, as SIGPIPE would end it.
+/// Writes `printed` to standard output and standard error. If the pipe of standard output is closed, it returns a
+/// silent failure, so that the command ends as if by `SIGPIPE`.
 pub fn emit(printed: Printed) -> Outcome {
     let mut out = std::io::stdout().lock();
     out.write_all(&printed.out).and_then(|()| out.flush()).map_err(|error| match error.kind() {
         std::io::ErrorKind::BrokenPipe => Failure::silent(Exit::BrokenPipe),
         _ => Failure::new(Exit::Io, error.to_string()),
     })?;
-    // If nobody reads it, there is nobody to tell.
+    // If standard error is closed, there is nowhere to report that.
     let _ = io::stderr().write_all(printed.err.as_bytes());
     Ok(())
 }
 
-/// The format does not support the reply. Holds the sentence to print.
+/// The error for a reply that the selected output format can't represent. Holds the message to print.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unsupported(pub String);
 
 impl Unsupported {
-    /// The sentence for a command that does not support the format.
+    /// Creates the error for a command that does not support the output format `name`.
     pub fn format(name: &str) -> Self {
         Self(format!("{name} not supported as output format"))
     }
 }
 
-/// An output format.
+/// An output format, as selected with `--write-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// Human-readable text.
     Simple,
-    /// Go's JSON of the answer, in one line.
+    /// The response as one line of JSON, encoded as Go's `encoding/json` does it.
     Json,
-    /// `"Name" : value` lines.
+    /// One `"Name" : value` line for each field of the response.
     Fields,
-    /// The answer's bytes.
+    /// The response encoded as protobuf.
     Protobuf,
     /// An ASCII table.
     Table,
 }
 
 impl Format {
-    /// The format by its name.
+    /// Parses a `--write-out` value. Returns `None` for an unknown format.
     pub fn parse(name: &str) -> Option<Self> {
         match name {
             "simple" => Some(Self::Simple),
@@ -181,16 +185,16 @@ impl Format {
     }
 }
 
-/// Turns replies into bytes.
+/// Formats the results of commands in one output format.
 pub trait Printer: Send + Sync {
-    /// Which format this is.
+    /// Returns the output format that this printer produces.
     fn format(&self) -> Format;
 
-    /// Formats a reply.
+    /// Formats `reply` for output, or fails if this printer's format does not support that kind of reply.
     fn print(&self, reply: &Reply) -> Result<Printed, Unsupported>;
 }
 
-/// The printer of a format; `hex` is etcdctl's `--hex`.
+/// Returns the printer for `format`. `hex` is etcdctl's `--hex` flag, which affects only the simple and JSON formats.
 pub fn printer(format: Format, hex: bool) -> Box<dyn Printer> {
     match format {
         Format::Simple => Box::new(simple::Simple { hex }),
@@ -201,22 +205,23 @@ pub fn printer(format: Format, hex: bool) -> Box<dyn Printer> {
     }
 }
 
-/// Decodes a stored key-value. If that fails, it is shown as empty, because a client can't do more about it.
+/// Decodes an encoded key-value pair from a response. Returns an empty pair if decoding fails, because a client can't
+/// do anything better.
 fn kv(raw: &RawKeyValue) -> KeyValue {
     raw.decode_kv().unwrap_or_default()
 }
 
-/// True if an event is a deletion.
+/// Returns whether a watch event is a deletion.
 fn is_delete(event: &crate::wire::mvccpb::Event) -> bool {
     event.r#type == crate::wire::mvccpb::event::EventType::Delete as i32
 }
 
-/// The text of an alarm: decimal member id, type, and etcd's space at the end.
+/// Formats an alarm as etcdctl does: the member ID in decimal, the alarm type, and a trailing space.
 pub fn alarm_text(alarm: &pb::AlarmMember) -> String {
     format!("memberID:{} alarm:{} ", alarm.member_id, alarm_name(alarm.alarm))
 }
 
-/// The name of an alarm's type.
+/// Returns the name of an alarm type, such as `NOSPACE`, or its number if the type is unknown.
 fn alarm_name(alarm: i32) -> String {
     match pb::AlarmType::try_from(alarm) {
         Ok(pb::AlarmType::None) => "NONE".into(),

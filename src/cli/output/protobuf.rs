@@ -1,4 +1,5 @@
-//! The answer's bytes as they were on the wire, for programs.
+//! The printer for etcdctl's `protobuf` output format. It writes the protobuf encoding of a response, for other
+//! programs to read.
 
 use prost::Message;
 
@@ -14,7 +15,8 @@ impl Printer for Protobuf {
     }
 
     fn print(&self, reply: &Reply) -> Result<Printed, Unsupported> {
-        // etcdctl's own types for lease answers are no protobuf messages, only their headers are.
+        // etcdctl's types for lease responses are not protobuf messages; only their headers are, so only those are
+        // printed.
         let header = |header: &Option<pb::ResponseHeader>| header.unwrap_or_default().encode_to_vec();
         let bytes = match reply {
             Reply::Get { response, .. } => response.encode_to_vec(),
@@ -34,7 +36,7 @@ impl Printer for Protobuf {
             Reply::Alarms(response) => response.encode_to_vec(),
             Reply::MoveLeader(_, _, response) => response.encode_to_vec(),
             Reply::Downgrade(_, response) => response.encode_to_vec(),
-            // All of these answers have their header in the same place.
+            // All of these responses have only a header, with the same field number, so any of their types will do.
             Reply::Changed(_, header) => pb::AuthRoleAddResponse { header: *header }.encode_to_vec(),
             Reply::AuthStatus(response) => response.encode_to_vec(),
             Reply::UserGet(_, response) => response.encode_to_vec(),
@@ -50,7 +52,7 @@ impl Printer for Protobuf {
     }
 }
 
-/// etcdctl's sentence for the one answer that it can't encode.
+/// Returns the error that etcdctl prints for `lease revoke`, the one response that it fails to encode as protobuf.
 fn no_form(header: &pb::ResponseHeader) -> Unsupported {
     let pb::ResponseHeader { cluster_id, member_id, revision, raft_term } = header;
     let pairs = [

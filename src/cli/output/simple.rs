@@ -1,4 +1,5 @@
-//! The `simple` format. It is made for people, and most scripts read it.
+//! The printer for etcdctl's default output format, `simple`. The format is meant for people, but most scripts parse it
+//! too.
 
 use std::fmt::Write;
 
@@ -11,7 +12,7 @@ use crate::{
 
 /// Prints the `simple` format.
 pub struct Simple {
-    /// Print each byte of keys and values as `\xNN`.
+    /// Whether to print each byte of keys and values as `\xNN` (`--hex`).
     pub hex: bool,
 }
 
@@ -78,7 +79,7 @@ impl Printer for Simple {
 }
 
 impl Simple {
-    /// A key or value on a line of its own.
+    /// Appends a key or value and a newline to `out`, hex-escaped if `--hex` is set.
     fn line(&self, bytes: &[u8], out: &mut Vec<u8>) {
         if self.hex {
             out.extend(bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()));
@@ -140,7 +141,7 @@ impl Simple {
     }
 }
 
-/// Formats a role's permissions. Those to read come first.
+/// Formats a role's permissions: first the read permissions, then the write permissions.
 fn role(name: &str, response: &pb::AuthRoleGetResponse) -> Vec<u8> {
     use crate::wire::authpb::permission::Type;
     let mut out = format!("Role {name}\n").into_bytes();
@@ -192,7 +193,7 @@ fn leases(response: &pb::LeaseLeasesResponse) -> String {
     out
 }
 
-/// The columns of a member, for this format and the table.
+/// Returns the cells of one member's row in `member list`, for the `simple` and `table` formats.
 pub fn member_row(member: &pb::Member) -> [String; 6] {
     [
         format!("{:x}", member.id),
@@ -208,7 +209,7 @@ fn member_list(response: &pb::MemberListResponse) -> String {
     response.members.iter().map(|member| member_row(member).join(", ") + "\n").collect()
 }
 
-/// The columns of an endpoint's status, for this format and the table.
+/// Returns the cells of one endpoint's row in `endpoint status`, for the `simple` and `table` formats.
 pub fn status_row(endpoint: &str, status: &pb::StatusResponse) -> [String; 10] {
     let id = status.header.as_ref().map_or(0, |header| header.member_id);
     [

@@ -1,11 +1,12 @@
-//! Boxes of ASCII: headers centred, cells to the right, long cells wrapped at spaces.
+//! The printer for etcdctl's `table` output format, and the function that draws ASCII tables for all commands. Headers
+//! are centred, cells are right-aligned, and long cells wrap at spaces.
 
 use super::{
     Format, Printed, Printer, Reply, Unsupported,
     simple::{member_row, status_row},
 };
 
-/// Cells are wrapped at this many characters, unless one word is longer.
+/// The width in characters at which a table cell wraps, unless the cell has a longer word.
 const CELL_MAX: usize = 30;
 
 /// Prints the `table` format.
@@ -79,7 +80,7 @@ impl Printer for Table {
     }
 }
 
-/// A box with headers and rows.
+/// Draws an ASCII table with the given column headers and rows.
 pub fn draw<const N: usize>(headers: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     let rows: Vec<[Vec<String>; N]> = rows.map(|row| row.map(|cell| wrap(&cell))).collect();
     let mut widths = headers.map(str::len);
@@ -112,7 +113,7 @@ pub fn draw<const N: usize>(headers: [&str; N], rows: impl Iterator<Item = [Stri
     out
 }
 
-/// Breaks a cell at spaces so that its lines, except the last, are as evenly full as can be.
+/// Wraps the text of a table cell at spaces, so that all lines but the last have lengths as even as possible.
 fn wrap(text: &str) -> Vec<String> {
     let words: Vec<&str> = text.split_whitespace().collect();
     if words.is_empty() {
@@ -120,7 +121,7 @@ fn wrap(text: &str) -> Vec<String> {
     }
     let lengths: Vec<usize> = words.iter().map(|word| word.chars().count()).collect();
     let limit = lengths.iter().copied().fold(CELL_MAX, usize::max);
-    // best[i]: the least waste from word i on, and where the next line starts.
+    // `best[i]` holds the minimum cost of wrapping the words from `i` on, and the word that starts the following line.
     let mut best = vec![(0usize, 0usize); words.len() + 1];
     for start in (0..words.len()).rev() {
         let mut length = 0;

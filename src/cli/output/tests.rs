@@ -1,10 +1,11 @@
-//! Printers against etcdctl 3.5.1's recorded output: the reply is decoded from the recorded protobuf.
+//! Tests that the printers of each output format match the recorded output of etcdctl 3.5.1. Most replies are decoded
+//! from recorded `-w protobuf` output.
 
 use prost::Message;
 
 use super::*;
 
-/// A recorded answer of `-w protobuf`.
+/// Decodes a response from the base64 of etcdctl's recorded `-w protobuf` output.
 fn decode<M: Message + Default>(base64: &str) -> M {
     use base64::{Engine, engine::general_purpose::STANDARD};
     M::decode(STANDARD.decode(base64).expect("base64").as_slice()).expect("a message")

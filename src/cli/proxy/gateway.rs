@@ -1,4 +1,5 @@
-//! `gateway start`.
+//! The `gateway start` command. It finds and validates the endpoints, then runs a TCP proxy that forwards each client
+//! connection to one of them.
 
 use std::{collections::BTreeSet, convert::Infallible, net::IpAddr};
 
@@ -17,13 +18,13 @@ use crate::{
     },
 };
 
-/// A failure that etcd reports on standard output.
+/// Prints `text` to standard output, where etcd's gateway reports these errors, and returns a failure with exit code 1.
 fn failure(text: String) -> Failure {
     println!("{text}");
     Failure::silent(Exit::Error)
 }
 
-/// `host:port`, taken apart.
+/// Splits `host:port` into the host and the port number. Returns `None` if the address is malformed.
 fn host_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) = split_host_port(address).ok()?;
     Some((host, parse_port(port).ok()?))
@@ -46,7 +47,7 @@ pub async fn start(flags: &Flags) -> Result<Infallible, Failure> {
     let listen = flags.text("listen-addr");
     let (host, port) =
         host_port(listen).ok_or_else(|| failure(format!("failed to validate listen address: {listen}")))?;
-    // No host means all of this machine's.
+    // An empty host means all interfaces.
     let host = if host.is_empty() { "0.0.0.0" } else { host };
     let own =
         addresses(host).await.ok_or_else(|| failure(format!("failed to resolve listen host: {host}")))?;

@@ -1,4 +1,5 @@
-//! `grpc-proxy start`.
+//! The `grpc-proxy start` command. It validates the flags, opens the client and metrics listeners, and runs the gRPC
+//! proxy with the options that the flags give.
 
 use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
 
@@ -16,13 +17,14 @@ use crate::{
     },
 };
 
-/// What a `--max-send-bytes` of zero or less means: the limit of etcd's client.
+/// The request size limit in bytes if `--max-send-bytes` is zero or negative. It is the default of etcd's Go client.
 const SEND_BYTES_UNSET: usize = 2 << 20;
 
-/// How long a connection to a member may take to open; etcd's value.
+/// The timeout for the proxy to connect to a member; the same as in etcd.
 const DIAL_MAX: Duration = Duration::from_secs(5);
 
-/// Checks that the flags make sense together, in etcd's order.
+/// Checks that the flags of `grpc-proxy` are consistent. The checks run in etcd's order, so that the same error comes
+/// first.
 fn check(flags: &Flags) -> Result<(), Failure> {
     let (prefix, ttl) = (flags.text("resolver-prefix"), flags.int("resolver-ttl"));
     if !prefix.is_empty() && ttl < 1 {
@@ -40,7 +42,8 @@ fn check(flags: &Flags) -> Result<(), Failure> {
     Ok(())
 }
 
-/// How clients speak TLS with the proxy; None if they don't.
+/// Builds the TLS configuration for connections from clients to the proxy. Returns `None` if the proxy serves plain
+/// text.
 fn client_tls(flags: &Flags) -> Result<Option<Arc<Tls>>, Failure> {
     let rules = TlsRules {
         cipher_suites: flags.list("listen-cipher-suites"),
@@ -75,7 +78,7 @@ fn client_tls(flags: &Flags) -> Result<Option<Arc<Tls>>, Failure> {
     Ok(Some(Arc::new(tls)))
 }
 
-/// The cluster, as the flags describe it.
+/// Builds the settings with which the proxy connects to the cluster: endpoints, TLS, dial timeout and keepalives.
 async fn reach(flags: &Flags) -> Result<Reach, Failure> {
     let mut endpoints: Vec<String> = discover(flags).await?.iter().map(Endpoint::url).collect();
     if endpoints.is_empty() {
@@ -105,7 +108,7 @@ async fn listen(url: &Url, secure: Option<Secure>) -> Result<Port, Failure> {
     Ok(Port { listener, plain: secure.is_none(), secure: secure.map(Arc::new), names_are_users: false })
 }
 
-/// Opens the port of `--metrics-addr`. Its scheme says whether it has TLS.
+/// Opens the listener for the `--metrics-addr` URL, with TLS if the URL's scheme requires it.
 async fn listen_for_metrics(url: &str, tls: Option<Arc<Tls>>) -> Result<Port, Failure> {
     let url = Url::parse(url).map_err(refused)?;
     let secure = match (url.scheme().is_tls(), tls) {

@@ -1,6 +1,7 @@
-//! `gateway start` and `grpc-proxy start`: etcd's proxies, with its flags, sentences and exit codes.
+//! The command line of the two proxies, `gateway start` and `grpc-proxy start`, with etcd's flags, messages and exit
+//! codes.
 //!
-//! Their flags have no variables, as with etcd, and they run until a signal ends them.
+//! As in etcd, their flags can't be set through environment variables. A proxy runs until a signal terminates it.
 
 mod gateway;
 mod grpc_proxy;
@@ -28,7 +29,7 @@ use crate::{
     },
 };
 
-/// Runs a line, without the program's name; returns the exit code.
+/// Runs a `gateway` or `grpc-proxy` command line, and returns the exit code. `line` does not include the program name.
 pub fn main(line: &[String]) -> i32 {
     fail::code(run(line))
 }
@@ -60,14 +61,14 @@ fn run(line: &[String]) -> Outcome {
     });
     runtime.shutdown_background();
     let signal = ended?;
-    // Who waits for the process sees which signal has ended it, as with the server.
+    // As with the server, let the parent see which signal terminated the process.
     match end_by(signal) {
         0 => Ok(()),
         code => Err(Failure { program: Some(code), ..Failure::silent(Exit::Error) }),
     }
 }
 
-/// Runs a proxy. Returns only why it can't run.
+/// Runs the proxy that `action` selects. It returns only if the proxy fails.
 async fn start(action: Action, flags: &Flags) -> Failure {
     let started = match action {
         Action::Gateway => gateway::start(flags).await,
@@ -79,23 +80,25 @@ async fn start(action: Action, flags: &Flags) -> Failure {
     }
 }
 
-/// A failure that etcd prints as it is.
+/// Prints `text` to standard error without an `Error:` prefix, as etcd's proxies do, and returns a failure with exit
+/// code 1.
 fn refused(text: impl std::fmt::Display) -> Failure {
     tell!("{text}");
     Failure::silent(Exit::Error)
 }
 
-/// How long a discovered endpoint may take to accept a connection.
+/// The timeout for the test connection to an endpoint found by DNS discovery.
 const DIAL_MAX: Duration = Duration::from_secs(5);
 
-/// Checks that an endpoint with TLS accepts connections, through the proxy that the environment names.
+/// Checks that a discovered TLS endpoint accepts TCP connections, using the HTTPS proxy from the environment if one is
+/// set.
 async fn reach(address: &str) -> io::Result<()> {
     let proxy = Proxy::for_http(Scheme::Https, address)?;
     Arc::<Tls>::default().dial_through(proxy.as_ref(), Scheme::Http, address, None).await.map(drop)
 }
 
-/// Looks up the endpoints of `--discovery-srv`; none if there is no such flag. Unless insecure ones are allowed, those
-/// count that are to speak TLS and accept connections.
+/// Looks up the endpoints for `--discovery-srv`, or returns an empty list if the flag is not set. Without
+/// `--insecure-discovery`, it keeps only TLS endpoints that accept a connection.
 async fn discover(flags: &Flags) -> Result<Vec<Endpoint>, Failure> {
     let domain = flags.text("discovery-srv");
     if domain.is_empty() {

@@ -1,16 +1,17 @@
-//! The proxies' commands and their flags.
+//! The commands `gateway` and `grpc-proxy` and their flags, as tables for the command-line parser, the help and shell
+//! completion.
 
 use crate::cli::{
     gnu_flags::{Flag, Kind},
     tree::{Command, Program, group, leaf},
 };
 
-/// What a command does.
+/// Identifies the proxy to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Passes on connections.
+    /// `gateway start`: a TCP proxy that forwards client connections to the members.
     Gateway,
-    /// Speaks gRPC with both sides.
+    /// `grpc-proxy start`: a proxy that serves the gRPC API and sends its own gRPC requests to the members.
     GrpcProxy,
 }
 
@@ -157,5 +158,5 @@ static ROOT: Command<Action> = Command {
     action: None,
 };
 
-/// The commands of etcd besides the server.
+/// The subcommands of the `etcd` binary: `gateway` and `grpc-proxy`.
 pub const PROGRAM: Program<Action> = Program { root: &ROOT };

@@ -1,6 +1,8 @@
-//! `kontiki --check-takeover [flags]`: lists what stands in the way of a takeover, and changes nothing.
+//! `kontiki --check-takeover [flags]`: lists the problems that would prevent Kontiki from taking over an etcd data
+//! directory with `--take-over-etcd`. It changes nothing on disk.
 //!
-//! It reads flags, variables and the configuration file as the server does, but goes on after one that is wrong.
+//! It reads the flags, environment variables and configuration file as the server does, but continues after an invalid
+//! option, so that one run reports as many problems as possible.
 
 use std::{collections::BTreeMap, io::Write as _};
 
@@ -27,12 +29,12 @@ fn is_the_flag(arg: &str) -> bool {
     matches!(arg.strip_suffix("=true").unwrap_or(arg), "--check-takeover" | "-check-takeover")
 }
 
-/// Whether the server's arguments ask for the check.
+/// Returns whether the server's arguments include `--check-takeover`.
 pub fn is_asked(args: &[String]) -> bool {
     args.iter().any(|arg| is_the_flag(arg))
 }
 
-/// Runs the check and prints its result. Returns the exit code: 1 if there is a problem.
+/// Runs `--check-takeover` and prints the result. Returns the exit code: 1 if there is a problem, otherwise 0.
 pub fn main(args: &[String]) -> i32 {
     let args: Vec<String> = args.iter().filter(|arg| !is_the_flag(arg)).cloned().collect();
     let env = std::env::vars_os().map(|(name, value)| (words::text(name), words::text(value))).collect();
@@ -42,13 +44,14 @@ pub fn main(args: &[String]) -> i32 {
     let file = config_path(&file, &env);
     let settings = read_settings(flags, file, &env, &mut report);
     if let Some(Settings { config, extensions }) = &settings {
-        // The server's own log may be a file, which must not be made. Warnings of certificates come this way.
+        // Log to the console, because the configured log may be a file, which must not be created. Certificate warnings
+        // are reported through the log.
         let log =
             logging::start(&Logging { level: "warn".into(), format: "console".into(), ..Logging::default() });
         match log.and_then(|_| tokio::runtime::Builder::new_current_thread().enable_all().build()) {
             Ok(runtime) => {
                 let found = runtime.block_on(preflight::check(config, extensions, &progress::meter()));
-                // A lookup of a peer's name may still be waiting.
+                // A DNS lookup of a peer may still be pending.
                 runtime.shutdown_background();
                 report.problems.extend(found.problems);
                 report.warnings.extend(found.warnings);
@@ -66,7 +69,7 @@ pub fn main(args: &[String]) -> i32 {
         }
     }
     let config = settings.map(|settings| settings.config);
-    // If nobody reads it, the exit code still says the result.
+    // If standard output is closed, the exit code still gives the result.
     let _ = std::io::stdout().write_all(text(&report, config.as_ref()).as_bytes());
     i32::from(!report.problems.is_empty())
 }
@@ -90,7 +93,8 @@ fn text(report: &Report, config: Option<&Config>) -> String {
     warnings.chain(problems).chain([verdict]).collect()
 }
 
-/// The options without those that are wrong. None if the configuration file is wrong: all options are in it.
+/// Completes `settings` from the configuration file or the environment, skips invalid variables, and adds all problems
+/// and warnings to `report`. Returns `None` if the configuration file is invalid, because it holds all options.
 fn read_settings(
     mut settings: Settings,
     file: Option<&str>,
@@ -109,7 +113,7 @@ fn read_settings(
     } else {
         for (name, value) in env.iter().filter(|(name, _)| name.starts_with(PREFIX)) {
             match read_env(&mut settings, &BTreeMap::from([(name.clone(), value.clone())])) {
-                // Its value may be a password.
+                // Report only the variable's name, because its value may be a password.
                 Ok(notes) if notes.iter().any(|note| note.level == "warn") => {
                     report.warnings.push(format!("environment variable {name} is ignored"));
                 }
@@ -137,7 +141,8 @@ fn read_settings(
     Some(settings)
 }
 
-/// Takes in one flag at a time.
+/// Parses the server's flags one at a time, so that an invalid flag is added to `problems` without hiding later ones.
+/// Stores the value of `--config-file` in `file`.
 fn read_flags(mut args: &[String], settings: &mut Settings, file: &mut String, problems: &mut Vec<String>) {
     let flags = all_flags();
     let mut read = |words: &[String]| {
@@ -166,7 +171,7 @@ fn read_flags(mut args: &[String], settings: &mut Settings, file: &mut String, p
     }
 }
 
-/// Why the server would not start, in one line.
+/// Returns a one-line description of why the server would not start.
 fn reason(stop: &Stop) -> String {
     let note = match stop {
         Stop::Say(text) | Stop::Usage(text) => return text.clone(),

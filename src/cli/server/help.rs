@@ -1,4 +1,5 @@
-//! What `kontiki --help` prints.
+//! Builds the text of `kontiki --help` from the list of commands and the tables of server flags. The completion scripts
+//! use the same descriptions.
 
 use std::fmt::Write as _;
 
@@ -11,7 +12,7 @@ use crate::{
     server::settings::Gates,
 };
 
-/// The width of the list of flags without an effect.
+/// The line width, in characters, at which `--help` wraps its list of flags that have no effect.
 const COLUMNS: usize = 100;
 
 const COMMANDS: [(&str, &str); 11] = [
@@ -40,24 +41,25 @@ const COMMANDS: [(&str, &str); 11] = [
     ),
 ];
 
-/// The commands.
+/// Returns the "Usage" section of `kontiki --help`, which lists the commands.
 pub(super) fn usage() -> String {
     let commands = COMMANDS.map(|(form, about)| format!("\n  kontiki {form}\n    {about}\n"));
     format!("Usage:\n{}", commands.concat())
 }
 
-/// The description of a command in the usage.
+/// Returns the one-line description of `command` from the usage text, or an empty string if there is none.
 #[cfg(not(fuzzing))]
 pub(crate) fn about(command: &str) -> &'static str {
     COMMANDS.into_iter().find(|(form, _)| form.starts_with(command)).map_or("", |(_, about)| about)
 }
 
-/// The flags that have an effect, with the title of each section.
+/// Returns the sections of `--help`, each as its title and its flags. Flags without an effect are not included.
 pub(in crate::cli) fn sections() -> impl Iterator<Item = (&'static str, &'static [Flag<Settings>])> {
     [("Configuration", OWN_FLAGS)].into_iter().chain(SECTIONS.iter().copied())
 }
 
-/// The flags that have an effect, by section and with their defaults, and then the names of the others.
+/// Returns the flags part of `--help`: the effective flags by section with their defaults, followed by the names of the
+/// flags that have no effect.
 pub(super) fn flags() -> String {
     let mut text = String::new();
     for (title, flags) in sections() {

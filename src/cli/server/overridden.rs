@@ -1,22 +1,25 @@
-//! Tells the operator that a configuration file overrides all flags and variables, as it does in etcd.
+//! Builds the warnings and hints which tell the operator that a configuration file overrides all flags and environment
+//! variables, as it does in etcd.
 //!
-//! Messages name options as flags, and their authors don't know of the file. So the log and `--check-takeover` add a [`hint`]
-//! to each warning and error that names a flag.
+//! Messages elsewhere name options as flags, because that code does not know whether a file is in use. So the log and
+//! `--check-takeover` add a [`hint`] to each warning and error that names a flag.
 
 use std::collections::BTreeMap;
 
 use super::{SECTIONS, config_file, variable};
 use crate::server::settings::Config;
 
-/// The systemd units set these for every member, also for one that has a file.
+/// The flags that Kontiki's systemd units set for every member, even one with a configuration file. Overriding them
+/// causes no warning.
 const SET_BY_UNITS: [&str; 2] = ["name", "data-dir"];
 
-/// The names of the server's flags that have an effect.
+/// Returns the names of the server's flags that have an effect.
 fn flag_names() -> impl Iterator<Item = &'static str> {
     SECTIONS.iter().flat_map(|(_, flags)| *flags).map(|flag| flag.name)
 }
 
-/// The names of the options in `flags` and `env` that a file overrides, each with a warning.
+/// Returns the options given in `flags` or `env` that are ignored because there is a configuration file, each as its
+/// name and a warning message.
 pub(super) fn options(flags: &Config, env: &BTreeMap<String, String>) -> Vec<(&'static str, String)> {
     let warning = |name: &'static str| {
         let given = if flags.given.contains(name) {
@@ -30,9 +33,10 @@ pub(super) fn options(flags: &Config, env: &BTreeMap<String, String>) -> Vec<(&'
     flag_names().filter(|name| !SET_BY_UNITS.contains(name)).filter_map(warning).collect()
 }
 
-/// Names the keys of the configuration `file` for the server's flags in `message`. None if it has no such flag.
+/// Returns a hint that names the keys to set in the configuration `file` in place of the server flags that `message`
+/// mentions. Returns `None` if `message` mentions no server flag.
 pub(in crate::cli) fn hint(file: &str, message: &str) -> Option<String> {
-    // Flags in backquotes belong to a command.
+    // Skip text in backquotes: flags there belong to a quoted command.
     let message: String = message.split('`').step_by(2).collect();
     let words = message.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
     let named: Vec<&str> = words.filter_map(|word| word.strip_prefix("--")).collect();

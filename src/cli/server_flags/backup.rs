@@ -1,4 +1,5 @@
-//! The server's flags for backups.
+//! The "Backup" section of the server's flag table: the continuous backup to `--backup-url`, and the periodic snapshot
+//! file `member/snap/db`.
 
 use super::{F, Value, flag};
 

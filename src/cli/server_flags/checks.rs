@@ -1,4 +1,5 @@
-//! The flags for checks of the stored data, and for repairs.
+//! The "Checks and repairs" section of the server's flag table: the interval and speed of consistency checks of the
+//! stored data, and automatic repair.
 
 use super::{F, Value, flag};
 

@@ -1,8 +1,9 @@
-//! The server's flags for finding the first members of a cluster.
+//! The "Discovery" section of the server's flag table: how the initial members of a cluster find each other, through
+//! DNS SRV records or a v2 or v3 discovery service.
 
 use super::{F, Value, flag};
 
-/// The flags of DNS, v2 and v3 discovery.
+/// The server's flags for DNS discovery and for the v2 and v3 discovery services.
 pub(super) static DISCOVERY: &[F] = &[
     flag(
         "discovery-srv",

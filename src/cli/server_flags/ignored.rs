@@ -1,4 +1,5 @@
-//! etcd's flags that have no effect here. They are accepted, and the log says so once at the start.
+//! The table of etcd's flags that have no effect in Kontiki. They are accepted so that existing command lines keep
+//! working, and the server logs once at startup that they are ignored.
 
 use super::{F, Settings, flag};
 use crate::cli::flags::{
@@ -6,17 +7,18 @@ use crate::cli::flags::{
     Value,
 };
 
-/// One that tunes what this server does not have.
+/// Defines a flag that is ignored because it tunes an etcd component that Kontiki does not have.
 const fn ignored(name: &'static str, shape: Shape) -> F {
     idle(name, shape, "")
 }
 
-/// One that is taken and changes nothing, and why.
+/// Defines a flag that is accepted but has no effect. `why` is the reason that the server logs at startup.
 const fn idle(name: &'static str, shape: Shape, why: &'static str) -> F {
     flag(name, Value::Ignored(shape), why)
 }
 
-/// A flag of etcd 3.5 that became a feature gate. `Gates` says why it has no effect.
+/// Defines an etcd 3.5 flag that has become a feature gate and has no effect in Kontiki. `Gates` supplies the reason
+/// for the log.
 const fn gate(name: &'static str, set: fn(&mut Settings, bool)) -> F {
     flag(name, Value::Bool(set), "")
 }
@@ -52,7 +54,7 @@ pub static IGNORED: &[F] = &[
     ignored("bootstrap-defrag-threshold-megabytes", Uint).by_default("0"),
     ignored("test.coverprofile", Anything),
     ignored("test.outputdir", Anything),
-    // What even etcd ignores, from its own past.
+    // Obsolete flags that etcd itself accepts and ignores.
     ignored("cluster-active-size", Anything),
     ignored("cluster-remove-delay", Anything),
     ignored("cluster-sync-interval", Anything),

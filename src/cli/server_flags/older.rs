@@ -1,4 +1,5 @@
-//! The names that flags had in etcd 3.5, before they lost the prefix `experimental-`.
+//! The "Older names" section of the server's flag table: the `experimental-` names that flags had in etcd 3.5. Each
+//! sets the same option as the current flag or feature gate.
 
 use super::{F, Value, count, flag};
 

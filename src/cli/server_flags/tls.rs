@@ -1,4 +1,5 @@
-//! The server's TLS flags, for client and peer connections.
+//! The "TLS" section of the server's flag table: certificates, client authentication, cipher suites and protocol
+//! versions for client and peer connections.
 
 use super::{F, Value, flag};
 

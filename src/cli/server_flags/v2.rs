@@ -1,4 +1,5 @@
-//! The server's flags for the v2 API and its proxy.
+//! The "v2 API" section of the server's flag table: serving etcd's v2 API, what happens to existing v2 data, and
+//! running as a v2 proxy.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! Warns of the alarms that a new cluster inherits with old data.
+//! Warns about the alarms that a new cluster inherits when it is created from old data, as in a restore.
 //!
-//! No alarm is dropped, even if its member is gone. etcd's etcdutl keeps them all, and members that were restored from one
-//! file must refuse the same writes. A CORRUPT alarm may also be about the very data that is restored.
+//! No alarm is dropped, even if its member no longer exists. etcdutl keeps them all, and all members restored from one
+//! file must reject the same writes. A CORRUPT alarm may also concern the very data being restored.
 
 use crate::{
     error::Fault,
@@ -9,7 +9,7 @@ use crate::{
     table::Tables,
 };
 
-/// Prints a warning for each alarm in `tables`, with the command that clears the alarm.
+/// Prints a warning for each alarm stored in the backend `tables`, with the command that clears the alarm.
 pub fn warn_of_alarms(tables: &impl Tables) -> Result<(), Fault> {
     for alarm in Alarms::load(tables)?.get(AlarmKind::None) {
         let (name, advice) = (alarm.kind.name(), alarm.kind.advice());

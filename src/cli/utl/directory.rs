@@ -1,4 +1,5 @@
-//! `import` and `export`: convert a stopped member's data directory from etcd to Kontiki, and back.
+//! The commands `utl import` and `utl export`, which convert a stopped member's data directory from etcd's format to
+//! Kontiki's, and back.
 
 use std::path::{Path, PathBuf};
 
@@ -16,20 +17,21 @@ use crate::{
     storage::{Disk as _, OsDisk, lock_file::LockFile, placement::Target},
 };
 
-/// Makes a failure with exit code 1.
+/// Creates a failure with the message `text` and exit code 1.
 pub fn failed(text: String) -> Failure {
     Failure::new(Exit::Error, text)
 }
 
-/// A temporary directory with a fixed name, which one command has at a time. Dropping this removes it, also if old data was swapped
-/// into its place.
+/// A temporary directory at a fixed path, locked so that only one command uses it at a time. Dropping this value
+/// removes whatever is at that path, including old data that was swapped there.
 pub struct Staging {
     pub path: PathBuf,
     _lock: LockFile<OsDisk>,
 }
 
 impl Staging {
-    /// Takes the directory `path`, and empties it of what an interrupted command has left. None if another command has it.
+    /// Locks and creates the staging directory `path`, deleting anything that an interrupted command left in it.
+    /// Returns `None` if another command holds the lock.
     pub fn try_new(path: PathBuf) -> Result<Option<Self>, Fault> {
         let fault = |error| Fault::io(format!("create {}", path.display()), error);
         let Some(lock) = LockFile::try_acquire(&OsDisk, &path.with_extension("lock")).map_err(fault)? else {
@@ -47,19 +49,19 @@ impl Staging {
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        // If this fails, the next try removes the directory.
+        // If this fails, the next run removes the directory.
         let _ = OsDisk.remove_dir_all(&self.path);
     }
 }
 
-/// `import` makes the directory Kontiki's, and keeps the old one beside it.
+/// Runs `utl import`: converts an etcd data directory to Kontiki's format in place, and keeps etcd's original files.
 pub fn import(flags: &Flags) -> Outcome {
     let data = Path::new(flags.text("data-dir"));
     let report = convert::take_over_with(data, wal_dir(flags, data).as_deref(), progress::meter())?;
     emit(format!("{report}.\n").into())
 }
 
-/// `export` makes a new directory for etcd.
+/// Runs `utl export`: writes a new data directory for etcd from a stopped Kontiki member's data directory.
 pub fn export(flags: &Flags) -> Outcome {
     let (data, output) = (Path::new(flags.text("data-dir")), Path::new(flags.text("output-dir")));
     let from = member_paths(flags, data)?;
@@ -71,7 +73,7 @@ pub fn export(flags: &Flags) -> Outcome {
         true => Ok(()),
         false => Err(Fault::Refused(format!("{} already contains a member", output.display()))),
     };
-    // An occupied directory is refused before the source is opened, which may take minutes.
+    // Reject an occupied output directory before opening the source, which may take minutes.
     check_vacant()?;
     let member = Stopped::open(&from)?;
     let meter = progress::meter();

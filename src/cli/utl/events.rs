@@ -1,21 +1,23 @@
-//! The log lines that etcdutl writes to standard error while it works, in columns for people.
+//! Writes progress log lines to standard error in the format of etcdutl: tab-separated columns, with the details as
+//! JSON. The `utl` commands that mirror etcdutl's use it.
 
 use crate::cli::{
     clock::{now, rfc3339},
     output::json::string,
 };
 
-/// A field's value.
+/// The value of a field in an etcdutl-style log line.
 pub enum Field<'a> {
-    /// A text.
+    /// A string, printed in JSON quotes.
     Text(&'a str),
-    /// A number.
+    /// An unsigned integer, printed without quotes.
     Number(u64),
-    /// A list of strings.
+    /// A list of strings, printed as a JSON array.
     List(&'a [String]),
 }
 
-/// Writes a line: time, level, place, what happened, and its details as JSON.
+/// Writes an info-level log line to standard error: the time, the level, the source location `place`, the `message`,
+/// and the `fields` as JSON.
 pub fn info(place: &str, message: &str, fields: &[(&str, Field<'_>)]) {
     let time = rfc3339(now());
     let time = time.split_once('.').map_or(time.as_str(), |(seconds, _)| seconds);

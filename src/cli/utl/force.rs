@@ -1,4 +1,5 @@
-//! `force-new-cluster`: asks the running `kontiki managed` of a data directory to become a cluster of one.
+//! The command `utl force-new-cluster`. It asks the `kontiki managed` process that is running on a data directory to
+//! force a new one-member cluster. The request and the response pass through a file in that directory.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "it waits for another process")]
 
 use std::{
@@ -47,7 +48,9 @@ pub fn force_new_cluster(flags: &Flags) -> Outcome {
     emit("The member is a cluster of one now. The others join it by themselves.\n".to_owned().into())
 }
 
-/// Sends the request in a file that the member can write, also if this command runs as root.
+/// Writes the request to force a new cluster, or to cancel that, into a file in `data`. If run as root, it gives the
+/// file to the member's user, so that the member can respond. Returns `None` if the caller should retry, as when
+/// another such command holds the file.
 fn send(data: &Path, cancels: bool) -> io::Result<Option<ForceCommand<OsDisk>>> {
     let (path, directory) = (ForceCommand::<OsDisk>::path(data), fs::metadata(data)?);
     if path.is_symlink() {
@@ -62,7 +65,7 @@ fn send(data: &Path, cancels: bool) -> io::Result<Option<ForceCommand<OsDisk>>> 
     Ok(command)
 }
 
-/// Repeats `attempt` until it has a result. Returns None after the `timeout`.
+/// Calls `attempt` repeatedly until it returns a value or an error. Returns `None` if `timeout` passes first.
 fn poll<T>(timeout: Duration, attempt: impl Fn() -> io::Result<Option<T>>) -> io::Result<Option<T>> {
     let began = Instant::now();
     loop {

@@ -1,4 +1,5 @@
-//! `keys`: shows how many bytes the keys of each prefix take.
+//! The command `utl keys`. It groups the keys of a snapshot or data directory by prefix, and shows how many keys,
+//! revisions and bytes each prefix has.
 
 use std::collections::BTreeMap;
 
@@ -19,28 +20,32 @@ use crate::{
     types::SubRevision,
 };
 
-/// The totals of the keys with one prefix.
+/// The counts and sizes of all keys that share one prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Sum {
-    /// The keys that exist now, and the bytes of these keys and their values.
+    /// The number of keys with the prefix that currently exist. `bytes` is the total size of these keys and their
+    /// values.
     keys: u64,
     bytes: u64,
-    /// All revisions that are stored, and their bytes.
+    /// The number of stored revisions of keys with the prefix, including deletions. `stored` is their total size in
+    /// bytes.
     revisions: u64,
     stored: u64,
 }
 
-/// The prefixes in the order in which they first appear, with their totals.
+/// Accumulates the totals for each key prefix while the stored revisions are scanned.
 #[derive(Default)]
 struct Sums {
     places: BTreeMap<Vec<u8>, usize>,
     sums: Vec<Sum>,
-    /// The keys that exist now, by hash: the index of their prefix, and their bytes.
+    /// Maps the hash of each currently existing key to the index of its prefix in `sums`, and the size of the key and
+    /// its value in bytes.
     live: BTreeMap<u128, (usize, u64)>,
 }
 
 impl Sums {
-    /// Adds a revision. Revisions must come in order.
+    /// Adds one stored revision of a key, which takes `stored` bytes, to the totals of `prefix`. Revisions must be
+    /// added in ascending order.
     fn add(&mut self, prefix: &[u8], kv: &KvRef<'_>, tombstone: bool, stored: u64) {
         let place = match self.places.get(prefix) {
             Some(place) => *place,
@@ -66,7 +71,7 @@ impl Sums {
         }
     }
 
-    /// Returns the prefixes. Those that take the most bytes come first.
+    /// Returns each prefix with its totals, sorted by stored bytes, largest first.
     fn sorted(self) -> Vec<(Vec<u8>, Sum)> {
         let mut all: Vec<_> =
             self.places.into_iter().map(|(prefix, place)| (prefix, self.sums[place].clone())).collect();
@@ -75,8 +80,8 @@ impl Sums {
     }
 }
 
-/// Returns the first `depth` parts of a key. Each part ends with `separator`. A separator at the key's start
-/// belongs to the first part.
+/// Returns the prefix of `key` that consists of its first `depth` parts, each ending with `separator`. A separator at
+/// the start of the key belongs to the first part.
 fn prefix<'k>(key: &'k [u8], separator: &[u8], depth: usize) -> &'k [u8] {
     let mut end = 0;
     for _ in 0..depth {

@@ -1,4 +1,5 @@
-//! `log`: prints the log of a stopped member or of an archive, entry by entry, as text or JSON.
+//! The command `utl log`. It prints the Raft log of a stopped member or of an archive, one line per entry, as text or
+//! JSON.
 
 mod archived;
 mod lines;
@@ -19,7 +20,8 @@ use crate::{
     storage::{OsDisk, Paths, wal},
 };
 
-/// Reads all that the log still holds, from the oldest snapshot record that its segments reach back to.
+/// Reads as many entries as possible from the WAL in `dir`, starting at the oldest snapshot record from which the
+/// remaining segments can be read.
 fn read(dir: &Path) -> Result<wal::Recovered, Failure> {
     let mut starts: Vec<LogId> =
         wal::survey(&OsDisk, dir)?.snapshot_records.iter().map(|record| record.last).collect();
@@ -32,7 +34,8 @@ fn read(dir: &Path) -> Result<wal::Recovered, Failure> {
     Ok(wal::read(&OsDisk, dir, None)?)
 }
 
-/// The member's paths. The argument is its data directory, or only the directory of its WAL.
+/// Returns the paths of the member that the command's argument names. The argument may be a data directory or just a
+/// WAL directory.
 fn find_wal(flags: &Flags) -> Result<Paths, Failure> {
     let path = Path::new(&flags.args[0]);
     let paths = member_paths(flags, path)?;
@@ -43,7 +46,8 @@ fn find_wal(flags: &Flags) -> Result<Paths, Failure> {
         let text = format!("no WAL found in {}; use --wal-dir if it is elsewhere", path.display());
         return Err(Failure::new(Exit::Error, text));
     }
-    // Only the data directory says where the WAL must end. It may be this one, or the one above `member/wal`.
+    // Checking for a lost WAL tail needs the data directory, which is either `path` itself or the directory that
+    // contains `member/wal`.
     let above = path.ancestors().nth(2).filter(|_| path.ends_with("member/wal"));
     let paths = Paths::new(above.unwrap_or(path), Some(path));
     if !paths.member.is_dir() {

@@ -1,7 +1,8 @@
-//! `kontiki utl`: etcdutl's commands on snapshots and data directories, with its flags, formats, exit codes and
-//! sentences. They need no server, and no server may use the directory meanwhile.
+//! `kontiki utl`: the replacement for etcdutl, which works on snapshots and data directories. It has etcdutl's flags,
+//! output formats, exit codes and messages. The commands need no server, and no server may use the directory while they
+//! run.
 //!
-//! During a restore, the same log lines as etcdutl's go to standard error. The usage texts are our own.
+//! A restore writes the same log lines to standard error as etcdutl does. The usage texts are Kontiki's own.
 
 mod alarms;
 mod archive;
@@ -38,12 +39,13 @@ use crate::{
     storage::{BackendState, OsDisk, Paths},
 };
 
-/// Runs a line, without the program's name; returns the exit code.
+/// Runs a `utl` command line, and returns the exit code. `line` does not include the program name.
 pub fn main(line: &[String]) -> i32 {
     fail::code(completion::answer(&PROGRAM, line).unwrap_or_else(|| run(line)))
 }
 
-/// Refuses a path that is not UTF-8. The commands take paths as texts, and would use a file with another name.
+/// Rejects any path among the arguments and flags that is not valid UTF-8. The commands handle paths as strings, so
+/// they would otherwise use a file with a different name.
 fn check_paths(flags: &Flags) -> Outcome {
     let of_flags =
         flags.texts().filter(|(name, _)| !["prefix", "separator"].contains(name)).map(|(_, text)| text);
@@ -72,7 +74,7 @@ pub(super) fn run(line: &[String]) -> Outcome {
     }
     check_paths(&flags)?;
     OsDisk::restrict_umask();
-    // Other commands read backups and archives, or are the advice themselves.
+    // Advice to replace the member would not fit commands that read backups or do the recovery.
     let reads_member = match action {
         Action::Export | Action::Defrag | Action::Backup | Action::Migrate => true,
         Action::Log => !flags.args.iter().any(|argument| log::is_archive(argument)),
@@ -138,17 +140,18 @@ fn help(flags: &Flags) -> Outcome {
     }
 }
 
-/// The directory of the log of the member in `data`, if it lies elsewhere.
+/// Returns the WAL directory of the member whose data directory is `data`, if the WAL is kept outside that directory.
 fn wal_dir(flags: &Flags, data: &Path) -> Option<PathBuf> {
     let given = Some(flags.text("wal-dir")).filter(|dir| !dir.is_empty());
     Paths::separate_log(data, given.map(PathBuf::from))
 }
 
-/// The paths of the member in `data`, unless one leads through a dangling link.
+/// Returns the file paths of the member whose data directory is `data`. Fails if a path goes through a dangling
+/// symbolic link, or if etcd has run on the directory after Kontiki.
 fn member_paths(flags: &Flags, data: &Path) -> Result<Paths, Fault> {
     let paths = Paths::new(data, wal_dir(flags, data).as_deref());
     paths.check_links(&OsDisk)?;
-    // A command reports a file that it can't read in its own words, and `salvage` does without it.
+    // Read errors are ignored here: each command reports an unreadable file itself, and `salvage` can work without it.
     if matches!(BackendState::of(&OsDisk, &paths), Ok(BackendState::Superseded)) {
         let data = data.display();
         return Err(Fault::Refused(format!(
@@ -159,13 +162,13 @@ fn member_paths(flags: &Flags, data: &Path) -> Result<Paths, Fault> {
     Ok(paths)
 }
 
-/// The format that was asked for.
+/// Returns the output format selected by `--write-out`.
 fn format(flags: &Flags) -> Result<Format, Failure> {
     Format::parse(flags.text("write-out"))
         .ok_or_else(|| Failure::new(Exit::BadFeature, "unsupported output format"))
 }
 
-/// Prints rows, if the format supports them.
+/// Prints a formatted report, or fails if the selected output format does not support it.
 fn show(printed: Result<Printed, Unsupported>) -> Outcome {
     emit(printed.map_err(|unsupported| Failure::new(Exit::BadFeature, unsupported.0))?)
 }

@@ -1,4 +1,6 @@
-//! `defrag`, `backup` and `migrate`: make a stopped member's directory smaller, copy it, or leave it as it is.
+//! The `utl` commands `defrag`, `backup` and `migrate`, which work directly on a member's data directory. `defrag`
+//! shrinks the backend, `backup` copies the member, and `migrate` exists for compatibility with etcdutl and changes
+//! nothing.
 
 use std::{collections::BTreeMap, fs::File, path::Path, time::Duration};
 
@@ -28,20 +30,21 @@ use crate::{
     v2,
 };
 
-/// How many bytes of rows are copied in one batch.
+/// The size in bytes of the batches in which `defrag` copies backend rows.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// How often a backup is begun before it fails.
+/// The number of attempts that `utl backup` makes before it fails. A running member may delete a file during an
+/// attempt.
 const BACKUP_TRIES: usize = 4;
 
-/// How often `defrag` tries the locks of a running server.
+/// The interval at which `defrag` checks whether a running server has released its locks.
 const LOCK_POLL: Duration = Duration::from_millis(50);
 
 fn open_tables(dir: &Path) -> Result<RocksBackend, Fault> {
     RocksBackend::open(dir, &Default::default())
 }
 
-/// Returns the directory's paths. It must be a directory of Kontiki.
+/// Returns the paths of the member in `--data-dir`. Fails unless that is a Kontiki data directory.
 fn kontikis_paths(flags: &Flags) -> Result<Paths, Failure> {
     let data = Path::new(flags.text("data-dir"));
     let paths = member_paths(flags, data)?;
@@ -56,9 +59,10 @@ fn kontikis_paths(flags: &Flags) -> Result<Paths, Failure> {
     Err(failed(text))
 }
 
-/// Whether a server holds the lock of the newest WAL segment or that of the backend. It takes and releases them one after the other.
+/// Returns whether a server holds the lock on the newest WAL segment or on the backend. Both are checked, because a
+/// server takes and releases them one after the other.
 ///
-/// Unlike `wal::check_unused`, this tries shared locks, which disturb no command that reads the directory.
+/// Unlike `wal::check_unused`, this tries shared locks, so it does not disturb other commands that read the directory.
 fn is_in_use(paths: &Paths) -> Result<bool, Failure> {
     let cannot =
         |error: std::io::Error| failed(format!("lock {}: {}", paths.wal.display(), go::io_text(&error)));
@@ -73,10 +77,11 @@ fn is_in_use(paths: &Paths) -> Result<bool, Failure> {
     }
 }
 
-/// Waits until no server uses the directory and no other `defrag` works in `parent`, and returns a staging directory there. A
-/// `timeout` of zero means no limit.
+/// Waits until no server uses the data directory and no other `defrag` works in `parent`, then returns a locked staging
+/// directory in `parent`. A `timeout` of zero means no limit.
 ///
-/// It polls, because a running server moves on to new WAL segments, and to a new backend after a snapshot.
+/// It polls instead of blocking on a lock, because a running server moves on to new WAL segments, and to a new backend
+/// after a snapshot.
 fn wait_for_turn(paths: &Paths, parent: &Path, timeout: Duration) -> Result<Staging, Failure> {
     let try_turn = || match is_in_use(paths)? {
         true => Ok::<_, Failure>(None),
@@ -104,17 +109,18 @@ fn wait_for_turn(paths: &Paths, parent: &Path, timeout: Duration) -> Result<Stag
     fail::block_on(async { tokio::time::timeout(limit, released).await.map_err(timed_out)? })
 }
 
-/// `defrag` writes the tables anew, without what was overwritten or deleted, and replaces the old ones.
+/// Runs `utl defrag`: copies the backend's live rows into a new backend, which leaves out overwritten and deleted data,
+/// and atomically swaps it with the old one.
 pub fn defrag(flags: &Flags) -> Outcome {
     let paths = kontikis_paths(flags)?;
     let path = paths.backend.display().to_string();
     let cannot_replace = |error: std::io::Error| failed(format!("replace {path}: {}", go::io_text(&error)));
-    // If it is a link, the new files go to the disk that it leads to.
+    // If the backend directory is a symbolic link, the new files go to the disk that it points to.
     let backend = OsDisk.resolve(&paths.backend).map_err(cannot_replace)?;
     let parent = backend.parent().unwrap_or(&paths.member);
     let staging = wait_for_turn(&paths, parent, flags.duration("timeout"))?;
     let member = Stopped::open(&paths)?;
-    // The old files are deleted, so they must hold nothing that is not copied.
+    // The old files will be deleted, so check that they hold nothing that the copy would miss.
     RocksBackend::check_manifest(&paths.backend)?;
     member.log()?;
     let Some(old) = member.backend() else { return Ok(()) };
@@ -148,8 +154,8 @@ pub fn defrag(flags: &Flags) -> Outcome {
     Ok(())
 }
 
-/// `backup` copies a member's data, those that only its log has included, as a member of a cluster of its own. The member
-/// may be running.
+/// Runs `utl backup`: copies a member's data, including entries that are only in its WAL so far, into the data
+/// directory of a new one-member cluster. The source member may be running.
 pub fn backup(flags: &Flags) -> Outcome {
     const NAME: &str = "etcdctl-v2-backup";
     let paths = kontikis_paths(flags)?;
@@ -176,7 +182,8 @@ pub fn backup(flags: &Flags) -> Outcome {
     Ok((1..BACKUP_TRIES).fold(copy(), |copied, _| copied.or_else(|_| copy()))?)
 }
 
-/// `migrate` changes nothing: every version of Kontiki and, after an export, of etcd reads the same format.
+/// Runs `utl migrate`, which only validates its flags. There is nothing to migrate: all Kontiki versions read the same
+/// format, and so do all etcd versions after an export.
 pub fn migrate(flags: &Flags) -> Outcome {
     let target = flags.text("target-version");
     let numbers: Vec<Option<u64>> = target.split('.').map(|number| number.parse().ok()).collect();

@@ -1,4 +1,5 @@
-//! `salvage`: makes a backup of what is sound in a damaged data directory, and says what is lost.
+//! The command `utl salvage`. It writes the intact data of a damaged data directory to a backup file, and reports what
+//! is lost.
 
 use std::{fmt::Write as _, path::Path};
 
@@ -19,10 +20,11 @@ use crate::{
     v2,
 };
 
-/// How many damaged places and lost entries are listed. The others are only counted.
+/// The maximum number of lines in each list of the salvage report, such as damaged locations or lost entries. Further
+/// items are only counted.
 const LISTED_MAX: usize = 100;
 
-/// Runs the command. It succeeds if it has made a backup, whatever is lost.
+/// Runs `utl salvage`. It succeeds if a backup was written, no matter how much data is lost.
 pub fn salvage(flags: &Flags) -> Outcome {
     let (data, output) = (Path::new(flags.text("data-dir")), Path::new(flags.text("output")));
     let paths = member_paths(flags, data)?;
@@ -69,8 +71,8 @@ pub fn salvage(flags: &Flags) -> Outcome {
     emit(report(output, &saved, &log, &damage).into())
 }
 
-/// Tries the tables, the log alone, and the table files without their MANIFEST. The newest revision wins, and a sound
-/// state wins over one with holes.
+/// Returns the best state that can be recovered from the backend, from the WAL alone, or from the SST files without
+/// their MANIFEST. The highest revision wins, and on a tie, a state without lost data. Errors are added to `damage`.
 fn best(paths: &Paths, log: &Remains, scratch: &Path, damage: &mut Vec<String>) -> Option<Salvaged> {
     let opened = RocksBackend::open_read_only(&paths.backend, &Default::default());
     let cut = RocksBackend::check_manifest(&paths.backend).err();
@@ -89,7 +91,7 @@ fn best(paths: &Paths, log: &Remains, scratch: &Path, damage: &mut Vec<String>) 
             tries.push(Salvaged::of(MemBackend::new(), Vec::new(), log));
         }
         if cut.is_some() || unopened.is_some() {
-            // A sound MANIFEST that names a file which RocksDB can't open: its rows are gone.
+            // If an intact MANIFEST names a file that RocksDB can't open, the rows of that file are lost.
             let gone = cut.is_none() && RocksBackend::fails_at_a_table_file(&paths.backend);
             tries.push(repaired(paths, log, scratch, gone));
         }
@@ -97,7 +99,7 @@ fn best(paths: &Paths, log: &Remains, scratch: &Path, damage: &mut Vec<String>) 
     let found =
         tries.into_iter().filter_map(|tried| tried.map_err(|fault| damage.push(fault.to_string())).ok());
     let found = found.filter(|saved| saved.applied > Index(0) || !saved.lost.is_empty());
-    // Of equal ones, the first is taken.
+    // On a tie, the first one wins.
     found.min_by_key(|saved| std::cmp::Reverse((saved.revision, saved.lost.is_empty(), saved.applied)))
 }
 
@@ -116,7 +118,8 @@ fn repaired(paths: &Paths, log: &Remains, scratch: &Path, lacks_a_file: bool) ->
     Salvaged::of(tables, lost.collect(), log)
 }
 
-/// Whether the log begins with the cluster. A restored member has a snapshot of term 1, whose data were never in it.
+/// Returns whether the WAL holds the cluster's whole history, so that the state can be rebuilt from it alone. This is
+/// false for a restored member, which has a snapshot of term 1 whose data was never in the WAL.
 fn has_all_history(paths: &Paths, log: &Remains) -> bool {
     let files = snapshot_file::list_snapshots(&OsDisk, &paths.snap).unwrap_or_default();
     let restored = log.snapshots.iter().chain(&files).any(|snapshot| snapshot.term == Term(1));
@@ -138,7 +141,7 @@ fn report(output: &Path, saved: &Salvaged, log: &Remains, damage: &[String]) -> 
     if log.open_end {
         let _ = writeln!(out, "Lost: WAL entries after {last}, if there were any.");
     }
-    // A v2 store that can't be read may have keys.
+    // If the v2 store can't be read, assume that it has keys.
     let has_v2_keys = v2::Store::load(&saved.tables, true).map_or(true, |store| store.has_keys());
     if has_v2_keys {
         out += "Lost: the keys of the v2 API, which a snapshot file leaves out.\n";

@@ -1,5 +1,5 @@
-//! `snapshot status`, `snapshot restore` and `hashkv`: describe a backup's file, or make a member from it. etcdctl
-//! has the first two as well.
+//! The `utl` commands `snapshot status`, `snapshot restore` and `hashkv`, which describe a snapshot file or create a
+//! member's data directory from it. `ctl` offers the first two as well, as etcdctl does.
 
 use std::path::Path;
 
@@ -32,7 +32,8 @@ use crate::{
     types::Revision,
 };
 
-/// `snapshot status` describes a file, whether or not it has a hash.
+/// Runs `snapshot status`: prints the hash, revision, key count and size of a snapshot file. The file need not end with
+/// a SHA-256 checksum.
 pub fn status(flags: &Flags) -> Outcome {
     let [path] = flags.args.as_slice() else {
         return Err(Failure::args("snapshot status requires exactly one argument"));
@@ -77,13 +78,14 @@ fn with<T>([hash, revision, keys, size]: [T; 4], version: T) -> [T; 5] {
     [hash, revision, keys, size, version]
 }
 
-/// `hashkv`: the hash that `endpoint hashkv` shows for the same history.
+/// Runs `utl hashkv`: prints the KV hash of a snapshot or data directory. It equals the hash that `endpoint hashkv`
+/// shows for the same data.
 pub fn hash_kv(flags: &Flags) -> Outcome {
     let format = format(flags)?;
     let store =
         mvcc::Store::open(Source::open(flags)?, StoreOptions { unread_bytes_max: 0, ..Default::default() })?;
     let hash = store.hash_kv(Revision(flags.int("rev"))).map_err(|error| match error {
-        // Without the prefix of errors that come from a server.
+        // Strip the `etcdserver: ` prefix, since no server is involved.
         mvcc::Error::Refused(refusal) => {
             Failure::new(Exit::Error, refusal.to_string().trim_start_matches("etcdserver: "))
         }
@@ -98,9 +100,10 @@ pub fn hash_kv(flags: &Flags) -> Outcome {
     show(report::print(format, &COLUMNS, Count::One, &[row]))
 }
 
-/// `snapshot restore`. Unless a flag names the directory, the member's name does.
+/// Runs `snapshot restore`: creates the data directory of a new cluster's member from a snapshot file. Without
+/// `--data-dir`, the directory is `<name>.etcd`.
 pub fn restore(flags: &Flags) -> Outcome {
-    // `ctl snapshot restore` starts here.
+    // `ctl snapshot restore` calls this directly, bypassing `utl::run`, so the umask is set here too.
     OsDisk::restrict_umask();
     let [path] = flags.args.as_slice() else {
         return Err(Failure::args("snapshot restore requires exactly one argument"));
@@ -138,14 +141,16 @@ pub fn restore(flags: &Flags) -> Outcome {
     Ok(())
 }
 
-/// The member that the flags of a restore describe. Its directories must be vacant.
+/// Returns the new member that the flags of a restore describe. Fails unless its data and WAL directories are empty or
+/// don't exist.
 pub(super) fn new_member(flags: &Flags) -> Result<NewMember, Failure> {
     let member = described_member(flags)?;
     member.check_target(&OsDisk)?;
     Ok(member)
 }
 
-/// Like [`new_member`], but its directories are not looked at.
+/// Returns the new member that the flags of a restore describe, like [`new_member`], but without checking its
+/// directories.
 pub(super) fn described_member(flags: &Flags) -> Result<NewMember, Failure> {
     let bump = u64::try_from(flags.int("bump-revision"))
         .map_err(|_| Failure::args("--bump-revision must not be negative"))?;
@@ -163,7 +168,8 @@ pub(super) fn described_member(flags: &Flags) -> Result<NewMember, Failure> {
     Ok(NewMember { data: data.into(), wal: wal_dir(flags, Path::new(data)), founders: initial, me, bump })
 }
 
-/// Reads the new cluster from the flags. This member must be in it, at the URLs that it advertises.
+/// Builds the initial membership of the restored cluster from `--initial-cluster`. Fails unless it lists this member
+/// with its advertised peer URLs.
 fn initial_members(flags: &Flags) -> Result<Roster, Failure> {
     let refused = |error: String| Failure::new(Exit::Error, error);
     let peers = flags.text("initial-advertise-peer-urls");
@@ -180,7 +186,8 @@ fn initial_members(flags: &Flags) -> Result<Roster, Failure> {
     matched.and_then(|()| config.initial_roster()).map_err(|error| refused(error.to_string()))
 }
 
-/// Opens a snapshot's file, and says what a copy of Kontiki's `member/snap/db` lacks.
+/// Opens a snapshot file, and rejects a placeholder without data. If the file is a copy of Kontiki's periodic
+/// `member/snap/db`, it prints a note that recent writes are missing.
 fn open_snapshot(path: &str) -> Result<OsFile, Failure> {
     let file = open(path)?;
     SnapDb::refuse_placeholder(&file, path)?;
@@ -192,7 +199,8 @@ fn open_snapshot(path: &str) -> Result<OsFile, Failure> {
     Ok(file)
 }
 
-/// Opens a snapshot to restore. It must be complete, and of a known version.
+/// Opens a snapshot file for a restore. Verifies its SHA-256 checksum unless `skip_hash` is set, and checks that its
+/// storage version is supported.
 fn open_checked(path: &str, skip_hash: bool, meter: &Meter) -> Result<Database<Counted<OsFile>>, Failure> {
     let file = meter.count(open_snapshot(path)?);
     if !skip_hash {

@@ -1,4 +1,5 @@
-//! What the commands read: a snapshot, or the data directory of a stopped member of Kontiki or etcd.
+//! Gives read-only commands such as `utl hashkv` and `utl keys` one view of their input, which may be a snapshot file
+//! or the data directory of a stopped Kontiki or etcd member.
 
 use std::{path::Path, sync::Arc};
 
@@ -17,23 +18,24 @@ use crate::{
     table::{RowFn, Table, Tables},
 };
 
-/// Opens a file to read. Errors have Go's text.
+/// Opens the file at `path` for reading. Error messages are worded as in Go.
 pub fn open(path: &str) -> Result<OsFile, Failure> {
     OsDisk
         .open(Path::new(path), OpenMode::Read)
         .map_err(|error| Failure::new(Exit::Error, format!("open {path}: {}", go::io_text(&error))))
 }
 
-/// Tables that are only read.
+/// A read-only view of the backend rows in a snapshot file or a data directory.
 pub enum Source {
-    /// etcd's database, in a file of its own or in a data directory.
+    /// A database file in etcd's format: a snapshot, or the `member/snap/db` of an etcd data directory.
     File(Database<OsFile>),
-    /// The tables of a data directory of Kontiki, which stays locked.
+    /// The backend of a Kontiki data directory, and the `Stopped` value that keeps the directory locked.
     Member(Arc<Overlay>, #[allow(dead_code, reason = "it holds the file lock")] Box<Stopped>),
 }
 
 impl Source {
-    /// Opens what the command's argument names. Of a member, the committed entries of its log count, too.
+    /// Opens the snapshot file or data directory that the command's argument names. For a Kontiki member, the view
+    /// includes committed entries that are only in its WAL so far.
     pub fn open(flags: &Flags) -> Result<Self, Failure> {
         let path = &flags.args[0];
         let paths = member_paths(flags, Path::new(path))?;
@@ -54,7 +56,8 @@ impl Source {
     }
 }
 
-/// Opens the database in a data directory of etcd. The fault is a refusal if there is none.
+/// Opens `member/snap/db` in an etcd data directory. Returns `Fault::Refused` if the file is missing, or is only
+/// Kontiki's placeholder or periodic copy.
 pub fn etcds_database(paths: &Paths) -> Result<Database<OsFile>, Fault> {
     let database = paths.snap.join("db");
     let name = database.display().to_string();

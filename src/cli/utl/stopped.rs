@@ -1,4 +1,5 @@
-//! The data directory of a stopped member of Kontiki, opened so that nothing in it changes.
+//! Read-only access to the data directory of a stopped Kontiki member, for the `utl` commands. WAL entries that the
+//! backend lacks are applied in memory, so nothing on disk changes.
 
 use std::{fs::File, sync::Arc};
 
@@ -11,10 +12,12 @@ use crate::{
     storage::{Backend as _, MemBackend, OsDisk, Overlay, Paths, RocksBackend, wal::Recovered},
 };
 
-/// A stopped member. No server can start on it while this lives.
+/// The data directory of a stopped Kontiki member, opened read-only. If it was opened with `open`, it holds a lock that
+/// keeps a server from starting on the directory.
 pub struct Stopped {
     paths: Paths,
-    /// None if the directory has no tables with data. The log may have all of it.
+    /// The member's RocksDB backend. `None` if the directory has no complete database, in which case the WAL may hold
+    /// all the data.
     backend: Option<RocksBackend>,
     _lock: Option<File>,
 }
@@ -25,7 +28,8 @@ impl Stopped {
         Ok(Self { _lock, ..Self::open_unlocked(paths)? })
     }
 
-    /// Opens a member that may be running, as it is now. Reads fail if it removes files meanwhile.
+    /// Opens the current state of a member that may be running, without locking it. Later reads fail if the member
+    /// deletes files in the meantime.
     pub fn open_unlocked(paths: &Paths) -> Result<Self, Fault> {
         let backend = RocksBackend::open_read_only(&paths.backend, &Default::default())?;
         Ok(Self { paths: paths.clone(), backend, _lock: None })
@@ -35,17 +39,18 @@ impl Stopped {
         self.backend.as_ref()
     }
 
-    /// The size of the flushed tables, for reports of progress. 0 if it is not known.
+    /// Returns the size in bytes of the flushed backend, for progress reports, or 0 if it is unknown.
     pub fn bytes(&self) -> u64 {
         self.backend().and_then(|backend| backend.size_in_use().ok()).unwrap_or(0)
     }
 
-    /// The tables as they were last flushed.
+    /// Returns a view of the backend as of its last flush, without the entries that are only in the WAL.
     pub fn flushed(&self) -> Arc<Overlay> {
         self.backend.clone().map_or_else(|| Overlay::new(MemBackend::new()), Overlay::new)
     }
 
-    /// The log from where the tables end. Fails where a start would, or would first install a snapshot.
+    /// Reads the part of the WAL that follows the flushed backend. Fails if a server start would fail on it, or would
+    /// first have to install a received snapshot.
     pub fn log(&self) -> Result<Recovered, Fault> {
         self.log_unless_installing()?.ok_or_else(|| {
             Fault::Refused(format!(
@@ -56,20 +61,22 @@ impl Stopped {
         })
     }
 
-    /// Like [`Self::log`], but None if the next start will install a received snapshot.
+    /// Reads the part of the WAL that follows the flushed backend, like [`Self::log`], but returns `None` if the next
+    /// start will install a received snapshot.
     pub fn log_unless_installing(&self) -> Result<Option<Recovered>, Fault> {
         let applied = state::position(&self.flushed())?.last.index;
         let log = locate_log(&OsDisk, &self.paths, applied)?;
         (applied >= log.base()).then(|| log.load(&OsDisk)).transpose()
     }
 
-    /// The tables with the committed entries that only the log has.
+    /// Returns a view of the backend with the committed entries from the WAL applied in memory.
     pub fn committed(&self) -> Result<Arc<Overlay>, Fault> {
         let log = self.log()?;
         self.with(&log.entries[..log.entries.partition_point(|entry| entry.index <= log.hard_state.commit)])
     }
 
-    /// The tables with all entries of which clients may have been told that they succeeded.
+    /// Returns a view of the backend with every WAL entry applied in memory that may have been acknowledged to a
+    /// client, even beyond the stored commit index.
     pub fn acknowledged(&self) -> Result<Arc<Overlay>, Fault> {
         let log = self.log()?;
         self.with(acknowledged(&log.entries, log.hard_state.commit))

@@ -1,7 +1,9 @@
-//! `survivors`: compares the members that are left of a cluster, and names the one to force a new cluster from.
+//! The command `utl survivors`. It compares the remaining members of a cluster that has lost its quorum, and names the
+//! one to force a new cluster from.
 //!
-//! That is the one whose last entry has the highest term, and then the highest index. By Raft's rule for elections, its log has each
-//! committed entry that any of the others has. The index alone would prefer a former leader with entries that were never committed.
+//! That is the member whose last entry has the highest term, and then the highest index. By Raft's election rule, its
+//! log has every committed entry that any of the others has. Comparing only the index would prefer a former leader with
+//! entries that were never committed.
 #![allow(clippy::disallowed_methods, reason = "it reads the reports of other machines")]
 
 use std::{
@@ -33,19 +35,22 @@ use crate::{
     types::Index,
 };
 
-/// The states of a survivor. Only a sound one can be forced.
+/// The `STATE` of a surviving member whose data is intact. A new cluster can be forced only from a member in this
+/// state.
 const SOUND: &str = "sound";
 const DAMAGED: &str = "damaged";
 const REMOVED: &str = "removed";
 
-/// One row of the output. Its JSON can be an argument on another machine.
+/// The summary of one surviving member, printed as a row of `utl survivors`. Its JSON form can be passed as an argument
+/// to the command on another machine.
 #[derive(Clone, Debug, Default, Deserialize)]
 struct Survivor {
     path: String,
-    /// This and the cluster are empty if the WAL does not say.
+    /// The member's ID. It is empty, as is `cluster`, if the WAL does not record it.
     member: String,
     cluster: String,
-    /// Unknown for etcd, once its WAL has lost its beginning.
+    /// The ID of the member's history (its sequence of committed entries). `None` for an etcd member whose WAL no
+    /// longer starts at the first entry.
     history: Option<String>,
     term: u64,
     index: u64,
@@ -75,7 +80,7 @@ pub fn survivors(flags: &Flags) -> Outcome {
             false => all.extend(read_report(path)?),
         }
     }
-    // Of equal logs, a sound one comes first.
+    // Among equal logs, an intact member comes first.
     all.sort_by_key(|one| std::cmp::Reverse((one.term, one.index, one.state == SOUND)));
     show(report::print(format, &COLUMNS, Count::Many, &all.iter().map(Survivor::row).collect::<Vec<_>>()))?;
     if format == Format::Json && all.len() == 1 {
@@ -93,7 +98,8 @@ pub fn survivors(flags: &Flags) -> Outcome {
     )
 }
 
-/// The survivor to force, of some that are sorted with the newest log first.
+/// Returns the member to force a new cluster from, given `all` sorted with the newest log first. Fails if the members
+/// belong to different clusters or histories, or if the newest one is damaged or removed.
 fn choose(all: &[Survivor]) -> Result<&Survivor, String> {
     let newest = all.first().ok_or("the reports list no member")?;
     let mut pairs = all.iter().flat_map(|one| all.iter().map(move |other| (one, other)));
@@ -126,7 +132,8 @@ fn read_report(path: &str) -> Result<Vec<Survivor>, Fault> {
 }
 
 impl Survivor {
-    /// Reads the data of a member of Kontiki or etcd, which may be running.
+    /// Reads the identity, last log entry and state of a Kontiki or etcd member from its data directory. The member may
+    /// be running.
     fn read(path: &str, paths: &Paths) -> Result<Self, Fault> {
         let remains = wal::salvage_members(&OsDisk, paths, Index(0))?;
         if !paths.wal.is_dir() {

@@ -1,4 +1,5 @@
-//! The table of etcdutl's commands.
+//! The commands and flags of `kontiki utl`: those of etcdutl, and Kontiki's additions. The command-line parser, the
+//! help and shell completion all use these tables.
 
 use crate::cli::{
     completion,
@@ -6,7 +7,7 @@ use crate::cli::{
     tree::{self, Program, group, leaf},
 };
 
-/// What a command does; `run` in the parent module matches on it.
+/// Identifies the `utl` command to run. `run` in the parent module dispatches on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Action {
@@ -34,7 +35,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// The flags that the command requires, sorted.
+    /// Returns the names of the flags that this command requires, in alphabetical order.
     pub fn required(self) -> &'static [&'static str] {
         match self {
             Self::SnapshotRestore | Self::Import | Self::Defrag | Self::ForceNewCluster => &["data-dir"],
@@ -59,10 +60,10 @@ impl Action {
     }
 }
 
-/// A command of etcdutl.
+/// A command or group in the command tree of `kontiki utl`.
 type Command = tree::Command<Action>;
 
-/// Flags of `snapshot restore`, which etcdctl has, too.
+/// The flags of `snapshot restore`, shared by `utl` and `ctl`.
 pub const RESTORE: &[Flag] = &[
     Flag::new("bump-revision", Kind::Int, "0", "Amount to add to the snapshot's latest revision"),
     Flag::new("data-dir", Kind::Text, "", "Data directory to create; it must be empty or not exist"),
@@ -100,7 +101,7 @@ pub const RESTORE: &[Flag] = &[
 ];
 
 const SNAPSHOT: &[Command] = &[
-    // etcdutl has this command only to say where it has moved, and does not list it.
+    // etcdutl keeps this command only to point to `etcdctl snapshot save`, and hides it from the help.
     leaf("save", "<filename>", "", &[], Action::SnapshotSave),
     leaf(
         "restore",
@@ -132,7 +133,7 @@ const ARCHIVE: &[Command] = &[
         Action::ArchiveList,
     ),
     Command {
-        // Those of `snapshot restore`.
+        // `archive restore` also accepts the flags of `snapshot restore`.
         shared: RESTORE,
         ..leaf(
             "restore",
@@ -352,5 +353,5 @@ static ROOT: Command = Command {
     action: None,
 };
 
-/// The program.
+/// The complete command tree of `kontiki utl`.
 pub const PROGRAM: Program<Action> = Program { root: &ROOT };

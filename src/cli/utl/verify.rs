@@ -1,4 +1,5 @@
-//! `verify`: checks a snapshot or a stopped member's data directory for damage.
+//! The command `utl verify`. It checks a snapshot file or a stopped member's data directory for damage, and prints a
+//! finding for each part, such as the checksum, the WAL and the backend.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -22,10 +23,11 @@ use crate::{
     types::Index,
 };
 
-/// How often [`examine`] reads the revisions.
+/// The number of times that [`examine`] reads all stored revisions. It is used to compute the total for the progress
+/// meter.
 const EXAMINE_PASSES: u64 = 2;
 
-/// Runs the command. It fails if anything is damaged.
+/// Runs `utl verify` and prints its findings. Fails if any part is damaged.
 pub fn verify(flags: &Flags) -> Outcome {
     let format = format(flags)?;
     let path = &flags.args[0];
@@ -59,7 +61,8 @@ pub fn verify(flags: &Flags) -> Outcome {
     }
 }
 
-/// Checks a snapshot's hash. A copy of a database has none, which is no damage.
+/// Checks the SHA-256 checksum at the end of a snapshot file. A missing checksum does not count as damage, because a
+/// copied database file has none.
 fn hash(path: &str, meter: &Meter) -> Result<Finding, Failure> {
     let file = meter.count(open(path)?);
     let _step = meter.step("checking the hash", file.len().unwrap_or(0));
@@ -76,7 +79,8 @@ fn hash(path: &str, meter: &Meter) -> Result<Finding, Failure> {
     Ok(Finding { part: "sha256", result })
 }
 
-/// Fails if the fault does not mean damage: the data could not be looked at, and may be sound.
+/// Converts `fault` into a finding of damage in `part`. Returns the fault as an error instead if it only means that the
+/// data could not be inspected, such as a denied permission.
 fn finding(part: &'static str, fault: Fault) -> Result<Finding, Fault> {
     match &fault {
         Fault::Refused(_) => Err(fault),
@@ -85,7 +89,7 @@ fn finding(part: &'static str, fault: Fault) -> Result<Finding, Fault> {
     }
 }
 
-/// Checks a database of etcd.
+/// Checks a database file in etcd's format, given the result of opening it, and returns the findings.
 fn tables(opened: Result<Database<OsFile>, Fault>, meter: &Meter) -> Result<Vec<Finding>, Fault> {
     let database = match opened {
         Ok(database) => database,
@@ -103,13 +107,13 @@ fn tables(opened: Result<Database<OsFile>, Fault>, meter: &Meter) -> Result<Vec<
     Ok(findings)
 }
 
-/// Checks a data directory of Kontiki or of etcd.
+/// Checks a Kontiki or etcd data directory, and returns the findings for its WAL, snapshot files and backend.
 fn directory(paths: &Paths, meter: &Meter) -> Result<Vec<Finding>, Fault> {
     if !paths.backend.is_dir() {
         let found = tables(etcds_database(paths), meter)?;
         let _step = meter.step("checking the WAL against the database", database_bytes(paths));
         let mut findings = [log_and_snapshots(paths), found].concat();
-        // Each part may be sound, and still not belong to the others.
+        // The WAL and the database may each be intact, and still not belong together.
         if findings.iter().all(|finding| finding.result.is_ok())
             && let Err(fault) = interchange::inspect(&meter.count(OsDisk), paths)
         {
@@ -130,7 +134,7 @@ fn directory(paths: &Paths, meter: &Meter) -> Result<Vec<Finding>, Fault> {
     let flushed = member.flushed();
     let fits = match log_is_sound.then(|| member.log_unless_installing()) {
         Some(Ok(Some(log))) => check_newest_snapshot(paths, &log.snapshot_records),
-        // A received snapshot that waits for the next start is no damage.
+        // A received snapshot that will be installed at the next start is not damage.
         Some(Ok(None)) | None => Ok(()),
         Some(Err(fault)) => Err(fault),
     };
@@ -149,7 +153,8 @@ fn directory(paths: &Paths, meter: &Meter) -> Result<Vec<Finding>, Fault> {
     Ok(findings)
 }
 
-/// Checks the file of the newest snapshot. Kontiki starts without it; etcd does not.
+/// Checks that the `.snap` file for the newest of the WAL's snapshot `records` is readable. Kontiki can start without
+/// that file, but etcd can't.
 pub(super) fn check_newest_snapshot(paths: &Paths, records: &[SnapshotMeta]) -> Result<(), Fault> {
     let newest = records.iter().map(|record| record.last).max_by_key(|last| last.index);
     let Some(newest) = newest.filter(|last| last.index > Index(0)) else { return Ok(()) };
@@ -162,7 +167,7 @@ pub(super) fn check_newest_snapshot(paths: &Paths, records: &[SnapshotMeta]) -> 
     })
 }
 
-/// Checks the log and the snapshots' files.
+/// Checks the WAL and the `.snap` files that it refers to, and returns the findings.
 fn log_and_snapshots(paths: &Paths) -> Vec<Finding> {
     let log = wal::survey(&OsDisk, &paths.wal);
     let log = log.and_then(|survey| wal::check_end(&OsDisk, paths).map(|()| survey));
@@ -174,7 +179,7 @@ fn log_and_snapshots(paths: &Paths) -> Vec<Finding> {
     let mut findings = vec![Finding::of("log", status)];
     let files = || -> Result<Vec<Finding>, Fault> {
         let files = snapshot_file::list_snapshots(&OsDisk, &paths.snap)?;
-        // Only the snapshots that the log names count.
+        // Check only the snapshot files that the WAL has a record for.
         let named = files.into_iter().filter(|id| snapshot_records.iter().any(|record| record.last == *id));
         let read = |id| {
             let name = snapshot_file::snapshot_name(id);

@@ -1,4 +1,5 @@
-//! `archive restore --dry-run`: finds what would keep a member from being made, without writing to its directories.
+//! Implements `utl archive restore --dry-run` for a data directory: finds the errors that would prevent the member from
+//! being created, without writing to its directories.
 
 use std::{io, os::unix::fs::MetadataExt as _, path::Path};
 
@@ -11,7 +12,8 @@ use crate::{
     storage::{Disk as _, OsDisk, Paths, RocksBackend},
 };
 
-/// Makes the member in `scratch`, and checks that its own directories could take the result.
+/// Creates the data directory of `member` inside `scratch` instead of at its real location. Then checks that the real
+/// data and WAL directories are writable and have enough free space for it.
 pub fn make_member(member: NewMember, tables: &RocksBackend, scratch: &Scratch) -> Result<(), Fault> {
     let target = Paths::new(&member.data, member.wal.as_deref());
     let made = Paths::new(&scratch.path().join("dry-run"), None);
@@ -22,7 +24,7 @@ pub fn make_member(member: NewMember, tables: &RocksBackend, scratch: &Scratch) 
         (&target.member, disk_usage(if has_wal_dir { &made.backend } else { &made.member })),
         (&target.wal, disk_usage(&made.wal)),
     ];
-    // The scratch directory may be on the target's disk.
+    // Remove the copy before checking free space, because the scratch directory may be on the target's disk.
     OsDisk
         .remove_dir_all(&made.data)
         .map_err(|error| Fault::io(format!("remove {}", made.data.display()), error))?;
@@ -33,7 +35,7 @@ pub fn make_member(member: NewMember, tables: &RocksBackend, scratch: &Scratch) 
     })
 }
 
-/// Fails unless `dir` could be created, and `bytes` be written to it.
+/// Checks that `dir` could be created, and that its file system has `bytes` of free space.
 fn check_writable(dir: &Path, bytes: u64) -> io::Result<()> {
     let dir = OsDisk.resolve(dir)?;
     let existing = dir.ancestors().find(|dir| dir.exists()).unwrap_or(&dir);
@@ -41,7 +43,7 @@ fn check_writable(dir: &Path, bytes: u64) -> io::Result<()> {
     if OsDisk.room(existing)? < bytes { Err(Errno::NOSPC.into()) } else { Ok(()) }
 }
 
-/// The bytes that are allocated to a file, or to all files below a directory.
+/// Returns the disk space in bytes allocated to the file at `path`, or to all files below it if it is a directory.
 fn disk_usage(path: &Path) -> io::Result<u64> {
     if path.is_dir() {
         OsDisk.list(path)?.iter().map(|name| disk_usage(&path.join(name))).sum()

@@ -1,4 +1,5 @@
-//! `archive list`: what can be restored, according to the names of the objects.
+//! The command `utl archive list`, which shows the ranges of revisions and times that can be restored from an archive.
+//! It derives them from the names of the objects, without downloading snapshots or deltas.
 
 use crate::{
     archive::{Point, Timeline},
@@ -11,7 +12,8 @@ use crate::{
     },
 };
 
-/// Runs the command.
+/// Runs `utl archive list`: prints the restorable ranges of each timeline, or with `--objects` its snapshots and
+/// deltas.
 pub fn list(flags: &Flags) -> Outcome {
     let format = format(flags)?;
     block_on(async {
@@ -43,7 +45,8 @@ const SPANS: [Column; 11] = [
     Column("LAST SEEN", "LastSeen", "lastSeen"),
 ];
 
-/// A row for each span in which every moment can be restored.
+/// Returns a report row for each contiguous range of `timeline` in which every point can be restored. Prints a warning
+/// for each gap between them.
 fn spans(timeline: &Timeline) -> Vec<[Cell; 11]> {
     let mut rows = Vec::new();
     for chain in timeline.chains() {
@@ -85,7 +88,7 @@ const OBJECTS: [Column; 5] = [
     Column("NAME", "Name", "name"),
 ];
 
-/// A row for each snapshot and delta, in the order of the moments at which they end.
+/// Returns a report row for each snapshot and delta of `timeline`, ordered by the last Raft index that each contains.
 fn objects(timeline: &Timeline) -> Vec<[Cell; 5]> {
     let row = |kind: &str, end: Point, bytes, name: String| {
         (

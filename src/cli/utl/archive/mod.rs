@@ -1,4 +1,5 @@
-//! `archive list`, `verify` and `restore`: the commands for what `--backup-url` has written.
+//! The commands `utl archive list`, `verify` and `restore`. They work on the archive that a cluster's continuous backup
+//! writes to `--backup-url`.
 
 mod dry_run;
 mod list;

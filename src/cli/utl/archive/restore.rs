@@ -1,4 +1,5 @@
-//! `archive restore`: makes a member of a new cluster, or a snapshot file, from a moment in an archive.
+//! The command `utl archive restore`. It restores a point in time from an archive, either as the data directory of a
+//! member of a new cluster or as a snapshot file.
 
 use std::path::{Path, PathBuf};
 
@@ -34,21 +35,22 @@ const COLUMNS: [Column; 4] = [
     Column("INDEX", "Index", "index"),
 ];
 
-/// An archive that has ended longer ago than this may have been broken before its cluster was lost.
+/// The age in milliseconds of an archive's end beyond which restoring that end prints a warning, because the backup may
+/// have stopped working before the cluster was lost.
 const STALE_AFTER_MS: u64 = 300_000;
 
-/// What a restore makes.
+/// The output that `archive restore` creates: a member's data directory, a snapshot file, or nothing.
 enum Product {
     Member(NewMember),
     File(PathBuf),
-    /// A dry run needs no target.
+    /// A dry run with neither `--data-dir` nor `--output`, which creates no output.
     Nothing,
 }
 
-/// Runs the command, and prints the moment that it has restored.
+/// Runs `utl archive restore`, and prints the timeline, revision, time and index that it restored.
 pub fn restore(flags: &Flags) -> Outcome {
     let (format, target) = (format(flags)?, target(flags)?);
-    // A format that can't be printed is refused before anything is made.
+    // Reject an unsupported output format before anything is created.
     if format == Format::Protobuf {
         return show(report::print(format, &COLUMNS, Count::Many, &[]));
     }
@@ -115,7 +117,8 @@ pub fn restore(flags: &Flags) -> Outcome {
     })
 }
 
-/// Restores `target` from the timeline that is meant, into a scratch directory.
+/// Restores `target` from the selected timeline into a new scratch directory. If that timeline is damaged and its
+/// parent contains the same revision, it restores from the parent instead.
 async fn restore_meant<'a>(
     flags: &Flags,
     archive: &'a Opened,
@@ -138,7 +141,8 @@ async fn restore_meant<'a>(
     }
 }
 
-/// Warns of what the rest of the archive and this machine's clock say against the restored moment.
+/// Warns if the restored point `at` may not be the intended one: the archive ended long ago, its timestamps are in the
+/// future, or another copy of the cluster branched off before `at`.
 fn warn_of_doubts(catalog: &Catalog, timeline: &Timeline, target: Target, at: Point) {
     let seen = timeline.end().time;
     if target == Target::End && now().0 > seen.0 + STALE_AFTER_MS {
@@ -159,7 +163,7 @@ fn warn_of_doubts(catalog: &Catalog, timeline: &Timeline, target: Target, at: Po
     }
 }
 
-/// Writes the tables as `snapshot save` would have.
+/// Writes the restored backend `tables` to `output` as a snapshot file, in the same format as `snapshot save`.
 fn save(tables: &RocksBackend, scratch: &Scratch, output: &Path) -> Result<(), Fault> {
     let (path, name) = (scratch.path().join("snapshot.db"), output.display().to_string());
     let cannot_write = |error| Fault::io(format!("write {name}"), error);
@@ -171,7 +175,8 @@ fn save(tables: &RocksBackend, scratch: &Scratch, output: &Path) -> Result<(), F
     OsDisk.rename(&path, output).and_then(|()| OsDisk.sync_parent(output)).map_err(cannot_write)
 }
 
-/// What to add to the `restored` revision. Warns if clients may have seen a later one than the result.
+/// Returns the amount to add to the `restored` revision, from `--auto-bump` or `--bump-revision`. Warns if clients may
+/// have seen a revision higher than the result.
 fn bump(flags: &Flags, catalog: &Catalog, restored: Revision, product: &Product) -> u64 {
     let (safe, seen) = (catalog.safe_bump(restored), catalog.highest_revision());
     let bump = if flags.on("auto-bump") { safe } else { flags.int("bump-revision").max(0).unsigned_abs() };
@@ -202,7 +207,8 @@ fn bump(flags: &Flags, catalog: &Catalog, restored: Revision, product: &Product)
     bump
 }
 
-/// The flags that lead to the same data again. Leases and users change without a revision, so it takes the index.
+/// Returns the command-line flags that restore exactly the same data again. They include `--index`, because leases and
+/// users can change without a new revision.
 fn same_moment(timeline: TimelineId, at: Point, bump: u64) -> String {
     let bump = if bump > 0 { format!(" --bump-revision {bump} --mark-compacted") } else { String::new() };
     format!("--timeline {timeline} --revision {} --index {}{bump}", at.revision, at.index)
@@ -281,7 +287,8 @@ fn is_within(inner: &Path, outer: &Path) -> bool {
     matches!((inner.canonicalize(), outer.canonicalize()), (Ok(inner), Ok(outer)) if inner.starts_with(&outer))
 }
 
-/// The system's temporary directory is often small or in memory, so it is the last choice.
+/// Creates the scratch directory for a restore: in `--temp-dir`, or else next to the output. The system's temporary
+/// directory is the last choice, because it is often small or in memory.
 fn scratch(flags: &Flags, product: &Product) -> Result<Scratch, Failure> {
     match (product, flags.text("temp-dir")) {
         (Product::File(output), _) => Scratch::beside(output),

@@ -1,4 +1,5 @@
-//! `archive verify`: reads all objects, and says which are damaged or missing, and what can be restored.
+//! The command `utl archive verify`. It reads all objects of an archive, and reports which are damaged or missing and
+//! which ranges can be restored.
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
@@ -30,13 +31,13 @@ enum Finding {
     Bad(String),
 }
 
-/// Runs the command. It fails if anything is damaged or missing.
+/// Runs `utl archive verify` and prints its findings. Fails if any finding is bad, such as a damaged or missing object.
 pub fn verify(flags: &Flags) -> Outcome {
     let (format, temp_dir) = (format(flags)?, temp_dir(flags));
     block_on(async {
         let archive = Opened::open(&flags.args[0]).await?;
         let timelines = archive.chosen(flags.text("timeline"))?;
-        // The objects take time to read, in which the listing ages.
+        // Check the age first, because the listing gets older while the objects are read.
         let mut age = None;
         if flags.given("max-age") {
             let (timeline, _) = archive.meant(flags.text("timeline"), Target::End)?;
@@ -94,7 +95,9 @@ fn warn_of_omissions(timeline: &Timeline) {
     }
 }
 
-/// Returns the sound objects and the damaged ones. Unless it `needs_files`, it does without a directory that it can't use.
+/// Verifies all objects of `timeline`, and returns the timeline without its damaged objects, and the damage found. If
+/// `temp_dir` is unusable and `needs_files` is false, it checks only the checksums of snapshots instead of opening
+/// them.
 async fn read(
     archive: &Opened,
     timeline: &Timeline,
@@ -121,21 +124,23 @@ async fn read(
     };
     let sound = timeline.without(damaged.iter().map(|damage| damage.object.as_str()));
     if !damaged.is_empty() {
-        // A running cluster may have removed what is older than its retention. A hole shows as a gap.
+        // An object that a running cluster's retention has deleted meanwhile is not damaged. If it is needed, it is
+        // reported as a gap.
         let names = names(archive).await?;
         damaged.retain(|damage| names.contains(&damage.object));
     }
     Ok((sound, damaged))
 }
 
-/// The names of the deltas and snapshots that the archive has now.
+/// Lists the archive again, and returns the names of the deltas and snapshots that it currently contains.
 async fn names(archive: &Opened) -> Result<BTreeSet<String>, Failure> {
     let now = Catalog::read(&*archive.store).await.map_err(failure)?.timelines;
     let deltas = now.iter().flat_map(|now| &now.deltas).map(ToString::to_string);
     Ok(deltas.chain(now.iter().flat_map(|now| &now.snapshots).map(ToString::to_string)).collect())
 }
 
-/// What is wrong with a timeline, and what its `sound` objects can restore.
+/// Returns the findings for one timeline: its `damaged` objects, its gaps, and the ranges that its intact objects
+/// (`sound`) can restore.
 fn findings(sound: &Timeline, damaged: &[Damage]) -> Vec<Finding> {
     let mut findings: Vec<_> = damaged.iter().map(|damage| Finding::Bad(damage.to_string())).collect();
     if sound.snapshots.is_empty() {
@@ -154,8 +159,9 @@ fn findings(sound: &Timeline, damaged: &[Damage]) -> Vec<Finding> {
     findings
 }
 
-/// Restores the end of a chain from its oldest snapshot and from its newest, and compares the two. Each snapshot between them
-/// is replayed up to the next one, as a restore of those moments would.
+/// Implements `--replay` for one restorable range: restores its end from both its oldest and its newest snapshot, and
+/// compares their HashKV. It also replays from each snapshot in between up to the next one, as a restore into that
+/// interval would.
 async fn replay(
     archive: &Opened,
     timeline: &Timeline,
@@ -182,7 +188,7 @@ async fn replay(
                 let text = format!("{oldest} and {newest} lead to different keys or values at {}", chain.to);
                 return Ok(Finding::Bad(text));
             }
-            // The retention has removed it meanwhile.
+            // Retention has deleted this snapshot in the meantime.
             Err(_) if !names(archive).await?.contains(&oldest.to_string()) => {}
             Err(failure) => return Err(failure),
         }

@@ -1,4 +1,5 @@
-//! `log` of an archive. It replays the entries, so it knows each one's revision, and which keys it really changed.
+//! Implements `utl log` for an archive. It replays the archived entries, so it can show the revision after each entry,
+//! and filter by the keys that an entry actually changed.
 
 use std::path::Path;
 
@@ -23,7 +24,8 @@ use crate::{
     types::KeyRange,
 };
 
-/// Whether the command's argument is a URL, or the directory of an archive.
+/// Returns whether the argument of `utl log` names an archive, as a URL or a directory, rather than a member's data or
+/// WAL directory.
 pub fn is_archive(argument: &str) -> bool {
     let names = OsDisk.list(Path::new(argument)).unwrap_or_default();
     let is_member = names.iter().any(|name| name == "member" || name.ends_with(".wal"));

@@ -1,4 +1,4 @@
-//! Which entries `log` prints, and how.
+//! Describes, filters and formats Raft log entries for `utl log`, both for a member's WAL and for an archive.
 
 use std::fmt::Write as _;
 
@@ -21,7 +21,7 @@ use crate::{
     wire::command,
 };
 
-/// What entries may be.
+/// The entry types that `utl log` prints, and that its `--type` flag accepts.
 const KINDS: [&str; 18] = [
     "leader",
     "member",
@@ -43,12 +43,12 @@ const KINDS: [&str; 18] = [
     "unknown",
 ];
 
-/// The description of an entry.
+/// A Raft log entry decoded for display and filtering in `utl log`.
 pub struct Description {
     kind: &'static str,
-    /// What the entry does, without values.
+    /// A description of what the entry does. It includes keys, but not the values stored under them.
     detail: String,
-    /// The keys that it may change.
+    /// The key ranges that the entry may change, which `--prefix` is matched against.
     pub keys: Vec<KeyRange>,
     user: String,
 }
@@ -110,7 +110,7 @@ fn describe_command(command: &Command, keys: &mut Vec<KeyRange>) -> (&'static st
             ("attributes", format!("{id} is {name} at {}", client_urls.join(",")))
         }
         Command::SetDowngrade { enabled, version } => ("downgrade", format!("{enabled} {version}")),
-        // The text of an action does not contain passwords.
+        // The `Debug` output of an auth action does not contain passwords.
         Command::Auth(action) => ("auth", format!("{action:?}")),
         Command::Nothing => ("nothing", String::new()),
     }
@@ -149,7 +149,7 @@ pub fn describe(entry: &Entry) -> Description {
     described
 }
 
-/// Whether a range has a key that begins with `prefix`.
+/// Returns whether `range` includes any key that starts with `prefix`.
 fn touches(range: &KeyRange, prefix: &[u8]) -> bool {
     let from = range.start.as_ref();
     let inside = from.starts_with(prefix);
@@ -160,7 +160,7 @@ fn touches(range: &KeyRange, prefix: &[u8]) -> bool {
     }
 }
 
-/// The entries to print.
+/// Selects the entries that `utl log` prints, by index range, entry type and key prefix.
 pub struct Filter {
     pub from: Index,
     pub to: Index,
@@ -192,18 +192,20 @@ impl Filter {
     }
 }
 
-/// An entry as the simple format has it, without the end of the line.
+/// Formats a log entry as one line of the `simple` format, without the trailing newline.
 pub fn summary(entry: &Entry) -> String {
     line(Format::Simple, entry, &describe(entry), Outcomes::default()).trim_end().to_owned()
 }
 
-/// What is known to have become of an entry.
+/// What is known about the result of a log entry: whether it was committed, the revision after it, and when it was
+/// committed.
 #[derive(Clone, Copy, Default)]
 pub struct Outcomes {
     pub committed: bool,
-    /// The store's revision after it.
+    /// The revision of the key-value store after the entry was applied, if known.
     pub revision: Option<Revision>,
-    /// It was committed between these times. Only an archive has them.
+    /// The earliest and the latest time at which the entry may have been committed. Known only for entries from an
+    /// archive.
     pub times: Option<(UnixMillis, UnixMillis)>,
 }
 

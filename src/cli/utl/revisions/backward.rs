@@ -1,9 +1,11 @@
-//! Infers the revisions of entries that a backend has applied already.
+//! Infers, for `utl log`, the revisions of WAL entries that the backend has already applied.
 //!
-//! From the last entry backward, it follows every revision that the store may have been at. An entry may have made
-//! that revision, unless the stored changes of it are not the entry's. Or it may have changed nothing, unless it must
-//! have written in that state. A guess ends at an entry for which neither is possible. An entry's revision is certain
-//! if all guesses that survive agree on it. Where the history is compacted, fewer guesses end.
+//! It walks backward from the last applied entry, and tracks every revision that the store may have had after each
+//! entry. For each candidate there are two possibilities. The entry may have created that revision, unless the changes
+//! stored for the revision don't match the entry. Or the entry may have changed nothing, unless it would certainly have
+//! written in that state. A candidate is dropped at an entry for which neither is possible. An entry's revision is
+//! certain if all surviving candidates agree on it. Where the revisions are compacted, fewer candidates can be ruled
+//! out.
 
 use std::collections::BTreeSet;
 
@@ -18,23 +20,26 @@ use crate::{
     wire::command,
 };
 
-/// The guesses about one entry. Bit `n` stands for the revision `highest - n` after the entry.
+/// The candidates for the store's revision after one log entry, as bit sets. Bit `n` stands for the revision
+/// `highest - n`.
 struct Guesses {
     highest: Revision,
-    /// The entry may have left the store at this revision.
+    /// A bit set of the candidate revisions at which the entry may have changed nothing.
     idle: u64,
-    /// The entry may have made this revision.
+    /// A bit set of the candidate revisions that the entry may have created by changing a key.
     wrote: u64,
 }
 
 impl Guesses {
-    /// The revisions before the entry. The last bit of `wrote` must be clear.
+    /// Returns the bit set of revisions that the store may have had before the entry. The top bit of `wrote` must be
+    /// clear, or it would be shifted out.
     fn before(&self) -> u64 {
         self.idle | self.wrote << 1
     }
 }
 
-/// The revision after each of `entries`, which end with the last one that `machine` has applied.
+/// Returns the store's revision after each of `entries`, or `None` where it can't be inferred with certainty. The last
+/// of `entries` must be the last entry that `machine` has applied.
 pub fn infer<T: Tables>(machine: &Machine<T>, entries: &[Entry]) -> Result<Vec<Option<Revision>>, Fault> {
     let mut past = Past::new(machine);
     let (mut highest, mut possible, mut all) = (machine.store().revision(), 1u64, Vec::new());
@@ -56,7 +61,7 @@ pub fn infer<T: Tables>(machine: &Machine<T>, entries: &[Entry]) -> Result<Vec<O
             past.cross(&request.command);
         }
         if guesses.wrote.leading_zeros() == 0 {
-            // There are too many guesses to follow.
+            // The candidates no longer fit in 64 bits.
             break;
         }
         let before = guesses.before();
@@ -77,14 +82,15 @@ pub fn infer<T: Tables>(machine: &Machine<T>, entries: &[Entry]) -> Result<Vec<O
     Ok(revisions)
 }
 
-/// What is known about the state before the entries that were crossed.
+/// What is known about the state machine at the point in the log that the backward walk has reached: its alarms,
+/// permissions and leases.
 struct Past<'m, T: Tables> {
     machine: &'m Machine<T>,
-    /// Whether it is certain that no alarm was raised.
+    /// Whether it is certain that no NOSPACE or CORRUPT alarm was active at this point in the log.
     no_alarm: bool,
-    /// Whether it is certain that requests were permitted as they are now.
+    /// Whether it is certain that the backend's current permissions also apply at this point in the log.
     same_permissions: bool,
-    /// Leases that certainly existed.
+    /// The leases that certainly existed at this point in the log.
     leases: BTreeSet<LeaseId>,
 }
 
@@ -100,7 +106,8 @@ impl<'m, T: Tables> Past<'m, T> {
         }
     }
 
-    /// Goes back to before a command.
+    /// Moves the backward walk to just before `command`, and forgets any certainty about the state that the command may
+    /// have changed.
     fn cross(&mut self, command: &Command) {
         match command {
             Command::Alarm { action: AlarmAction::Deactivate, .. } => self.no_alarm = false,
@@ -113,7 +120,7 @@ impl<'m, T: Tables> Past<'m, T> {
         }
     }
 
-    /// Whether the request certainly changes a key if it is applied at this revision.
+    /// Returns whether `request` would certainly change a key if it were applied to the store at `revision`.
     fn must_write(&self, request: &Request, revision: Revision) -> Result<bool, Fault> {
         let (op, needs) = match &request.command {
             Command::Put(put) => (Op::Put(put.clone()), Need::of_put(put)),
@@ -121,7 +128,7 @@ impl<'m, T: Tables> Past<'m, T> {
             Command::Txn(txn) => (Op::Txn(txn.clone()), Need::of_txn(txn)),
             _ => return Ok(false),
         };
-        // Which keys a lease had is not known, but root may write them all.
+        // The keys attached to a lease at that time are unknown, so require root, who may write all keys.
         let needs = needs
             .into_iter()
             .map(|need| if matches!(need, Need::WriteLeased(_)) { Need::Root } else { need });
@@ -135,7 +142,8 @@ impl<'m, T: Tables> Past<'m, T> {
             && self.writes(&[op], revision)?)
     }
 
-    /// Whether nothing in the store can have made the operation fail.
+    /// Returns whether `op` certainly did not fail because of the store's contents, such as a missing lease or a
+    /// compacted revision.
     fn is_valid(&self, op: &Op) -> bool {
         match op {
             Op::Put(put) => {
@@ -150,7 +158,8 @@ impl<'m, T: Tables> Past<'m, T> {
         }
     }
 
-    /// Whether one of these operations certainly changes a key, unless they are refused.
+    /// Returns whether at least one of `ops` would certainly change a key at `revision`, assuming that the request is
+    /// not rejected.
     fn writes(&self, ops: &[Op], revision: Revision) -> Result<bool, Fault> {
         for op in ops {
             let writes = match op {
@@ -170,7 +179,8 @@ impl<'m, T: Tables> Past<'m, T> {
         Ok(false)
     }
 
-    /// Whether all compares held at this revision; None if that is not known.
+    /// Returns whether all of a transaction's `compares` were true at `revision`, or `None` if that can't be
+    /// determined.
     fn hold(&self, compares: &[Compare], revision: Revision) -> Result<Option<bool>, Fault> {
         for compare in compares {
             let single = compare.range.end == RangeEnd::Single;
@@ -184,7 +194,8 @@ impl<'m, T: Tables> Past<'m, T> {
         Ok(Some(true))
     }
 
-    /// The first key of a range at this revision, if it had any. None if the revision is compacted.
+    /// Reads the first key of `range` at `revision`. Returns `Some(None)` if the range was empty, and `None` if the
+    /// revision is compacted.
     fn first_key(&self, range: &KeyRange, revision: Revision) -> Result<Option<Option<KeyValue>>, Fault> {
         let request = RangeRequest { revision, limit: 1, ..RangeRequest::of(range.clone()) };
         let Ok(response) = mvcc::Error::split(self.machine.store().range(&request))? else { return Ok(None) };
@@ -195,7 +206,7 @@ impl<'m, T: Tables> Past<'m, T> {
         let op = match command {
             _ if revision <= Revision(1) => return Ok(false),
             Command::Put(put) => Op::Put(put.clone()),
-            // It leaves no key in its range.
+            // A delete leaves no key in its range, so it can't have created this revision.
             Command::Delete(delete) if self.first_key(&delete.range, revision)?.flatten().is_some() => {
                 return Ok(false);
             }
@@ -218,7 +229,8 @@ impl<'m, T: Tables> Past<'m, T> {
         Ok(deleted && before.flatten().is_none_or(|before| before.lease == lease))
     }
 
-    /// One of the changes of a revision that are still stored, and whether it is a deletion.
+    /// Returns the first key-value change that the backend still stores for `revision`, and whether it is a deletion.
+    /// Returns `None` if none is stored.
     fn stored_change(&self, revision: Revision) -> Result<Option<(KeyValue, bool)>, Fault> {
         let [start, end] = [revision, revision.next()].map(|main| SubRevision { main, sub: 0 }.to_key(false));
         let mut change = None;
@@ -237,7 +249,7 @@ fn decode(bytes: &KvBytes) -> Result<KeyValue, Fault> {
         .map_err(|error| Fault::corrupt(format!("failed to read a revision of the backend: {error}")))
 }
 
-/// Whether an operation can have made this change.
+/// Returns whether `op` could have produced the stored change `kv`, which is a deletion if `deleted` is true.
 fn explains(op: &Op, kv: &KeyValue, deleted: bool) -> bool {
     match op {
         Op::Put(put) => {

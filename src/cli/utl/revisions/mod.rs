@@ -1,10 +1,11 @@
-//! The store's revision after each entry of a log. The log does not record it: an entry adds one if it changes a key.
+//! Computes the store's revision after each entry of a member's WAL, for `utl log`. The WAL does not record revisions:
+//! an entry increments the revision only if it changes a key.
 //!
-//! - A log that begins with its cluster is applied to an empty store.
-//! - Otherwise the backend has the revision of one entry. Later entries are applied to it in memory, and the revisions
-//!   of earlier ones are [inferred](backward).
+//! - If the WAL goes back to the cluster's bootstrap, its entries are applied to an empty store.
+//! - Otherwise the backend gives the revision at its applied index. Later entries are applied on top of the backend in
+//!   memory, and the revisions of earlier entries are [inferred](backward).
 //!
-//! A revision that is not certain is left out.
+//! A revision that can't be determined with certainty is left out.
 
 mod backward;
 #[cfg(test)]
@@ -24,15 +25,17 @@ use crate::{
     wire::command,
 };
 
-/// The backend of a member of Kontiki or etcd, which may be running.
+/// A read-only view of the backend of a Kontiki or etcd member, which may be running.
 pub struct Backend {
     tables: Arc<Overlay>,
-    /// etcd's database once more, to see whether it changes while it is read.
+    /// A second handle on etcd's database file, used to detect whether etcd changed it during the read. `None` for a
+    /// Kontiki member.
     probe: Option<Database<OsFile>>,
 }
 
 impl Backend {
-    /// Call it before the log is read, so that the log has all that the backend has applied.
+    /// Opens the backend of the member at `paths`. Call this before reading the WAL, so that the WAL contains every
+    /// entry that the backend has applied.
     pub fn open(paths: &Paths) -> Result<Self, Fault> {
         if paths.backend.is_dir() {
             return Ok(Self { tables: Stopped::open_unlocked(paths)?.flushed(), probe: None });
@@ -42,7 +45,8 @@ impl Backend {
     }
 }
 
-/// The revision after each of the log's first entries. Those that are not known to be committed have none.
+/// Returns the store's revision after each entry of `log`, in order, with `None` where it is uncertain. The list ends
+/// early, at the last entry that is known to be committed.
 pub fn of_log(log: &Recovered, backend: Result<Backend, Fault>) -> Result<Vec<Option<Revision>>, Fault> {
     let opened = backend.and_then(|backend| Ok((open(backend.tables)?, backend.probe)));
     let applied = opened.as_ref().map_or(Index(0), |(machine, _)| machine.applied());
@@ -84,7 +88,8 @@ fn open(tables: Arc<Overlay>) -> Result<Machine<Arc<Overlay>>, Fault> {
     Machine::open(tables, MachineOptions { store, ..Default::default() })
 }
 
-/// Whether the store was empty before the first entry. A restore puts a snapshot right after the initial members.
+/// Returns whether the store was empty before the first entry of `log`. That is not so in a restored member, which has
+/// a snapshot record right after the entries that add the initial members.
 fn begins_empty(log: &Recovered) -> bool {
     let members = log.entries.iter().take_while(|entry| matches!(entry.payload, Payload::Change(_))).count();
     let restored =
@@ -92,7 +97,7 @@ fn begins_empty(log: &Recovered) -> bool {
     log.start.last.index == Index(0) && !restored
 }
 
-/// Applies entries, up to the first that can't be decoded.
+/// Applies `entries` to `machine`, and returns the revision after each. Stops at the first entry that can't be decoded.
 fn forward(machine: &mut Machine<Arc<Overlay>>, entries: &[Entry]) -> Result<Vec<Option<Revision>>, Fault> {
     let mut revisions = Vec::new();
     for entry in entries {
@@ -103,7 +108,8 @@ fn forward(machine: &mut Machine<Arc<Overlay>>, entries: &[Entry]) -> Result<Vec
             },
             Payload::Empty | Payload::Change(_) => false,
         };
-        // Members and v2 keys have no effect on revisions, and etcd's database is not up to date about them.
+        // Skip membership changes and v2 requests: they don't affect revisions, and their state in etcd's database may
+        // be out of date.
         let payload = if matters { entry.payload.clone() } else { Payload::Empty };
         let (batch, applied) = machine.apply(&[Entry { payload, ..*entry }], &command::decode)?;
         machine.tables().write(batch)?;

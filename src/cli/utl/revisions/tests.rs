@@ -1,4 +1,5 @@
-//! Compares the revisions with those of a machine that has applied the whole log.
+//! Tests the revisions that `utl log` computes for WAL entries, with fixed and random command sequences. The expected
+//! values come from a state machine that has applied the whole log.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -52,7 +53,8 @@ fn any_command() -> impl Strategy<Value = Command> {
     })
 }
 
-/// Entries of commands, each by root or by nobody.
+/// Builds log entries, numbered from 1, from commands. A command paired with `true` is sent by root, and the others by
+/// no user.
 fn entries(commands: impl IntoIterator<Item = (Command, bool)>) -> Vec<Entry> {
     let entry = |((command, root), index): ((Command, bool), u64)| {
         let (user, auth_revision) = if root { ("root".into(), 1000) } else { Default::default() };
@@ -62,7 +64,7 @@ fn entries(commands: impl IntoIterator<Item = (Command, bool)>) -> Vec<Entry> {
     commands.into_iter().zip(1..).map(entry).collect()
 }
 
-/// A backend that has applied these entries and finished its compaction, and the revision after each.
+/// Returns a backend that has applied `entries` and finished any compaction, and the revision after each entry.
 fn applied(entries: &[Entry]) -> (Backend, Vec<Option<Revision>>) {
     let tables = Overlay::new(MemBackend::new());
     let mut machine = open(tables.clone()).unwrap();
@@ -73,7 +75,7 @@ fn applied(entries: &[Entry]) -> (Backend, Vec<Option<Revision>>) {
     (Backend { tables, probe: None }, revisions)
 }
 
-/// A log that has lost its first `start` entries.
+/// Builds a recovered WAL of `entries`, all committed, in which a snapshot has replaced the first `start` entries.
 fn log(entries: &[Entry], start: usize) -> Recovered {
     let last = LogId { term: Term(start.min(1) as u64), index: Index(start as u64) };
     let snapshot = SnapshotMeta { last, config: Default::default() };
