@@ -1,12 +1,12 @@
-//! The reasons to refuse a request: etcd's texts and gRPC codes, in one closed enum.
+//! The two error types of the server: error responses for clients, and fatal errors of a member.
 //!
-//! A [`Refusal`] is deterministic: each replica that applies the same entry refuses it for the same reason, so it is
-//! sent as a reply. A failure that is not deterministic (I/O, corruption, a broken invariant) is a [`Fault`]: it stops
-//! the node.
+//! A [`Refusal`] is an error response with etcd's text and gRPC code. It is deterministic: every replica that applies
+//! the same entry rejects it for the same reason, so it can be sent as a reply. A failure that is not deterministic
+//! (I/O, corruption, a broken invariant) is a [`Fault`], and stops the member.
 
 use thiserror::Error;
 
-/// The gRPC code of a refusal, by its number on the wire.
+/// The gRPC status code of an error response. Each discriminant is the code's number on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Code {
@@ -28,7 +28,8 @@ pub enum Code {
 
 macro_rules! refusals {
     ($($name:ident, $code:ident, $text:literal;)*) => {
-        /// Why a request was refused, with etcd's text (`docs/reference/errors.md`).
+        /// The reason why a request was rejected. Each variant displays as etcd's error text, and is listed in
+        /// `docs/reference/errors.md`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
         #[allow(missing_docs)]
         pub enum Refusal {
@@ -36,14 +37,14 @@ macro_rules! refusals {
         }
 
         impl Refusal {
-            /// The gRPC code that etcd 3.5 sends with it.
+            /// Returns the gRPC status code that etcd 3.5 sends with this error.
             pub const fn code(self) -> Code {
                 match self {
                     $(Self::$name => Code::$code,)*
                 }
             }
 
-            /// The refusal with this text.
+            /// Returns the variant whose error message is exactly `text`, if there is one.
             pub fn of_text(text: &str) -> Option<Self> {
                 match text {
                     $($text => Some(Self::$name),)*
@@ -131,60 +132,68 @@ refusals! {
     NoPasswordUser, Unknown, "auth: authentication failed, password was given for no password user";
 }
 
-/// A failure that stops the node. It can't be sent as a reply, because another replica would not give the same one.
+/// A fatal error, which stops the member. It can't be sent as the response to a request, because other replicas would
+/// not produce the same result.
 #[derive(Debug, Error)]
 pub enum Fault {
-    /// A disk or file operation failed. It is never tried again.
+    /// A disk or file operation failed. The operation is never retried.
     #[error("{what}: {source}")]
     Io {
-        /// The operation, and the file.
+        /// A description of the operation that failed, including the file's path.
         what: String,
-        /// The system's error.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// Stored bytes are not those that were written. The text says where. A member that stops adds what to do.
+    /// Stored data are corrupt. The text says where the damage is. A member that stops with this error appends recovery
+    /// advice for the operator.
     #[error("{0}")]
     Corrupt(String),
-    /// The operator asked for something that can't be done. The text says what, and what to do.
+    /// The operator requested something that can't be done, such as a start on a data directory that is in use. The
+    /// text describes the problem and its remedy.
     #[error("{0}")]
     Refused(String),
 }
 
-/// What an operator can do about a member's corrupt data. A [`Fault::Corrupt`] has only the cause: what helps depends on who
-/// meets it, so the advice is added where the fault is printed. No advice has the holder of the only copy delete it.
+/// Recovery advice for the operator of a member with corrupt data. A [`Fault::Corrupt`] contains only the cause,
+/// because the remedy depends on the context, so the advice is appended where the error is reported. No advice ever
+/// tells the operator to delete the only copy of the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Advice {
-    /// Replace the member, or salvage its data.
+    /// Advises the operator to replace the member, or to salvage its data if no member is intact.
     Replace,
-    /// As `Replace`, for a start that has written nothing.
+    /// Advises the operator to replace the member, and adds that the failed start has changed nothing on disk.
     ReplaceUnchanged,
-    /// Put back the backend that the WAL continues.
+    /// Advises the operator to put back the backend directory that belongs to the WAL, or else to replace the member.
     RestoreBackend,
-    /// Keep the directory, whose history is not that of its peers.
+    /// Advises the operator to keep the data directory. Its committed entries differ from those of the peers, so it may
+    /// be the only copy of the data.
     KeepHistory,
 }
 
 impl Advice {
-    /// For a damaged member whose peers will never have a quorum again, or that has no peers.
+    /// Advice for the operator of a damaged member that has no peers, or whose peers have permanently lost their
+    /// quorum.
     pub(crate) const WITHOUT_QUORUM: &str = "If they have lost their quorum for good, keep all data directories, and force a new \
          cluster from the member that `kontiki utl survivors` names. If no member is intact, this may be the only copy: \
          `kontiki utl salvage` saves what is left as a backup.";
 
-    /// For the survivor that has the newest log, and can't be forced.
+    /// Advice for recovery from a loss of quorum, when the surviving member with the newest log is too damaged to force
+    /// a new cluster from it.
     pub(crate) const SALVAGE_NEWEST: &str = "Save its data with `kontiki utl salvage`, and restore that backup. Only if salvage has \
          lost rows, or ends before a sound survivor's log (by term first, then by index), stop that member and go on without it";
 
-    /// For a CORRUPT alarm that names a running member, while the others have the right data.
+    /// Advice for a CORRUPT alarm that names a running member, when the other members have the correct data.
     pub(crate) const REPLACE_AND_DISARM: &str = "Remove the member from the cluster, add it again with an empty data \
          directory, then disarm the alarm";
 
-    /// For a CORRUPT alarm that may name the member with the right data.
+    /// Advice for a CORRUPT alarm when no majority has the same data, so that the alarm may name the member whose data
+    /// are correct.
     pub(crate) const NO_MAJORITY: &str = "no majority of the members has the same data, so none is repaired and nothing was \
          changed. Start the members that are down, which may decide it. If all are up, save a snapshot of each, and choose the \
          member whose data are right. Remove all others from the cluster, disarm the alarm, and add them again with empty data \
          directories";
 
-    /// The sentences for an operator: `cause`, then this advice.
+    /// Returns the complete message for the operator: `cause`, followed by the text of this advice.
     pub(crate) fn after(self, cause: &str) -> String {
         const REPLACE: &str = "remove this member from the cluster, move its data directory (and its --wal-dir) aside and add it again";
         let replace = format!(
@@ -206,12 +215,13 @@ impl Advice {
     }
 }
 
-/// The errors with which Linux reports that stored bytes can't be read back: EIO, EBADMSG and EUCLEAN.
+/// The errno values with which Linux reports unreadable stored data (EIO, EBADMSG and EUCLEAN), each with its message.
 pub(crate) const MEDIA_ERRORS: [(i32, &str); 3] =
     [(5, "Input/output error"), (74, "Bad message"), (117, "Structure needs cleaning")];
 
 impl Fault {
-    /// The fault of a failed read. An error of the medium is corruption, as a wrong checksum is.
+    /// Creates the fatal error for a failed read of `what`. A media error (EIO, EBADMSG or EUCLEAN) counts as
+    /// corruption, like a checksum mismatch. Any other error becomes [`Fault::Io`].
     pub(crate) fn reading(what: String, source: std::io::Error) -> Self {
         match MEDIA_ERRORS.iter().any(|(code, _)| source.raw_os_error() == Some(*code)) {
             true => Self::Corrupt(format!("{what}: {source}; the file is corrupt")),
@@ -219,12 +229,12 @@ impl Fault {
         }
     }
 
-    /// An I/O fault. `what` names the operation and the file.
+    /// Creates a [`Fault::Io`]. `what` names the operation that failed, and the file.
     pub fn io(what: impl Into<String>, source: std::io::Error) -> Self {
         Self::Io { what: what.into(), source }
     }
 
-    /// A corruption fault. `text` says where the damage is.
+    /// Creates a [`Fault::Corrupt`]. `text` says where the damage is.
     pub fn corrupt(text: impl Into<String>) -> Self {
         Self::Corrupt(text.into())
     }

@@ -1,4 +1,4 @@
-//! Streams of frames, for data that are too large to be written or sent as one message.
+//! Encodes and decodes streams of checksummed frames, for data that are too large to be written or sent as one message.
 //!
 //! ```text
 //!   stream  magic, frame…, end
@@ -6,28 +6,30 @@
 //!   end     0 u32 | CRC-32C u32
 //! ```
 //!
-//! The CRC runs through the whole stream: a frame's CRC covers all payloads up to its own. So a reader notices a frame
-//! that is lost, doubled or swapped, and a stream that was cut. The payloads have no meaning here.
+//! The CRC is cumulative: a frame's CRC covers the magic and all payloads up to its own. So a reader detects lost,
+//! duplicated or reordered frames, and the end marker lets it detect truncation. This module does not interpret the
+//! payloads.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// The length of a magic.
+/// The length in bytes of the magic number that begins a stream and identifies its format.
 pub const MAGIC_BYTES: usize = 8;
 const HEAD_BYTES: usize = 8;
-/// A larger frame is refused before it is read. One holds a batch of rows, of which the last may have a value of 2 GiB.
+/// The maximum size of a frame's payload. A reader rejects a larger frame without buffering it. The limit is this high
+/// because a frame may hold a batch of backend rows, the last of which can have a 2 GiB value.
 const FRAME_BYTES_MAX: usize = (2 << 30) + (256 << 20);
 
-/// What is wrong with a stream.
+/// The error for a corrupt or truncated stream of frames. It contains a description of the problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Broken(pub &'static str);
 
-/// The first bytes of a stream, and the checksum to go on with.
+/// Returns the bytes that begin a stream, and the initial running checksum to pass to [`frame`].
 pub fn start(magic: &'static [u8; MAGIC_BYTES]) -> (Bytes, u32) {
     (Bytes::from_static(magic), crc32c::crc32c(magic))
 }
 
-/// Makes a frame. `fill` writes its payload, which must not be empty.
+/// Encodes one frame, and updates the stream's running `checksum`. `fill` appends the payload, which must not be empty.
 pub fn frame(checksum: &mut u32, fill: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut out = BytesMut::zeroed(HEAD_BYTES);
     fill(&mut out);
@@ -39,7 +41,7 @@ pub fn frame(checksum: &mut u32, fill: impl FnOnce(&mut BytesMut)) -> Bytes {
     out.freeze()
 }
 
-/// The last bytes of a stream.
+/// Returns the end marker of a stream. `checksum` is the running checksum after the last frame.
 pub fn end(checksum: u32) -> Bytes {
     let mut out = BytesMut::with_capacity(HEAD_BYTES);
     out.put_u32_le(0);
@@ -47,7 +49,7 @@ pub fn end(checksum: u32) -> Bytes {
     out.freeze()
 }
 
-/// Reads a stream that arrives in pieces of any size.
+/// An incremental decoder for a stream of checksummed frames, whose bytes may arrive in chunks of any size.
 #[derive(Debug)]
 pub struct Frames {
     magic: &'static [u8; MAGIC_BYTES],
@@ -57,17 +59,18 @@ pub struct Frames {
 }
 
 impl Frames {
-    /// A reader at the start of a stream.
+    /// Creates a decoder for a stream that must begin with `magic`.
     pub fn new(magic: &'static [u8; MAGIC_BYTES]) -> Self {
         Self { magic, buffer: BytesMut::new(), checksum: None, ended: false }
     }
 
-    /// Takes the next piece of the stream.
+    /// Appends the next bytes of the stream to the decoder's buffer.
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.put_slice(bytes);
     }
 
-    /// The payload of the next frame. None if the frame has not arrived completely, or at the end.
+    /// Verifies the next frame, and returns its payload. Returns `None` if the frame has not fully arrived, or if the
+    /// stream has ended.
     pub fn next_frame(&mut self) -> Result<Option<Bytes>, Broken> {
         let checksum = match self.checksum {
             Some(checksum) => checksum,
@@ -107,7 +110,8 @@ impl Frames {
         Ok(Some(payload))
     }
 
-    /// The checksum of the whole stream. An error if the stream was cut.
+    /// Returns the checksum of the whole stream. Fails unless [`Self::next_frame`] has read the end marker and no bytes
+    /// follow it.
     pub fn finish(&self) -> Result<u32, Broken> {
         match self.checksum {
             Some(checksum) if self.ended && self.buffer.is_empty() => Ok(checksum),

@@ -1,22 +1,22 @@
-//! Go's text forms, which etcd's flags, inputs and outputs have: numbers and their error texts, durations, quoted
-//! strings, human sizes, JSON, addresses and URLs.
+//! Parses and formats text as Go does: numbers with their error messages, durations, quoted strings, human-readable
+//! sizes, JSON, addresses and URLs. Kontiki uses these so that its flags, inputs and outputs match etcd's.
 
 pub(crate) mod net;
 pub(crate) mod url;
 
 use std::{fmt::Write, time::Duration};
 
-/// Why a text is no number.
+/// The reason why a string could not be parsed as an integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotNumber {
-    /// It has no digits, or something besides them.
+    /// The string has no digits, or contains an invalid character.
     Syntax,
-    /// It does not fit into 64 bits.
+    /// The number is out of range for its 64-bit type.
     Range,
 }
 
 impl NotNumber {
-    /// The error of `strconv`'s function that was to parse `text`.
+    /// Returns the error message that Go's `strconv` function named `function` gives for this failure to parse `text`.
     fn of(self, function: &str, text: &str) -> String {
         let what = match self {
             Self::Syntax => "invalid syntax",
@@ -26,18 +26,18 @@ impl NotNumber {
     }
 }
 
-/// Parses as `strconv.ParseInt(text, base, 64)`, with its error texts.
+/// Parses an integer like Go's `strconv.ParseInt(text, base, 64)`, with the same error messages.
 pub fn parse_int(text: &str, base: u32) -> Result<i64, String> {
     signed(text, base).map_err(|why| why.of("ParseInt", text))
 }
 
-/// Parses as `strconv.ParseUint(text, base, 64)`, with its error texts.
+/// Parses an unsigned integer like Go's `strconv.ParseUint(text, base, 64)`, with the same error messages.
 pub fn parse_uint(text: &str, base: u32) -> Result<u64, String> {
     unsigned(text, base).map_err(|why| why.of("ParseUint", text))
 }
 
-/// A whole number. If `base` is 0, the text's beginning tells the base: `0x10`, `0b10`, `0o10`, `010`; and there may
-/// be an underscore between two digits.
+/// Parses an integer with an optional sign, in Go's syntax. If `base` is 0, the prefix selects the base (`0x10`,
+/// `0b10`, `0o10`, `010`), and underscores are allowed between digits.
 pub fn signed(text: &str, base: u32) -> Result<i64, NotNumber> {
     let (negative, digits) = match text.strip_prefix('-') {
         Some(digits) => (true, digits),
@@ -47,10 +47,11 @@ pub fn signed(text: &str, base: u32) -> Result<i64, NotNumber> {
     i64::try_from(if negative { -value } else { value }).map_err(|_| NotNumber::Range)
 }
 
-/// The same, without a sign.
+/// Parses an integer without a sign, in Go's syntax. If `base` is 0, the prefix selects the base (`0x10`, `0b10`,
+/// `0o10`, `010`), and underscores are allowed between digits.
 pub fn unsigned(text: &str, base: u32) -> Result<u64, NotNumber> {
     let lower = text.to_ascii_lowercase();
-    // What tells the base counts as a digit.
+    // An underscore must stand between two digits, and the base prefix counts as a digit.
     let separated = base == 0 && !lower.starts_with('_') && !lower.ends_with('_') && !lower.contains("__");
     let (digits, base) = match lower.as_bytes() {
         [b'0', b'x', ..] if base == 0 => (&lower[2..], 16),
@@ -66,7 +67,7 @@ pub fn unsigned(text: &str, base: u32) -> Result<u64, NotNumber> {
     u64::from_str_radix(&digits, base).map_err(|_| NotNumber::Range)
 }
 
-/// Parses as `strconv.ParseBool`, with its error texts.
+/// Parses a boolean like Go's `strconv.ParseBool`, with the same error messages.
 pub fn parse_bool(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
@@ -75,13 +76,14 @@ pub fn parse_bool(text: &str) -> Result<bool, String> {
     }
 }
 
-/// Parses as `time.ParseDuration`, with its error texts. A negative one counts as zero: that is what it means to each
-/// flag and option.
+/// Parses a duration like Go's `time.ParseDuration`, with the same error messages. A negative duration becomes zero,
+/// which is what it means for every flag and option.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     parse_nanoseconds(text).map(|nanos| Duration::from_nanos(nanos.max(0).unsigned_abs()))
 }
 
-/// Nanoseconds of a duration as Go writes it: `1h30m`, `1.5s`, `-3ms`, `0`. Errors are those of `time.ParseDuration`.
+/// Parses a duration in Go's syntax (`1h30m`, `1.5s`, `-3ms`, `0`) into nanoseconds. The error messages are those of
+/// Go's `time.ParseDuration`.
 pub fn parse_nanoseconds(text: &str) -> Result<i64, String> {
     let quoted = |text: &str| quote(text.as_bytes());
     let invalid = || format!("time: invalid duration {}", quoted(text));
@@ -121,7 +123,8 @@ fn is_of_number(c: char) -> bool {
     c.is_ascii_digit() || c == '.'
 }
 
-/// A decimal number times `scale`; None if that is too large. Digits below 1 make no difference.
+/// Multiplies the decimal `number`, such as `1.5`, by `scale`. Fractional digits that are worth less than 1 in the
+/// result are ignored. Returns `None` on overflow.
 fn scaled(number: &str, scale: i64) -> Option<i64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let whole: i64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
@@ -153,7 +156,7 @@ pub fn format_duration(duration: Duration) -> String {
     }
 }
 
-/// `value / unit` in decimal, without trailing zeros.
+/// Formats `value / unit` as a decimal number without trailing zeros. `unit` must be a power of ten.
 fn decimal(value: u128, unit: u128) -> String {
     let (whole, part) = (value / unit, value % unit);
     if part == 0 {
@@ -179,13 +182,13 @@ pub fn quote(bytes: &[u8]) -> String {
     out
 }
 
-/// Writes a list as `%q` does: `["a" "b"]`.
+/// Formats a list of strings like Go's `%q`: `["a" "b"]`.
 pub(crate) fn quote_list(items: &[impl ToString]) -> String {
     let quoted: Vec<String> = items.iter().map(|item| quote(item.to_string().as_bytes())).collect();
     format!("[{}]", quoted.join(" "))
 }
 
-/// Writes one character of such a string.
+/// Appends `c` to `out`, escaped as in a string that is quoted with Go's `%q`.
 pub(crate) fn quote_char(c: char, out: &mut String) {
     let _ = match c {
         '"' => out.write_str("\\\""),
@@ -204,24 +207,26 @@ pub(crate) fn quote_char(c: char, out: &mut String) {
     };
 }
 
-/// Go's `unicode.IsPrint`: letters, marks, numbers, punctuation, symbols and the ASCII space.
+/// Returns whether `c` is printable according to Go's `unicode.IsPrint`: a letter, mark, number, punctuation, symbol or
+/// the ASCII space.
 pub(crate) fn printable(c: char) -> bool {
     if c.is_ascii() {
         return (' '..='~').contains(&c);
     }
-    // Inside a string, Rust's escape_debug leaves alone exactly the printable ones; at its start it would
-    // escape combining marks as well, hence the letter before it.
+    // Inside a string, Rust's `escape_debug` leaves exactly the printable characters unescaped. At the start of a
+    // string it also escapes combining marks, hence the leading letter.
     let text: String = ['a', c].iter().collect();
     text.escape_debug().count() == 2
 }
 
-/// Reads a Go string literal in double quotes at the start of `text`: its bytes, and what follows it.
-/// `None` if there is no complete literal.
+/// Parses the double-quoted Go string literal at the start of `text`. Returns its unescaped bytes and the rest of
+/// `text`, or `None` if there is no complete, valid literal.
 pub fn unquote(text: &str) -> Option<(Vec<u8>, &str)> {
     unquote_with(text, |c, out| out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()))
 }
 
-/// Like [`unquote`], but `push` appends the bytes of each character that is not part of an escape.
+/// Parses a double-quoted Go string literal like [`unquote`], but calls `push` to append the bytes of each character
+/// that is not part of an escape sequence.
 pub(crate) fn unquote_with(text: &str, push: fn(char, &mut Vec<u8>)) -> Option<(Vec<u8>, &str)> {
     let mut rest = text.strip_prefix('"')?;
     let mut out = Vec::new();
@@ -237,7 +242,8 @@ pub(crate) fn unquote_with(text: &str, push: fn(char, &mut Vec<u8>)) -> Option<(
     }
 }
 
-/// Reads what follows a backslash.
+/// Decodes the Go escape sequence at the start of `text`, whose backslash has been consumed, and appends its bytes to
+/// `out`. Returns the rest of `text`, or `None` if the sequence is invalid.
 fn unescape<'a>(text: &'a str, out: &mut Vec<u8>) -> Option<&'a str> {
     let c = text.chars().next()?;
     let rest = &text[c.len_utf8()..];
@@ -279,7 +285,7 @@ fn unescape<'a>(text: &'a str, out: &mut Vec<u8>) -> Option<&'a str> {
     Some(rest)
 }
 
-/// A system's error as Go writes it: `no such file or directory`.
+/// Formats an OS error as Go does, in lower case and without the error number: `no such file or directory`.
 pub fn io_text(error: &std::io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
@@ -289,7 +295,7 @@ pub fn io_text(error: &std::io::Error) -> String {
     }
 }
 
-/// A size for people, in powers of 1000: `512 B`, `2.1 MB`, `33 kB`.
+/// Formats a byte count for display, in powers of 1000: `512 B`, `2.1 MB`, `33 kB`.
 pub fn human_size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {
@@ -306,8 +312,8 @@ pub fn human_size(bytes: u64) -> String {
     if value < 10.0 { format!("{value:.1} {unit}") } else { format!("{value:.0} {unit}") }
 }
 
-/// JSON as Go writes it: it escapes what could end a script in HTML. Such characters stand in strings alone,
-/// so they may be replaced anywhere.
+/// Serializes `value` like Go's `encoding/json`, which escapes `<`, `>`, `&`, U+2028 and U+2029 so that the output is
+/// safe in HTML. These characters occur only inside JSON strings, so a global replacement is correct.
 pub(crate) fn json(value: &impl serde::Serialize) -> String {
     let json = serde_json::to_string(value).expect("failed to encode JSON");
     let escape = |json: String, letter: char| match json.contains(letter) {

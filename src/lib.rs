@@ -1,13 +1,14 @@
-//! Kontiki: a consensus store with etcd's v3 API, built simulation first.
+//! Kontiki is a distributed key-value store with etcd's v3 API, designed to be tested by deterministic simulation.
 //!
 //! # The API for users
 //!
-//! [`embed`] is the API that is meant for you: start a member from a [`Config`](embed::Config), wait until it is ready,
-//! get a [`Client`](embed::Client), and stop it. Under `--cfg madsim` it has a simulated cluster to test an application
-//! against. `examples/` has a program for each.
+//! Library users need only [`embed`]: start a member from a [`Config`](embed::Config), wait until it is ready, get a
+//! [`Client`](embed::Client), and stop it. Under `--cfg madsim`, `embed` provides a simulated cluster to test an
+//! application against. `examples/` has a program for each use.
 //!
-//! All other modules are the server's internals, public for the simulator, the fuzzer and the tests. What a release has
-//! of them keeps working, but they were not designed to be used alone. `ARCHITECTURE.md` has the map.
+//! All other modules are the server's internals, which are public for the simulator, the fuzzer and the tests. Items
+//! that have been released keep working, but they were not designed to be used alone. `ARCHITECTURE.md` describes the
+//! modules.
 //!
 //! # Features
 //!
@@ -21,8 +22,9 @@
 //! | `object-store` | continuous backup (`--backup-url`), and the commands that read its archive |
 //! | `profiling` | CPU profiles under `/debug/pprof/` (`--enable-pprof`) |
 //!
-//! The feature `internals` is off, and only for this repository's simulator and tests: what it adds is no public API.
-// These builds leave out the offline commands, which alone use some of the storage.
+//! The feature `internals` is off by default. It is only for this repository's simulator and tests, and what it adds is
+//! not public API.
+// These builds omit the offline commands, which are the only users of some storage code.
 #![cfg_attr(any(madsim, fuzzing, not(feature = "cli")), allow(dead_code, unused_imports))]
 
 pub mod archive;

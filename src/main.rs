@@ -1,20 +1,22 @@
-//! The one binary: server, proxies, `ctl`, `utl` and `bench`, by its first argument or by the name it was called with.
+//! The `kontiki` binary, which contains the server, the proxies, `ctl`, `utl` and `bench`. `cli::main` selects the
+//! command from the first argument, or from the name under which the binary was invoked.
 
-/// The allocator of the whole process, RocksDB included. The C library's takes twice the time, and keeps a third more.
+/// The allocator of the whole process, including RocksDB. The C library's allocator takes twice the time, and retains a
+/// third more memory.
 #[cfg(all(feature = "jemalloc", not(any(madsim, fuzzing))))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Its options, which the variable `MALLOC_CONF` overrides: what stays free for a second goes back to the system, also
-/// while the process is idle.
+/// The default options of jemalloc: memory that has been free for a second is returned to the OS, even while the
+/// process is idle. The environment variable `MALLOC_CONF` overrides them.
 #[cfg(all(feature = "jemalloc", target_os = "linux", not(any(madsim, fuzzing))))]
 #[allow(unsafe_code, reason = "jemalloc looks for a pointer to a C string under this name")]
 #[unsafe(export_name = "malloc_conf")]
 static ALLOCATOR_OPTIONS: &[u8; 68] =
     b"dirty_decay_ms:1000,background_thread:true,max_background_threads:1\0";
 
-/// Makes a static glibc look for hosts in `/etc/hosts` and DNS only. It would otherwise load the modules that
-/// `/etc/nsswitch.conf` names, which are built for the machine's own glibc and may crash this one.
+/// Restricts a statically linked glibc to `/etc/hosts` and DNS for host lookups. It would otherwise load the NSS
+/// modules listed in `/etc/nsswitch.conf`, which are built for the machine's own glibc and may crash the linked one.
 #[cfg(all(target_feature = "crt-static", target_env = "gnu", not(any(madsim, fuzzing))))]
 #[allow(unsafe_code, reason = "no crate wraps this function of glibc")]
 fn ignore_nss_modules() {
@@ -37,6 +39,7 @@ fn main() {
     std::process::exit(cli::main(&args));
 }
 
-/// Under the simulator and the fuzzer there is no process to be: they call the library.
+/// Does nothing: in madsim and fuzzing builds, the simulator and the fuzzer call the library instead of running this
+/// binary.
 #[cfg(any(madsim, fuzzing))]
 fn main() {}

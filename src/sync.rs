@@ -1,7 +1,9 @@
-//! The standard library's locks, which also tell a simulator when a thread takes one and lets go of it.
+//! Wrappers around the standard library's locks, which notify the simulator whenever a thread acquires or releases a
+//! lock.
 //!
-//! Between two locks another thread may change whatever the first one guarded. The simulator has one real thread, so
-//! it has to be told of these points to let others run there. Without debug assertions nothing is told, at no cost.
+//! Between two critical sections, another thread may change the data that the first one guarded. The simulator runs one
+//! thread at a time, so it needs these notifications to preempt a thread at such points. In builds without debug
+//! assertions there are no notifications, and no overhead.
 
 use std::{
     cell::Cell,
@@ -15,12 +17,12 @@ use std::{
 
 pub(crate) use std::sync::{PoisonError, TryLockError};
 
-/// What a thread does with a lock.
+/// A lock operation of the current thread, as reported to the observer that [`observe_locks`] installs.
 #[derive(Clone, Copy, Debug)]
 pub enum LockEvent {
-    /// It is about to take one, at this place in the source.
+    /// The thread is about to acquire a lock, at the given source location.
     Locking(&'static Location<'static>),
-    /// It has let go of one, or has not got it.
+    /// The thread has released a lock, or has failed to acquire it.
     Unlocked,
 }
 
@@ -28,7 +30,8 @@ thread_local! {
     static OBSERVER: Cell<Option<fn(LockEvent)>> = const { Cell::new(None) };
 }
 
-/// Has `observer` hear of this thread's locks from now on. It may block.
+/// Installs `observer` to be called before this thread acquires a lock and after it releases one, or removes the
+/// observer if `None`. The observer may block. It is called only in builds with debug assertions.
 pub fn observe_locks(observer: Option<fn(LockEvent)>) {
     OBSERVER.set(observer);
 }
@@ -42,7 +45,8 @@ fn tell(event: LockEvent) {
     }
 }
 
-/// Lasts from before a lock is taken until after it is released.
+/// A guard that notifies the thread's lock observer twice: when it is created, before a lock is acquired, and when it
+/// is dropped, after the lock is released.
 #[derive(Debug)]
 struct Section;
 
@@ -79,7 +83,8 @@ impl Drop for Section {
     }
 }
 
-/// A guard of the standard library. Its fields are dropped in order: the lock is free when that is told.
+/// Wraps a lock guard of the standard library, and notifies the thread's lock observer on release. The fields are
+/// dropped in order, so the lock is already free when the observer runs.
 #[derive(Debug)]
 pub(crate) struct Guard<G> {
     guard: G,
@@ -104,7 +109,8 @@ pub(crate) type MutexGuard<'a, T> = Guard<std_sync::MutexGuard<'a, T>>;
 pub(crate) type RwLockReadGuard<'a, T> = Guard<std_sync::RwLockReadGuard<'a, T>>;
 pub(crate) type RwLockWriteGuard<'a, T> = Guard<std_sync::RwLockWriteGuard<'a, T>>;
 
-/// [`std::sync::Mutex`].
+/// A [`std::sync::Mutex`] that notifies the simulator when it is locked and unlocked, so that threads can be preempted
+/// there.
 #[derive(Debug, Default)]
 pub(crate) struct Mutex<T>(std_sync::Mutex<T>);
 
@@ -113,7 +119,7 @@ impl<T> Mutex<T> {
         Self(std_sync::Mutex::new(value))
     }
 
-    /// The value, also after a panic of its last holder.
+    /// Consumes the mutex and returns its value, even if the mutex is poisoned.
     pub fn into_inner(self) -> T {
         self.0.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
@@ -129,22 +135,24 @@ impl<T> Mutex<T> {
     }
 }
 
-/// Locks a mutex, also after a panic of its last holder: that stops the member anyway.
+/// Locks `mutex`, ignoring poisoning, because the panic that poisoned it stops the member anyway.
 #[cfg_attr(debug_assertions, track_caller)]
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// [`std::sync::RwLock`], which like [`lock`] ignores a holder's panic, and at which no reader overtakes a waiting writer.
+/// A [`std::sync::RwLock`] in which no reader overtakes a waiting writer. Like [`lock`], it ignores poisoning.
 ///
-/// The standard lock only wakes a writer when the last reader leaves. A reader that works in chunks takes the lock again before the
-/// writer has been scheduled. On a busy machine, saving the key index would so hold up the apply worker for seconds.
+/// The standard lock merely wakes a writer when the last reader leaves. A reader that works in chunks can then
+/// reacquire the lock before the writer is scheduled. On a busy machine, saving the key index could block the apply
+/// worker for seconds that way.
 #[derive(Debug, Default)]
 pub(crate) struct RwLock<T> {
     lock: std_sync::RwLock<T>,
-    /// A writer holds this while it waits, and new readers queue here.
+    /// A mutex that a writer holds while it waits for the lock. New readers block on it, so they can't overtake the
+    /// writer.
     turnstile: std_sync::Mutex<()>,
-    /// Spares readers the turnstile while no writer holds it.
+    /// Whether a writer is waiting for the lock. While this is false, readers skip the `turnstile` mutex.
     has_waiting_writer: AtomicBool,
 }
 

@@ -1,39 +1,41 @@
-//! Where the pure state machines keep their data: ordered tables of bytes, changed by atomic batches.
+//! The storage interface of the pure state machines: ordered tables of byte keys and values, which are changed by
+//! atomic batches.
 //!
-//! `state` and its parts fill a [`Batch`], and a backend writes it as a whole. They read through [`Tables`]. Names,
-//! keys and values are those of the buckets in etcd's database.
+//! `state` and its components collect their changes in a [`Batch`], which the backend writes atomically, and they read
+//! through [`Tables`]. The names, keys and values of the tables are those of the buckets in etcd's database.
 
 use bytes::Bytes;
 
 use crate::error::Fault;
 
-/// The tables, in the order of etcd's bucket names.
+/// A table of the backend, which corresponds to a bucket of etcd's database. The variants are sorted by etcd's bucket
+/// names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Table {
-    /// Alarms. Each key is an `AlarmMember`; the values are empty.
+    /// The table of active alarms. Each key is an encoded `AlarmMember`, and the values are empty.
     Alarm,
-    /// Whether authorization is on, and its revision.
+    /// The table that records whether auth is enabled, and the auth revision.
     Auth,
-    /// Roles by name.
+    /// The table of auth roles, keyed by role name.
     AuthRoles,
-    /// Users by name.
+    /// The table of users, keyed by user name.
     AuthUsers,
-    /// The cluster's version and its downgrade.
+    /// The table that records the cluster version and the state of a downgrade.
     Cluster,
-    /// Key-values by revision.
+    /// The table of all key-value revisions, keyed by revision. It is etcd's bucket `key`.
     Rev,
-    /// Leases by id.
+    /// The table of leases, keyed by lease id.
     Lease,
-    /// Members by hex id.
+    /// The table of the cluster's members, keyed by member id in hex.
     Members,
-    /// Removed members by hex id.
+    /// The table of removed members, keyed by member id in hex.
     MembersRemoved,
-    /// Applied index, term, how far it was compacted, and the like.
+    /// The table of metadata, such as the applied index, its term and the compacted revision.
     Meta,
 }
 
 impl Table {
-    /// Every table, in order.
+    /// All tables of the backend, sorted by etcd's bucket names.
     pub const ALL: [Self; 10] = [
         Self::Alarm,
         Self::Auth,
@@ -47,7 +49,7 @@ impl Table {
         Self::Meta,
     ];
 
-    /// etcd's name of the bucket.
+    /// Returns the name of the corresponding bucket in etcd's database.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Alarm => "alarm",
@@ -63,7 +65,8 @@ impl Table {
         }
     }
 
-    /// The fault of a row that can't be read, and what to do about it.
+    /// Returns the corruption error for a row of this table that can't be read. The message names the row's `key` and
+    /// the reason `why`.
     pub fn unreadable(self, key: &[u8], why: &str) -> Fault {
         Fault::corrupt(format!(
             "failed to read row {:?} of bucket {} ({why})",
@@ -73,50 +76,51 @@ impl Table {
     }
 }
 
-/// One change to one table.
+/// A single change to a table of the backend, as part of a [`Batch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Write {
-    /// Sets a key.
+    /// Sets a key to a value. The fields are the table, the key and the value.
     Put(Table, Bytes, Bytes),
-    /// Removes a key, if it is there.
+    /// Deletes a key from the table, if the key exists.
     Delete(Table, Bytes),
-    /// Removes the keys of `[start, end)`.
+    /// Deletes all keys in `[start, end)`. The fields are the table, `start` and `end`.
     DeleteRange(Table, Bytes, Bytes),
 }
 
-/// Changes in order. All of them take effect, or none.
+/// An ordered list of changes to the backend's tables, which is written atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
-    /// The changes.
+    /// The changes of the batch, in the order in which they are applied.
     pub writes: Vec<Write>,
 }
 
 impl Batch {
-    /// Sets `key` in `table`.
+    /// Adds a write to the batch that sets `key` to `value` in `table`.
     pub fn put(&mut self, table: Table, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         self.writes.push(Write::Put(table, key.into(), value.into()));
     }
 
-    /// Removes `key` from `table`.
+    /// Adds a write to the batch that deletes `key` from `table`.
     pub fn delete(&mut self, table: Table, key: impl Into<Bytes>) {
         self.writes.push(Write::Delete(table, key.into()));
     }
 
-    /// How many single keys it removes. Ranges do not count.
+    /// Returns the number of single-key deletes in the batch. Range deletes are not counted.
     pub fn deletes(&self) -> u64 {
         self.writes.iter().filter(|write| matches!(write, Write::Delete(..))).count() as u64
     }
 
-    /// Whether it changes nothing.
+    /// Returns whether the batch contains no writes.
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }
 }
 
-/// The lengths of values in [`Table::Rev`], by the keys of their rows.
+/// A map from row keys in [`Table::Rev`] to the lengths of their values in bytes. With it, the backend can account for
+/// deleted revisions without reading them.
 pub type Lengths = std::collections::BTreeMap<Bytes, u64>;
 
-/// Whether a scan goes on after a row.
+/// The result of a scan's row callback, which says whether the scan continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scan {
     /// Go on to the next row.
@@ -125,16 +129,17 @@ pub enum Scan {
     Stop,
 }
 
-/// What a scan calls with each key and value. An error ends the scan.
+/// The callback that a table scan calls with each row's key and value. Returning an error aborts the scan.
 pub type RowFn<'a> = dyn FnMut(&[u8], &[u8]) -> Result<Scan, Fault> + 'a;
 
-/// Reads the tables. Each call sees all finished writes. A scan sees the table as it was at one moment.
+/// Read access to the backend's tables. Each call sees all writes that have completed, and a scan sees a consistent
+/// view of its table.
 pub trait Tables: Send + Sync {
-    /// The value of `key`.
+    /// Returns the value of `key` in `table`, or `None` if the key does not exist.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault>;
 
-    /// Calls `row` with each of `keys` that exists, and its value, until `row` stops or fails. The keys are sorted, so that
-    /// a backend can read them together.
+    /// Calls `row` with the key and value for each of `keys` that exists in `table`, until `row` returns [`Scan::Stop`]
+    /// or an error. `keys` must be sorted, so that a backend can read them in one batch.
     fn get_sorted(&self, table: Table, keys: &[Vec<u8>], row: &mut RowFn<'_>) -> Result<(), Fault> {
         for key in keys {
             if let Some(value) = self.get(table, key)?
@@ -146,12 +151,13 @@ pub trait Tables: Send + Sync {
         Ok(())
     }
 
-    /// Calls `row` with each key and value of `[start, end)` in order, until `row` stops the scan or fails. Then the scan
-    /// fails, too. Without an end, it goes to the end of the table.
+    /// Calls `row` with each key and value in `[start, end)`, in key order, until `row` returns [`Scan::Stop`] or an
+    /// error, which the scan then returns. If `end` is `None`, the scan runs to the end of the table.
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, row: &mut RowFn<'_>) -> Result<(), Fault>;
 }
 
-/// Tables whose reads all see the same moment, so rows that are read one after another are consistent.
+/// A marker trait for a point-in-time view of the backend's tables. All reads see the same state, so rows that are read
+/// by separate calls are consistent with each other.
 pub trait OneMoment: Tables {}
 
 impl<T: Tables + ?Sized> Tables for std::sync::Arc<T> {

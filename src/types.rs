@@ -1,6 +1,6 @@
-//! The types that every layer shares: ids, terms, indices, revisions, ranges of keys.
+//! The basic types that all layers share: ids, terms, log indices, revisions and key ranges.
 //!
-//! Each is a newtype, so that a function never takes two bare integers.
+//! The numeric ones are newtypes, so that the integer arguments of a function can't be mixed up.
 
 use std::{fmt, num::ParseIntError, str::FromStr};
 
@@ -35,7 +35,7 @@ impl Index {
         Self(self.0 + 1)
     }
 
-    /// The index before this one; 0 stays 0.
+    /// Returns the previous log index, saturating at 0.
     pub const fn prev(self) -> Self {
         Self(self.0.saturating_sub(1))
     }
@@ -70,11 +70,11 @@ macro_rules! hex_id {
 }
 
 hex_id!(
-    /// A member of a cluster. Its id is written in lowercase hex without padding. 0 means no member.
+    /// The id of a cluster member, displayed in lowercase hex without padding. 0 means no member.
     NodeId
 );
 hex_id!(
-    /// A cluster. Its id is written in lowercase hex without padding.
+    /// The id of a cluster, displayed in lowercase hex without padding.
     ClusterId
 );
 
@@ -83,7 +83,8 @@ number!(
     LeaseId(i64)
 );
 number!(
-    /// A revision of the whole store: the number of write requests that changed something. A new store is at 1.
+    /// A revision of the key-value store. It is 1 in a new store, and increases by one with each request that changes
+    /// keys.
     Revision(i64)
 );
 
@@ -94,18 +95,18 @@ impl Revision {
     }
 }
 
-/// One change within a revision: `sub` counts the changes of one request from 0.
+/// Identifies one change in the store's history, by its revision and its position among the changes of that revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SubRevision {
-    /// The request's revision.
+    /// The store revision that the request created. All changes of one request share it.
     pub main: Revision,
-    /// The change's place within the request.
+    /// The position of the change among those of the same revision, counted from 0.
     pub sub: i64,
 }
 
 impl SubRevision {
-    /// The key of this change in etcd's revision table: `main` as 8 bytes big endian, `_`, `sub` as 8 bytes big endian.
-    /// A tombstone's key has a `t` at the end.
+    /// Encodes the key of this change in etcd's bucket `key`: `main` as 8 big-endian bytes, `_`, and `sub` as 8
+    /// big-endian bytes. A tombstone's key has an additional `t` at the end.
     pub fn to_key(self, tombstone: bool) -> Vec<u8> {
         let mut key = Vec::with_capacity(18);
         key.extend_from_slice(&self.main.0.to_be_bytes());
@@ -117,8 +118,8 @@ impl SubRevision {
         key
     }
 
-    /// Reads a key that [`SubRevision::to_key`] made, and whether it is a tombstone's. None if it is another kind of
-    /// key.
+    /// Decodes a key that [`SubRevision::to_key`] has encoded. The `bool` is true for a tombstone. Returns `None` if
+    /// `key` does not have that format.
     pub fn from_key(key: &[u8]) -> Option<(Self, bool)> {
         let tombstone = match key.len() {
             17 => false,
@@ -134,29 +135,30 @@ impl SubRevision {
     }
 }
 
-/// Where a range of keys ends.
+/// The upper bound of a [`KeyRange`], decoded from etcd's `range_end`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RangeEnd {
-    /// The range holds only its start.
+    /// The range contains only its start key.
     Single,
-    /// The range holds the keys below this one.
+    /// The range extends from its start key up to, but not including, the given key.
     Before(Bytes),
-    /// The range holds all keys from its start on.
+    /// The range contains its start key and all greater keys.
     Unbounded,
 }
 
 /// A range of keys, as etcd's `key` and `range_end` describe it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyRange {
-    /// The first key.
+    /// The inclusive start key of the range.
     pub start: Bytes,
-    /// Where it ends.
+    /// The upper bound of the range.
     pub end: RangeEnd,
 }
 
 impl KeyRange {
-    /// Applies etcd's rules. Without a `range_end`, the range is the one key. With a `range_end` of one zero byte, it
-    /// is all keys from `key` on. Otherwise it is `[key, range_end)`, which is empty if `range_end` is not above `key`.
+    /// Creates a range from the `key` and `range_end` of an etcd request. An empty `range_end` selects only `key`, and
+    /// a single zero byte selects all keys from `key` on. Otherwise the range is `[key, range_end)`, which is empty if
+    /// `range_end` is not greater than `key`.
     pub fn from_wire(key: Bytes, range_end: Bytes) -> Self {
         let end = match range_end.as_ref() {
             [] => RangeEnd::Single,
@@ -166,12 +168,12 @@ impl KeyRange {
         Self { start: key, end }
     }
 
-    /// The range that holds only this key.
+    /// Returns the range that contains only `key`.
     pub fn single(key: Bytes) -> Self {
         Self { start: key, end: RangeEnd::Single }
     }
 
-    /// The `range_end` of this range on the wire.
+    /// Returns the end of this range, encoded as the `range_end` field of etcd's API.
     pub fn wire_end(&self) -> Bytes {
         match &self.end {
             RangeEnd::Single => Bytes::new(),
@@ -189,13 +191,14 @@ impl KeyRange {
         }
     }
 
-    /// Whether the range can't hold any key.
+    /// Returns whether the range can contain no key, because its end is not greater than its start.
     pub fn is_empty(&self) -> bool {
         matches!(&self.end, RangeEnd::Before(end) if end <= &self.start)
     }
 }
 
-/// The end of the range of all keys that start with `prefix`, as it is on the wire.
+/// Returns the `range_end` that selects all keys with `prefix` in etcd's API. It is a single zero byte, meaning no
+/// upper bound, if `prefix` is empty or has only `0xff` bytes.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
     let kept = prefix.iter().rposition(|byte| *byte != 0xff);
     match kept {
@@ -204,29 +207,30 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
             end[at] += 1;
             end.into()
         }
-        // No key comes after those, so the range goes to the end of all keys.
+        // No key sorts after all the keys with this prefix, so the range has no upper bound.
         None => Bytes::from_static(b"\0"),
     }
 }
 
-/// A key's state at one revision (`mvccpb.KeyValue`). A tombstone has only its key and `modified`.
+/// A key's state at one revision (etcd's `mvccpb.KeyValue`). In a tombstone, only `key` and `modified` are set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyValue {
-    /// The key.
+    /// The key, which may contain arbitrary bytes.
     pub key: Bytes,
-    /// The revision that created the key. If the key is deleted, the next put creates it again.
+    /// The revision at which the key was last created (etcd's `create_revision`). A put after a delete creates the key
+    /// again.
     pub created: Revision,
-    /// The revision of this change.
+    /// The revision at which the key was last modified (etcd's `mod_revision`).
     pub modified: Revision,
-    /// How many puts the key has had since it was created, from 1.
+    /// The number of puts of the key since it was created, starting at 1.
     pub version: i64,
-    /// The value.
+    /// The key's value as of the revision `modified`.
     pub value: Bytes,
     /// The lease that the key is attached to; 0 for none.
     pub lease: LeaseId,
 }
 
-/// Milliseconds since some start. On one node it never goes back. On another node it has no meaning.
+/// A monotonic timestamp in milliseconds since an arbitrary start. Timestamps of different members are not comparable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Instant(pub u64);
 

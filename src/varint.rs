@@ -1,8 +1,9 @@
-//! Protobuf's variable-length integers, for the pure modules, which don't depend on prost.
+//! Encodes and decodes protobuf's variable-length integers (varints). The pure state machines use these functions
+//! because they don't depend on prost.
 
 use bytes::BufMut;
 
-/// How many bytes `value` takes.
+/// Returns the number of bytes that `value` takes when encoded as a protobuf varint.
 pub const fn varint_len(value: u64) -> usize {
     (64 - (value | 1).leading_zeros() as usize).div_ceil(7)
 }
@@ -16,7 +17,8 @@ pub fn put_varint(out: &mut impl BufMut, mut value: u64) {
     out.put_u8(value as u8);
 }
 
-/// None if `buf` ends inside the number, or the number has more than 64 bits.
+/// Decodes the protobuf varint at the start of `buf`, and advances `buf` past it. Returns `None` if `buf` ends inside
+/// the number, or if the number has more than 64 bits.
 #[inline]
 pub fn take_varint(buf: &mut &[u8]) -> Option<u64> {
     let mut value = 0;

@@ -1,6 +1,7 @@
-//! Released functions whose types say less than the server needs to know.
+//! Released functions for starting a member and handling its exit, implemented on top of the private `StopReason`.
 //!
-//! An [`Exit`] has only the text of a `StopReason`, so this is the one place that reads our own messages.
+//! The public [`Exit`] keeps only the text of a `StopReason`, not its variant. So this is the only place that matches
+//! on Kontiki's own error messages.
 
 use std::sync::Arc;
 
@@ -16,7 +17,8 @@ use crate::{
     types::NodeId,
 };
 
-/// What the texts of `StopReason::NotAdmitted` contain.
+/// Substrings that identify an error message as that of a `StopReason::NotAdmitted`, with which a member is denied
+/// entry to its cluster.
 const NOT_ADMITTED: [&str; 4] = [
     "error validating peerURLs",
     "cannot fetch cluster info",
@@ -24,8 +26,8 @@ const NOT_ADMITTED: [&str; 4] = [
     "has been removed from the cluster",
 ];
 
-/// Starts a member on `runtime`. One whose data are damaged first repairs itself from the others, if the runtime allows
-/// that; it waits for them as long as it takes.
+/// Starts a member on `runtime`. A member with damaged data first repairs itself from its peers, if the runtime enables
+/// self-repair. It waits for those peers without a timeout.
 #[allow(deprecated)]
 pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Running<R>, Fault> {
     let limits = runtime.clone();
@@ -43,15 +45,17 @@ pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Run
 }
 
 impl Exit {
-    /// Whether the member has stopped for a repair. Start it again, and it repairs itself.
+    /// Returns whether the member stopped because its data are corrupt and it will repair them from its peers at the
+    /// next start.
     pub fn awaits_repair(&self) -> bool {
         matches!(self, Self::Fault(Fault::Corrupt(text)) if text.ends_with(AT_NEXT_START))
     }
 }
 
 impl<R: Runtime, T: Transport> Manager<R, T> {
-    /// Call this when the server has stopped by itself, or could not start. Returns whether the process is to start again
-    /// at once. One that was removed while it served does not: the operator may be about to stop it.
+    /// Returns whether a managed member should restart immediately. Call it after the server has stopped by itself or
+    /// failed to start. A member that was removed from the cluster while serving does not restart, because the operator
+    /// may be about to stop it.
     pub fn finish(&self, exit: &Exit) -> Result<bool, Fault> {
         self.starts_over(&match exit {
             Exit::Stopped => StopReason::Stopped,

@@ -1,8 +1,10 @@
 //! Old public names of items that have moved or been renamed. `docs/reference/library.md` lists them.
 //!
-//! Each module here is re-exported with `*` by the module that had the names. Nothing in the crate uses them.
+//! Each module here is re-exported with `*` by the module that originally defined the names, so that programs written
+//! for earlier releases still compile. Nothing in the crate uses the old names.
+//!
 //! Rust reports no deprecation for a `pub use`, so structs are type aliases where that loses nothing. Enums, traits and
-//! tuple structs are re-exported, because an alias carries neither `use Enum::*` nor a tuple constructor.
+//! tuple structs are re-exported, because an alias supports neither `use Enum::*` nor a tuple constructor.
 
 mod adapters;
 
@@ -25,7 +27,7 @@ use crate::{
     types::{Index, NodeId},
 };
 
-/// Deprecated type aliases: `Old = module::New;`, with the path from the crate's root.
+/// Declares a deprecated type alias for each `Old = module::New;`. The path is relative to the crate root.
 macro_rules! aliases {
     ($($old:ident = $first:ident $(:: $rest:ident)+;)+) => {$(
         #[doc = concat!("An old name of [`crate::", stringify!($first), $("::", stringify!($rest),)+ "`].")]
@@ -56,23 +58,24 @@ pub mod mvcc {
     #[deprecated = "use `mvcc::SAVED_INDEX_KEY`"]
     pub const CHECKPOINT_KEY: &[u8] = crate::mvcc::SAVED_INDEX_KEY;
 
-    /// How much a store has changed since its key index was saved.
+    /// Describes how much an MVCC store has changed since its key index was last saved to disk.
     #[deprecated = "a member counts the changes of its keys by itself"]
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct Changed {
-        /// The revision at which the index was saved last; None if there is no saved index.
+        /// The revision at which the key index was last saved to disk, or `None` if there is no saved index.
         pub saved: Option<Revision>,
-        /// The revision now.
+        /// The current revision of the store.
         pub now: Revision,
         /// The revision up to which the store is compacted.
         pub compacted: Revision,
-        /// How many keys there are.
+        /// The number of keys in the store.
         pub keys: u64,
     }
 
     #[allow(deprecated)]
     impl Changed {
-        /// Whether the index is to be saved now.
+        /// Returns whether the store has changed enough, relative to its number of keys, to save the key index to disk
+        /// on this `occasion`. Always true if there is no saved index.
         pub fn is_enough(self, occasion: Occasion) -> bool {
             let Some(saved) = self.saved else { return true };
             let changes = self.now.0.abs_diff(saved.0);
@@ -130,7 +133,7 @@ pub mod gateway {
         metrics::Metrics,
     };
 
-    /// The routes of the JSON gateway. `grpc` has all that they need of the member.
+    /// Returns the routes of the JSON gateway, which passes its requests to `grpc`. `_member` is unused.
     pub fn router<M: MemberApi>(_member: M, grpc: Grpc<M>, metrics: Arc<Metrics>) -> axum::Router {
         crate::server::gateway::routes(grpc.router, metrics)
     }
@@ -143,7 +146,8 @@ mod axum_router {
     use crate::server::api::{Connection, Grpc, MemberApi, PerConnection};
 
     impl<M: MemberApi> Grpc<M> {
-        /// Wraps the services in a router, for callers that need one. Each request counts as a connection of its own.
+        /// Wraps the gRPC services in an `axum::Router`. The services treat each request as if it came from a separate
+        /// client connection.
         #[deprecated = "serve it with `ports::listen::serve`, which tells connections apart"]
         pub fn into_router(self) -> axum::Router {
             let serve = async move |request: axum::extract::Request| {
@@ -179,7 +183,8 @@ pub mod ports {
             server::{net::Tls, settings::Config, takeover::convert},
         };
 
-        /// Takes the data directory over if `--take-over-etcd` asks for it and the directory is etcd's.
+        /// Converts etcd's data directory to Kontiki's format at startup. Does nothing unless `--take-over-etcd` is set
+        /// and the directory was written by etcd.
         #[deprecated = "`server::process::serve` does this"]
         pub async fn at_start(config: &Config, tls: &Arc<Tls>) -> Result<(), Fault> {
             convert::if_asked(config, &Default::default(), tls, Default::default(), &Default::default()).await
@@ -205,7 +210,8 @@ pub mod server {
         Tuning = server::settings::Tuning;
     }
 
-    /// [`crate::server::process::serve`] for a program that owns its logger: `/config/log` can't change the log level.
+    /// Runs the server like [`crate::server::process::serve`], for a program that installs its own logger. The
+    /// `/config/log` endpoint can't change the log level.
     #[cfg(not(any(madsim, fuzzing)))]
     #[deprecated = "use `server::process::serve`"]
     pub async fn serve(config: crate::server::settings::Config) -> Ended {
@@ -231,10 +237,11 @@ pub mod server {
         pub const COMPAT_CLUSTER_VERSION: &str = "3.5.0";
     }
 
-    /// The old path of the parser in [`crate::go`].
+    /// The old path of the parser for Go's duration syntax, which is in [`crate::go`].
     #[deprecated = "use `go`"]
     pub mod go_duration {
-        /// Nanoseconds of a duration in Go's syntax; None if it is invalid or too long.
+        /// Parses a duration in Go's syntax, such as `1h30m`, into nanoseconds. Returns `None` if it is invalid or
+        /// overflows.
         #[deprecated = "use `go::parse_nanoseconds`"]
         pub fn parse_go_duration(text: &str) -> Option<i64> {
             crate::go::parse_nanoseconds(text).ok()
@@ -284,14 +291,14 @@ mod production {
         storage::{OsDisk, SyncOption},
     };
 
-    /// The two-argument constructor of [`process::Production`], which is the type to name in signatures.
+    /// Exists only to keep the old two-argument constructor of [`process::Production`]. Use that type in signatures.
     #[deprecated = "use `server::process::Production`"]
     #[derive(Debug)]
     pub enum Production {}
 
     #[allow(deprecated)]
     impl Production {
-        /// A runtime that has no client certificate for peers, and syncs its files.
+        /// Creates a production runtime with `fsync` enabled and without a client certificate for peer connections.
         #[allow(clippy::new_ret_no_self, reason = "`Handle` serves peers and HTTP with that type only")]
         #[must_use]
         pub fn new(election: Duration, extensive_metrics: bool) -> process::Production {
@@ -306,13 +313,14 @@ mod peer {
     use crate::{runtime::PeerNet, server::peer::HttpPeers, types::NodeId};
 
     impl HttpPeers {
-        /// Removes each of `ids`, so that its connections are refused.
+        /// Removes each peer in `ids`, so that connections from it are rejected.
         #[deprecated = "use `PeerNet::remove_peer`"]
         pub fn set_removed(&self, ids: impl IntoIterator<Item = NodeId>) {
             ids.into_iter().for_each(|id| self.remove_peer(id));
         }
 
-        /// [`PeerNet::takes_kontiki_snapshots`], without the trait in scope.
+        /// Returns whether the peer `id` runs Kontiki. This is [`PeerNet::takes_kontiki_snapshots`] for callers that
+        /// don't import the trait.
         // Not deprecated: it shadows the trait's method, whose callers would get the warning.
         pub fn takes_kontiki_snapshots(&self, id: NodeId) -> bool {
             self.capabilities(id).runs_kontiki
@@ -321,25 +329,26 @@ mod peer {
 }
 
 impl<E: Environment> Transport<E> {
-    /// Whether a peer runs Kontiki.
+    /// Returns whether the peer `id` runs Kontiki, and so accepts snapshots in Kontiki's format.
     #[deprecated = "use `capabilities`"]
     pub fn takes_kontiki_snapshots(&self, id: NodeId) -> bool {
         self.capabilities(id).runs_kontiki
     }
 
-    /// Whether a peer takes part in checks and repairs.
+    /// Returns whether the peer `id` serves Kontiki's own peer requests for consistency checks and self-repair.
     #[deprecated = "use `capabilities`"]
     pub fn answers_calls(&self, id: NodeId) -> bool {
         self.capabilities(id).answers_calls
     }
 
-    /// The version of a peer that runs etcd.
+    /// Returns the version of the peer `id` as `[major, minor, patch]`, or `None` if the peer is not known to run etcd.
     #[deprecated = "use `capabilities`"]
     pub fn etcd_version(&self, id: NodeId) -> Option<[u32; 3]> {
         self.capabilities(id).etcd_version
     }
 
-    /// Whether a peer runs a release without the v2 store.
+    /// Returns whether the peer `id` runs a Kontiki release without the v2 store, which skips log entries of the v2
+    /// API.
     #[deprecated = "use `capabilities`"]
     pub fn lacks_v2_store(&self, id: NodeId) -> bool {
         self.capabilities(id).lacks_v2_store
@@ -347,14 +356,14 @@ impl<E: Environment> Transport<E> {
 }
 
 impl Config {
-    /// How long a request may wait: 5 s and two election timeouts.
+    /// Returns the timeout for a client request: 5 s plus two election timeouts.
     #[deprecated = "use `MemberOptions::request_timeout_ms`"]
     pub fn request_timeout(&self) -> Duration {
         Duration::from_millis(5_000 + 2 * self.election_ms)
     }
 }
 
-/// For `raft::ConfState::from(&configuration)`.
+/// Keeps `raft::ConfState::from(&configuration)` compiling, since `ConfState` is an alias of `Configuration`.
 impl From<&Self> for Configuration {
     fn from(configuration: &Self) -> Self {
         configuration.clone()
@@ -371,7 +380,7 @@ impl<R: Runtime> Handle<R> {
 
 #[allow(non_snake_case, reason = "stands in for a variant")]
 impl Input {
-    /// Makes an [`Input::StateHash`].
+    /// Creates an [`Input::StateHash`]. `Mark` is the old name of that variant.
     #[deprecated = "use `Input::StateHash`"]
     pub fn Mark(hash: StateHash) -> Self {
         Self::StateHash(hash)
@@ -387,7 +396,7 @@ impl<T: Tables> Machine<T> {
 }
 
 impl<W> Node<W> {
-    /// The applied index.
+    /// Returns the index of the last applied Raft entry.
     #[deprecated = "use `raft().applied()`"]
     pub fn applied(&self) -> Index {
         self.raft().applied()
@@ -395,7 +404,7 @@ impl<W> Node<W> {
 }
 
 impl Raft {
-    /// A copy of [`Raft::configuration`].
+    /// Returns a clone of [`Raft::configuration`], the current sets of voters and learners.
     #[deprecated = "use `configuration`"]
     pub fn conf_state(&self) -> Configuration {
         self.configuration().clone()
@@ -408,7 +417,7 @@ impl Retention {
     #[deprecated = "use `Retention::All`"]
     pub const Off: Self = Self::All;
 
-    /// Makes a [`Retention::Period`].
+    /// Creates a [`Retention::Period`]. `Periodic` is the old name of that variant.
     #[deprecated = "use `Retention::Period`"]
     pub const fn Periodic(period: Duration) -> Self {
         Self::Period(period)

@@ -1,4 +1,5 @@
-//! A client of etcd's v3 API.
+//! Defines [`Client`], a thin wrapper around the generated gRPC clients of etcd's v3 API. Embedded members and
+//! simulated clusters both hand out this client.
 
 use bytes::Bytes;
 use tonic::{Request, Status, metadata::AsciiMetadataValue, transport::Channel};
@@ -16,11 +17,12 @@ use crate::{
     },
 };
 
-/// A connection to one member. Clones share it.
+/// A client of etcd's v3 API that is connected to one member. Clones share the connection.
 ///
-/// [`get`](Self::get), [`put`](Self::put) and [`delete`](Self::delete) work on single keys. The rest of the API is on the
-/// generated gRPC clients, such as [`kv`](Self::kv) and [`watch`](Self::watch), with the messages of [`pb`](super::pb).
-/// Errors have etcd's codes and texts. Nothing is retried, and a write that fails may have happened.
+/// [`get`](Self::get), [`put`](Self::put) and [`delete`](Self::delete) work on single keys. For the rest of the API,
+/// use the generated gRPC clients, such as [`kv`](Self::kv) and [`watch`](Self::watch), with the messages in
+/// [`pb`](super::pb). Errors have etcd's codes and texts. Nothing is retried, and a write that returns an error may
+/// still have been applied.
 ///
 /// ```
 /// use kontiki::embed::{Client, pb, tonic::Status};
@@ -41,7 +43,7 @@ pub struct Client {
     token: Option<AsciiMetadataValue>,
 }
 
-/// A client over a channel of your own, to Kontiki or to etcd.
+/// Creates a client from your own tonic channel, which may connect to Kontiki or to etcd.
 impl From<Channel> for Client {
     fn from(channel: Channel) -> Self {
         Self { channel, token: None }
@@ -59,7 +61,7 @@ macro_rules! services {
 }
 
 impl Client {
-    /// Reads a key, linearizably.
+    /// Reads a key with a linearizable read. Returns `None` if the key does not exist.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, Status> {
         let range = RangeRequest { key: copy(key), ..RangeRequest::default() };
         let found = self.kv().range(self.request(range)).await?.into_inner();
@@ -80,7 +82,8 @@ impl Client {
         Ok(self.kv().delete_range(self.request(delete)).await?.into_inner().deleted > 0)
     }
 
-    /// Logs in, and returns a client that sends the user's token. When the token has expired, log in again.
+    /// Authenticates as `user`, and returns a client that sends the resulting auth token. Call this again when the
+    /// token has expired.
     pub async fn authenticate(&self, user: &str, password: &str) -> Result<Self, Status> {
         let login = AuthenticateRequest { name: user.into(), password: password.into() };
         let token = self.auth().authenticate(login).await?.into_inner().token;
@@ -88,7 +91,8 @@ impl Client {
         Ok(Self { channel: self.channel.clone(), token: Some(token) })
     }
 
-    /// Makes a request for one of the gRPC clients, with this client's token if it has one.
+    /// Wraps `message` in a request for the generated gRPC clients, and attaches this client's auth token if it has
+    /// one.
     pub fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(token) = &self.token {
@@ -98,21 +102,21 @@ impl Client {
     }
 
     services! {
-        /// Ranges, puts, deletes, transactions and compaction.
+        /// Returns a client of the `KV` service, for ranges, puts, deletes, transactions and compaction.
         kv: KvClient;
-        /// Watches.
+        /// Returns a client of the `Watch` service, which streams changes of keys.
         watch: WatchClient;
-        /// Leases.
+        /// Returns a client of the `Lease` service, which grants, renews and revokes leases.
         lease: LeaseClient;
-        /// Membership changes.
+        /// Returns a client of the `Cluster` service, which lists and changes the members.
         cluster: ClusterClient;
-        /// Status, alarms, snapshots and leadership transfer.
+        /// Returns a client of the `Maintenance` service, for status, alarms, snapshots and leadership transfer.
         maintenance: MaintenanceClient;
-        /// Users and roles.
+        /// Returns a client of the `Auth` service, which manages users and roles.
         auth: AuthClient;
-        /// Distributed locks.
+        /// Returns a client of the `Lock` service, for distributed locks.
         lock: LockClient;
-        /// Leader elections among clients.
+        /// Returns a client of the `Election` service, for leader elections among clients.
         election: ElectionClient;
     }
 }

@@ -1,6 +1,6 @@
-//! Keeps two members of one process out of each other's directories.
+//! Prevents two embedded members in one process from using the same data or WAL directory.
 //!
-//! The WAL's file lock can't: like etcd's, it belongs to the process.
+//! The WAL's file lock can't do that: like etcd's, it is held by the process, and so excludes only other processes.
 
 use std::{
     collections::BTreeSet,
@@ -16,7 +16,8 @@ use crate::{
 
 static IN_USE: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
-/// A member's directories. They are free again when this is dropped.
+/// An embedded member's exclusive claim, within this process, on its data and WAL directories. Dropping it releases
+/// them.
 pub(super) struct Claim(BTreeSet<PathBuf>);
 
 impl Claim {

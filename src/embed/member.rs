@@ -1,4 +1,5 @@
-//! Starts and stops a member in this process.
+//! Starts and stops an embedded member. The server runs on a thread of its own, and the [`Member`] handle lets the
+//! application wait for it, connect to it and stop it.
 
 use std::{io, os::unix::net::UnixStream, path::PathBuf, sync::Arc, thread};
 
@@ -24,7 +25,7 @@ pub enum Error {
     /// The [`Config`] is invalid. The text names etcd's flag for the field.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A failure, such as a port in use, a damaged data directory or a full disk.
+    /// A fatal error, such as a port in use, a damaged data directory or a full disk.
     #[error(transparent)]
     Fault(Arc<Fault>),
     /// The member was removed from its cluster.
@@ -42,8 +43,8 @@ impl From<Fault> for Error {
 }
 
 impl Config {
-    /// A cluster of one member that listens on 127.0.0.1, at ports that the system chooses.
-    /// [`Member::client_urls`] has the one for clients.
+    /// Returns the config of a single-member cluster that listens on 127.0.0.1, at ports that the OS chooses.
+    /// [`Member::client_urls`] returns the chosen client port.
     pub fn loopback(data_dir: impl Into<PathBuf>) -> Self {
         let urls = Url::parse_list("http://127.0.0.1:0").expect("invalid default URL");
         Self {
@@ -59,13 +60,15 @@ impl Config {
 
 /// Opens the ports and the data directory, and starts a member. Does not wait for a leader: [`Member::ready`] does.
 ///
-/// [`Config::logging`] is ignored, and [`Config::memory_lock`] is refused: both concern the whole process.
+/// [`Config::logging`] is ignored, and setting [`Config::memory_lock`] is an error, because both affect the whole
+/// process.
 pub async fn start(config: Config) -> Result<Member, Error> {
     start_with(config, Extensions::default()).await
 }
 
-/// As [`start`], with the options that a [`Config`] has no field for. A proxy is not a member: a mode in
-/// [`Extensions::proxy`] is refused, and there is no fallback to one.
+/// Starts a member like [`start`], with additional options that [`Config`] has no field for. An embedded member can't
+/// be a v2 proxy: enabling a mode in [`Extensions::proxy`] is an error, and the member never falls back to being a
+/// proxy.
 pub async fn start_with(mut config: Config, extensions: Extensions) -> Result<Member, Error> {
     config.check()?;
     extensions.check(&config)?;
@@ -102,10 +105,10 @@ pub async fn start_with(mut config: Config, extensions: Extensions) -> Result<Me
     Ok(Member { client_urls, connections, state, stop })
 }
 
-/// A running member.
+/// A handle to a member that runs in this process.
 ///
-/// Dropping it stops the member in the background. Call [`stop`](Self::stop) to wait for that: before the program exits,
-/// or before it uses the data directory or the ports again. Acknowledged writes are durable either way.
+/// Dropping the handle stops the member in the background. Call [`stop`](Self::stop) to wait for the shutdown before
+/// the program exits, or reuses the data directory or the ports. Acknowledged writes are durable either way.
 #[derive(Debug)]
 #[must_use = "dropping a member stops it"]
 pub struct Member {
@@ -116,55 +119,58 @@ pub struct Member {
 }
 
 impl Member {
-    /// Waits until the cluster has a leader and this member serves clients. Without a quorum that is forever, so set a
+    /// Waits until the cluster has a leader and this member serves clients. Without a quorum it waits forever, so set a
     /// timeout if you need one. Fails if the member has stopped.
     pub async fn ready(&self) -> Result<(), Error> {
         wait(&self.state, |state| (state.ready && state.ended.is_none()).then_some(())).await
     }
 
-    /// A new connection to this member. It needs neither a port nor a certificate; users and roles apply to it as to any
-    /// client. Its requests wait until the member is ready, and fail with `UNAVAILABLE` once it has stopped.
+    /// Returns a client with its own in-process connection to this member. The connection needs neither a port nor a
+    /// certificate, but users and roles apply as for any client. Requests wait until the member is ready, and fail with
+    /// `UNAVAILABLE` once it has stopped.
     ///
     /// # Panics
-    /// Outside a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub fn client(&self) -> Client {
         let connections = self.connections.clone();
         let connector = tower::service_fn(move |_| std::future::ready(connect(&connections)));
         Endpoint::from_static("http://localhost").connect_with_connector_lazy(connector).into()
     }
 
-    /// The URLs of [`Config::listen_client`], each with the port that the system chose in place of port 0.
+    /// Returns the URLs of [`Config::listen_client`], with each port 0 replaced by the port that the OS chose.
     pub fn client_urls(&self) -> &[Url] {
         &self.client_urls
     }
 
-    /// Waits until the member stops by itself, and returns why: a fault, or its removal from the cluster.
+    /// Waits until the member stops by itself, and returns the cause: a fatal error, or its removal from the cluster.
     pub async fn failed(&self) -> Error {
         let Err(error) = wait::<std::convert::Infallible>(&self.state, |_| None).await;
         error
     }
 
-    /// Stops the member as SIGTERM stops the server: it transfers leadership, gives in-flight requests five seconds, and
-    /// flushes its backend. On return its ports and data directory are free. Fails if it had stopped by itself.
+    /// Stops the member gracefully, as SIGTERM stops the server: it transfers leadership, gives in-flight requests five
+    /// seconds, and flushes its backend. When this returns, the ports and the data directory are free. Fails if the
+    /// member had already stopped by itself.
     pub async fn stop(self) -> Result<(), Error> {
         drop(self.stop);
         wait(&self.state, |state| state.ended.clone()).await?
     }
 }
 
-/// What the member's thread has reported.
+/// The lifecycle state of an embedded member, which its thread publishes to the [`Member`] handle.
 #[derive(Debug, Default)]
 struct State {
-    /// Set once it has started.
+    /// The URLs on which the member listens for clients. `None` until the member has started.
     client_urls: Option<Vec<Url>>,
     ready: bool,
     ended: Option<Result<(), Error>>,
 }
 
-/// Waits until `reached` finds something. Fails if the member's thread ends before.
+/// Waits until `reached` returns `Some` for the member's state, and returns that value. Fails if the member's thread
+/// exits first, or has panicked.
 async fn wait<T>(state: &watch::Receiver<State>, reached: impl Fn(&State) -> Option<T>) -> Result<T, Error> {
     let mut state = state.clone();
-    // If the thread is gone, its last report counts.
+    // An error means that the thread has exited. The last state that it published is used then.
     let _ = state.wait_for(|state| reached(state).is_some() || state.ended.is_some()).await;
     let gone = state.has_changed().is_err();
     let state = state.borrow();

@@ -20,11 +20,12 @@
 //! # }
 //! ```
 //!
-//! A member has its own threads, and leaves the process alone: it installs no signal handler, logger or panic hook, and
-//! changes neither the umask nor a resource limit. It logs through [`tracing`]. A process may run several members.
+//! A member runs on its own threads, and changes no process-wide state: it installs no signal handler, logger or panic
+//! hook, and changes neither the umask nor a resource limit. It logs through [`tracing`]. A process may run several
+//! members.
 //!
-//! With `RUSTFLAGS="--cfg madsim"`, this module has `sim::Cluster` in place of `start`: members on madsim's simulated
-//! network, behind the same [`Client`]. `examples/simulate.rs` shows it.
+//! With `RUSTFLAGS="--cfg madsim"`, this module provides `sim::Cluster` instead of `start`. It runs members on madsim's
+//! simulated network, and you reach them with the same [`Client`]. `examples/simulate.rs` shows how.
 
 mod client;
 #[cfg(not(any(madsim, fuzzing)))]
@@ -37,7 +38,7 @@ pub mod sim;
 pub use client::Client;
 #[cfg(not(any(madsim, fuzzing)))]
 pub use member::{Error, Member, start, start_with};
-/// Makes the streams of requests that watches and keep-alives take.
+/// Re-exported so that you can build the request streams for watches and lease keep-alives.
 pub use tokio_stream;
 /// The gRPC library whose `Request`, `Status` and `Channel` a [`Client`] uses.
 pub use tonic;

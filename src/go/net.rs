@@ -1,4 +1,5 @@
-//! Hosts, ports and IP addresses as Go's `net` package reads them, with its error texts.
+//! Parses hosts, ports and IP addresses like Go's `net` package, with the same error messages, so that Kontiki accepts
+//! the addresses that etcd accepts.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -31,7 +32,7 @@ pub(crate) fn join_host_port(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// Reads a port number. An empty one is 0.
+/// Parses a port number, with Go's error messages. An empty string means port 0.
 pub(crate) fn parse_port(port: &str) -> Result<u16, String> {
     match port.parse() {
         Ok(number) => Ok(number),
@@ -43,7 +44,8 @@ pub(crate) fn parse_port(port: &str) -> Result<u16, String> {
     }
 }
 
-/// Reads an IP address, and the zone of an IPv6 address (`fe80::1%eth0`). An IPv4-mapped address is its IPv4 address.
+/// Parses an IP address, and returns it with its IPv6 zone, if any (`eth0` in `fe80::1%eth0`). An IPv4-mapped IPv6
+/// address is converted to IPv4.
 pub(crate) fn parse_ip(host: &str) -> Option<(IpAddr, Option<&str>)> {
     match host.split_once('%') {
         None => Some((host.parse::<IpAddr>().ok()?.to_canonical(), None)),

@@ -1,28 +1,29 @@
-//! URLs as Go's `net/url` reads and writes them, with its error texts.
+//! Parses and formats URLs like Go's `net/url`, with the same error messages.
 //!
-//! A member's id is a hash of its URLs in Go's spelling. The `url` crate follows WHATWG instead: it drops default ports,
-//! rewrites hosts, and has no zones.
+//! A member's id is a hash of its URLs as Go formats them, so the formatting must match exactly. The `url` crate
+//! follows WHATWG instead: it drops default ports, rewrites hosts, and does not support IPv6 zones.
 
 use std::fmt::Write as _;
 
 use super::{net::parse_ip, quote};
 
-/// A URL's parts, without their escapes. It has no `Debug`, because it may hold a password.
+/// A parsed URL, whose components are percent-decoded. It does not implement `Debug`, because it may contain a
+/// password.
 #[derive(Default, PartialEq, Eq)]
 pub(crate) struct Url {
-    /// In lower case; empty if there is none.
+    /// The URL's scheme in lower case, or empty if the URL has none.
     pub scheme: String,
-    /// The user's name, and the password if there is one.
+    /// The user name and the optional password from `user:password@`, if the URL has that part.
     pub user: Option<(String, Option<String>)>,
-    /// `host` or `host:port`.
+    /// The URL's host with its optional port, as `host` or `host:port`.
     pub host: String,
-    /// The path, or what follows the colon in `scheme:text`.
+    /// The URL's path. For an opaque URL such as `scheme:text`, it is the text after the colon.
     pub path: String,
-    /// The whole URL, as `URL.String` writes it.
+    /// The whole URL, formatted as by Go's `URL.String`.
     pub text: String,
 }
 
-/// Reads a URL as `url.Parse` does. The error says why it is none, and may quote a part of it.
+/// Parses a URL like Go's `url.Parse`. The error message says why the URL is invalid, and may quote a part of `text`.
 pub(crate) fn parse(text: &str) -> Result<Url, String> {
     let (text, fragment) = text.split_once('#').unwrap_or((text, ""));
     if text.contains(|c: char| c.is_ascii_control()) {
@@ -92,7 +93,8 @@ impl Url {
     }
 }
 
-/// The scheme and what follows its colon; without a scheme, "" and all. None if the text begins with the colon.
+/// Splits a URL into its scheme and the text after the colon. Returns `("", text)` if there is no scheme, and `None` if
+/// `text` begins with a colon.
 fn split_scheme(text: &str) -> Option<(&str, &str)> {
     let Some((scheme, rest)) = text.split_once(':') else { return Some(("", text)) };
     let mut bytes = scheme.bytes();
@@ -101,7 +103,7 @@ fn split_scheme(text: &str) -> Option<(&str, &str)> {
     Some(if is_scheme { (scheme, rest) } else { ("", text) })
 }
 
-/// Checks `host[:port]`, and returns it without its escapes.
+/// Validates `host[:port]`, and returns it percent-decoded.
 fn read_host(host: &str, scheme: &str) -> Result<Vec<u8>, String> {
     match host.rfind('[') {
         Some(0) => read_ipv6_host(&host[1..]),
@@ -117,7 +119,8 @@ fn read_host(host: &str, scheme: &str) -> Result<Vec<u8>, String> {
 
 const NO_IP_LITERAL: &str = "invalid IP-literal";
 
-/// The same for what follows an opening bracket.
+/// Validates an IPv6 host with its optional port. `text` starts after the opening bracket. Returns `[address]:port`
+/// percent-decoded, with both brackets.
 fn read_ipv6_host(text: &str) -> Result<Vec<u8>, String> {
     let (literal, port) = text.rsplit_once(']').ok_or("missing ']' in host")?;
     check_port(port)?;
@@ -130,7 +133,7 @@ fn read_ipv6_host(text: &str) -> Result<Vec<u8>, String> {
     }
 }
 
-/// Checks what follows a host: nothing, or a colon and any number of digits.
+/// Validates the text after a URL's host, which must be empty, or a colon followed by zero or more digits.
 fn check_port(text: &str) -> Result<(), String> {
     let is_port =
         text.strip_prefix(':').is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
@@ -140,7 +143,7 @@ fn check_port(text: &str) -> Result<(), String> {
     Err(format!("invalid port {} after host", quote(text.as_bytes())))
 }
 
-/// The parts of a URL that have their own rules for escapes.
+/// The components of a URL that have different rules for percent-encoding.
 #[derive(Clone, Copy)]
 enum Part {
     User,
@@ -151,7 +154,7 @@ enum Part {
 }
 
 impl Part {
-    /// Whether a byte is written as it is.
+    /// Returns whether `byte` is written without percent-encoding in this component of a URL.
     fn keeps(self, byte: u8) -> bool {
         let marks: &[u8] = match self {
             Self::User => b"",
@@ -162,7 +165,7 @@ impl Part {
         byte.is_ascii_alphanumeric() || b"-_.~$&+,;=".contains(&byte) || marks.contains(&byte)
     }
 
-    /// Whether a byte may be given as an escape.
+    /// Returns whether `byte` may appear percent-encoded in this component of a URL.
     fn may_escape(self, byte: u8) -> bool {
         match self {
             Self::Host => byte == b'%' || !byte.is_ascii(),
@@ -172,7 +175,7 @@ impl Part {
     }
 }
 
-/// Decodes the escapes of a path, as `url.PathUnescape` does.
+/// Percent-decodes a path, like Go's `url.PathUnescape`.
 pub(crate) fn path_unescape(text: &[u8]) -> Result<Vec<u8>, String> {
     unescape(text, Part::Path)
 }
@@ -212,7 +215,8 @@ fn escape(plain: &[u8], part: Part) -> String {
     text
 }
 
-/// A path or a fragment keeps the spelling that it was `given` in, unless that lacks an escape.
+/// Returns the output form of a URL's path or fragment. As in Go, that is the original text `given`, unless it contains
+/// a byte that must be percent-encoded. In that case, the decoded bytes `plain` are encoded afresh.
 fn respell(given: &str, plain: &[u8], part: Part) -> String {
     let is_valid = given.bytes().all(|byte| part.keeps(byte) || b"!'()*[]%".contains(&byte));
     if is_valid { given.into() } else { escape(plain, part) }

@@ -1,4 +1,5 @@
-//! A member's gRPC router and relay, for a simulator that calls them without a connection.
+//! Lets the simulator call a member's gRPC router in-process, without sockets. The router includes the relay, which
+//! forwards the requests of a degraded member to a healthy peer.
 
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ use crate::{
     },
 };
 
-/// A member's gRPC services with its relay.
+/// A member's gRPC router, together with the relay that forwards client requests to a healthy peer while the member is
+/// degraded.
 #[derive(Clone)]
 pub struct Endpoint<R: Runtime> {
     pub(super) router: GrpcRouter,
@@ -27,17 +29,19 @@ impl<R: Runtime> Endpoint<R> {
         Self { router, relay }
     }
 
-    /// The services at the client port.
+    /// Returns the gRPC services that the member's client port would serve, for in-process calls.
     pub fn api(&self) -> Api<Handle<R>> {
         Api(Destination::Router(Grpc::of(self.router.clone())))
     }
 
-    /// Must run for as long as the member does.
+    /// Runs the relay's monitor, which detects when the member is degraded and should forward client requests to a
+    /// peer. It never returns, and must be polled for as long as the member runs.
     pub async fn monitor(self) {
         self.relay.monitor_until(std::future::pending()).await;
     }
 
-    /// Serves a request that another member has sent over a `RelayLink`.
+    /// Serves a request that a peer has sent over a `RelayLink`: either a client's request that the peer forwards, or
+    /// one of the relay's own control requests, such as a probe.
     pub async fn serve_relayed(self, mut request: http::Request<Body>) -> http::Response<Body> {
         relay::headers::receive(&mut request);
         let answer = match request.uri().path() {

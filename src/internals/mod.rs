@@ -1,4 +1,5 @@
-//! What the simulator and the tests need of the private inside. This is no public API: it changes without notice.
+//! Exposes private items of the crate to this repository's simulator and tests, behind the feature `internals`. This is
+//! not public API, and changes without notice.
 #![allow(missing_docs, reason = "each function is the private one of its name")]
 
 mod endpoint;
@@ -44,14 +45,16 @@ pub fn is_evicted(connection: &crate::server::api::Connection) -> bool {
     futures_util::FutureExt::now_or_never(connection.evicted()).is_some()
 }
 
-/// Gives a member a budget of any size.
+/// Sets a member's memory budget to `bytes` without validating the size, and updates the share of that budget that
+/// requests may use.
 pub fn set_memory(settings: &mut Settings, bytes: u64) {
     settings.memory = MemoryBudget::unchecked(bytes);
     settings.options.limits.range_bytes_max = settings.memory.share(Part::Requests);
 }
 
-/// Has the apply worker call `run` between two runs of entries. `run` gets the audit, which takes a copy of the member's tables,
-/// and panics if the member holds something else in memory.
+/// Calls `run` on the member's apply worker, between two apply batches. `run` receives an audit function, which takes a
+/// copy of the member's backend, and panics if the member's in-memory state differs from the state loaded from that
+/// copy.
 pub async fn audit<R: Runtime>(
     member: &Handle<R>,
     run: impl FnOnce(&dyn Fn(MemBackend) -> Result<(), Fault>) + Send + 'static,
@@ -64,8 +67,8 @@ pub async fn audit_node<R: Runtime>(member: &Handle<R>) -> Result<bool, Refusal>
     member.audit_node().await.map(|waiting| waiting.is_some())
 }
 
-/// The name and the amount of each resource that a member and its `api` hold for requests in flight. None if they can't be
-/// read now.
+/// Returns the name and amount of each resource that a member and its `api` hold for in-flight requests. Returns `None`
+/// if the member is stopping, or if another thread has locked its Raft node.
 pub async fn resources<R: Runtime>(
     member: &Handle<R>,
     api: &Api<Handle<R>>,
@@ -105,7 +108,8 @@ pub fn wal_identity(disk: &impl Disk, dir: &std::path::Path) -> Option<wal::Iden
     wal::identity(disk, dir)
 }
 
-/// What `archive restore` adds to the directory of a member that it has restored from `timeline`.
+/// Records in a restored member's data directory that its history branches from the archived `timeline` at the point
+/// `at`, with the revision raised by `bump`. `archive restore` writes the same record.
 pub fn write_parent(
     disk: &impl Disk,
     paths: &Paths,
@@ -116,7 +120,7 @@ pub fn write_parent(
     timeline.branch(at, bump, now).write(disk, paths)
 }
 
-/// A member's view of its continuous backup.
+/// A handle to the state of a member's continuous backup, through which tests read its age, gaps and timeline.
 #[derive(Clone)]
 pub struct Backup(std::sync::Arc<crate::server::backup::Feed>);
 
@@ -125,7 +129,8 @@ impl Backup {
         running.backup.clone().map(Self)
     }
 
-    /// `kontiki_backup_age_seconds`, in milliseconds.
+    /// Returns for how many milliseconds a write may have been missing from the continuous backup. The metric
+    /// `kontiki_backup_age_seconds` reports the same value in seconds.
     pub fn age(&self, now: crate::types::Instant) -> u64 {
         self.0.age(now)
     }
@@ -134,13 +139,14 @@ impl Backup {
         self.0.gaps.get()
     }
 
-    /// The timeline that `undo --archive` reads.
+    /// Returns the timeline in `catalog` that holds the continuous backup of this member's cluster, if there is one.
+    /// `undo --archive` reads this timeline.
     pub fn owned<'a>(&self, catalog: &'a Catalog) -> Option<&'a Timeline> {
         catalog.owned(self.0.known().owned?)
     }
 }
 
-/// A prefix with its limits and with what it uses: keys, then bytes.
+/// A quota on a key prefix, as `(prefix, [key limit, byte limit], [keys used, bytes used])`.
 pub type Quota = (bytes::Bytes, [Option<u64>; 2], [u64; 2]);
 
 pub fn quotas<R: Runtime>(member: &Handle<R>) -> Vec<Quota> {

@@ -1,5 +1,5 @@
-//! The shipped listeners, peer links and HTTP/2 client, for the simulator's madsim driver. `server/process` connects the same
-//! parts in production.
+//! Assembles the production listeners, peer links and HTTP/2 client for the simulator's madsim driver, which runs them
+//! over simulated sockets. `server/process` assembles the same parts in production.
 
 use std::{
     io,
@@ -41,10 +41,12 @@ use crate::{
     types::Index,
 };
 
-/// Fixed, so that a run does not depend on the open-file limit of the simulator's process.
+/// The maximum numbers of client and peer connections of a simulated member. They are fixed, so that a run does not
+/// depend on the open-file limit of the simulator's process.
 const CONNECTIONS: Connections = Connections { clients_max: 4_096, peers_max: 512 };
 
-/// What one process of a member shares between its peer links and its listeners.
+/// The network state that a simulated member's peer links and listeners share: the peer transport, the TLS dialer and
+/// the metrics.
 #[derive(Clone)]
 pub struct Networking {
     pub peers: HttpPeers,
@@ -53,7 +55,8 @@ pub struct Networking {
 }
 
 impl Networking {
-    /// Starts the links to the peers, which report to `events`.
+    /// Starts a simulated member's HTTP transport to its peers, which sends incoming messages and other peer events to
+    /// `events`.
     pub fn open(
         member: &Local,
         election: Duration,
@@ -85,7 +88,8 @@ impl Networking {
         connections::links(member.settings(), peers, &self.metrics, dialer, CONNECTIONS.peers_max)
     }
 
-    /// Serves a client port and a peer port. `relays` is `--enable-relay`, and all other flags have their defaults.
+    /// Starts to serve `member` on a client listener and a peer listener. `relays` is the value of `--enable-relay`,
+    /// and all other flags have their defaults.
     pub fn serve<R: Runtime>(
         &self,
         member: &Handle<R>,
@@ -115,7 +119,7 @@ impl Networking {
         let port =
             Port { listener: clients, secure: Some(Arc::new(Secure)), plain: true, names_are_users: true };
         let options = client_options(&config, CONNECTIONS);
-        // The gate is open from the start, so that simulated clients also reach a member that has not caught up.
+        // Requests are admitted from the start, so that simulated clients also reach a member that has not caught up.
         let startup = Startup::default();
         let gate = Gate::for_clients(&startup);
         gate.connect(service);
@@ -128,22 +132,23 @@ impl Networking {
     }
 }
 
-/// A member's running listeners.
+/// The running client and peer listeners of a simulated member.
 pub struct Ports(Listeners);
 
 impl Ports {
-    /// Ends the listeners and the member, as a signal does.
+    /// Gracefully shuts down the listeners and the member `running`, as SIGTERM does in production.
     pub async fn close<R: Runtime>(self, running: Running<R>) {
         self.0.close(running, true).await;
     }
 }
 
-/// A client's HTTP/2 connection. Clones share it.
+/// A simulated client's HTTP/2 connection to a member. Clones share the connection.
 #[derive(Clone)]
 pub struct Http2Connection(Client);
 
 impl Http2Connection {
-    /// Connects. Like etcd's client by default, it relies on TCP's keepalive: no run is long enough for its second ping.
+    /// Connects to `url`, and buffers up to `window_bytes` of unread responses. The HTTP/2 ping timeout is longer than
+    /// any simulation, so the connection relies on TCP keepalive, as etcd's client does by default.
     pub async fn open(dialer: &Arc<Tls>, url: &Url, window_bytes: u32) -> io::Result<Self> {
         Client::open(dialer, url, window_bytes, Duration::from_hours(24)).await.map(Self)
     }
@@ -152,7 +157,8 @@ impl Http2Connection {
         self.0.is_open().await
     }
 
-    /// Sends a request. If its stream breaks, the call or the response's body fails with `broken`.
+    /// Sends a request. If its HTTP/2 stream breaks, the call or the response body fails with the status that `broken`
+    /// returns.
     pub async fn send(
         self,
         request: http::Request<Body>,
@@ -167,7 +173,7 @@ impl Http2Connection {
     }
 }
 
-/// The services of a member whose encoded requests are given to `send`.
+/// Returns an `Api` for a remote member. Each call encodes its gRPC request, and passes it to `send`.
 pub fn remote_api<M, F>(send: impl Fn(http::Request<Body>) -> F + Send + Sync + 'static) -> Api<M>
 where
     F: Future<Output = Result<http::Response<Body>, Status>> + Send + 'static,

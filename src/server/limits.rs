@@ -1,4 +1,5 @@
-//! Logs and counts when a limit is reached that etcd does not have. A client then only waits, or gets an error that names no cause.
+//! Logs and counts each time the server reaches a limit that etcd does not have. The client only waits, or gets an
+//! error that names no cause, so the log line and the metric are how an operator finds out.
 #![allow(clippy::disallowed_types, reason = "the clock only spaces out log lines")]
 
 use std::{
@@ -13,10 +14,11 @@ use prometheus::{IntCounterVec, Opts};
 
 use crate::error::Refusal;
 
-/// The shortest time between two log lines about one limit.
+/// The minimum interval between two log lines about the same limit.
 const LOG_EVERY_SECONDS: u64 = 10;
 
-/// Declares each limit with its label and its log message.
+/// Defines the enum `Limit` and the table `LIMITS` from a list of variant names, each with its metric label and log
+/// message.
 macro_rules! limits {
     ($($name:ident $label:literal $message:literal)*) => {
         #[derive(Clone, Copy, Debug)]
@@ -45,7 +47,8 @@ limits! {
     PeerBodies "peer_bodies" "refused a POST to the peer port because it is too large, alone or with the others in flight"
 }
 
-/// The counts are those of the process, so members that are embedded in one program share them.
+/// The metric `kontiki_limit_reached_total`, which counts by label how often each limit was reached. It is
+/// process-wide, so members that are embedded in one program share it.
 pub(crate) static REACHED: LazyLock<IntCounterVec> = LazyLock::new(|| {
     let help = "How often this process has reached a limit that etcd does not have.";
     let counters = IntCounterVec::new(Opts::new("kontiki_limit_reached_total", help), &["limit"])
@@ -58,7 +61,8 @@ pub(crate) static REACHED: LazyLock<IntCounterVec> = LazyLock::new(|| {
 
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// When each limit may be logged again, in seconds since [`START`].
+/// For each limit, the earliest time at which it may be logged again, in seconds since [`START`], the first use of a
+/// limit in this process.
 static NEXT_LOG: [AtomicU64; LIMITS.len()] = [const { AtomicU64::new(0) }; LIMITS.len()];
 
 impl Limit {
@@ -71,7 +75,7 @@ impl Limit {
         }
     }
 
-    /// Records that the limit is reached, and returns the error for the client.
+    /// Counts and logs that this limit was reached, and returns etcd's "too many requests" error for the client.
     pub fn refuse(self) -> Refusal {
         self.reached();
         Refusal::TooManyRequests

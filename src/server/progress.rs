@@ -1,7 +1,8 @@
-//! Reports the progress of long work, such as a takeover or a restore.
+//! Reports the progress of long operations, such as the conversion of an etcd data directory or a restore, to the log
+//! or a terminal.
 //!
-//! The work itself knows nothing of this. It reads through a [`Counted`] disk, file or set of tables, and a thread samples the
-//! count. So the reports go on while the work waits for a disk or the network.
+//! The operation itself need not report anything. It reads through a [`Counted`] disk, file or backend, and a separate
+//! thread samples the byte count. So the reports continue while the operation waits for a disk or the network.
 #![allow(clippy::disallowed_types, reason = "real time, for display only")]
 
 use std::{
@@ -24,24 +25,25 @@ use crate::{
     table::{RowFn, Table, Tables},
 };
 
-/// Work that ends within this time is not reported.
+/// The delay before the first progress report. An operation that finishes sooner is not reported.
 const QUIET: Duration = Duration::from_secs(3);
 
-/// The time between two lines in a log.
+/// The interval between two progress reports that are written as log lines.
 pub(crate) const LINE_PERIOD: Duration = Duration::from_secs(5);
 
-/// How far a step has come.
+/// A measurement of how far the current step of a long operation has progressed.
 pub(crate) struct Sample {
     pub step: &'static str,
     pub done: u64,
-    /// An estimate, or 0 if there is none.
+    /// The estimated total amount of work in the step, in the unit of `done`, or 0 if it is unknown.
     pub total: u64,
-    /// The time since the whole work began.
+    /// The seconds since the whole operation began, not only the current step.
     pub seconds: u64,
 }
 
 impl Sample {
-    /// Never 100, because the step has not ended.
+    /// Returns the percentage of the step that is done, or `None` if the total is unknown. It is capped at 99, because
+    /// the step has not finished.
     pub fn percent(&self) -> Option<u64> {
         self.done.saturating_mul(100).checked_div(self.total).map(|percent| percent.min(99))
     }
@@ -54,10 +56,11 @@ impl fmt::Display for Sample {
     }
 }
 
-/// Shows the samples of one step as they come.
+/// A function that displays the progress of one step, for example as log lines or a progress bar. Its iterator blocks
+/// until the next sample, and ends with the step.
 pub(crate) type Show = fn(&mut dyn Iterator<Item = Sample>);
 
-/// Measures one piece of work, a step at a time. Clones share the counts.
+/// Measures and reports the progress of a long operation, one step at a time. Clones share the counters.
 #[derive(Clone)]
 pub(crate) struct Meter {
     done: Arc<AtomicU64>,
@@ -72,7 +75,7 @@ impl Meter {
         Self { done: Arc::default(), total: Arc::default(), began: Instant::now(), period, show }
     }
 
-    /// A meter that reports to the server's log.
+    /// Creates a progress meter that reports to the server's log.
     pub fn logged() -> Self {
         Self::new(LINE_PERIOD, |samples| {
             for sample in samples {
@@ -81,7 +84,8 @@ impl Meter {
         })
     }
 
-    /// Reports a step until the result is dropped. Its count begins at 0.
+    /// Starts a thread that reports the progress of `step`, from 0 towards `total`, until the returned guard is
+    /// dropped.
     pub fn step(&self, step: &'static str, total: u64) -> Step {
         self.set(0, total);
         let ((end, ended), meter) = (mpsc::channel(), self.clone());
@@ -99,26 +103,28 @@ impl Meter {
         Step { end, thread: thread::Builder::new().name("progress".into()).spawn(report).ok() }
     }
 
-    /// The time until the next sample. A new step does not delay it, so that many short steps are reported, too.
+    /// Returns the time until the next progress sample. The schedule counts from the start of the whole operation, not
+    /// of the step, so that a series of short steps is reported, too.
     fn pause(&self) -> Duration {
         let elapsed = self.began.elapsed();
         let Some(since_first) = elapsed.checked_sub(QUIET) else { return QUIET - elapsed };
         self.period - Duration::from_nanos((since_first.as_nanos() % self.period.as_nanos()) as u64)
     }
 
-    /// For work that counts by itself.
+    /// Sets the progress of the current step directly, for operations that don't read through a [`Counted`] wrapper.
     pub fn set(&self, done: u64, total: u64) {
         self.done.store(done, Relaxed);
         self.total.store(total, Relaxed);
     }
 
-    /// Counts the bytes that are read from `inner` as done.
+    /// Wraps a disk, file or backend so that the bytes read from it count as progress of the current step.
     pub fn count<T>(&self, inner: T) -> Counted<T> {
         Counted { inner, done: self.done.clone() }
     }
 }
 
-/// A step that is being reported. Nothing of it is shown after it has been dropped.
+/// A guard for the thread that reports one step's progress. Dropping it stops and joins the thread, so no report of the
+/// step appears afterwards.
 #[must_use]
 pub(crate) struct Step {
     end: mpsc::Sender<()>,
@@ -127,13 +133,14 @@ pub(crate) struct Step {
 
 impl Drop for Step {
     fn drop(&mut self) {
-        // These fail only if the thread has ended already.
+        // The send and the join fail only if the thread has already exited.
         let _ = self.end.send(());
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
 
-/// Tables whose scans are counted as the quota counts rows, a file whose reads are counted, or a disk with such files.
+/// Wraps a file, a disk or a backend, and adds the bytes read from it to a progress [`Meter`]. Backend rows count when
+/// they are scanned, with the size that the storage quota uses.
 #[derive(Clone)]
 pub(crate) struct Counted<T> {
     inner: T,
@@ -203,7 +210,8 @@ impl<F: DiskFile> DiskFile for Counted<F> {
 impl<D: Disk> Disk for Counted<D> {
     type File = Counted<D::File>;
 
-    /// Only etcd's databases count. How often a WAL will be read is not known beforehand.
+    /// Opens a file. Its reads count as progress only if it is an etcd database (`db` or `*.db`), because the number of
+    /// passes over a WAL is not known in advance.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Self::File> {
         let is_database = path.extension().or(path.file_name()).is_some_and(|name| name == "db");
         let done = if is_database { self.done.clone() } else { Arc::default() };

@@ -1,4 +1,6 @@
-//! A member together with its features: `integrity` and `backup`.
+//! Defines [`Running`], which starts and stops a member together with the features built on top of it: consistency
+//! checks and self-repair (`integrity`), and the continuous backup (`backup`). The server process and the simulator
+//! both run members through it.
 
 use std::sync::Arc;
 
@@ -14,12 +16,14 @@ use crate::{
     storage::Paths,
 };
 
-/// A member that runs until it is stopped or stops by itself.
+/// A started member, with its worker threads and background tasks. It runs until [`Self::stop`] is called, or until it
+/// stops by itself after a fatal error or its removal from the cluster.
 pub struct Running<R: Runtime> {
-    /// The listeners for clients and peers answer through it.
+    /// The handle through which the client and peer listeners pass requests to the member.
     pub handle: Handle<R>,
     pub(super) checked: CheckedMember<R>,
-    /// Set if the member has a continuous backup.
+    /// The state that the member shares with the task that uploads its continuous backup. `None` if no such backup is
+    /// configured.
     pub(crate) backup: Option<Arc<Feed>>,
     startup: Startup,
     workers: Workers<R>,
@@ -27,8 +31,8 @@ pub struct Running<R: Runtime> {
 }
 
 impl<R: Runtime> Running<R> {
-    /// Starts a member. If its data is damaged, it first repairs itself from the others, for which it
-    /// waits as long as it takes.
+    /// Starts a member. If its data are damaged, it first repairs itself from its peers, and waits for them without a
+    /// timeout.
     pub(crate) async fn start(runtime: R, settings: Settings, startup: Startup) -> Result<Self, StopReason> {
         let paths = Paths::new(&settings.data_dir, settings.wal_dir.as_deref());
         let repairing = || startup.enter(Phase::Repairing);
@@ -46,8 +50,8 @@ impl<R: Runtime> Running<R> {
         Ok(Self { handle, checked, backup, startup, workers, archiver })
     }
 
-    /// Waits until clients may be served: the member is [ready](Handle::ready), has caught up, and has passed the initial
-    /// corruption check if that is on.
+    /// Waits until the member may serve clients: it is [ready](Handle::ready), has caught up with the cluster, and has
+    /// passed the initial corruption check if that is enabled.
     pub fn may_serve(&self) -> impl Future<Output = ()> + Send + use<R> {
         let (checked, startup) = (self.checked.clone(), self.startup.clone());
         async move {
@@ -60,19 +64,20 @@ impl<R: Runtime> Running<R> {
         }
     }
 
-    /// Waits until the member stops by itself. A removed leader leads until others know that it is removed, as they need its
-    /// vote until then. After that it keeps running for a moment, to answer its clients. The caller may drop this future and
-    /// call again.
+    /// Waits until the member stops by itself, and returns why. This future is cancel-safe.
+    ///
+    /// A leader that has been removed keeps leading until the other members know of the removal, because they need its
+    /// vote until then. It then keeps running briefly to respond to its clients.
     pub async fn exit(&mut self) -> Exit {
         self.stopped().await.into()
     }
 
-    /// As [`Self::exit`], with the whole reason.
+    /// Waits until the member stops by itself, like [`Self::exit`], but returns the detailed internal `StopReason`.
     pub(crate) async fn stopped(&mut self) -> StopReason {
         self.workers.stopped().await
     }
 
-    /// Stops the member: it accepts nothing new, and writes to the log what is on its way there.
+    /// Stops the member. It accepts no further requests, and finishes the WAL writes that are already queued.
     pub async fn stop(self) {
         let _log = self.archiver.as_ref().map(|_| self.handle.hold_log());
         self.workers.stop().await;

@@ -1,11 +1,11 @@
-//! The phase of a member's start. The probes, systemd's status line and the log all report this one value, and the client ports
-//! hold their requests until it is [`Phase::Serving`].
+//! Tracks the phase of a member's startup. The health probes, systemd's status line and the log all report this one
+//! value, and the client ports delay requests until it is [`Phase::Serving`].
 
 use std::{fmt, sync::Arc};
 
 use tokio::sync::watch;
 
-/// What a member is doing. It may enter a phase several times, but never leaves the last.
+/// A phase of a member's startup. A member may enter a phase several times, but it never leaves `Serving`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Phase {
     Converting,
@@ -17,7 +17,7 @@ pub(crate) enum Phase {
 }
 
 impl Phase {
-    /// The phase's name, and what it means.
+    /// Returns the phase's short name, and a sentence that explains the phase to an operator.
     fn texts(self) -> (&'static str, &'static str) {
         match self {
             Self::Converting => ("converting", "this member is taking over the data of etcd"),
@@ -29,14 +29,17 @@ impl Phase {
     }
 }
 
-/// Where a start is now. It is displayed as the phase's name, a colon, and a sentence.
+/// The current state of a member's startup. It is displayed as the phase's name, a colon, and an explanatory sentence.
 #[derive(Clone, Default)]
 pub(crate) struct Status {
-    /// None until a phase has been entered, so that the first one is always logged.
+    /// The current startup phase. It is `None` until a phase has been entered, so that the first phase is always
+    /// logged.
     phase: Option<Phase>,
-    /// What the member waits for, if managed membership knows that.
+    /// An explanation of what the member is waiting for, if `kontiki managed` has provided one. It replaces the generic
+    /// text of [`Phase::Waiting`].
     waits_for: Option<String>,
-    /// Set once the member runs: see [`Startup::member_runs`].
+    /// A callback that returns whether the member has recovered its data and users, and lacks only a leader. It is
+    /// `None` until [`Startup::member_runs`] is called.
     is_stranded: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
 }
 
@@ -54,7 +57,7 @@ impl fmt::Display for Status {
     }
 }
 
-/// The start of one member. Clones share its state.
+/// A handle for updating and watching the startup phase of one member. Clones share the state.
 #[derive(Clone, Default)]
 pub(crate) struct Startup(watch::Sender<Status>);
 
@@ -65,13 +68,14 @@ impl Startup {
         }
     }
 
-    /// Sets the sentence that explains [`Phase::Waiting`].
+    /// Sets the sentence that tells an operator what the member is waiting for during [`Phase::Waiting`]. `None`
+    /// restores the generic text.
     pub fn explain_wait(&self, why: Option<String>) {
         self.0.send_if_modified(|status| std::mem::replace(&mut status.waits_for, why) != status.waits_for);
     }
 
-    /// The member runs, and its ports have their services. `is_stranded` tells whether it has its data and users back, and
-    /// lacks only a leader.
+    /// Records that the member is running and that its services are attached to the ports. `is_stranded` must return
+    /// whether the member has recovered its data and users, and lacks only a leader.
     pub fn member_runs(&self, is_stranded: impl Fn() -> bool + Send + Sync + 'static) {
         self.0.send_modify(|status| status.is_stranded = Some(Arc::new(is_stranded)));
     }
@@ -88,7 +92,8 @@ impl Startup {
         self.0.borrow().phase() == Phase::Serving
     }
 
-    /// Whether the calls of the console and of `ctl top` may be served.
+    /// Returns whether the inspection calls of the console and of `ctl top` may be served. That is so once the member
+    /// serves clients, or earlier if it has recovered its data and lacks only a leader.
     pub fn admits_operators(&self) -> bool {
         self.is_serving() || self.status().is_stranded.is_some_and(|is_stranded| is_stranded())
     }
@@ -99,7 +104,8 @@ impl Startup {
         let _ = self.subscribe().wait_for(|status| status.phase() == phase).await;
     }
 
-    /// Waits for [`Self::member_runs`].
+    /// Waits until the member is running and its services are attached to the ports, as signalled by
+    /// [`Self::member_runs`].
     pub async fn until_member_runs(&self) {
         let _ = self.subscribe().wait_for(|status| status.is_stranded.is_some()).await;
     }

@@ -1,4 +1,5 @@
-//! Calls a member's router with messages in place of a connection: each request is encoded, and each response is decoded.
+//! Defines [`Api`], which calls a member's gRPC router in-process with typed protobuf messages. It encodes each request
+//! and decodes each response, so a call runs the same code as a request from the network.
 
 use std::{fmt, sync::Arc};
 
@@ -18,24 +19,25 @@ use crate::{
     },
 };
 
-/// All of etcd's services as tonic's traits, for one connection to a member. Each call takes the path of a client's request.
+/// Implements tonic's server traits for all of etcd's gRPC services, on behalf of one client connection to a member.
+/// Each call is encoded and passed to the member's gRPC router, like a request from the network.
 #[derive(Clone, Debug)]
 pub struct Api<M>(pub(crate) Destination<M>);
 
-// Release 0.4 had these.
+// `Api` implemented these traits in release 0.4, so they are kept for compatibility.
 impl<M: std::panic::UnwindSafe> std::panic::UnwindSafe for Api<M> {}
 impl<M: std::panic::RefUnwindSafe> std::panic::RefUnwindSafe for Api<M> {}
 
-/// Sends a request over a network, and waits for the head of its response.
+/// A callback that sends an encoded gRPC request over a network. Its future resolves when the response headers arrive.
 pub type SendRequest = Arc<
     dyn Fn(http::Request<Body>) -> BoxFuture<'static, Result<http::Response<Body>, Status>> + Send + Sync,
 >;
 
-/// Where the encoded requests go.
+/// Where an [`Api`] sends its encoded gRPC requests: to an in-process router, or over a simulated network.
 #[derive(Clone)]
 pub(crate) enum Destination<M> {
     Router(Grpc<M>),
-    /// The client port of a simulated member.
+    /// A callback that sends requests to the client port of a simulated member.
     #[allow(dead_code, reason = "only the simulator's build has such ports")]
     Port(SendRequest),
 }
@@ -56,12 +58,13 @@ impl<M: MemberApi> PerConnection for Api<M> {
 }
 
 impl<M: MemberApi> Api<M> {
-    /// The services of `member`.
+    /// Creates an `Api` whose calls are served in-process by `member`.
     pub fn new(member: M) -> Self {
         Self(Destination::Router(Grpc::new(member)))
     }
 
-    /// `Watch::watch` for any stream of requests.
+    /// Opens a watch stream like the gRPC method `Watch::watch`, but accepts any `Stream` of requests, not only tonic's
+    /// `Streaming`.
     pub async fn watch_over<R>(
         &self,
         request: Request<R>,
@@ -72,7 +75,8 @@ impl<M: MemberApi> Api<M> {
         self.responses("/etcdserverpb.Watch/Watch", request.map(stream_body)).await
     }
 
-    /// `Lease::lease_keep_alive` for any stream of requests.
+    /// Opens a keep-alive stream like the gRPC method `Lease::lease_keep_alive`, but accepts any `Stream` of requests,
+    /// not only tonic's `Streaming`.
     pub async fn keep_alive_over<R>(
         &self,
         request: Request<R>,
@@ -83,7 +87,7 @@ impl<M: MemberApi> Api<M> {
         self.responses("/etcdserverpb.Lease/LeaseKeepAlive", request.map(stream_body)).await
     }
 
-    /// Makes a call that has a stream of responses.
+    /// Calls the gRPC method at `path`, and returns its stream of decoded responses.
     pub(super) async fn responses<A: Message + Default + 'static>(
         &self,
         path: &'static str,
@@ -93,7 +97,7 @@ impl<M: MemberApi> Api<M> {
         Ok(Response::new(response_messages(body, usize::MAX).boxed()))
     }
 
-    /// Makes a call that has one response, and returns that encoded.
+    /// Calls the unary gRPC method at `path`, and returns the response message without decoding it.
     pub(super) async fn response(&self, path: &'static str, request: Request<Body>) -> Result<Bytes, Status> {
         let mut messages = encoded_messages(self.send(path, request).await?);
         messages.message().await?.ok_or_else(|| Status::internal("the response has no message"))
@@ -104,7 +108,7 @@ impl<M: MemberApi> Api<M> {
         let mut request = http::Request::new(body);
         *request.uri_mut() = http::Uri::from_static(path);
         (*request.headers_mut(), *request.extensions_mut()) = (metadata.into_headers(), extensions);
-        // The metadata may be that of a compressed request, whose message has been decoded since.
+        // The metadata may come from a compressed request, but the body built here is not compressed.
         request.headers_mut().remove(&COMPRESSION);
         let Ok(response) = match &self.0 {
             Destination::Router(grpc) => {

@@ -1,4 +1,5 @@
-//! The released HTTP/2 service of a member.
+//! Defines [`Grpc`], the released public wrapper around a member's private gRPC router. It lets a library user serve
+//! etcd's gRPC API on a listener of their own.
 
 use std::{
     convert::Infallible,
@@ -17,8 +18,8 @@ use tonic::{
 use super::{member_adapters::local, member_api::MemberApi};
 use crate::server::api::{Answer, Connection, GrpcRouter, PerConnection, Spans};
 
-/// All services of a member, as one HTTP/2 service for any listener. A request message over
-/// [`crate::server::settings::Limits::message_bytes_max`] is refused. Responses have no limit.
+/// All gRPC services of a member, as one HTTP/2 service for any listener. It rejects a request message larger than
+/// [`crate::server::settings::Limits::message_bytes_max`]. Responses have no size limit.
 #[derive(Clone)]
 pub struct Grpc<M> {
     pub(crate) router: GrpcRouter,
@@ -26,12 +27,12 @@ pub struct Grpc<M> {
 }
 
 impl<M: MemberApi> Grpc<M> {
-    /// The services of `member`.
+    /// Creates the gRPC services of `member`, without distributed tracing.
     pub fn new(member: M) -> Self {
         Self::with_spans(member, None)
     }
 
-    /// The same, with traces of requests.
+    /// Creates the gRPC services of `member`. If `spans` is given, requests are recorded there for distributed tracing.
     pub fn with_spans(member: M, spans: Option<Arc<Spans>>) -> Self {
         Self::of(GrpcRouter::new(local(member), spans))
     }

@@ -1,4 +1,5 @@
-//! Adapts the released [`MemberApi`] and the handlers' [`LocalMember`] to each other.
+//! Adapters between the released trait [`MemberApi`] and the private trait [`LocalMember`], which the gRPC handlers
+//! use. They let the handlers serve any `MemberApi`, and implement `MemberApi` for a member's `Handle`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,15 +29,18 @@ use crate::{
     types::{LeaseId, NodeId, Revision},
 };
 
-/// The member that the handlers use for `member`.
+/// Converts `member` to the private trait that the gRPC handlers use. This crate's own `Handle` is used directly, and
+/// any other implementation is wrapped in an adapter.
 pub(super) fn local(member: impl MemberApi) -> Arc<dyn LocalMember> {
     member.direct().map_or_else(|| Arc::new(Foreign(member)) as _, |Direct(local)| local)
 }
 
-/// A member that implements only the released trait.
+/// Adapts an external implementation of the released [`MemberApi`] to the private [`LocalMember`] trait.
 struct Foreign<M>(M);
 
-/// Implements both traits. The methods that are listed first are the same in both, and each passes its arguments on.
+/// Implements `LocalMember` for `Foreign`, and `MemberApi` for `Handle`. The methods under `same` and `same_async` have
+/// equal signatures in both traits, and just delegate. `foreign` and `handle` contain the remaining methods of each
+/// implementation.
 macro_rules! adapt {
     (
         same { $(fn $name:ident($($argument:ident: $type:ty),*) -> $output:ty;)* }

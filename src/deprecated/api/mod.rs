@@ -1,4 +1,5 @@
-//! The released interface of `server::api`, as adapters to the router and to the handlers' private trait.
+//! The released public interface of `server::api`, implemented as adapters to the gRPC router and to `LocalMember`, the
+//! private trait that the handlers use.
 //!
 //! The adapters have no deprecation warning, because they are the only public way to call a member's `Handle` directly.
 

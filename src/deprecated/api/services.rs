@@ -1,4 +1,5 @@
-//! The generated traits of etcd's services, as [`Api`] implements them.
+//! Implements the tonic-generated server traits of etcd's gRPC services for [`Api`]. Each method encodes its request,
+//! passes it to the member's gRPC router, and decodes the response.
 
 use bytes::Bytes;
 use prost::{DecodeError, Message};
@@ -16,7 +17,8 @@ use crate::{
     },
 };
 
-/// Implements a service's trait: its unary methods from the list, and the others as they follow it.
+/// Implements a gRPC service trait for `Api`. It generates the unary methods that are listed in braces, and copies the
+/// items after the list verbatim.
 macro_rules! service {
     ($trait:ty, $service:literal { $($name:literal $method:ident($request:ty) -> $response:ty;)* } $($others:tt)*) => {
         #[tonic::async_trait]
@@ -34,7 +36,7 @@ fn decoded<T>(message: Result<T, DecodeError>) -> Result<Response<T>, Status> {
     message.map(Response::new).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// One level of a `TxnResponse`: its responses are still encoded.
+/// A partly decoded `TxnResponse`, in which the responses of the individual operations are still encoded.
 #[derive(Message)]
 struct TxnLevel {
     #[prost(message, optional, tag = "1")]
@@ -45,14 +47,16 @@ struct TxnLevel {
     responses: Vec<Bytes>,
 }
 
-/// The nested transaction in a `ResponseOp`, if it has one, still encoded.
+/// A partly decoded `ResponseOp`, which has only the still encoded response of a nested transaction, if the operation
+/// is one.
 #[derive(Message)]
 struct NestedTxn {
     #[prost(bytes = "bytes", optional, tag = "4")]
     txn: Option<Bytes>,
 }
 
-/// Decodes the response to a transaction level by level: it may be nested deeper than the generated code decodes.
+/// Decodes a `TxnResponse` one nesting level at a time, because it may be nested deeper than the recursion limit of the
+/// generated decoder.
 fn txn_response(bytes: Bytes) -> Result<pb::TxnResponse, DecodeError> {
     let TxnLevel { header, succeeded, responses } = TxnLevel::decode(bytes)?;
     let operation = |bytes: Bytes| match NestedTxn::decode(bytes.clone())?.txn {

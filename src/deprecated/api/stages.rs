@@ -1,4 +1,5 @@
-//! Records the stages of a request for callers that pass no context: the trace is found through the thread that polls the request.
+//! Released functions that record the stages of a request (such as propose, commit and apply) in its trace. Their
+//! callers pass no `RequestContext`, so the trace is kept in a thread-local while the request's future is polled.
 #![allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
 
 use std::{cell::RefCell, future::poll_fn, pin::pin, sync::Arc};
@@ -9,14 +10,15 @@ thread_local! {
     static TRACE: RefCell<Option<Arc<Trace>>> = const { RefCell::new(None) };
 }
 
-/// The trace of the innermost [`traced`] that is being polled.
+/// Returns the request trace of the innermost [`traced`] future that this thread is polling, if any.
 pub(super) fn current_trace() -> Option<Arc<Trace>> {
     TRACE.with_borrow(Clone::clone)
 }
 
-/// Runs the work on a request, and has its stages noted in `trace`.
+/// Runs `work`, the future that serves a request, and records the request's stages (such as propose, commit and apply)
+/// in `trace`.
 pub async fn traced<F: Future>(trace: Arc<Trace>, work: F) -> F::Output {
-    /// Puts the outer trace back, also in a panic.
+    /// A guard that restores the thread's previous request trace when dropped, even during a panic.
     struct Restore(Option<Arc<Trace>>);
     impl Drop for Restore {
         fn drop(&mut self) {
@@ -31,7 +33,7 @@ pub async fn traced<F: Future>(trace: Arc<Trace>, work: F) -> F::Output {
     .await
 }
 
-/// Notes that the request that this task works on has passed a stage.
+/// Records in the current request's trace that the request has completed `stage`. Does nothing outside [`traced`].
 pub fn passed(stage: Stage) {
     if let Some(trace) = current_trace() {
         trace.passed(stage, tokio::time::Instant::now());
@@ -39,7 +41,8 @@ pub fn passed(stage: Stage) {
 }
 
 impl Logged {
-    /// Notes the id of the request that this task works on, if it is traced, until the result is dropped.
+    /// Registers the current request's trace under the request id `id`, so that the commit and apply of its log entry
+    /// are recorded there until the returned guard is dropped. Returns `None` outside [`traced`].
     pub fn note(&self, id: u64) -> Option<Noted<'_>> {
         current_trace().map(|trace| self.trace(id, trace))
     }

@@ -1,9 +1,11 @@
-//! The released timer for the metrics of a [`MemberApi`].
+//! Defines [`Timer`], a released guard that measures the duration of a request or other work, and reports it to the
+//! latency metrics of a [`MemberApi`].
 
 use super::member_api::MemberApi;
 use crate::server::api::Work;
 
-/// Measures work until this value is dropped. So a request whose client gives up counts, too.
+/// A guard that measures the time until it is dropped, and records it in the member's latency metrics. So a request
+/// that its client cancels is measured, too.
 pub struct Timer<'m, M: MemberApi> {
     member: &'m M,
     start: u64,
@@ -11,17 +13,18 @@ pub struct Timer<'m, M: MemberApi> {
 }
 
 impl<'m, M: MemberApi> Timer<'m, M> {
-    /// Starts to measure.
+    /// Starts a timer for `work`. The elapsed time is recorded in the metrics of `member` when the timer is dropped.
     pub fn start(member: &'m M, work: Work) -> Self {
         Self { member, start: member.micros(), work }
     }
 
-    /// Starts to measure a request. It has failed unless [`Timer::succeeded`] is called.
+    /// Starts a timer for a request of the type `kind`. The request is recorded as failed unless [`Timer::succeeded`]
+    /// is called.
     pub fn request(member: &'m M, kind: &'static str) -> Self {
         Self::start(member, Work::Request(kind, false))
     }
 
-    /// Ends the measurement of a request that succeeded.
+    /// Stops the timer, and records its request as successful.
     pub fn succeeded(mut self) {
         if let Work::Request(_, success) = &mut self.work {
             *success = true;

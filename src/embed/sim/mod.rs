@@ -1,7 +1,8 @@
-//! A cluster on madsim, to test an application against.
+//! A Kontiki cluster that runs in the madsim simulator, for deterministic tests of an application.
 //!
-//! The members run the server's own code, on simulated disks. Clients and peers reach them over madsim's network, so
-//! its latency, loss and clogs apply, and one seed gives one run. There is no TLS, JSON gateway or HTTP endpoint.
+//! The members run the real server code on simulated disks. Clients and peers reach them over madsim's network, so its
+//! latency, packet loss and clogged links apply, and the same seed reproduces the same run. There is no TLS, JSON
+//! gateway or HTTP endpoint.
 
 mod peers;
 mod runtime;
@@ -39,26 +40,27 @@ use crate::{
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 
-/// How often [`Cluster::leader`] looks.
+/// The interval at which [`Cluster::leader`] checks whether the members agree on a leader.
 const POLL: Duration = Duration::from_millis(10);
 
-/// Simulated members, numbered from 0. Member `n` is a madsim node with the address `10.79.0.(n + 1)`, so a simulation
-/// has room for one cluster.
+/// A cluster of simulated members, numbered from 0. Member `n` is a madsim node with the fixed address
+/// `10.79.0.(n + 1)`, so a simulation can contain only one cluster.
 ///
-/// All methods panic outside a madsim runtime, and at a number that is no member's. A fault that would stop a real
-/// member panics, too, and so fails the test.
+/// All methods panic outside a madsim runtime, or if a member number is out of range. A fatal error that would stop a
+/// real member also panics, and so fails the test.
 pub struct Cluster {
     members: Vec<Slot>,
 }
 
-/// What outlives a member's crash.
+/// The state of one simulated member that survives its crashes and restarts: its madsim node, address, options and
+/// storage.
 struct Slot {
     node: NodeId,
     ip: IpAddr,
     options: MemberOptions,
     disk: MemDisk,
     backend: Mutex<MemBackend>,
-    /// The member, while it serves clients.
+    /// The member's handle while it serves clients. `None` while the member is starting or down.
     serving: Arc<Mutex<Option<Handle<Simulated>>>>,
 }
 
@@ -68,7 +70,8 @@ impl Cluster {
         Self::start_with(size, |_| {})
     }
 
-    /// As [`Self::start`]; `configure` may change each member's limits and timeouts.
+    /// Starts a cluster like [`Self::start`], but first calls `configure` on each member's options, for example to
+    /// change limits and timeouts.
     pub fn start_with(size: u8, configure: impl Fn(&mut MemberOptions)) -> Self {
         assert!(size > 0, "a cluster needs a member");
         let ips: BTreeMap<u8, IpAddr> = (0..size).map(|n| (n, IpAddr::from([10, 79, 0, n + 1]))).collect();
@@ -93,24 +96,25 @@ impl Cluster {
         Self { members: ips.iter().map(slot).collect() }
     }
 
-    /// The URL at which a member serves etcd's gRPC API, for madsim's tonic.
+    /// Returns the URL at which `member` serves etcd's gRPC API, for use with madsim's version of tonic.
     pub fn url(&self, member: usize) -> String {
         format!("http://{}:{CLIENT_PORT}", self.members[member].ip)
     }
 
-    /// A client of a member. Use it in a madsim node that has an IP address. Over a clogged link a call waits forever,
-    /// so set a timeout.
+    /// Returns a client of `member`. Use it inside a madsim node that has an IP address. A call over a clogged
+    /// (blocked) link waits forever, so set a timeout.
     pub fn client(&self, member: usize) -> Client {
         Endpoint::from_shared(self.url(member)).expect("invalid client URL").connect_lazy().into()
     }
 
-    /// A member's madsim node, for faults of your own: `NetSim::clog_link`, `Handle::pause`.
+    /// Returns the madsim node of `member`, so that you can inject your own faults, for example with
+    /// `NetSim::clog_link` or `Handle::pause`.
     pub fn node(&self, member: usize) -> NodeId {
         self.members[member].node
     }
 
-    /// Waits until a majority of the members serves clients and agrees on a leader, and returns it. Right after a
-    /// partition or a crash that is still the old one, unless it is the one that crashed.
+    /// Waits until a majority of the members serves clients and agrees on a leader, and returns the leader's member
+    /// number. Right after a partition or a crash this is still the old leader, unless that leader has crashed.
     pub async fn leader(&self) -> usize {
         loop {
             let view =
@@ -127,7 +131,8 @@ impl Cluster {
         }
     }
 
-    /// Cuts the links between `side` and the other members, both ways. Clients still reach all members.
+    /// Cuts the links in both directions between the members in `side` and all other members. Clients still reach every
+    /// member.
     pub fn partition(&self, side: &[usize]) {
         let net = NetSim::current();
         for &inside in side {
@@ -146,7 +151,7 @@ impl Cluster {
         }
     }
 
-    /// Cuts a member's power. Of the data that it had not synced, it keeps what the seed picks.
+    /// Crashes `member` as in a power failure. The simulation's seed decides how much of its unsynced data survives.
     pub fn crash(&self, member: usize) {
         let slot = &self.members[member];
         Simulation::current().kill(slot.node);
@@ -157,7 +162,7 @@ impl Cluster {
         *backend = backend.crash(choose(backend.unflushed() as u64 + 1) as usize);
     }
 
-    /// Starts a member again on its disk. One that still runs is crashed first.
+    /// Restarts `member` from the data on its disk. If the member is still running, it is crashed first.
     pub fn restart(&self, member: usize) {
         self.crash(member);
         let (slot, simulation) = (&self.members[member], Simulation::current());

@@ -1,4 +1,5 @@
-//! The peer transport, as datagrams on madsim's network.
+//! The peer transport of `embed::sim::Cluster`. It implements `PeerNet` with datagrams on madsim's network, in place of
+//! etcd's HTTP peer protocol.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,19 +32,21 @@ use crate::{
     types::{ClusterId, Instant, NodeId, Revision},
 };
 
-/// The tag of all packets. A response has the tag that its request names.
+/// The madsim message tag with which every `Packet` is sent. Responses use a random tag instead, which the requester
+/// chooses.
 const PACKETS: u64 = 0;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const PING_INTERVAL: Duration = Duration::from_millis(250);
-/// A peer whose pings stay away this long counts as disconnected.
+/// A peer counts as disconnected if no ping has arrived from it for more than this many milliseconds.
 const SILENCE_MS_MAX: u64 = 1_000;
 
 enum Packet {
     Raft(Message),
     Ping(NodeId),
-    /// The answer of this peer to the ping of a member that it has removed.
+    /// The response to a ping from a member that has been removed from the cluster. It contains the id of the
+    /// responding peer.
     Removed(NodeId),
-    /// With the tag for the response.
+    /// A request to a peer, preceded by the madsim message tag with which the peer must send its response.
     Request(u64, Request),
 }
 
@@ -56,7 +59,7 @@ enum Request {
     Snapshot(Message, Vec<u8>),
 }
 
-/// A member's socket.
+/// The datagram socket on which a simulated member exchanges packets with its peers. Clones share the socket.
 #[derive(Clone)]
 pub(super) struct PeerPort(Arc<Endpoint>);
 
@@ -65,7 +68,7 @@ impl PeerPort {
         Self(Arc::new(Endpoint::bind(address).await.expect("failed to listen for peers")))
     }
 
-    /// The cluster and its members, from the first of `urls` that responds.
+    /// Fetches the cluster id and the member list from the first peer in `urls` that responds.
     pub async fn fetch_cluster(&self, urls: Vec<String>) -> Option<(ClusterId, Vec<Member>)> {
         for peer in urls.iter().filter_map(|url| address(url)) {
             if let Some(cluster) = self.call(peer, Request::Cluster).await {
@@ -75,7 +78,8 @@ impl PeerPort {
         None
     }
 
-    /// Why the member at `urls` lacks `member`.
+    /// Asks the peer at `urls` why `member` is not in its cluster: it was removed, or it is unknown. Returns `None` if
+    /// it is a member, if the peer belongs to another cluster, or if there is no response.
     pub async fn fetch_absence(
         &self,
         urls: Vec<String>,
@@ -86,7 +90,8 @@ impl PeerPort {
         self.call::<Option<Absence>>(peer, Request::Absence(cluster, member)).await?
     }
 
-    /// The response to a call about checks or repairs, from the first of `urls` that gives one.
+    /// Sends an encoded consistency-check or self-repair request to each of `urls` in turn, and returns the first
+    /// response. `limit` is the timeout for each attempt.
     pub async fn call_member(&self, urls: Vec<String>, request: Bytes, limit: Duration) -> Option<Bytes> {
         for peer in urls.iter().filter_map(|url| address(url)) {
             if let Some(response) = self.call_within(limit, peer, Request::Call(request.clone())).await {
@@ -97,7 +102,7 @@ impl PeerPort {
     }
 
     async fn send(&self, to: SocketAddr, tag: u64, payload: impl Send + Sync + 'static) {
-        // As any datagram, it may be lost.
+        // Errors are ignored, because any datagram may be lost.
         let _ = self.0.send_to_raw(to, tag, Box::new(payload)).await;
     }
 
@@ -113,7 +118,7 @@ impl PeerPort {
     }
 }
 
-/// A member's links to its peers.
+/// A simulated member's transport to its peers, which implements `PeerNet` with madsim datagrams.
 #[derive(Clone)]
 pub(super) struct Peers {
     port: PeerPort,
@@ -127,7 +132,7 @@ pub(super) struct Peers {
 struct Table {
     addresses: BTreeMap<NodeId, SocketAddr>,
     removed: BTreeSet<NodeId>,
-    /// The first and the last ping of each peer's present connection.
+    /// For each peer, the arrival times of the first and the latest ping since the peer last became connected.
     pings: BTreeMap<NodeId, (Instant, Instant)>,
 }
 
@@ -156,7 +161,8 @@ impl Peers {
         }
     }
 
-    /// Returns false for a member that was removed.
+    /// Records that a ping has arrived from the peer `from`. Returns false if that peer has been removed from the
+    /// cluster.
     fn record_ping(&self, from: NodeId) -> bool {
         let since = self.active_since(from).unwrap_or_else(now);
         let mut table = self.table();
@@ -169,7 +175,8 @@ impl Peers {
         let _ = self.inbox.send(event).await;
     }
 
-    /// Stores a snapshot's body durably, and passes the snapshot to raft.
+    /// Writes a received snapshot's body durably to disk, and passes the snapshot to Raft. Returns false if `message`
+    /// is not a snapshot, or if the write fails.
     async fn receive_snapshot(&self, message: Message, body: &[u8], tag: u64) -> bool {
         let Message { from, term, body: Body::Snapshot(snapshot), .. } = message else { return false };
         let name = Paths::received_name(snapshot.meta.last.index);
@@ -185,7 +192,7 @@ impl Peers {
     }
 }
 
-/// Handles what arrives at a member's peer port.
+/// Receives packets on the peer port of `member`, and handles each in a task of its own.
 pub(super) async fn serve<R: Runtime<PeerNet = Peers>>(member: Handle<R>) {
     let port = member.links().port.clone();
     while let Ok((packet, from)) = port.0.recv_from_raw(PACKETS).await {
@@ -282,12 +289,13 @@ impl PeerNet for Peers {
         (now().since(last) <= SILENCE_MS_MAX).then_some(first)
     }
 
-    /// Datagrams are never refused.
+    /// Always returns false: datagrams give no "connection refused", so this transport can't detect that a peer's
+    /// process has exited.
     fn is_gone(&self, _: NodeId) -> bool {
         false
     }
 
-    /// These members have no such option.
+    /// Does nothing, because the members of an `embed::sim` cluster have no option for a leader priority.
     fn set_leader_priority(&self, _: i64) {}
 
     async fn ask(&self, id: NodeId, question: Question) -> Option<Result<PeerAnswer, Refusal>> {
@@ -298,7 +306,7 @@ impl PeerNet for Peers {
         self.port.call(self.address_of(id)?, Request::HashKv(at)).await?
     }
 
-    // This peer port checks no user, and no member runs etcd.
+    // This peer port does not authenticate users, and no member of this cluster runs etcd.
 
     async fn ask_with_token(
         &self,
@@ -317,7 +325,7 @@ impl PeerNet for Peers {
         None
     }
 
-    // No member loses its disk, so all have one history.
+    // No simulated member loses its disk, so all members have the same history id.
 
     fn set_origin(&self, _: u64) {}
 
@@ -330,7 +338,8 @@ impl PeerNet for Peers {
     }
 }
 
-/// The simulation's time. Destructors may ask after it has ended.
+/// Returns the simulated time in milliseconds, or 0 outside a simulation, because destructors may call this after the
+/// simulation has ended.
 pub(super) fn now() -> Instant {
     Instant(TimeHandle::try_current().map_or(0, |time| time.elapsed().as_millis() as u64))
 }

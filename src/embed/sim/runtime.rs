@@ -1,4 +1,5 @@
-//! The [`Runtime`] of a member on a madsim node.
+//! The [`Runtime`] on which the members of `embed::sim::Cluster` run. It provides madsim's clock, random numbers and
+//! network, with an in-memory disk and backend.
 
 use std::{path::Path, time::Duration};
 
@@ -18,7 +19,8 @@ use crate::{
     types::{ClusterId, Instant, NodeId},
 };
 
-/// One run of a member, from its start to its crash.
+/// The [`Runtime`] of a member on a madsim node. Each start of the member creates one, which lasts until the member
+/// crashes.
 #[derive(Clone)]
 pub(super) struct Simulated {
     disk: MemDisk,
@@ -81,7 +83,7 @@ impl Runtime for Simulated {
         self.port.call_member(urls, request, timeout).await.ok_or_else(|| "it did not respond".into())
     }
 
-    /// The members' URLs have no names.
+    /// Resolves nothing, because the URLs of simulated members contain only IP addresses.
     async fn resolve_hosts(&self, _: Vec<String>) -> Resolved {
         Resolved::new()
     }
@@ -101,7 +103,7 @@ impl Runtime for Simulated {
     }
 }
 
-/// madsim's time and random numbers.
+/// A clock and a source of random numbers that use madsim, and so are determined by the simulation's seed.
 #[derive(Clone, Copy)]
 pub(super) struct Seeded;
 

@@ -1,7 +1,8 @@
-//! Wakes a member's tasks in an order that depends on the seed alone.
+//! Wakes a simulated member's tasks in an order that depends only on the seed, so that runs are reproducible.
 //!
-//! tokio's `watch` channel wakes its receivers in an order that it draws from a generator which madsim does not seed. So
-//! each future of a member reports its wake-ups here, and one task passes them on in the order of the futures' creation.
+//! tokio's `watch` channel wakes its receivers in a random order, using a generator that madsim does not seed. So each
+//! future of a member queues its wake-ups here, and one dispatcher task delivers them in the order in which the futures
+//! were created.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +24,8 @@ use tonic::{
 
 use crate::sync::{Mutex, lock};
 
-/// The wake-ups of one member.
+/// A queue that delivers the wake-ups of one simulated member's futures in a deterministic order. Clones share the
+/// queue.
 #[derive(Clone)]
 pub(super) struct WakeOrder(Arc<Queue>);
 
@@ -35,7 +37,7 @@ struct Queue {
 }
 
 impl WakeOrder {
-    /// Starts the task that passes wake-ups on, in the current node.
+    /// Creates a wake-up queue, and spawns the task that delivers its wake-ups on the current madsim node.
     pub fn start() -> Self {
         let order = Self(Arc::default());
         let queue = Arc::clone(&order.0);
@@ -48,13 +50,14 @@ impl WakeOrder {
         order
     }
 
-    /// Runs `future` with ordered wake-ups.
+    /// Runs `future`, and routes its wake-ups through this queue so that they are delivered in a deterministic order.
     pub async fn run<F: Future>(self, future: F) -> F::Output {
         let (relay, mut future) = (self.relay(), pin!(future));
         poll_fn(|context| future.as_mut().poll(&mut Context::from_waker(&relay.waker(context)))).await
     }
 
-    /// A gRPC service whose handlers and response streams have ordered wake-ups.
+    /// Wraps a gRPC service so that its handlers and response streams are woken through this queue, in a deterministic
+    /// order.
     pub fn service<S>(&self, service: S) -> Ordered<S> {
         Ordered { service, order: self.clone() }
     }
@@ -65,7 +68,8 @@ impl WakeOrder {
     }
 }
 
-/// Stands between one future and its task.
+/// A waker for one future. Instead of waking the future's task directly, it queues the wake-up under the future's
+/// sequence number, for delivery in a deterministic order.
 struct Relay {
     number: u64,
     task: AtomicWaker,

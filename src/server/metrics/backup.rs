@@ -1,11 +1,13 @@
-//! The metrics of the continuous backup. etcd has none like them.
+//! Defines the Prometheus metrics of the continuous backup (`kontiki_backup_*`), which etcd has no equivalent of. They
+//! are added to a member's `Metrics` separately, with `add_backup`.
 
 use prometheus::{IntCounter, IntGauge};
 
 use super::{Builder, Metrics, families};
 
 families! {
-    /// How far the archive is behind, and what this member has written to it.
+    /// Metrics of the continuous backup: how far its archive lags behind the cluster, and what this member has
+    /// uploaded.
     BackupMetrics {
         age: IntGauge = gauge(
             "kontiki_backup_age_seconds",
@@ -29,7 +31,7 @@ families! {
 }
 
 impl Metrics {
-    /// Registers the families of the continuous backup. Must be called at most once.
+    /// Registers and returns the metrics of the continuous backup. Must be called at most once.
     pub(crate) fn add_backup(&self) -> BackupMetrics {
         BackupMetrics::new(&Builder(&self.registry))
     }

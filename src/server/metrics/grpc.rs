@@ -1,7 +1,8 @@
-//! Counts RPCs by method and code, under the names of Go's gRPC interceptors, because etcd's dashboards use those.
+//! Counts RPCs by method and status code. The metrics have the names that Go's gRPC interceptors use, because etcd's
+//! dashboards depend on those.
 //!
-//! [`GrpcMetrics::begin`] looks up a request's counters by its path, once. [`Counted`] wraps the bodies of the
-//! request and of the response, counts the messages in the frames that pass, and reads the code from the trailers.
+//! [`GrpcMetrics::begin`] looks up a request's counters by its path, once. [`Counted`] wraps the request and response
+//! bodies, counts the messages in them, and reads the status code from the trailers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +27,7 @@ use crate::{
     wire::grpc::{Framing, split_path},
 };
 
-/// gRPC's codes by number.
+/// The names of gRPC's status codes, indexed by their numbers.
 const CODES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -49,42 +50,46 @@ const CODES: [&str; 17] = [
 const CANCELED: usize = 1;
 const UNKNOWN: usize = 2;
 
-/// The streams whose failures etcd counts, each with its label `API`.
+/// The streaming RPCs that `etcd_network_server_stream_failures_total` covers, as pairs of the method's path and its
+/// value of the label `API`.
 const STREAM_APIS: [(&str, &str); 2] =
     [("/etcdserverpb.Watch/Watch", "watch"), ("/etcdserverpb.Lease/LeaseKeepAlive", "lease-keepalive")];
 
-/// The most different values of the label `client_api_version`. There must be a limit, because clients choose the
-/// values.
+/// The maximum number of distinct values of the label `client_api_version`, besides the usual versions. Clients choose
+/// these values, so their number must be bounded.
 const CLIENT_VERSIONS_MAX: usize = 16;
 
-/// The label of a client that sends no version, and the versions that most clients send.
+/// The most common values of the label `client_api_version`, whose counters are cached. `unknown` is for clients that
+/// send no version.
 const USUAL_VERSIONS: [&str; 4] = ["unknown", "3.4", "3.5", "3.6"];
 
 static CLIENT_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 
-/// One method's counters, and those that it shares with others.
+/// The metric handles for one gRPC method. Some of them, such as the byte counters, are shared with other methods.
 struct Method {
     started: IntCounter,
     handled: [IntCounter; 17],
     received: Volume,
     sent: Volume,
     seconds: Option<Histogram>,
-    /// The label `type` of `client_requests`.
+    /// The method's value of the label `type` in `etcd_server_client_requests_total`: `unary` or `stream`.
     kind: &'static str,
-    /// Its counters of `client_requests` for [`USUAL_VERSIONS`], each once it has been needed.
+    /// The method's counters in `etcd_server_client_requests_total`, one for each client version in [`USUAL_VERSIONS`].
+    /// Each is created on first use.
     requests: [OnceLock<IntCounter>; USUAL_VERSIONS.len()],
-    /// For one of [`STREAM_APIS`]: counts the streams that end at a message that can't be received.
+    /// Counts the method's streams that failed because a client's message was too large or malformed. It is `None` for
+    /// methods other than watch and lease keep-alive, and in a proxy.
     receive_failures: Option<IntCounter>,
 }
 
-/// What has passed in one direction.
+/// Counts the messages and bytes of a gRPC method in one direction, either received or sent.
 struct Volume {
     messages: IntCounter,
-    /// All methods share this counter.
+    /// The total bytes received from clients, or sent to them. All gRPC methods share this counter.
     bytes: IntCounter,
 }
 
-/// The counters of all RPCs.
+/// The Prometheus metrics of all gRPC methods: calls by status code, messages, bytes and, optionally, latency.
 pub struct GrpcMetrics {
     methods: BTreeMap<&'static str, Arc<Method>>,
     client_requests: IntCounterVec,
@@ -148,7 +153,8 @@ impl GrpcMetrics {
         Self { methods, client_requests, client_versions: Mutex::new(BTreeSet::new()) }
     }
 
-    /// Counts a request as started. None for a method that is not counted.
+    /// Counts an RPC as started, and returns a handle that tracks it to its end. Returns `None` if `path` is not a
+    /// known gRPC method.
     pub fn begin(&self, path: &str, headers: &HeaderMap) -> Option<Call> {
         let method = Arc::clone(self.methods.get(path)?);
         method.started.inc();
@@ -162,8 +168,9 @@ impl GrpcMetrics {
         Some(Call(Ending { method, started: Instant::now(), code: None }))
     }
 
-    /// Returns the label for the version that a client reports: `MAJOR.MINOR`. Only [`CLIENT_VERSIONS_MAX`]
-    /// versions get a label of their own.
+    /// Returns the value of the label `client_api_version` for the version (`MAJOR.MINOR`) that a client reports. It is
+    /// `unknown` if the version is missing or malformed, or if [`CLIENT_VERSIONS_MAX`] unusual versions already have a
+    /// label.
     fn version_label<'a>(&self, version: Option<&'a str>) -> &'a str {
         let Some(version) = version else { return "unknown" };
         if USUAL_VERSIONS.contains(&version) {
@@ -181,34 +188,39 @@ impl GrpcMetrics {
     }
 }
 
-/// A request under way. If this is dropped before there is a response, the request counts as canceled.
+/// Tracks one in-flight RPC for the gRPC metrics. If it is dropped before there is a response, the RPC counts as
+/// canceled.
 pub struct Call(Ending);
 
 impl Call {
-    /// Wraps the request's body.
+    /// Wraps the request body so that its messages and bytes are counted as received.
     pub fn request<B>(&self, body: B) -> Counted<B> {
         Counted { body, framing: Framing::default(), part: Part::Request(Arc::clone(&self.0.method)) }
     }
 
-    /// Wraps the response's body; `headers` are the response's, which hold the code if there is no body.
+    /// Wraps the response body so that its messages, bytes and final status code are counted. `headers` are the
+    /// response headers, which carry the status code if there is no body.
     pub fn response<B>(mut self, headers: &HeaderMap, body: B) -> Counted<B> {
         self.0.code = code_of(headers);
         Counted { body, framing: Framing::default(), part: Part::Response(self.0) }
     }
 }
 
-/// The code that headers or trailers carry.
+/// Returns the `grpc-status` code in headers or trailers, if present. A number that is not a gRPC code is mapped to
+/// `Unknown`.
 fn code_of(headers: &HeaderMap) -> Option<usize> {
     let code = headers.get(tonic::Status::GRPC_STATUS)?.to_str().ok()?.parse::<usize>().ok()?;
     Some(if code < CODES.len() { code } else { UNKNOWN })
 }
 
-/// Whether trailers report a message that is too large or malformed. Only these errors begin with `grpc:`.
+/// Returns whether the trailers report a message that was too large or malformed. Only those errors have a text that
+/// begins with `grpc:`.
 fn is_transport_error(trailers: &HeaderMap) -> bool {
     trailers.get("grpc-message").is_some_and(|text| text.as_bytes().starts_with(b"grpc:"))
 }
 
-/// Counts the RPC as ended when this is dropped. If there is no code by then, the client has canceled it.
+/// A guard that records an RPC's status code and duration in the metrics when it is dropped. If no code has been set by
+/// then, the RPC counts as canceled by the client.
 struct Ending {
     method: Arc<Method>,
     started: Instant,
@@ -224,14 +236,15 @@ impl Drop for Ending {
     }
 }
 
-/// A body whose messages are counted. Without a [`Call`] ([`Counted::plain`]) nothing is counted.
+/// Wraps an HTTP request or response body, and counts its gRPC messages and bytes in the metrics. A body wrapped with
+/// [`Counted::plain`] is not counted.
 pub struct Counted<B> {
     body: B,
     framing: Framing,
     part: Part,
 }
 
-/// What a body belongs to.
+/// Whether a [`Counted`] body is an RPC's request, its response, or not counted, with the counters to update.
 enum Part {
     Uncounted,
     Request(Arc<Method>),
@@ -239,7 +252,7 @@ enum Part {
 }
 
 impl<B> Counted<B> {
-    /// A body that is not counted.
+    /// Wraps `body` without counting it in any metric.
     pub fn plain(body: B) -> Self {
         Self { body, framing: Framing::default(), part: Part::Uncounted }
     }

@@ -1,11 +1,13 @@
-//! The metrics of checks and repairs. etcd has none like them.
+//! Defines the Prometheus metrics of consistency checks, the scrubber and self-repair, which etcd has no equivalent of.
+//! They are added to a member's `Metrics` separately, with `add_integrity`.
 
 use prometheus::{IntCounter, IntGauge, IntGaugeVec};
 
 use super::{Builder, Metrics, families};
 
 families! {
-    /// When the stored data were last found sound, and how often they were not.
+    /// Metrics of data integrity: when the member's stored data were last verified, whether they are damaged, and how
+    /// often the member has repaired itself.
     IntegrityMetrics {
         last_success: IntGaugeVec = gauges(
             "kontiki_check_last_success_timestamp_seconds",
@@ -20,7 +22,7 @@ families! {
 }
 
 impl Metrics {
-    /// Registers the families of checks and repairs. Must be called at most once.
+    /// Registers and returns the metrics of consistency checks and self-repair. Must be called at most once.
     pub(crate) fn add_integrity(&self) -> IntegrityMetrics {
         IntegrityMetrics::new(&Builder(&self.registry))
     }

@@ -1,11 +1,12 @@
-//! The metrics of the memory budget. etcd has none like them.
+//! Defines the Prometheus metrics of the memory budget (`kontiki_memory_*`), which etcd has no equivalent of. They are
+//! added to a member's `Metrics` separately, with `add_memory`.
 
 use prometheus::{IntGauge, IntGaugeVec};
 
 use super::{Builder, Metrics, families};
 
 families! {
-    /// The budget, its shares, and how much of them is used.
+    /// Metrics of the member's memory budget: its total size, and each component's share and usage.
     MemoryMetrics {
         budget: IntGauge = gauge("kontiki_memory_budget_bytes", "The memory budget.");
         shares: IntGaugeVec =
@@ -16,7 +17,7 @@ families! {
 }
 
 impl Metrics {
-    /// Registers the families of the memory budget. Must be called at most once.
+    /// Registers and returns the metrics of the memory budget. Must be called at most once.
     pub(crate) fn add_memory(&self) -> MemoryMetrics {
         MemoryMetrics::new(&Builder(&self.registry))
     }

@@ -1,9 +1,9 @@
-//! The member's metrics, under etcd's names, so that existing dashboards and alerts keep working.
+//! The member's Prometheus metrics, under etcd's names, so that existing dashboards and alerts keep working.
 //!
-//! Counting costs one atomic addition. The fields are handles into the registry, and the counter of a label is
-//! looked up once and kept (`with_label_values` is for rare events). Values that change all the time and are cheap
-//! to read, such as indexes and sizes, are set only when a page is requested: [`Metrics::on_scrape`] takes a
-//! closure for that.
+//! Incrementing a counter costs one atomic addition. The fields are handles into the registry, and the counter for a
+//! label is looked up once and kept (`with_label_values` is for rare events). Values that change constantly and are
+//! cheap to read, such as indexes and sizes, are set only at a scrape, by closures registered with
+//! [`Metrics::on_scrape`].
 //!
 //! ```text
 //! let metrics = Metrics::new(id, "3.5.21", false);
@@ -12,7 +12,7 @@
 //! let page = metrics.render();
 //! ```
 //!
-//! Left out: what only Go or bbolt has (`go_*`, rebalance, spill).
+//! Metrics that are specific to Go or bbolt (`go_*`, rebalance, spill) are omitted.
 
 #[cfg(not(fuzzing))]
 mod backup;
@@ -55,10 +55,11 @@ use crate::{
     types::NodeId,
 };
 
-/// The media type of a page of metrics.
+/// The `Content-Type` of a `/metrics` response, in Prometheus' text format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Registers families. All names are constants in this file. The tests register them, so they are unique and valid.
+/// Creates metric families and adds them to a Prometheus registry. It panics on an invalid or duplicate name, but all
+/// names are constants that the tests register.
 pub(crate) struct Builder<'a>(&'a Registry);
 
 impl Builder<'_> {
@@ -97,12 +98,13 @@ impl Builder<'_> {
     }
 }
 
-/// `count` bounds from `start`, each twice the one before.
+/// Returns `count` exponential histogram bucket bounds: `start`, and then each twice the previous one.
 fn doubling(start: f64, count: usize) -> Vec<f64> {
     std::iter::successors(Some(start), |bound| Some(bound * 2.0)).take(count).collect()
 }
 
-/// Defines a struct of families. The help text of a field is also its documentation.
+/// Defines a struct with one field per metric family, and a constructor that registers them all. Each metric's help
+/// text is also the documentation of its field.
 macro_rules! families {
     ($(#[$doc:meta])* $group:ident {
         $($field:ident: $kind:ident = $make:ident($name:literal, $help:literal $(, $more:expr)*);)*
@@ -122,18 +124,18 @@ macro_rules! families {
 }
 pub(crate) use families;
 
-/// Raises a counter to `count`.
+/// Raises the Prometheus counter `shown` to the total `count`. Does nothing if the counter is already that high.
 pub(crate) fn catch_up(shown: &IntCounter, count: u64) {
     shown.inc_by(count.saturating_sub(shown.get()));
 }
 
-/// The value of a gauge. A larger count is shown as the largest value.
+/// Converts `value` for an integer gauge, saturating at `i64::MAX`.
 pub(crate) fn gauge(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
 families! {
-    /// The member and its part in the cluster.
+    /// Metrics of the member's Raft state: leadership, proposals, read indexes and learner promotions.
     RaftMetrics {
         has_leader: IntGauge = gauge("etcd_server_has_leader", "Whether a leader is known: 1 or 0.");
         is_leader: IntGauge = gauge("etcd_server_is_leader", "Whether this member is the leader: 1 or 0.");
@@ -159,7 +161,7 @@ families! {
 }
 
 families! {
-    /// The server around it.
+    /// General server metrics: id and versions, health checks, request and watch latencies, alarms and feature gates.
     ServerMetrics {
         id: IntGaugeVec = gauges("etcd_server_id", "1 for this member's id.", &["server_id"]);
         version: IntGaugeVec = gauges("etcd_server_version", "1 for the server's version.", &["server_version"]);
@@ -208,7 +210,7 @@ families! {
 }
 
 families! {
-    /// WAL, backend and snapshots on the disk.
+    /// Metrics of disk I/O for the WAL, the backend and snapshots.
     DiskMetrics {
         wal_fsync: Histogram = histogram(
             "etcd_disk_wal_fsync_duration_seconds", "Latency of WAL fsyncs.", doubling(0.001, 14));
@@ -241,7 +243,7 @@ families! {
 }
 
 families! {
-    /// The links to clients' and other members' machines.
+    /// Metrics of network traffic: peer connections, snapshot transfers and failed client streams.
     NetworkMetrics {
         active_peers: IntGaugeVec = gauges(
             "etcd_network_active_peers", "1 for each peer that is connected.", &["Local", "Remote"]);
@@ -283,7 +285,7 @@ families! {
 }
 
 families! {
-    /// The store of keys.
+    /// Metrics of the MVCC key-value store: operations, size, compaction and watchers.
     MvccMetrics {
         range: IntCounter = counter("etcd_mvcc_range_total", "Range operations.");
         put: IntCounter = counter("etcd_mvcc_put_total", "Put operations.");
@@ -327,7 +329,7 @@ families! {
 }
 
 families! {
-    /// Leases.
+    /// Metrics of lease grants, renewals, revocations and expiries.
     LeaseMetrics {
         granted: IntCounter = counter("etcd_debugging_lease_granted_total", "Leases granted.");
         renewed: IntCounter = counter("etcd_debugging_lease_renewed_total", "Lease renewals handled by the leader.");
@@ -338,29 +340,30 @@ families! {
     }
 }
 
-/// All metrics of this member.
+/// All Prometheus metrics of a member, with the registry that renders them for `/metrics`.
 pub struct Metrics {
     registry: Registry,
-    /// The member and its part in the cluster.
+    /// Metrics of the member's Raft state: leadership, proposals, read indexes and learner promotions.
     pub raft: RaftMetrics,
-    /// The server around it.
+    /// General server metrics: id and versions, health checks, request and watch latencies, alarms and feature gates.
     pub server: ServerMetrics,
-    /// WAL, backend and snapshots on the disk.
+    /// Metrics of disk I/O for the WAL, the backend and snapshots.
     pub disk: DiskMetrics,
-    /// The links.
+    /// Metrics of network traffic: peer connections, snapshot transfers and failed client streams.
     pub network: NetworkMetrics,
-    /// The store of keys.
+    /// Metrics of the MVCC key-value store: operations, size, compaction and watchers.
     pub mvcc: MvccMetrics,
-    /// Leases.
+    /// Metrics of lease grants, renewals, revocations and expiries.
     pub lease: LeaseMetrics,
-    /// The RPCs.
+    /// Metrics of gRPC calls, by method and status code.
     pub grpc: GrpcMetrics,
     process: Process,
     hooks: Mutex<Vec<Box<dyn Fn() + Send>>>,
 }
 
 impl Metrics {
-    /// Creates the metrics of a member. `extensive` is etcd's `--metrics=extensive`: a histogram of time per RPC.
+    /// Creates and registers the metrics of a member. `extensive` is etcd's `--metrics=extensive`, which adds a latency
+    /// histogram for each gRPC method.
     pub fn new(id: NodeId, server_version: &str, extensive: bool) -> Self {
         let registry = Registry::new();
         let builder = Builder(&registry);
@@ -384,7 +387,8 @@ impl Metrics {
         }
     }
 
-    /// Sets the cluster's version, given as `3.5.0`; its label is `3.5`.
+    /// Sets the label of the metric `etcd_cluster_version` to the major and minor number of `version`, such as `3.5`
+    /// for `3.5.0`.
     pub fn set_cluster_version(&self, version: &str) {
         let short = match version.match_indices('.').nth(1) {
             Some((end, _)) => &version[..end],
@@ -394,16 +398,17 @@ impl Metrics {
         self.server.cluster_version.with_label_values(&[short]).set(1);
     }
 
-    /// Runs `hook` before each page is rendered. The hook sets gauges, and must not block.
+    /// Registers `hook` to run before each scrape of the metrics, so that it can update gauges. The hook must not
+    /// block.
     pub fn on_scrape(&self, hook: impl Fn() + Send + 'static) {
         lock(&self.hooks).push(Box::new(hook));
     }
 
-    /// Renders the page, in Prometheus' text format 0.0.4, with the families sorted by name. A family with labels
-    /// is absent until it has a value.
+    /// Runs the scrape hooks, and renders all metrics in Prometheus' text format 0.0.4, sorted by name. A metric family
+    /// with labels is omitted until it has a value.
     pub fn render(&self) -> Vec<u8> {
         self.process.refresh();
-        // Held until the page is made: some hooks empty a family before they fill it.
+        // The lock is held until rendering is done, because some hooks clear a metric family before they refill it.
         let hooks = lock(&self.hooks);
         hooks.iter().for_each(|hook| hook());
         page(&self.registry)
@@ -422,7 +427,7 @@ fn page(registry: &Registry) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// The families that etcd's own scrape of a plain server has and this one may lack, by prefix.
+    /// The name prefixes of metrics that a default etcd server exports, and that a Kontiki member omits by default.
     const LEFT_OUT: [&str; 6] = [
         "go_",
         "promhttp_",

@@ -1,11 +1,13 @@
-//! The metrics of the largest prefixes, and of quotas by prefix. etcd has none like them.
+//! Defines the Prometheus metrics of the largest key prefixes and of per-prefix quotas, which etcd has no equivalent
+//! of. They are added to a member's `Metrics` separately, with `add_prefixes`.
 
 use prometheus::{Gauge, IntCounter, IntGaugeVec};
 
 use super::{Builder, Metrics, families};
 
 families! {
-    /// What the keys with a prefix take. A prefix includes the longer ones that begin with it.
+    /// Metrics of the keys and bytes stored under key prefixes, and of per-prefix quotas. The figures for a prefix
+    /// include all longer prefixes that begin with it.
     PrefixMetrics {
         keys: IntGaugeVec = gauges("kontiki_prefix_keys", "The keys under each of the largest prefixes.", &["prefix"]);
         bytes: IntGaugeVec = gauges(
@@ -21,7 +23,8 @@ families! {
 }
 
 impl Metrics {
-    /// Registers the families of the largest prefixes. Must be called at most once.
+    /// Registers and returns the metrics of the largest key prefixes and of per-prefix quotas. Must be called at most
+    /// once.
     pub(crate) fn add_prefixes(&self) -> PrefixMetrics {
         PrefixMetrics::new(&Builder(&self.registry))
     }

@@ -1,4 +1,5 @@
-//! The metrics of this process: those of `prometheus`' collector, and what etcd has beyond them.
+//! The process-level metrics of a member or a proxy: CPU time, memory and file descriptors. Most come from the
+//! `prometheus` crate's `ProcessCollector`, and this module adds those that etcd exports in addition.
 
 use prometheus::{
     Counter, IntGauge,
@@ -14,7 +15,7 @@ use rustix::{
 use super::{Builder, families};
 
 families! {
-    /// The gauges that the collector lacks.
+    /// The process gauges that etcd exports, and that the `prometheus` crate's `ProcessCollector` lacks.
     Gauges {
         virtual_memory_max: IntGauge = gauge("process_virtual_memory_max_bytes", "The limit of address space.");
         fd_used: IntGauge = gauge("os_fd_used", "Open file descriptors.");
@@ -22,7 +23,8 @@ families! {
     }
 }
 
-/// The collector counts it in whole seconds, which is too coarse for a rate over a short window.
+/// The name of the CPU time metric. Kontiki measures it itself, because the `prometheus` crate reports whole seconds,
+/// which is too coarse for a rate over a short window.
 const CPU_SECONDS: &str = "process_cpu_seconds_total";
 
 pub(super) struct Process {
@@ -39,13 +41,14 @@ impl Process {
         Self { gauges: Gauges::new(builder), cpu_seconds }
     }
 
-    /// Reads all values again. A value that can't be read stays as it was.
+    /// Updates the metrics of CPU time, open file descriptors and resource limits from the OS. A value that can't be
+    /// read keeps its previous value.
     pub(super) fn refresh(&self) {
         let time = clock_gettime(ClockId::ProcessCPUTime);
         let cpu = time.tv_sec as f64 + time.tv_nsec as f64 / 1e9;
         self.cpu_seconds.inc_by((cpu - self.cpu_seconds.get()).max(0.0));
         if let Ok(fds) = std::fs::read_dir("/proc/self/fd") {
-            // One of them belongs to this reading of the directory.
+            // One descriptor is open only to list this directory, and is not counted.
             self.gauges.fd_used.set((fds.count() as i64 - 1).max(0));
         }
         self.gauges.fd_limit.set(file_descriptor_limit());
@@ -53,7 +56,8 @@ impl Process {
     }
 }
 
-/// The collector's metrics, but for [`CPU_SECONDS`].
+/// Wraps the `prometheus` crate's process collector to omit its [`CPU_SECONDS`] metric, which Kontiki measures more
+/// precisely.
 struct WithoutCpu(ProcessCollector);
 
 impl Collector for WithoutCpu {
@@ -66,7 +70,7 @@ impl Collector for WithoutCpu {
     }
 }
 
-/// The most file descriptors that this process may have; -1 for no limit.
+/// Returns the process's soft limit on open file descriptors, or -1 if there is no limit.
 pub(crate) fn file_descriptor_limit() -> i64 {
     getrlimit(Resource::Nofile).current.map_or(-1, |max| max as i64)
 }

@@ -1,11 +1,13 @@
-//! The metrics of the proxies, under etcd's names.
+//! The Prometheus metrics of the gRPC proxy and the v2 proxy, under etcd's names. Each proxy has a registry of its own,
+//! which also contains the process metrics.
 
 use prometheus::{HistogramVec, IntCounter, IntCounterVec, IntGauge, Registry};
 
 use super::{Builder, GrpcMetrics, doubling, families, page, process::Process};
 
 families! {
-    /// A proxy's cache, and the watches that its clients share.
+    /// Metrics of the gRPC proxy's range cache, and of the client watches that it coalesces into shared upstream
+    /// watches.
     ProxyMetrics {
         watchers_coalescing: IntGauge = gauge(
             "etcd_grpc_proxy_watchers_coalescing_total", "Watchers coalesced into a shared upstream watch.");
@@ -18,12 +20,12 @@ families! {
     }
 }
 
-/// All metrics of a proxy.
+/// All Prometheus metrics of a gRPC proxy, with the registry that renders them for `/metrics`.
 pub struct ProxyPage {
     registry: Registry,
-    /// Its own.
+    /// Metrics of the proxy's range cache and coalesced watches.
     pub proxy: ProxyMetrics,
-    /// The RPCs.
+    /// Metrics of the gRPC calls that the proxy serves, by method and status code.
     pub grpc: GrpcMetrics,
     process: Process,
 }
@@ -42,7 +44,7 @@ impl Default for ProxyPage {
 }
 
 impl ProxyPage {
-    /// Renders the page.
+    /// Renders the gRPC proxy's metrics in Prometheus' text format.
     pub fn render(&self) -> Vec<u8> {
         self.process.refresh();
         page(&self.registry)
@@ -50,7 +52,7 @@ impl ProxyPage {
 }
 
 families! {
-    /// The requests that a v2 proxy forwards.
+    /// Metrics of the HTTP requests that a v2 proxy forwards to members.
     V2ProxyMetrics {
         requests: IntCounterVec = counters("etcd_proxy_requests_total", "Requests received, by method.", &["method"]);
         handled: IntCounterVec = counters(
@@ -65,7 +67,7 @@ families! {
     }
 }
 
-/// All metrics of a v2 proxy.
+/// All Prometheus metrics of a v2 proxy, with the registry that renders them for `/metrics`.
 pub(crate) struct V2ProxyPage {
     registry: Registry,
     pub proxy: V2ProxyMetrics,

@@ -1,11 +1,13 @@
-//! The metrics of a member that relays its clients' requests. etcd has none like them.
+//! Defines the Prometheus metrics of the relay, which forwards a degraded member's client requests to a peer. etcd has
+//! no equivalent. They are added to a member's `Metrics` separately, with `add_relay`.
 
 use prometheus::{IntCounter, IntGauge};
 
 use super::{Builder, Metrics, families};
 
 families! {
-    /// Whether the member relays, and how much.
+    /// Metrics that show whether this member is forwarding its clients' requests to a peer, and how many it has
+    /// forwarded.
     RelayMetrics {
         active: IntGauge = gauge(
             "kontiki_relay_active", "Whether this member lags or is cut off from the leader, and relays requests to a peer: 1 or 0.");
@@ -14,7 +16,8 @@ families! {
 }
 
 impl Metrics {
-    /// Registers the families of the relay. Must be called at most once.
+    /// Registers and returns the metrics of the relay, which forwards a degraded member's client requests to a peer.
+    /// Must be called at most once.
     pub(crate) fn add_relay(&self) -> RelayMetrics {
         RelayMetrics::new(&Builder(&self.registry))
     }

@@ -1,11 +1,13 @@
-//! The metrics of the backup at `member/snap/db`.
+//! Defines the Prometheus metrics of the backup file that a member keeps at `member/snap/db`, the path of etcd's
+//! database. They are added to a member's `Metrics` separately, with `add_snap_db`.
 
 use prometheus::{IntCounter, IntGauge};
 
 use super::{Builder, Metrics, families};
 
 families! {
-    /// The state of the file, and its refreshes.
+    /// Metrics of the backup file `member/snap/db`: when it was last up to date, whether it is an empty placeholder,
+    /// and how often writing it has failed.
     SnapDbMetrics {
         last_success: IntGauge = gauge(
             "kontiki_snap_db_last_success_timestamp_seconds",
@@ -16,7 +18,7 @@ families! {
 }
 
 impl Metrics {
-    /// Registers the families of `member/snap/db`. Must be called at most once.
+    /// Registers and returns the metrics of the backup file `member/snap/db`. Must be called at most once.
     pub(crate) fn add_snap_db(&self) -> SnapDbMetrics {
         SnapDbMetrics::new(&Builder(&self.registry))
     }

@@ -1,4 +1,5 @@
-//! The metrics of the v2 API, under etcd's names. A member has them only while it serves that API.
+//! Defines the Prometheus metrics of the v2 API, under etcd's names. A member registers them only if it serves that
+//! API.
 
 use prometheus::{HistogramVec, IntCounter, IntCounterVec, IntGauge};
 
@@ -6,7 +7,7 @@ use super::{Builder, Metrics, doubling, families};
 use crate::v2::{Action, Stats};
 
 families! {
-    /// The requests for `/v2/keys`, and the store's counters.
+    /// Metrics of the HTTP requests to `/v2/keys`, and of the v2 store's operations and watchers.
     V2Metrics {
         received: IntCounterVec = counters(
             "etcd_http_received_total", "Valid and permitted v2 requests, waits excluded.", &["method"]);
@@ -26,14 +27,15 @@ families! {
 }
 
 impl Metrics {
-    /// Registers the families of the v2 API. Must be called at most once.
+    /// Registers and returns the metrics of the v2 API. Must be called at most once.
     pub(crate) fn add_v2(&self) -> V2Metrics {
         V2Metrics::new(&Builder(&self.registry))
     }
 }
 
 impl V2Metrics {
-    /// Copies the store's counters. As in etcd, reads and writes include those that failed.
+    /// Updates the metrics from the v2 store's `stats`. As in etcd, the counts of reads and writes include failed
+    /// operations.
     pub fn show(&self, stats: &Stats) {
         let catch_up = |shown: &IntCounter, count: u64| shown.inc_by(count.saturating_sub(shown.get()));
         for (family, action, count) in [

@@ -1,4 +1,5 @@
-//! Where an archive is: the value of `--backup-url`, and the argument of the commands that read archives.
+//! Parses the location of a continuous backup's archive, which is a local directory or a prefix in an object store. The
+//! location is the value of `--backup-url`, and the argument of the commands that read archives.
 
 use std::{
     fmt,
@@ -8,19 +9,20 @@ use std::{
 
 use crate::go;
 
-/// A directory, or a prefix in a bucket. It holds no secrets, so it may be logged.
+/// The location of a continuous backup's archive: a local directory, or a prefix in an object store's bucket. It
+/// contains no secrets, so it may be logged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ArchiveUrl {
     Directory(PathBuf),
     Bucket {
         service: Service,
         bucket: String,
-        /// Without a slash at either end. It may be empty.
+        /// The prefix of the archive's object names, without a leading or trailing slash. It may be empty.
         prefix: String,
     },
 }
 
-/// The API of an object store.
+/// The kind of object store that holds a backup archive, as selected by the URL scheme (`s3`, `gs` or `az`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Service {
     S3,
@@ -44,7 +46,8 @@ const FORMS: &str =
     "give a directory, file:///DIRECTORY, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
 
 impl ArchiveUrl {
-    /// The error never quotes `text`, which may hold a password.
+    /// Parses a directory path, or a `file`, `s3`, `gs` or `az` URL. The error never quotes `text`, which may contain a
+    /// password.
     pub fn parse(text: &str) -> Result<Self, String> {
         let is_scheme =
             |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || c == '+');
@@ -102,13 +105,14 @@ impl ArchiveUrl {
     }
 }
 
-/// Why `path` was hardly meant as a local directory. A backup there would look healthy, and be lost with the machine.
+/// Returns a reason if `path` was probably not meant as a local directory, for example if it is a mistyped URL or has
+/// an unexpanded variable. A backup to such a path would look healthy, but be lost with the machine.
 fn mistake(path: &str) -> Option<&'static str> {
     const QUOTES: [char; 7] = ['"', '\'', '`', '“', '”', '‘', '’'];
     const SCHEMES: [&str; 9] = ["s3", "gs", "gcs", "az", "azure", "file", "http", "https", "nfs"];
     let first = path.split('/').next()?.to_ascii_lowercase();
     let is_host = first.parse::<Ipv4Addr>().is_ok() || first.ends_with(".com") || first.ends_with(".net");
-    // A script may double the slash before a directory that exists.
+    // A leading `//` may come from a script that joins paths, so it is accepted if the top-level directory exists.
     let is_local =
         Path::new(path).ancestors().any(|dir| dir.parent() == Some(Path::new("/")) && dir.is_dir());
     let lacks_colon = (path[first.len()..].starts_with("//") && !is_local)

@@ -1,8 +1,9 @@
-//! The options of the server: etcd's names, defaults and error texts.
+//! The server's options, with etcd's names, defaults and error messages.
 //!
-//! `cli::server` fills a [`Config`] from flags and variables; a program that embeds the server fills one by hand. Both
-//! call [`Config::check`] before they start anything. The options that describe a new cluster are checked only if the
-//! member has no data yet ([`Config::initial_roster`]). A member that has data ignores them, as in etcd.
+//! `cli::server` fills a [`Config`] from flags and environment variables, and a program that embeds the server fills
+//! one directly. Both call [`Config::check`] before they start anything. The options that describe a new cluster are
+//! validated only if the member has no data yet ([`Config::initial_roster`]). A member that has data ignores them, as
+//! in etcd.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,40 +35,42 @@ use crate::{
     wire::accept::PAYLOAD_BYTES_MAX,
 };
 
-/// The version of etcd that peers see, and clients with `--reported-version=3.5`.
+/// The etcd version that Kontiki reports to its peers. Clients see it, too, with `--reported-version=3.5`.
 pub const COMPAT_VERSION: &str = "3.5.33";
 /// Kontiki's own version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Above this quota, etcd warns at the start.
+/// The backend quota in bytes above which the server logs a warning at startup, as etcd does.
 const QUOTA_WARNED: i64 = 8 << 30;
 const REQUEST_BYTES_WARNED: u64 = 10 << 20;
 const ELECTION_MS_MAX: u64 = 50_000;
-/// The warning that `--unsafe-no-fsync` gets.
+/// The warning that is logged at startup if `--unsafe-no-fsync` is set.
 const NO_FSYNC: &str = "--unsafe-no-fsync: the WAL is not synced. If the machine fails, acknowledged writes \
     are lost, and this member may not start again. Use it for tests only";
 const NAME_DEFAULT: &str = "default";
-/// The default of `--initial-cluster`, as etcd's help and its sample file have it.
+/// The default of `--initial-cluster`, as written in etcd's help and sample configuration file.
 pub(crate) const INITIAL_CLUSTER_DEFAULT: &str = "default=http://localhost:2380";
 
-/// Whether a member without data makes a new cluster or joins one.
+/// Whether a member without data bootstraps a new cluster or joins an existing one (`--initial-cluster-state`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum InitialState {
-    /// It is one of the first members of a new cluster.
+    /// The member is one of the initial members of a new cluster.
     #[default]
     New,
-    /// It was added to a running cluster (`member add`).
+    /// The member joins a running cluster, to which it was added with `member add`.
     Existing,
 }
 
-/// HTTP/2 pings between clients and the server.
+/// The options for HTTP/2 keepalive pings on client connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keepalive {
-    /// The server closes a connection whose client pings more often than this.
+    /// The minimum interval between a client's pings. The server closes the connection of a client that pings more
+    /// often.
     pub min_time: Duration,
-    /// How often the server pings a silent client. Zero, here or as the timeout, resets both.
+    /// How long a client connection may be idle before the server pings it. If this or `timeout` is zero, both take
+    /// their defaults.
     pub interval: Duration,
-    /// How long the server waits for the answer before it closes the connection.
+    /// How long the server waits for the response to its ping before it closes the connection.
     pub timeout: Duration,
 }
 
@@ -76,117 +79,132 @@ pub struct Keepalive {
 pub struct Config {
     /// The name of this member.
     pub name: String,
-    /// The data directory. If it is empty, [`Config::check`] sets `<name>.etcd`.
+    /// The data directory. If it is empty, [`Config::check`] sets it to `<name>.etcd`.
     pub data_dir: PathBuf,
-    /// The directory of the log, if it is not `<data_dir>/member/wal`.
+    /// The directory of the WAL. `None` means `<data_dir>/member/wal`.
     pub wal_dir: Option<PathBuf>,
 
-    /// How many entries are applied between two checkpoints.
+    /// The number of entries applied between two checkpoints (`--snapshot-count`). A checkpoint flushes the backend so
+    /// that older WAL segments can be removed.
     pub snapshot_count: u64,
     /// How many applied entries stay in memory, for followers that are behind.
     pub snapshot_catchup_entries: u64,
-    /// How many `.snap` files are kept; 0 for all.
+    /// The number of `.snap` files to keep (`--max-snapshots`), or 0 to keep all.
     pub snapshots_max: u64,
-    /// How many segments of the log are kept; 0 for all.
+    /// The number of WAL segments to keep (`--max-wals`), or 0 to keep all.
     pub wals_max: u64,
-    /// The time between two heartbeats of a leader, in milliseconds. It is also raft's tick.
+    /// The interval between a leader's heartbeats in milliseconds (`--heartbeat-interval`). It is also the length of a
+    /// Raft tick.
     pub heartbeat_ms: u64,
-    /// After this time without a leader, in milliseconds, a member starts an election.
+    /// The election timeout in milliseconds (`--election-timeout`). A member that has not heard from a leader for this
+    /// long starts an election.
     pub election_ms: u64,
-    /// Whether a member first asks if it would win, and only then starts an election in a new term.
+    /// Whether Raft's pre-vote is enabled (`--pre-vote`): a member checks that it could win before it starts an
+    /// election in a new term.
     pub pre_vote: bool,
-    /// Whether the leader refuses changes of the members that could cost the quorum.
+    /// Whether the leader rejects membership changes that could cause a loss of quorum (`--strict-reconfig-check`).
     pub strict_reconfig_check: bool,
-    /// How many learners the cluster may have. All members must have the same value.
+    /// The maximum number of learners in the cluster. All members must be configured with the same value.
     pub learners_max: usize,
-    /// Whether the log is written without fsync. A crash then loses acknowledged writes.
+    /// Whether the WAL is written without fsync (`--unsafe-no-fsync`). A crash of the machine can then lose
+    /// acknowledged writes.
     pub unsafe_no_fsync: bool,
-    /// Whether this member makes a new cluster of itself alone, with the data that it has.
+    /// Whether this member forms a new single-member cluster from its existing data (`--force-new-cluster`).
     pub force_new_cluster: bool,
-    /// Whether a data directory of etcd is taken over.
+    /// Whether a data directory that etcd wrote is converted in place to Kontiki's format at startup
+    /// (`--take-over-etcd`).
     pub take_over_etcd: bool,
 
-    /// Where the server listens for peers.
+    /// The URLs on which the server listens for peers (`--listen-peer-urls`).
     pub listen_peer: Vec<Url>,
-    /// Where it listens for clients.
+    /// The URLs on which the server listens for clients (`--listen-client-urls`).
     pub listen_client: Vec<Url>,
-    /// Where it listens for clients that speak plain HTTP. If there is such a URL, `listen_client` serves gRPC only.
+    /// The URLs on which the server listens for HTTP-only (non-gRPC) clients (`--listen-client-http-urls`). If there
+    /// are any, `listen_client` serves only gRPC.
     pub listen_client_http: Vec<Url>,
-    /// Further URLs where it serves metrics and health.
+    /// Additional URLs on which the server serves only its metrics and health endpoints (`--listen-metrics-urls`).
     pub listen_metrics: Vec<Url>,
     /// The URLs advertised to peers.
     pub advertise_peer: Vec<Url>,
     /// The URLs advertised to clients.
     pub advertise_client: Vec<Url>,
-    /// TLS for connections with clients.
+    /// The TLS certificates and options for client connections.
     pub client_tls: TlsFiles,
-    /// TLS for connections with peers.
+    /// The TLS certificates and options for peer connections.
     pub peer_tls: TlsFiles,
-    /// TLS settings for both.
+    /// The TLS options that apply to both client and peer connections, such as versions and cipher suites.
     pub tls: TlsRules,
     /// Whether the listeners set `SO_REUSEPORT`.
     pub reuse_port: bool,
 
-    /// The members of a new cluster, as `name=url,…`. If it is empty, [`Config::check`] sets this member alone.
+    /// The initial members of the cluster, as `name=url,…` (`--initial-cluster`). If it is empty and no discovery is
+    /// configured, [`Config::check`] sets it to this member alone.
     pub initial_cluster: String,
-    /// Whether this member makes a new cluster or joins one.
+    /// Whether this member bootstraps a new cluster or joins an existing one (`--initial-cluster-state`).
     pub initial_state: InitialState,
-    /// Part of what the ids of cluster and members are computed from.
+    /// A string that is hashed into the ids of a new cluster and its members, so that clusters with the same URLs get
+    /// different ids (`--initial-cluster-token`).
     pub initial_cluster_token: String,
-    /// How the first members are found, if `initial_cluster` does not name them.
+    /// The options for discovering the initial members, if `initial_cluster` does not list them.
     pub discovery: Discovery,
 
-    /// How many bytes the store may take. As in etcd, 0 means 2 GiB, and a negative number means no limit.
+    /// The maximum size of the backend in bytes (`--quota-backend-bytes`). As in etcd, 0 means 2 GiB, and a negative
+    /// number means no limit.
     pub quota_backend_bytes: i64,
-    /// How large an encoded request may be, in bytes.
+    /// The maximum size of an encoded request in bytes (`--max-request-bytes`).
     pub request_bytes_max: u64,
-    /// How many operations one list of a transaction may have.
+    /// The maximum number of operations in each list (compare, success or failure) of a transaction (`--max-txn-ops`).
     pub txn_ops_max: usize,
-    /// How many HTTP/2 streams one connection of a client may have; 0 for the default.
+    /// The maximum number of concurrent HTTP/2 streams on one client connection (`--max-concurrent-streams`), or 0 for
+    /// the default.
     pub concurrent_streams_max: u32,
-    /// Pings on connections with clients.
+    /// The options for HTTP/2 keepalive pings on client connections.
     pub keepalive: Keepalive,
-    /// `periodic` or `revision`. It says what `auto_compaction_retention` counts.
+    /// The mode of automatic compaction: `periodic` if `auto_compaction_retention` is a time, or `revision` if it is a
+    /// number of revisions.
     pub auto_compaction_mode: String,
-    /// A number of hours or revisions, or a duration. `0` switches compaction by itself off.
+    /// How much history automatic compaction retains: a number of hours or a duration in `periodic` mode, or a number
+    /// of revisions in `revision` mode. `0` disables automatic compaction.
     pub auto_compaction_retention: String,
-    /// How many revisions a compaction removes in one step.
+    /// The maximum number of revisions that a compaction removes in one batch.
     pub compaction_batch: usize,
-    /// How long it pauses after each step.
+    /// The pause between two batches of a compaction.
     pub compaction_sleep: Duration,
-    /// How often the server sends the revision to a watch without events, if the watch asked for it.
+    /// The interval between progress notifications to idle watchers that have requested them.
     pub watch_progress_interval: Duration,
-    /// etcd's feature gates.
+    /// The state of etcd's feature gates (`--feature-gates`).
     pub gates: Gates,
     /// Whether the process locks its memory, so that none of it is swapped out.
     pub memory_lock: bool,
 
     /// The `Host` headers that HTTP requests may have. `*` or an empty set allows all.
     pub host_whitelist: Vec<String>,
-    /// The origins that browsers may send requests from. `*` allows all.
+    /// The origins from which browsers may send cross-origin (CORS) requests. `*` allows all.
     pub cors: Vec<String>,
-    /// Whether the JSON gateway is served.
+    /// Whether the gRPC gateway, which offers the v3 API as JSON over HTTP, is served.
     pub enable_grpc_gateway: bool,
-    /// Whether metrics have a histogram of the duration of each RPC.
+    /// Whether the metrics include a latency histogram for each gRPC method (`--metrics=extensive`).
     pub extensive_metrics: bool,
-    /// Whether clients may take profiles of the process.
+    /// Whether the client URLs serve profiles of the process under `/debug/pprof/` (`--enable-pprof`).
     pub enable_pprof: bool,
-    /// Traces of requests.
+    /// The options for exporting traces of requests to an OpenTelemetry collector.
     pub tracing: Tracing,
-    /// The cost of bcrypt for new passwords.
+    /// The bcrypt cost factor with which new passwords are hashed (`--bcrypt-cost`).
     pub bcrypt_cost: u64,
-    /// The kind of tokens that users get: `simple`, `jwt,` followed by its options, or empty for none.
+    /// The kind of auth token that users are issued (`--auth-token`): `simple`, `jwt,` followed by its options, or
+    /// empty for no tokens.
     pub auth_token: String,
-    /// How long a simple token lives after its last use.
+    /// How long a simple auth token remains valid after its last use (`--auth-token-ttl`).
     pub auth_token_ttl: Duration,
-    /// The server logs each entry that takes longer to apply than this.
+    /// The server logs a warning for each entry that takes longer than this to apply.
     pub warn_apply: Duration,
-    /// The server logs each request that takes longer than this.
+    /// The server logs a warning for each unary request that takes longer than this.
     pub warn_unary: Duration,
-    /// Where the server's own log goes.
+    /// The level, format and outputs of the server's diagnostic log.
     pub logging: Logging,
 
-    /// The flags that were given. All other options have their defaults.
+    /// The names of the flags that the operator set explicitly, without the leading `--`. Some defaults and checks
+    /// depend on whether a flag was set.
     pub given: BTreeSet<&'static str>,
 }
 
@@ -257,7 +275,7 @@ impl Default for Config {
     }
 }
 
-/// Why the options can't be used, in etcd's words.
+/// The reason why a [`Config`] is invalid. The messages match etcd's.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[allow(missing_docs)]
 pub enum ConfigError {
@@ -308,8 +326,9 @@ pub enum ConfigError {
 }
 
 impl Config {
-    /// As in etcd, a member that listens at all addresses, and was not told which one to advertise, advertises `host`: nobody
-    /// else could reach it at the default, `localhost`. Returns whether that was so. Comes before [`Config::check`].
+    /// Advertises the address `host` for peers or clients if the member listens for them on `0.0.0.0` and has no
+    /// explicit advertise URLs, as etcd does. Other machines could not reach it at the default, `localhost`. Returns
+    /// whether any URL was replaced. Call this before [`Config::check`].
     pub fn advertise_host(&mut self, host: Ipv4Addr) -> bool {
         let advertise = |listen: &[Url], advertised: &mut Vec<Url>| {
             let Some(all) = listen.first().filter(|url| url.host() == "0.0.0.0") else { return false };
@@ -323,7 +342,8 @@ impl Config {
         peers || clients
     }
 
-    /// Checks the options against each other, and sets those that follow from others or are left at zero.
+    /// Validates the options. Also fills in those that are derived from others, and those for which zero means the
+    /// default.
     pub fn check(&mut self) -> Result<(), ConfigError> {
         self.fill_unset();
         self.logging.check()?;
@@ -357,7 +377,7 @@ impl Config {
         if !self.discovery.is_asked() {
             self.default_initial_cluster();
         } else if !self.discovery.srv.is_empty() && self.peer_tls.trusted_ca.is_empty() {
-            // As in etcd: the members' certificates are for the domain then.
+            // As in etcd, with SRV discovery the peers' certificates must be valid for the discovery domain.
             self.peer_tls.server_name.clone_from(&self.discovery.srv);
         }
         Ok(())
@@ -392,8 +412,8 @@ impl Config {
         }
     }
 
-    /// As in etcd, a member with a name of its own and no `--initial-cluster` makes a cluster of itself at its
-    /// advertised URLs.
+    /// Sets `initial_cluster` to this member alone, at its advertised peer URLs, if the operator has not set it. As in
+    /// etcd, a member that has the default name and explicit advertise URLs gets etcd's default value instead.
     fn default_initial_cluster(&mut self) {
         let is_default = self.initial_cluster == INITIAL_CLUSTER_DEFAULT && self.name != NAME_DEFAULT;
         if !self.initial_cluster.is_empty() && !is_default {
@@ -407,7 +427,7 @@ impl Config {
         }
     }
 
-    /// The members in `initial_cluster` and their URLs.
+    /// Parses `initial_cluster` into a map from each member's name to its sorted peer URLs.
     pub fn initial_members(&self) -> Result<BTreeMap<String, Vec<String>>, ConfigError> {
         let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
         for pair in self.initial_cluster.split(',').filter(|pair| !pair.is_empty()) {
@@ -422,8 +442,9 @@ impl Config {
         Ok(members.into_iter().map(|(name, urls)| (name, texts(urls))).collect())
     }
 
-    /// The members of the cluster, for a member without data. In a new cluster, the URLs of this member must be those
-    /// that it advertises. No names are looked up here; a server has done that before (`discovery`).
+    /// Returns the cluster's initial membership, for a member that has no data yet. In a new cluster, this member's
+    /// URLs in `initial_cluster` must equal those that it advertises. Host names are not resolved here, because the
+    /// server does that earlier, in `discovery`.
     pub fn initial_roster(&self) -> Result<Roster, ConfigError> {
         let members = self.initial_members()?;
         let given = self.given_urls()?;
@@ -438,14 +459,16 @@ impl Config {
         Ok(Roster::initial(&members, &self.initial_cluster_token)?)
     }
 
-    /// This member's URLs in `initial_cluster`.
+    /// Returns the peer URLs that `initial_cluster` lists for this member, or an error if it does not list this
+    /// member's name.
     pub(crate) fn given_urls(&self) -> Result<Vec<Url>, ConfigError> {
         let members = self.initial_members()?;
         let own = members.get(&self.name).ok_or_else(|| ConfigError::LocalName(self.name.clone()))?;
         own.iter().map(|url| Url::parse(url).map_err(ConfigError::InitialCluster)).collect()
     }
 
-    /// Checks that this member advertises the URLs that it is `given`, or others that lead to the same places.
+    /// Checks that this member's advertised peer URLs match `given`, its URLs in `--initial-cluster`. URLs also match
+    /// if their hosts have the same address in `resolved`.
     pub(crate) fn check_advertised_in_cluster(
         &self,
         given: &[Url],
@@ -467,8 +490,8 @@ impl Config {
         Err(ConfigError::NotInCluster { missing, cluster: pairs(&self.name, all.into_iter()) })
     }
 
-    /// How the server compacts by itself. In revision mode, etcd reads a duration as a number of nanoseconds, and so
-    /// does this.
+    /// Parses the auto-compaction mode and retention into a retention policy. In revision mode, a duration is read as
+    /// its number of nanoseconds, as etcd does.
     pub fn auto_compaction(&self) -> Result<Retention, ConfigError> {
         let text = self.auto_compaction_retention.as_str();
         let wrong = || ConfigError::AutoCompactionRetention(text.into());
@@ -479,7 +502,7 @@ impl Config {
         };
         let nanoseconds = |text| go::parse_nanoseconds(text).map_err(|_| wrong());
         match self.auto_compaction_mode.as_str() {
-            // Without a mode, etcd 3.5 takes a number for zero.
+            // Without a mode, etcd 3.5 treats any number as zero, which disables automatic compaction.
             "" if number.is_some() => Ok(Retention::All),
             "periodic" | "" => {
                 let period = match number {
@@ -496,7 +519,8 @@ impl Config {
         }
     }
 
-    /// How many bytes the store may take.
+    /// Returns the effective backend quota in bytes: the default if `quota_backend_bytes` is 0, and `u64::MAX` if it is
+    /// negative.
     pub fn quota_bytes(&self) -> u64 {
         match self.quota_backend_bytes {
             0 => Limits::default().quota_bytes_max,
@@ -504,12 +528,12 @@ impl Config {
         }
     }
 
-    /// After how many ticks without a leader a member starts an election.
+    /// Returns the election timeout in Raft ticks, each of which is one heartbeat interval.
     pub fn election_ticks(&self) -> u64 {
         self.election_ms / self.heartbeat_ms
     }
 
-    /// Warnings for the log: options that are allowed and probably a mistake.
+    /// Returns the warnings to log at startup about options that are valid, but probably a mistake.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = tls::warnings(&self.asked_tls());
         if self.quota_backend_bytes > QUOTA_WARNED {
@@ -545,7 +569,8 @@ impl Config {
     }
 }
 
-/// Refuses host names in listen URLs, except localhost, as etcd does: a name may resolve to another address elsewhere.
+/// Rejects a listen URL with a host name other than `localhost`, as etcd does, because a name may resolve to a
+/// different address on another machine.
 fn check_bind(url: &Url) -> Result<(), ConfigError> {
     let host = url.host();
     if url.scheme().is_unix() || host == "localhost" || host.parse::<IpAddr>().is_ok() {
@@ -561,7 +586,7 @@ fn check_advertised(flag: &'static str, urls: &[Url]) -> Result<(), ConfigError>
     }
 }
 
-/// Writes members as `name=url,name=url`.
+/// Formats one member's `urls` in the syntax of `--initial-cluster`: `name=url,name=url`.
 fn pairs(name: &str, urls: impl Iterator<Item = String>) -> String {
     urls.map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",")
 }

@@ -1,31 +1,35 @@
-//! What signs tokens and hashes passwords. The operator chooses both.
+//! The traits through which a member signs auth tokens and hashes passwords. The operator configures their
+//! implementations with `--auth-token` and `--bcrypt-cost`.
 
 use crate::{auth::password, error::Refusal};
 
-/// Makes and reads signed tokens, which no member has to remember (`--auth-token jwt`).
+/// Creates and verifies signed auth tokens (`--auth-token jwt`). Unlike simple tokens, these need no state on the
+/// members.
 pub trait TokenSigner: std::fmt::Debug + Send + Sync {
-    /// Makes a token for a user at an authorization revision. None if there is no key to sign with.
+    /// Creates a token for `user` at the auth revision `revision`. `unix_seconds` is the current time. Returns `None`
+    /// if there is no signing key.
     fn sign(&self, user: &str, revision: u64, unix_seconds: u64) -> Option<String>;
 
-    /// Reads the user and the revision of a token. None if the signature is wrong or the token has expired.
+    /// Verifies a token at the time `unix_seconds`, and returns its user name and auth revision. Returns `None` if the
+    /// signature is invalid or the token has expired.
     fn verify(&self, token: &str, unix_seconds: u64) -> Option<(String, u64)>;
 
-    /// What a client gets if [`sign`](Self::sign) makes no token.
+    /// Returns the error response for a client when [`sign`](Self::sign) can't create a token.
     fn refusal(&self) -> Refusal {
         Refusal::VerifyOnly
     }
 }
 
-/// Hashes and compares passwords.
+/// Hashes users' passwords, and verifies passwords against stored hashes.
 pub trait PasswordHasher: std::fmt::Debug + Send + Sync {
-    /// Hashes a password, for the table of users.
+    /// Returns the salted hash of `password`, in the form that is stored in the user's record.
     fn hash(&self, password: &str, salt: [u8; 16]) -> String;
 
-    /// Whether a password is the one that was hashed.
+    /// Returns whether `password` matches the stored `hash`.
     fn matches(&self, password: &str, hash: &[u8]) -> bool;
 }
 
-/// Bcrypt with this cost (`--bcrypt-cost`), as in etcd.
+/// A password hasher that uses bcrypt, as etcd does. The field is the cost factor (`--bcrypt-cost`).
 #[derive(Clone, Copy, Debug)]
 pub struct Bcrypt(pub u32);
 

@@ -1,55 +1,61 @@
-//! How the members of a new cluster find each other, if `--initial-cluster` does not name them.
+//! The options with which the members of a new cluster discover each other if `--initial-cluster` does not list them.
+//! They are validated here, and `server::discovery` performs the discovery.
 
 use std::time::Duration;
 
 use thiserror::Error;
 
-/// The options of all three ways: SRV records, a registry in another cluster, and the older discovery service.
+/// The options for discovering the initial members of a new cluster. There are three methods: DNS SRV records, v3
+/// discovery through another cluster, and the older v2 discovery service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Discovery {
-    /// The domain whose SRV records name the members.
+    /// The DNS domain whose SRV records list the initial members (`--discovery-srv`). Empty if SRV discovery is not
+    /// used.
     pub srv: String,
-    /// What follows the name of the service in those records.
+    /// A suffix for the service name in SRV lookups, as in `_etcd-server-SUFFIX._tcp` (`--discovery-srv-name`).
     pub srv_name: String,
-    /// The URL of a discovery service of etcd's v2 API, with the token as its path.
+    /// The URL of a v2 discovery service, with the discovery token as its path (`--discovery`).
     pub url: String,
-    /// The HTTP proxy on the way there.
+    /// The HTTP proxy through which the v2 discovery service is reached (`--discovery-proxy`).
     pub proxy: String,
-    /// Refused if set. `--discovery-fallback` is [`V2ProxyOptions::discovery_fallback`](super::V2ProxyOptions).
+    /// Must be false, or the config is rejected. The value of `--discovery-fallback` belongs in
+    /// [`V2ProxyOptions::discovery_fallback`](super::V2ProxyOptions).
     #[deprecated = "set `V2ProxyOptions::discovery_fallback`"]
     pub falls_back: bool,
-    /// The cluster that keeps the registry.
+    /// The options for v3 discovery, in which the initial members register in another cluster.
     pub registry: Registry,
 }
 
-/// A cluster in which the members of a new one register.
+/// The options for connecting to the discovery cluster: the existing cluster in which the members of a new one register
+/// during v3 discovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registry {
-    /// Its members' client URLs.
+    /// The client URLs of the discovery cluster (`--discovery-endpoints`).
     pub endpoints: Vec<String>,
-    /// What the new cluster is registered under.
+    /// The token that identifies the new cluster within the discovery cluster (`--discovery-token`).
     pub token: String,
-    /// How long a connection may take to open.
+    /// The timeout for connecting to the discovery cluster.
     pub dial_timeout: Duration,
-    /// How long a request may take.
+    /// The timeout for a request to the discovery cluster.
     pub request_timeout: Duration,
-    /// Idle time after which a connection is probed.
+    /// How long a connection to the discovery cluster may be idle before a keepalive ping is sent.
     pub keepalive_time: Duration,
-    /// How long a probe may go unanswered.
+    /// How long to wait for the discovery cluster's response to a keepalive ping.
     pub keepalive_timeout: Duration,
-    /// Whether TLS is spoken only if a certificate or a CA is given.
+    /// If true, connections to the discovery cluster default to plain text unless a certificate or a CA is configured.
+    /// If false, they default to TLS.
     pub insecure_transport: bool,
-    /// Whether any certificate of its members will do.
+    /// Whether to skip the verification of the discovery cluster's server certificates.
     pub trust_any: bool,
-    /// The certificate that is shown there.
+    /// The path of the client certificate to present to the discovery cluster.
     pub cert: String,
-    /// Its key.
+    /// The path of the private key for the client certificate `cert`.
     pub key: String,
-    /// The CAs that are trusted there.
+    /// The path of the CA bundle with which the discovery cluster's certificates are verified.
     pub trusted_ca: String,
-    /// The user there, as `name` or `name:password`.
+    /// The user to authenticate as in the discovery cluster, as `name` or `name:password`.
     pub user: String,
-    /// The user's password, if it does not stand behind the name.
+    /// The password for the discovery cluster, if `user` does not include it.
     pub password: String,
 }
 
@@ -76,7 +82,8 @@ impl Default for Discovery {
     }
 }
 
-/// Why these options make no sense together; etcd's sentences.
+/// The reason why the discovery options are invalid or conflict with each other. The messages match etcd's where it has
+/// the same check.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[allow(missing_docs)]
 pub enum DiscoveryError {
@@ -93,17 +100,19 @@ pub enum DiscoveryError {
 }
 
 impl Discovery {
-    /// Whether there is anything that the members are to be found with.
+    /// Returns whether any discovery method is configured.
     pub fn is_asked(&self) -> bool {
         !self.srv.is_empty() || self.has_registry()
     }
 
-    /// Whether members register somewhere, and so found a new cluster.
+    /// Returns whether v2 or v3 discovery is configured. With these methods, unlike with SRV records, the members
+    /// register with a service to bootstrap a new cluster.
     pub fn has_registry(&self) -> bool {
         !self.url.is_empty() || !self.registry.endpoints.is_empty()
     }
 
-    /// Checks that there is one way at most; `named` says whether `--initial-cluster` is another.
+    /// Validates the discovery options, in particular that at most one way of finding the initial members is
+    /// configured. `named` is true if `--initial-cluster` is set, which counts as one way.
     pub(super) fn check(&self, named: bool) -> Result<(), DiscoveryError> {
         #[allow(deprecated)]
         if self.falls_back {

@@ -1,4 +1,5 @@
-//! The options of a server that [`Config`] has no field for.
+//! Defines [`Extensions`], the server options that [`Config`] has no field for. `Config` is released with only public
+//! fields, so adding a field would break programs that construct it.
 
 use std::time::Duration;
 
@@ -11,73 +12,78 @@ use crate::{
     runtime::{IntegrityOptions, MemoryBudget},
 };
 
-/// Further options of a server, which travel beside its [`Config`].
+/// Additional server options, which are passed alongside a [`Config`].
 ///
-/// Programs build a `Config` field by field, so it can't gain any. This struct can: start from
-/// [`Extensions::default`], which has the defaults of the flags, and assign to its fields.
+/// Programs construct a `Config` field by field, so adding a field to it would break them. This struct can gain fields:
+/// start from [`Extensions::default`], which has the defaults of the flags, and assign to the fields that you need.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Extensions {
-    /// The v2 API.
+    /// The options of etcd's v2 API.
     pub v2: V2Options,
-    /// The proxy for the v2 API, which runs in place of a member.
+    /// The options of the v2 proxy, which runs instead of a member if it is enabled.
     pub proxy: V2ProxyOptions,
-    /// The [`MemoryBudget`] (`--memory-budget-bytes`). 0 is 1 GiB, or half of what the process may use if that is less.
+    /// The size of the member's [`MemoryBudget`] in bytes (`--memory-budget-bytes`). 0 selects the default: 1 GiB, or
+    /// half of the memory available to the process if that is less.
     pub memory_budget_bytes: u64,
-    /// Where the continuous backup goes (`--backup-url`): a directory, or a `file`, `s3`, `gs` or `az` URL. None for no
-    /// such backup. Credentials come from the process's environment.
+    /// The destination of the continuous backup (`--backup-url`): a directory, or a `file`, `s3`, `gs` or `az` URL.
+    /// `None` disables the continuous backup. Credentials are read from the process's environment.
     pub backup_url: Option<String>,
-    /// The other settings of the continuous backup.
+    /// The timing and retention options of the continuous backup, which apply if `backup_url` is set.
     pub backup: ArchiveOptions,
-    /// How often the backup at `member/snap/db` is refreshed (`--snap-db-interval`). With zero, that depends on
-    /// the size of the store.
+    /// The interval at which the backup file `member/snap/db` is refreshed (`--snap-db-interval`). Zero selects an
+    /// interval that depends on the size of the store.
     pub snap_db_interval: Duration,
-    /// Whether `member/snap/db` is only a placeholder, and never a backup (`--snap-db-interval=0`).
+    /// Whether the member writes only a placeholder without data to `member/snap/db`, instead of a backup
+    /// (`--snap-db-interval=0`).
     pub disable_snap_db: bool,
-    /// How the member checks its data, and whether it repairs itself.
+    /// The options for the member's checks of its stored data, and for its self-repair from peers.
     pub integrity: IntegrityOptions,
-    /// Whether the web console is served at `/console`, wherever clients are served HTTP (`--enable-console`).
+    /// Whether the web console is served at `/console` on each client listener that serves HTTP (`--enable-console`).
     pub enable_console: bool,
-    /// How many of the largest prefixes are metrics (`--metrics-prefixes`). None for 20, and for none while auth is on
-    /// or clients need certificates.
+    /// The number of largest key prefixes that get their own metrics (`--metrics-prefixes`). `None` selects the
+    /// default: 20, or 0 while auth is enabled or clients need certificates.
     pub metrics_prefixes: Option<usize>,
-    /// Leadership moves to the voter with the highest priority (`--leader-priority`).
+    /// This member's priority for leadership (`--leader-priority`). Leadership is transferred to the voter with the
+    /// highest priority.
     pub leader_priority: i64,
-    /// Whether the member neither relays requests of clients nor serves relayed ones (`--enable-relay=false`).
+    /// Whether relaying is disabled (`--enable-relay=false`). The member then does not forward client requests to a
+    /// peer while it is degraded, nor serve requests that peers forward.
     pub disable_relay: bool,
-    /// The version of etcd that clients see (`--reported-version`).
+    /// The etcd version that the member reports to clients (`--reported-version`).
     pub reported_version: ReportedVersion,
-    /// Whether this is the learner of `ctl trial`.
+    /// Whether this member is the learner that `ctl trial` runs to try Kontiki in an existing cluster without affecting
+    /// that cluster.
     pub(crate) on_trial: bool,
 }
 
-/// Why the [`Extensions`] can't be used, in etcd's words.
+/// The reason why the [`Extensions`] are invalid. Each message names the flag concerned.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ExtensionsError {
-    /// The v2 API is enabled at a stage of deprecation that has none.
+    /// The v2 API is enabled, but the given stage of `--v2-deprecation` does not allow it.
     #[error("--enable-v2 and --v2-deprecation={0} are mutually exclusive")]
     V2Deprecated(V2Deprecation),
-    /// The memory budget is below the smallest.
+    /// The memory budget, given here in bytes, is below the minimum of 64 MiB.
     #[error("--memory-budget-bytes={0} is too small: give at least {min} (64 MiB), or 0 for the default", min = MemoryBudget::BYTES_MIN)]
     MemoryBudget(u64),
-    /// The URL of the continuous backup names no store.
+    /// The value of `--backup-url` is not a valid directory or object store URL. The string says why.
     #[error("--backup-url: {0}")]
     BackupUrl(String),
-    /// A duration is below the smallest.
+    /// The duration given for a flag is below that flag's minimum.
     #[error("--{flag}={} is too short: give at least {}", go::format_duration(*given), go::format_duration(*min))]
     TooShort {
-        /// The flag's name.
+        /// The name of the flag, without the leading `--`.
         flag: &'static str,
-        /// Its value.
+        /// The duration that was given for the flag.
         given: Duration,
-        /// The smallest value.
+        /// The shortest duration that the flag accepts.
         min: Duration,
     },
 }
 
 impl Extensions {
-    /// Checks the options against each other, and against `config`.
+    /// Validates these options, including their compatibility with `config`.
     pub fn check(&self, config: &Config) -> Result<(), ExtensionsError> {
         if (1..MemoryBudget::BYTES_MIN).contains(&self.memory_budget_bytes) {
             return Err(ExtensionsError::MemoryBudget(self.memory_budget_bytes));

@@ -1,24 +1,24 @@
-//! etcd's feature gates (`--feature-gates`), and what each of them switches in Kontiki.
+//! Parses etcd's feature gates (`--feature-gates`), and defines the effect of each in Kontiki.
 //!
-//! Most gates switch something that Kontiki always does or does not have. Kontiki accepts them all the same, so that a
-//! command line for etcd works. At the start, the log says why they change nothing.
+//! Most gates control behaviour that Kontiki either always has or does not have. Kontiki accepts them anyway, so that a
+//! command line written for etcd works, and logs at startup why they have no effect.
 
 use std::collections::BTreeMap;
 
 use thiserror::Error;
 
-/// With this gate, connections to peers start from the address that this member advertises.
+/// The name of the feature gate that binds outgoing peer connections to the address that this member advertises.
 pub const SET_MEMBER_LOCAL_ADDR: &str = "SetMemberLocalAddr";
-/// With this gate, members compare the hash of each compaction.
+/// The name of the feature gate that makes members compare their key-value hashes for each compaction.
 pub(crate) const COMPACT_HASH_CHECK: &str = "CompactHashCheck";
-/// With this gate, a member compares its `HashKV` with the others' before it serves clients.
+/// The name of the feature gate that makes a member compare its `HashKV` with its peers' before it serves clients.
 pub(crate) const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
 const LEASE_CHECKPOINT: &str = "LeaseCheckpoint";
 const LEASE_CHECKPOINT_PERSIST: &str = "LeaseCheckpointPersist";
 const ALL_ALPHA: &str = "AllAlpha";
 const ALL_BETA: &str = "AllBeta";
 
-/// The stage of a feature in etcd. `AllAlpha` and `AllBeta` switch all features of that stage.
+/// The maturity stage of a feature gate in etcd. The gates `AllAlpha` and `AllBeta` set all gates of one stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Alpha,
@@ -38,15 +38,15 @@ struct Gate {
     name: &'static str,
     stage: Stage,
     default: bool,
-    /// The flag of etcd 3.5 that switches the same; empty if there was none.
+    /// The etcd 3.5 flag that is equivalent to this gate, or empty if there is none.
     flag: &'static str,
-    /// Why it changes nothing here; empty if it does.
+    /// The reason why this gate has no effect in Kontiki, or empty if it has an effect.
     idle: &'static str,
 }
 
 const LEASES_REPLICATED: &str = "the remaining TTL of leases is always replicated and persisted";
 
-/// The gates of etcd 3.6 and 3.7.
+/// All feature gates of etcd 3.6 and 3.7, with their defaults and their effect in Kontiki.
 static GATES: [Gate; 9] = [
     Gate {
         name: COMPACT_HASH_CHECK,
@@ -107,7 +107,7 @@ static GATES: [Gate; 9] = [
     },
 ];
 
-/// Why the gates can't be set like this, in etcd's words.
+/// The reason why the feature gate settings are invalid. The messages match etcd's.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[allow(missing_docs)]
 pub enum GateError {
@@ -126,17 +126,17 @@ pub enum GateError {
     PersistAlone,
 }
 
-/// Which gates were set, and how.
+/// The feature gates that the operator has set, either with `--feature-gates` or with the equivalent flags of etcd 3.5.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gates {
-    /// Those that `--feature-gates` names.
+    /// The values set with `--feature-gates`, by gate name.
     named: BTreeMap<&'static str, bool>,
-    /// Those that an older flag of etcd 3.5 set, under the flag's name.
+    /// The values set with the etcd 3.5 flags that are equivalent to feature gates, by flag name.
     flagged: BTreeMap<&'static str, bool>,
 }
 
 impl Gates {
-    /// All gates with their stages and whether they are on, for the metrics.
+    /// Returns `(name, stage, enabled)` for every feature gate, including `AllAlpha` and `AllBeta`, for the metrics.
     pub fn all(&self) -> impl Iterator<Item = (&'static str, &'static str, bool)> {
         let gates = GATES.iter().map(|gate| (gate.name, gate.stage.name(), self.enabled(gate.name)));
         let groups = [(ALL_ALPHA, Stage::Alpha), (ALL_BETA, Stage::Beta)];
@@ -144,7 +144,7 @@ impl Gates {
         gates.chain(groups.map(|(name, stage)| (name, stage.name(), set(name))))
     }
 
-    /// Adds `NAME=true,NAME=false` to what was set before.
+    /// Parses a value of `--feature-gates` (`NAME=true,NAME=false`), and merges it into the gates that are already set.
     pub fn set(&mut self, text: &str) -> Result<(), GateError> {
         let mut named = self.named.clone();
         for pair in text.split(',').filter(|pair| !pair.is_empty()) {
@@ -165,12 +165,13 @@ impl Gates {
         Ok(())
     }
 
-    /// Sets the gate that the flag `flag` of etcd 3.5 stands for.
+    /// Sets a feature gate through `flag`, the equivalent flag of etcd 3.5.
     pub fn set_by_flag(&mut self, flag: &'static str, on: bool) {
         self.flagged.insert(flag, on);
     }
 
-    /// Whether a gate is on.
+    /// Returns whether the feature gate `name` is enabled, either explicitly, through `AllAlpha` or `AllBeta`, or by
+    /// default. An unknown gate is disabled.
     pub fn enabled(&self, name: &str) -> bool {
         let Some(gate) = GATES.iter().find(|gate| gate.name == name) else { return false };
         let stage = match gate.stage {
@@ -181,7 +182,8 @@ impl Gates {
         *set.or_else(|| self.named.get(stage)).unwrap_or(&gate.default)
     }
 
-    /// Checks the gates against each other.
+    /// Checks that no gate is set both by name and by its etcd 3.5 flag, and that `LeaseCheckpointPersist` is enabled
+    /// only together with `LeaseCheckpoint`.
     pub fn check(&self) -> Result<(), GateError> {
         for (flag, value) in &self.flagged {
             let twice = GATES.iter().find(|gate| gate.flag == *flag && self.named.contains_key(gate.name));
@@ -196,7 +198,8 @@ impl Gates {
         Ok(())
     }
 
-    /// The gates that were set and change nothing in Kontiki: the option as it was given, and why.
+    /// Returns the feature gates that were set but have no effect in Kontiki, each as the command-line option that set
+    /// it and the reason.
     pub fn idle(&self) -> Vec<(String, &'static str)> {
         let idle = GATES.iter().filter(|gate| !gate.idle.is_empty());
         idle.filter_map(|gate| {
@@ -209,7 +212,8 @@ impl Gates {
         .collect()
     }
 
-    /// The lines of `--help`: `NAME=true|false (ALPHA - default=false)`.
+    /// Returns a `--help` line for each feature gate that has an effect in Kontiki:
+    /// `NAME=true|false (ALPHA - default=false)`.
     pub fn help() -> Vec<String> {
         let line = |gate: &Gate| {
             format!("{}=true|false ({} - default={})", gate.name, gate.stage.name(), gate.default)

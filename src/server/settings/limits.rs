@@ -1,40 +1,43 @@
-//! Limits of the API: those that flags set, and those that follow from them.
+//! Defines [`Limits`], the limits that the gRPC handlers enforce on client requests. Flags set some of them directly,
+//! and others are derived from flags.
 
 use std::time::Duration;
 
-/// Limits of the API. The sizes are bytes.
+/// The limits that a member enforces on client requests. Sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The largest encoded proposal. A larger one is refused with `request is too large`.
+    /// The maximum size of an encoded proposal in bytes. A larger one is rejected with `request is too large`.
     pub request_bytes_max: usize,
-    /// How many operations one level of a transaction may have.
+    /// The maximum number of operations at one nesting level of a transaction (`--max-txn-ops`).
     pub txn_ops_max: usize,
-    /// If the store is larger than this, writes are refused. `u64::MAX` means no limit.
+    /// The backend quota in bytes. Writes are rejected while the backend is larger. `u64::MAX` means no limit.
     pub quota_bytes_max: u64,
-    /// The shortest TTL of a lease, in seconds. A shorter one is raised to it.
+    /// The minimum TTL of a lease in seconds. A shorter requested TTL is raised to this value.
     pub lease_ttl_min: i64,
-    /// How many keep-alives of one stream are renewed in one step.
+    /// The maximum number of keep-alive requests from one stream that are renewed as one batch.
     pub keep_alive_batch_max: usize,
-    /// How many bytes the answers to ranges may take in memory, all together, until they are sent.
+    /// The total bytes of memory that in-flight requests may hold, such as range responses that have not been sent yet.
     pub range_bytes_max: usize,
-    /// After this time without a leader, a stream that requires a leader is ended.
+    /// How long the member may be without a leader before it closes the streams that were opened with etcd's
+    /// require-leader option.
     pub leaderless_max: Duration,
-    /// Requests with one answer are logged if they take longer than this.
+    /// Unary requests that take longer than this are logged as slow.
     pub slow_request: Duration,
 }
 
 impl Limits {
-    /// How much larger than [`Limits::request_bytes_max`] a gRPC message may be.
+    /// The number of bytes by which a gRPC message may exceed [`Limits::request_bytes_max`].
     pub const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 
-    /// The largest message that a client may send. Watch responses that are larger are split.
+    /// Returns the maximum size in bytes of a gRPC message from a client. It is also the size above which a watch
+    /// response is fragmented.
     pub const fn message_bytes_max(&self) -> usize {
         self.request_bytes_max.saturating_add(Self::GRPC_OVERHEAD_BYTES)
     }
 }
 
 impl Default for Limits {
-    /// etcd's defaults, for its default election timeout of 1 s.
+    /// Returns etcd's default limits. Those that depend on the election timeout assume etcd's default of 1 s.
     fn default() -> Self {
         Self {
             request_bytes_max: 1_572_864,

@@ -1,4 +1,5 @@
-//! Where the server's log goes (`--log-outputs`), and how its file is rotated (`--log-rotation-config-json`).
+//! The options of the server's diagnostic log, with their validation: its level and format, its outputs
+//! (`--log-outputs`), and the rotation of its file (`--log-rotation-config-json`).
 
 use std::sync::Arc;
 
@@ -6,33 +7,35 @@ use serde::Deserialize;
 use thiserror::Error;
 
 const LOG_LEVELS: [&str; 8] = ["debug", "info", "warn", "warning", "error", "dpanic", "panic", "fatal"];
-/// The name of the output that writes to systemd's journal.
+/// The value of `--log-outputs` that sends the log to systemd's journal.
 pub const JOURNAL: &str = "systemd/journal";
 const ROTATION_DEFAULT: &str =
     r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
 
-/// Sets the level of the log of events while the server runs; false if there is no such level.
+/// A callback that changes the log level while the server runs. It takes the name of a level, and returns false if the
+/// name is unknown.
 pub type SetLevel = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
-/// The options of the server's log.
+/// The options of the server's diagnostic log: its level, format, outputs and rotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Logging {
-    /// The name of the logger. etcd has only `zap`, and so this takes no other name.
+    /// The name of the logger (`--logger`). As in etcd, the only valid value is `zap`.
     pub logger: String,
     /// The lowest level that is logged: `debug`, `info`, `warn`, `error`, `panic` or `fatal`.
     pub level: String,
-    /// The outputs: `default` (stderr), `stderr`, `stdout`, `systemd/journal`, or paths of files.
+    /// The destinations of the log (`--log-outputs`): `default` (stderr), `stderr`, `stdout`, `systemd/journal`, or
+    /// file paths.
     pub outputs: Vec<String>,
-    /// `json` or `console`.
+    /// The format of log lines (`--log-format`): `json` or `console`.
     pub format: String,
     /// Whether the log file is rotated.
     pub rotated: bool,
-    /// How it is rotated: [`LogRotation`] as JSON.
+    /// The log rotation options (`--log-rotation-config-json`): a [`LogRotation`] in JSON.
     pub rotation: String,
 }
 
 impl Default for Logging {
-    /// etcd's defaults.
+    /// Returns etcd's defaults: JSON lines at the level `info`, written to stderr.
     fn default() -> Self {
         Self {
             logger: "zap".into(),
@@ -46,7 +49,7 @@ impl Default for Logging {
 }
 
 impl Logging {
-    /// Checks the options against each other.
+    /// Validates the logger name, level, format, outputs and rotation options.
     pub fn check(&self) -> Result<(), LoggingError> {
         let Logging { logger, level, outputs, format, rotated: _, rotation: _ } = self;
         if logger != "zap" {
@@ -70,13 +73,13 @@ impl Logging {
         Ok(())
     }
 
-    /// How the log file is rotated. None if it is not.
+    /// Parses the rotation options of the log file. Returns `None` if rotation is disabled.
     pub fn file_rotation(&self) -> Result<Option<LogRotation>, RotationError> {
         self.rotated.then(|| LogRotation::parse(&self.rotation, &self.outputs)).transpose()
     }
 }
 
-/// Why the options can't be used, in etcd's words.
+/// The reason why the logging options are invalid. The messages match etcd's.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[allow(missing_docs)]
 pub enum LoggingError {
@@ -97,26 +100,26 @@ pub enum LoggingError {
     Rotation(#[from] RotationError),
 }
 
-/// How a log file is rotated, with etcd's names.
+/// The options for rotating the log file, as parsed from the JSON in `--log-rotation-config-json`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct LogRotation {
-    /// After this many megabytes the log goes on in a new file; 0 means 100.
+    /// The size in MiB at which the log file is rotated. 0 means 100.
     #[serde(rename = "maxsize")]
     pub megabytes_max: u64,
-    /// Older files are removed after this many days; 0 keeps them.
+    /// The number of days after which rotated log files are deleted, or 0 for no age limit.
     #[serde(rename = "maxage")]
     pub days_max: u64,
-    /// How many older files are kept; 0 for all.
+    /// The number of rotated log files to keep, or 0 to keep all.
     #[serde(rename = "maxbackups")]
     pub backups_max: usize,
-    /// Whether the names of older files have local times, and not UTC.
+    /// Whether the timestamps in the names of rotated log files are in local time instead of UTC.
     pub localtime: bool,
-    /// Whether older files are compressed.
+    /// Whether rotated log files are compressed.
     pub compress: bool,
 }
 
-/// Why the log can't be rotated like this, in etcd's words.
+/// The reason why the log rotation options are invalid. The messages match etcd's.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[allow(missing_docs)]
 pub enum RotationError {
@@ -129,7 +132,8 @@ pub enum RotationError {
 }
 
 impl LogRotation {
-    /// Reads the options of a log that goes to `outputs`.
+    /// Parses the log rotation options from the JSON in `text`. Fails unless the log's `outputs` contain exactly one
+    /// file.
     pub fn parse(text: &str, outputs: &[String]) -> Result<Self, RotationError> {
         let streams = ["default", "stderr", "stdout", JOURNAL];
         if outputs.iter().filter(|output| !streams.contains(&output.as_str())).count() != 1 {
@@ -141,13 +145,13 @@ impl LogRotation {
         })
     }
 
-    /// After this many bytes the log goes on in a new file.
+    /// Returns the size in bytes at which the log file is rotated.
     pub fn bytes_max(&self) -> u64 {
         let megabytes = if self.megabytes_max == 0 { 100 } else { self.megabytes_max };
         megabytes.saturating_mul(1 << 20)
     }
 
-    /// Warnings for the log: options that Kontiki does not follow.
+    /// Returns an empty list of warnings, because Kontiki supports all rotation options. It is kept for compatibility.
     #[deprecated = "all options are followed, so there are no warnings"]
     pub fn warnings(&self) -> Vec<String> {
         Vec::new()

@@ -1,4 +1,5 @@
-//! All that a member and its features run with.
+//! Defines `Settings`, the complete configuration with which a member, its integrity checks and its continuous backup
+//! run. The server derives it from flags, and the simulator builds it directly.
 
 use std::{ops::Deref, sync::Arc};
 
@@ -9,31 +10,34 @@ use crate::{
     runtime::{IntegrityOptions, MemoryBudget},
 };
 
-/// The settings of a member. A new setting goes here: [`MemberOptions`] is released, and can't gain a field.
+/// The complete configuration of a member. Add new settings here, because [`MemberOptions`] is released public API and
+/// can't gain fields.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Settings {
-    /// The released options, whose fields are read through `Deref`.
+    /// The settings that are part of the released public API. `Settings` dereferences to this field.
     pub options: MemberOptions,
     /// How much memory the member may use.
     pub memory: MemoryBudget,
-    /// How the member checks its data, and whether it repairs itself.
+    /// The options for the member's checks of its stored data, and for its self-repair from peers.
     pub integrity: IntegrityOptions,
-    /// Where the member keeps its continuous backup, if it has one.
+    /// The archive to which the member writes its continuous backup, or `None` if it has no such backup.
     pub archive: Option<Archive>,
-    /// Leadership moves to the voter with the highest priority.
+    /// This member's priority for leadership. Leadership is transferred to the voter with the highest priority.
     pub leader_priority: i64,
-    /// The version of etcd that clients see.
+    /// The etcd version that the member reports to clients.
     pub reported_version: ReportedVersion,
-    /// Whether this is the learner of `ctl trial`. It proposes nothing but its name, and gives peers no `HashKV`, so that a
-    /// difference in its data raises no CORRUPT alarm. Its peer port serves no clients.
+    /// Whether this member is the learner that `ctl trial` runs to try Kontiki in an existing cluster. It proposes only
+    /// its own attributes, such as its name. It does not serve `HashKV` to peers, so that a difference in its data
+    /// can't raise a CORRUPT alarm, and its peer port serves no clients.
     pub(crate) on_trial: bool,
-    /// Lowers limits of the node that no flag sets, so that simulated runs reach them.
+    /// A hook with which the simulator lowers the limits in `NodeOptions` that no flag sets, so that short runs reach
+    /// them. By default it changes nothing.
     pub lower_limits: Arc<dyn Fn(NodeOptions) -> NodeOptions + Send + Sync>,
 }
 
 impl From<MemberOptions> for Settings {
-    /// The defaults of the flags for all else.
+    /// Creates settings from `options`, with the flags' defaults for everything that `options` does not cover.
     fn from(options: MemberOptions) -> Self {
         Self {
             options,

@@ -1,7 +1,9 @@
-//! What the operator asked for. It is checked once, and then turned into what a member needs.
+//! The server's settings, as the operator gave them. They are validated once, and then converted into the form that a
+//! member uses.
 //!
-//! [`Config`] and [`Extensions`] have the flags. A server turns them into one `Settings`, which is all that its member runs
-//! with; the simulator makes its own. [`Tuning`] has the limits that no flag sets.
+//! [`Config`] and [`Extensions`] hold the values of the flags. The server converts them into one `Settings`, which is
+//! everything that its member is configured with; the simulator builds its `Settings` directly. [`Tuning`] holds the
+//! limits that no flag sets.
 
 mod archive_url;
 pub mod config;

@@ -1,87 +1,96 @@
-//! What a member is started with. The server makes it from flags, the simulator from a plan.
+//! Defines [`MemberOptions`], the released options with which a member is started. The server derives them from flags,
+//! and the simulator from its test plan.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use super::{Bcrypt, Limits, PasswordHasher, TokenSigner, Tuning};
 use crate::{auth::password::COST_DEFAULT, node::Retention, storage::wal::WalOptions, watch::HubOptions};
 
-/// How a member starts and behaves.
+/// The options with which a member is started: its identity, initial cluster, timeouts and limits.
 #[derive(Clone, Debug)]
 pub struct MemberOptions {
-    /// The name of this member. It is one of those in `cluster`.
+    /// The name of this member, which must be a key of `cluster`.
     pub name: String,
-    /// The data directory.
+    /// The directory in which the member stores its data (`--data-dir`).
     pub data_dir: PathBuf,
-    /// The directory of the log, if it is not in the data directory.
+    /// The directory of the WAL (`--wal-dir`), or `None` to keep the WAL in the data directory.
     pub wal_dir: Option<PathBuf>,
     /// The URLs advertised to peers.
     pub peer_urls: Vec<String>,
     /// The URLs advertised to clients.
     pub client_urls: Vec<String>,
-    /// The initial members: their peer URLs by name. Only the first start of a member looks at it.
+    /// The peer URLs of the initial members, by member name (`--initial-cluster`). They determine the membership only
+    /// at the member's first start.
     pub cluster: BTreeMap<String, Vec<String>>,
-    /// Whether the operator gave `cluster` or `token`, and is to hear of it if they contradict the data directory.
+    /// Whether the operator set `--initial-cluster` or `--initial-cluster-token` explicitly. If so, the member logs a
+    /// warning when they contradict its data directory.
     pub cluster_given: bool,
-    /// Whether the names in `cluster` are known to this member alone, as DNS tells none. The log then begins without
-    /// names: it has to begin alike on all members.
+    /// Whether this member made up the names in `cluster`, because DNS SRV discovery provides none. The first Raft
+    /// entries then omit the names, because those entries must be identical on all members.
     pub own_names: bool,
-    /// Part of what ids are computed from, so that two clusters with the same URLs have different ids.
+    /// A string that is hashed into the cluster and member ids, so that two clusters with the same URLs have different
+    /// ids (`--initial-cluster-token`).
     pub token: String,
-    /// Whether this member joins a cluster that exists and already lists it.
+    /// Whether this member joins an existing cluster to which it has already been added
+    /// (`--initial-cluster-state=existing`).
     pub existing: bool,
-    /// Whether this member makes a new cluster of itself alone, with the data that it has.
+    /// Whether this member forms a new single-member cluster from its existing data (`--force-new-cluster`).
     pub force_new_cluster: bool,
     /// The length of a tick in milliseconds. A leader sends heartbeats this often (`--heartbeat-interval`).
     pub tick_ms: u64,
-    /// After how many ticks without a leader a member starts an election (`--election-timeout`).
+    /// The number of ticks without contact with a leader after which a member starts an election
+    /// (`--election-timeout`).
     pub election_ticks: u64,
-    /// Whether a member first asks if it would win, and only then starts an election.
+    /// Whether Raft's pre-vote is enabled: a member checks that it could win before it starts an election.
     pub pre_vote: bool,
-    /// How many entries are applied between two checkpoints.
+    /// The number of entries applied between two checkpoints (`--snapshot-count`). A checkpoint flushes the backend so
+    /// that older WAL segments can be removed.
     pub snapshot_entries: u64,
     /// How many applied entries stay in memory, for followers that are behind.
     pub catchup_entries: u64,
-    /// The limits of the API.
+    /// The limits on client requests, such as their size and the backend quota.
     pub limits: Limits,
-    /// Whether the leader refuses changes of the members that could cost the quorum.
+    /// Whether the leader rejects membership changes that could cause a loss of quorum (`--strict-reconfig-check`).
     pub strict_reconfig_check: bool,
     /// How many learners the cluster may have.
     pub learners_max: usize,
-    /// How often the server sends the revision to a watch without events, if the watch asked for it.
+    /// The interval between progress notifications to idle watchers that have requested them.
     pub watch_progress: Duration,
-    /// How often the leader writes to the log how long each lease still lasts. The next leader goes on from there.
+    /// The interval at which the leader records the remaining TTLs of leases in the Raft log, so that the next leader
+    /// continues from those TTLs.
     pub lease_checkpoint: Duration,
-    /// How many responses may wait for one watch stream. If there are more, its watches read them from the backend
-    /// later.
+    /// The maximum number of responses that may be queued for one watch stream. Beyond that, the stream's watchers fall
+    /// behind, and read the missed events from the backend later.
     pub watch_queue_max: usize,
-    /// How the server compacts by itself.
+    /// The policy of automatic compaction, which says how much of the revision history is retained.
     pub retention: Retention,
-    /// How many revisions a compaction removes in one step.
+    /// The maximum number of revisions that a compaction removes in one batch.
     pub compaction_batch: usize,
-    /// How long it pauses after each step.
+    /// The pause between two batches of a compaction.
     pub compaction_pause: Duration,
-    /// The size of a segment of the log in bytes. So much is reserved on the disk when a segment begins.
+    /// The size of a WAL segment in bytes. This much disk space is preallocated when a segment is created.
     pub segment_bytes: u64,
-    /// How many segments of the log are kept (`--max-wals`); 0 for all.
+    /// The number of WAL segments to keep (`--max-wals`), or 0 to keep all.
     pub wals_max: usize,
     /// How many snapshot files are kept (`--max-snapshots`); 0 for all.
     pub snapshots_max: usize,
-    /// How long a simple token lives after its last use (`--auth-token-ttl`).
+    /// How long a simple auth token remains valid after its last use (`--auth-token-ttl`).
     pub token_ttl: Duration,
-    /// What signs tokens (`--auth-token jwt`). None for simple tokens.
+    /// The signer of JWT auth tokens (`--auth-token jwt`), or `None` to issue simple tokens.
     pub token_signer: Option<Arc<dyn TokenSigner>>,
-    /// What hashes passwords (`--bcrypt-cost`).
+    /// The hasher of users' passwords. The server uses bcrypt with the cost from `--bcrypt-cost`.
     pub password_hasher: Arc<dyn PasswordHasher>,
     /// Entries are logged if they take longer to apply than this (`--warning-apply-duration`).
     pub slow_apply: Duration,
-    /// How many threads do long reads. It is less than the number of processors, so that one is left for the rest.
+    /// The number of threads that run long reads. It should be less than the number of CPUs, so that one is left for
+    /// the member's other work.
     pub readers: usize,
-    /// The limits that no flag sets.
+    /// Internal batch sizes and buffer limits that no flag sets.
     pub tuning: Tuning,
 }
 
 impl MemberOptions {
-    /// etcd's defaults, for a cluster of one member.
+    /// Returns the options of a single-member cluster, with etcd's defaults.
     pub fn new(name: &str, data_dir: PathBuf) -> Self {
         let peer_urls = vec!["http://localhost:2380".to_owned()];
         Self {
@@ -122,7 +131,7 @@ impl MemberOptions {
         }
     }
 
-    /// How long a request may wait. As in etcd, that is 5 s and two election timeouts.
+    /// Returns the timeout for a client request in milliseconds. As in etcd, it is 5 s plus two election timeouts.
     pub fn request_timeout_ms(&self) -> u64 {
         5_000 + 2 * self.tick_ms * self.election_ticks
     }

@@ -1,55 +1,60 @@
-//! The options of TLS: certificates, who may connect, versions and cipher suites.
+//! The server's TLS options and their validation: certificates, which clients may connect, protocol versions and cipher
+//! suites.
 //!
-//! Nothing is read from the disk here. `server::net` reads the files when the listeners open.
+//! This module reads no files. `server::net` loads them when the listeners are opened.
 
 use thiserror::Error;
 
 use crate::membership::urls::Url;
 
-/// The options for connections with clients, or for those with peers. An empty path means that there is no such file.
+/// The certificate files and verification options for one kind of TLS connection, either with clients or with peers. An
+/// empty path means that the file is not configured.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The server's certificate, followed by those that lead to its CA.
+    /// The path of the server's certificate, which may be followed in the file by its intermediate certificates.
     pub cert: String,
-    /// Its key.
+    /// The path of the private key for `cert`.
     pub key: String,
-    /// The certificate for connections that this server opens, if it is not `cert`.
+    /// The path of the certificate to present on outgoing connections. If it is empty, `cert` is used.
     pub client_cert: String,
-    /// Its key.
+    /// The path of the private key for `client_cert`.
     pub client_key: String,
-    /// The CAs whose certificates are accepted. If there is none, those of the system.
+    /// The path of the file with the trusted CA certificates. If it is empty, the system's CAs are trusted.
     pub trusted_ca: String,
-    /// A revocation list: certificates that are refused.
+    /// The path of a certificate revocation list. Certificates on the list are rejected.
     pub crl: String,
-    /// Whether a client must have a certificate. With a `trusted_ca` it must have one, too. Only with this option, its
-    /// common name is the user.
+    /// Whether clients must present a certificate, whose common name is then used as the user name. Setting
+    /// `trusted_ca` also requires a certificate, but does not make its common name the user.
     pub client_cert_auth: bool,
-    /// The common names that a certificate may have. An empty list allows all.
+    /// The common names that the other side's certificate may have. An empty list allows all.
     pub allowed_names: Vec<String>,
-    /// A certificate must be valid for one of these host names or addresses. An empty list allows all.
+    /// The host names or IP addresses, for one of which the other side's certificate must be valid. An empty list
+    /// allows all.
     pub allowed_hosts: Vec<String>,
-    /// Whether a client may connect from an address that its certificate does not name.
+    /// Whether to skip the check that a connecting peer's address is among the subject alternative names of its
+    /// certificate.
     pub skip_client_san: bool,
-    /// Whether the server makes its own certificate if there is none.
+    /// Whether the server generates a self-signed certificate if none is configured (`--auto-tls`, `--peer-auto-tls`).
     pub auto: bool,
-    /// Whether the certificates of servers are accepted without a check.
+    /// Whether outgoing connections accept any server certificate without verifying it.
     pub trust_any: bool,
-    /// What servers' certificates must be for, if not the host that is dialled.
+    /// The name for which a server's certificate must be valid on outgoing connections. If it is empty, the dialled
+    /// host is used.
     pub server_name: String,
 }
 
 impl TlsFiles {
-    /// Whether there is a certificate for a listener.
+    /// Returns whether a server certificate is configured or generated automatically, so that a listener can use TLS.
     pub fn is_given(&self) -> bool {
         self.auto || !self.cert.is_empty() || !self.key.is_empty()
     }
 
-    /// Whether a client must have a certificate.
+    /// Returns whether clients must present a certificate, which both `client_cert_auth` and `trusted_ca` imply.
     pub fn asks_for_certificates(&self) -> bool {
         self.client_cert_auth || !self.trusted_ca.is_empty()
     }
 
-    /// Checks these options against each other.
+    /// Checks that each certificate has a key, and that `allowed_names` and `allowed_hosts` are not both set.
     pub fn check(&self) -> Result<(), TlsError> {
         self.check_key_pairs()?;
         let Self { allowed_names, allowed_hosts, .. } = self;
@@ -75,13 +80,13 @@ impl TlsFiles {
     }
 }
 
-/// Writes a list as Go does.
+/// Formats a list of strings as in etcd's error messages: `["a" "b"]`.
 fn go_list(words: &[String]) -> String {
     let quoted: Vec<String> = words.iter().map(|word| format!("{word:?}")).collect();
     format!("[{}]", quoted.join(" "))
 }
 
-/// The versions of TLS. Kontiki does not have older ones.
+/// The TLS protocol versions that Kontiki supports. Versions before 1.2 are not supported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs)]
 pub enum TlsVersion {
@@ -89,16 +94,18 @@ pub enum TlsVersion {
     V13,
 }
 
-/// The options for all TLS connections.
+/// The TLS options that apply to both client and peer connections: versions, cipher suites, and the validity of
+/// self-signed certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsRules {
-    /// The allowed cipher suites of TLS 1.2, by Go's names. An empty list allows all. Those of TLS 1.3 can't be chosen.
+    /// The allowed TLS 1.2 cipher suites, by their names in Go (`--cipher-suites`). An empty list allows all. The
+    /// suites of TLS 1.3 are not configurable.
     pub cipher_suites: Vec<String>,
-    /// The oldest allowed version, as `TLS1.2`. If it is empty, the oldest that Kontiki has.
+    /// The minimum TLS version, `TLS1.2` or `TLS1.3`. Empty means TLS 1.2.
     pub min_version: String,
-    /// The newest allowed version. If it is empty, the newest that Kontiki has.
+    /// The maximum TLS version, `TLS1.2` or `TLS1.3`. Empty means TLS 1.3.
     pub max_version: String,
-    /// How many years a certificate is valid that the server makes itself.
+    /// The validity in years of the self-signed certificates that the server generates.
     pub self_signed_years: u64,
 }
 
@@ -113,7 +120,8 @@ impl Default for TlsRules {
     }
 }
 
-/// Cipher suites by Go's names, in Go's order, and whether rustls has them.
+/// The cipher suites that etcd accepts, with Go's names and in Go's order. The flag says whether rustls supports the
+/// suite.
 const SUITES: [(&str, bool); 25] = [
     ("TLS_AES_128_GCM_SHA256", true),
     ("TLS_AES_256_GCM_SHA384", true),
@@ -142,18 +150,19 @@ const SUITES: [(&str, bool); 25] = [
     ("TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256", false),
 ];
 
-/// Older names of two cipher suites.
+/// Go's legacy names of the two ChaCha20-Poly1305 cipher suites, which lack the suffix `_SHA256`.
 const OLD_NAMES: [&str; 2] =
     ["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305"];
 
-/// The full name of a cipher suite, if rustls has it.
+/// Returns the canonical name of the cipher suite `name`, or `None` if rustls does not support it.
 fn known_suite(name: &str) -> Option<String> {
     let full = if OLD_NAMES.contains(&name) { format!("{name}_SHA256") } else { name.to_owned() };
     SUITES.contains(&(full.as_str(), true)).then_some(full)
 }
 
 impl TlsRules {
-    /// The oldest and the newest allowed version.
+    /// Parses the allowed TLS versions into `(minimum, maximum)`. Fails if one is unknown, or if the minimum is above
+    /// the maximum.
     pub fn versions(&self) -> Result<(TlsVersion, TlsVersion), TlsError> {
         let read = |text: &str, default| match text {
             "" => Ok(default),
@@ -169,17 +178,18 @@ impl TlsRules {
         Ok((min, max))
     }
 
-    /// The allowed cipher suites that rustls has, by their full names.
+    /// Returns the canonical names of the configured cipher suites that rustls supports.
     pub fn known_suites(&self) -> Vec<String> {
         self.cipher_suites.iter().filter_map(|name| known_suite(name)).collect()
     }
 
-    /// The allowed cipher suites that rustls lacks.
+    /// Returns the configured cipher suites that rustls does not support, and that are therefore ignored.
     fn dropped_suites(&self) -> impl Iterator<Item = &str> {
         self.cipher_suites.iter().map(String::as_str).filter(|name| known_suite(name).is_none())
     }
 
-    /// Checks that such connections can be made.
+    /// Validates the TLS versions and cipher suites. If suites are configured, at least one must be a TLS 1.2 suite
+    /// that rustls supports.
     pub fn check(&self) -> Result<(), TlsError> {
         self.check_as_etcd()?;
         let ours = self.known_suites().iter().any(|name| name.contains("_WITH_"));
@@ -189,7 +199,8 @@ impl TlsRules {
         Ok(())
     }
 
-    /// Checks that etcd would accept these versions and cipher suites. Kontiki may still lack the suites.
+    /// Checks that etcd would accept these TLS versions and cipher suites, regardless of whether Kontiki supports the
+    /// suites.
     fn check_as_etcd(&self) -> Result<(), TlsError> {
         let (min, _) = self.versions()?;
         if min == TlsVersion::V13 && !self.cipher_suites.is_empty() {
@@ -203,7 +214,7 @@ impl TlsRules {
     }
 }
 
-/// Why TLS can't be set up like this. The texts are etcd's where it has one.
+/// The reason why the TLS options are invalid. The messages match etcd's where it has the same check.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[allow(missing_docs)]
 pub enum TlsError {
@@ -235,7 +246,7 @@ pub enum TlsError {
     Validity,
 }
 
-/// The options that TLS depends on.
+/// The parts of a `Config` that the validation of TLS needs: the TLS options and the listen URLs.
 pub(super) struct Asked<'a> {
     pub(super) client_tls: &'a TlsFiles,
     pub(super) peer_tls: &'a TlsFiles,
@@ -246,7 +257,7 @@ pub(super) struct Asked<'a> {
     pub(super) listen_metrics: &'a [Url],
 }
 
-/// Checks them against each other.
+/// Validates the TLS options, and checks that every listen URL with a TLS scheme has a certificate.
 pub(super) fn check(asked: &Asked<'_>) -> Result<(), TlsError> {
     let Asked { client_tls, peer_tls, tls, .. } = asked;
     // As in etcd, options that only a listener with a certificate would use don't stop a member without one.
@@ -254,7 +265,7 @@ pub(super) fn check(asked: &Asked<'_>) -> Result<(), TlsError> {
     if (client_tls.auto || peer_tls.auto) && tls.self_signed_years == 0 {
         return Err(TlsError::Validity);
     }
-    // Peers are dialled with these files, too.
+    // The key pairs are checked even without a TLS listener, because outgoing peer connections use them, too.
     if peer_tls.is_given() { peer_tls.check() } else { peer_tls.check_key_pairs() }?;
     let secure = |urls: &'_ [Url]| urls.iter().find(|url| url.scheme().is_tls()).cloned();
     if let Some(url) = secure(asked.listen_peer).filter(|_| !peer_tls.is_given()) {
@@ -272,7 +283,7 @@ pub(super) fn check(asked: &Asked<'_>) -> Result<(), TlsError> {
     }
 }
 
-/// Warnings for the log: options that have no effect.
+/// Returns the warnings to log at startup about TLS options that have no effect.
 pub(super) fn warnings(asked: &Asked<'_>) -> Vec<String> {
     let mut warnings = Vec::new();
     let sides = [

@@ -1,30 +1,32 @@
-//! Where the spans of requests are exported (`--enable-distributed-tracing`).
+//! The options of distributed tracing (`--enable-distributed-tracing`), with their validation. They say which requests
+//! are sampled, and to which OpenTelemetry collector their spans are exported.
 
-/// What `--distributed-tracing-sampling-rate` counts in.
+/// The denominator of `--distributed-tracing-sampling-rate`, which is given in samples per million requests.
 const MILLION: i64 = 1_000_000;
 
-/// Traces of requests, for a collector of OpenTelemetry.
+/// The options for exporting traces of requests to an OpenTelemetry collector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tracing {
-    /// Whether there are any.
+    /// Whether distributed tracing is enabled (`--enable-distributed-tracing`).
     pub enabled: bool,
-    /// Where the collector takes them over gRPC: `host:port`.
+    /// The `host:port` at which the OpenTelemetry collector receives spans over gRPC.
     pub address: String,
-    /// What the collector calls this cluster.
+    /// The OpenTelemetry service name under which the spans are reported. It identifies the cluster.
     pub service: String,
-    /// What it calls this member; empty for nothing.
+    /// The OpenTelemetry service instance id, which identifies this member. It is omitted if empty.
     pub instance: String,
-    /// Of a million requests, how many are traced. Those of clients that trace them come on top.
+    /// The number of requests per million that are traced. Requests that the client itself traces are traced in
+    /// addition.
     pub samples: i64,
 }
 
 /// Why the tracing flags are invalid.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum TracingError {
-    /// Less than none.
+    /// The sampling rate is negative.
     #[error("distributed tracing configurition is not valid: (tracing sampling rate must be positive)")]
     Negative,
-    /// More than all.
+    /// The sampling rate is above one million samples per million requests.
     #[error(
         "distributed tracing configurition is not valid: (tracing sampling rate must be less than {MILLION})"
     )]
@@ -44,7 +46,7 @@ impl Default for Tracing {
 }
 
 impl Tracing {
-    /// Checks the rate, in etcd's words.
+    /// Checks that the sampling rate is between 0 and one million, if tracing is enabled.
     pub(super) fn check(&self) -> Result<(), TracingError> {
         match self.samples {
             _ if !self.enabled => Ok(()),
@@ -54,7 +56,7 @@ impl Tracing {
         }
     }
 
-    /// The share of requests that are traced.
+    /// Returns the fraction of requests that are sampled for tracing, from 0 to 1.
     pub fn ratio(&self) -> f64 {
         self.samples as f64 / MILLION as f64
     }

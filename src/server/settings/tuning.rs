@@ -1,52 +1,56 @@
-//! Limits that no flag sets: how much is read, sent, applied or kept at once.
+//! Internal limits that no flag sets: how much data is read, sent, applied or cached at once.
 //!
-//! They change no answer, except that a client may be refused under load. The simulator makes them small. Then even
-//! short runs work in many pieces and with values that are not in memory. [`Tuning`] is released, so a further limit
-//! becomes a `Knob` where it is used.
+//! They don't affect any response, except that a request may be rejected under load. The simulator makes them small, so
+//! that even short runs split their work into many chunks, and read values that are not cached. [`Tuning`] is released
+//! and can't gain fields, so define a further limit as a `Knob` where it is used.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{lease::ExpirerOptions, mvcc::StoreOptions, raft::RaftOptions, types::NodeId, watch::HubOptions};
 
-/// The limits. Sizes are in bytes.
+/// A member's internal batch sizes and buffer limits, which no flag sets. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Tuning {
-    /// How many bytes of current values stay in memory. All others are read from the backend.
+    /// The maximum total bytes of keys' current values that are cached in memory. All other values are read from the
+    /// backend.
     pub values_bytes_max: usize,
-    /// A value that nobody has read stays in memory only while all values there take at most this many bytes.
+    /// A value that has never been read is cached only while all cached values together take at most this many bytes.
     pub unread_bytes_max: usize,
-    /// How many keys are visited while the index is locked.
+    /// The maximum number of keys that a scan visits before it releases the lock of the key index.
     pub chunk_keys_max: usize,
-    /// After this many bytes a chunk of a range ends, or one of a hash.
+    /// The number of bytes after which a range read or a hash computation ends its current chunk.
     pub chunk_bytes_max: usize,
-    /// The size of the entries in one message to a peer.
+    /// The maximum total bytes of the entries in one Raft append message. A single larger entry is sent alone.
     pub append_bytes_max: usize,
-    /// How many messages with entries may be on their way to one peer.
+    /// The maximum number of Raft append messages in flight to one peer.
     pub inflight_max: usize,
-    /// The size of all entries that may be on their way to one peer.
+    /// The maximum total bytes of the Raft entries in flight to one peer.
     pub inflight_bytes_max: usize,
-    /// The size of the committed entries that the apply worker gets at once.
+    /// The maximum total bytes of committed entries that Raft hands to the apply worker at once. A single larger entry
+    /// is handed over alone.
     pub committed_bytes_max: usize,
-    /// If more committed entries than this wait to be applied, proposals are refused (etcd: 5,000).
+    /// If more committed entries than this are waiting to be applied, proposals are rejected. etcd's limit is 5,000.
     pub apply_lag_max: u64,
-    /// How many entries may share one batch of table writes.
+    /// The approximate maximum number of entries in an apply batch, whose changes are written to the backend together.
     pub run_entries_max: usize,
-    /// How many revisions one read of history returns, for watches that are behind.
+    /// The maximum number of revisions that are read from the backend at once for watchers that have fallen behind.
     pub history_revisions_max: usize,
-    /// After this many bytes such a read ends.
+    /// The number of event bytes after which one read of past revisions, for watchers that have fallen behind, stops.
     pub history_bytes_max: usize,
-    /// The size of the events that may wait for one watch stream.
+    /// The maximum total bytes of the events that may be queued for one watch stream.
     pub stream_bytes_max: usize,
-    /// The size of a fragment, for watches that asked for fragments. `--max-request-bytes` may make it smaller.
+    /// The maximum size in bytes of a fragment of a watch response, for watchers that enable fragmentation.
+    /// `--max-request-bytes` may lower it.
     pub fragment_bytes_max: usize,
-    /// How many responses the watch hub returns at once.
+    /// The maximum number of watch responses that one poll of the watch hub, which dispatches events to watch streams,
+    /// returns.
     pub frames_max: usize,
-    /// The size of a frame in a snapshot's body.
+    /// The target size in bytes of each checksummed frame of backend rows in a snapshot that is sent to a peer.
     pub snapshot_frame_bytes_max: usize,
-    /// How many bytes of a backup are read at once.
+    /// The number of bytes of a backup that are read from the backend as one chunk.
     pub backup_piece_bytes_max: usize,
-    /// How many leases the leader ends in half a second.
+    /// The maximum number of expired leases that the leader revokes per half second.
     pub revokes_max: usize,
 }
 
@@ -79,7 +83,7 @@ impl Default for Tuning {
 }
 
 impl Tuning {
-    /// The options of the store among them.
+    /// Returns the subset of these limits that configures the MVCC store.
     pub fn store(&self) -> StoreOptions {
         StoreOptions {
             cache_bytes_max: self.values_bytes_max,

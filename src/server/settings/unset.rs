@@ -1,14 +1,17 @@
-//! The options for which zero, or an empty value, stands for the default, as in etcd.
+//! Fills in the defaults of those [`Config`] options for which, as in etcd, zero or an empty value means "use the
+//! default". `Config::check` does this before it validates anything.
 //!
-//! For all others it has a meaning of its own, which the field of [`Config`] names.
+//! For all other options, zero has a meaning of its own, which is documented on the field.
 
 use std::time::Duration;
 
 use super::Config;
 
-/// etcd sends no progress notifications more often than this.
+/// The minimum interval between watch progress notifications, as in etcd. A shorter configured interval is raised to
+/// it.
 const WATCH_PROGRESS_MIN: Duration = Duration::from_millis(100);
-/// gRPC sends no keepalive pings more often than this.
+/// The minimum interval between the server's keepalive pings, as in grpc-go. A shorter configured interval is raised to
+/// it.
 const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 fn fill<T: Default + PartialEq>(value: &mut T, default: T) {
@@ -18,7 +21,8 @@ fn fill<T: Default + PartialEq>(value: &mut T, default: T) {
 }
 
 impl Config {
-    /// Gives those options their defaults, and raises intervals to their minimums.
+    /// Sets the default for each option that is zero or empty and for which etcd treats that as unset. Also raises the
+    /// keepalive and watch progress intervals to their minimums.
     pub(super) fn fill_unset(&mut self) {
         let default = Self::default();
         fill(&mut self.snapshot_count, default.snapshot_count);
@@ -31,10 +35,11 @@ impl Config {
         fill(&mut self.logging.format, default.logging.format);
         fill(&mut self.logging.outputs, default.logging.outputs);
         fill(&mut self.tracing.address, default.tracing.address);
-        // To etcd, zero is no limit. A connection that takes longer is tried again, so the default has the same effect.
+        // In etcd, zero means no timeout. A dial that times out is retried, so the default has the same effect.
         fill(&mut self.discovery.registry.dial_timeout, default.discovery.registry.dial_timeout);
         let keepalive = &mut self.keepalive;
-        // etcd's help says that zero disables the pings. It leaves gRPC's defaults in force, which equal etcd's.
+        // etcd's help says that zero disables the pings, but in fact it leaves gRPC's defaults in force, which equal
+        // etcd's.
         if keepalive.interval.is_zero() || keepalive.timeout.is_zero() {
             (keepalive.interval, keepalive.timeout) = (default.keepalive.interval, default.keepalive.timeout);
         }

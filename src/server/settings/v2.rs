@@ -1,10 +1,12 @@
-//! The options of the v2 API and of its proxy.
+//! The options of etcd's legacy v2 API: whether a member serves it, what happens to existing v2 data
+//! (`--v2-deprecation`), and whether the process runs as a v2 proxy instead of a member.
 
 use std::{fmt, time::Duration};
 
 use super::config::Config;
 
-/// Stands among [`Config::given`] if the keys may be dropped.
+/// A marker in [`Config::given`] which records that `--v2-deprecation` permits dropping the v2 keys. `Config` has no
+/// field for that flag.
 const DROP_DATA: &str = "v2-deprecation=write-only-drop-data";
 
 /// The options of the v2 API.
@@ -13,15 +15,16 @@ const DROP_DATA: &str = "v2-deprecation=write-only-drop-data";
 pub struct V2Options {
     /// Whether the client listeners serve the v2 API (`--enable-v2`).
     pub enabled: bool,
-    /// If set, the v2 API keeps its keys in the v3 store, under this prefix (`--experimental-enable-v2v3`). It counts
-    /// only if the API is `enabled`.
+    /// If set, the v2 API stores its keys in the v3 store under this prefix (`--experimental-enable-v2v3`). It has an
+    /// effect only if `enabled` is true.
     pub v2v3_prefix: Option<String>,
-    /// What becomes of v2 data (`--v2-deprecation`).
+    /// The deprecation stage of the v2 store, which decides what happens to existing v2 data (`--v2-deprecation`).
     pub deprecation: V2Deprecation,
 }
 
 impl V2Options {
-    /// The stage that is in force: `deprecation`, or else what [`Config::set_v2_deprecation`] has asked for.
+    /// Returns the effective v2 deprecation stage. That is `deprecation`, unless it is the default and
+    /// [`Config::set_v2_deprecation`] has permitted dropping the v2 data.
     pub(crate) fn stage(&self, config: &Config) -> V2Deprecation {
         match self.deprecation {
             V2Deprecation::NotYet if config.may_drop_v2_keys() => V2Deprecation::WriteOnlyDropData,
@@ -30,25 +33,29 @@ impl V2Options {
     }
 }
 
-/// etcd's stages on the way to removing the v2 store. Only the first allows the v2 API.
+/// The values of `--v2-deprecation`: etcd's stages towards the removal of the v2 store. Only `NotYet` allows the v2 API
+/// to be enabled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum V2Deprecation {
-    /// v2 data are kept.
+    /// Existing v2 data are kept, and the v2 API may be enabled.
     #[default]
     NotYet,
-    /// A member that has v2 data refuses to start.
+    /// The v2 API can't be enabled, and a member that has v2 data fails to start.
     WriteOnly,
-    /// As `WriteOnly`, but a member that has v2 data starts.
+    /// The v2 API can't be enabled, but a member that has v2 data starts and keeps them.
     WriteOnlySkipCheck,
-    /// A sole member deletes its v2 data. In a larger cluster they are kept, as other members may serve them.
+    /// The v2 API can't be enabled, and the only member of a cluster deletes its v2 data. In a larger cluster the data
+    /// are kept, because other members may serve them.
     WriteOnlyDropData,
-    /// As `WriteOnlyDropData`.
+    /// etcd's final stage, which Kontiki treats like `WriteOnlyDropData`: the v2 API can't be enabled, and the only
+    /// member of a cluster deletes its v2 data.
     Gone,
 }
 
 impl V2Deprecation {
-    /// Why a member with v2 content does not start at the stage `write-only`. It begins with etcd's text.
+    /// The error message of a member that has v2 data and so can't start with `--v2-deprecation=write-only`. It begins
+    /// with etcd's message.
     pub(crate) const DISALLOWED: &str = "detected disallowed custom content in v2store for stage \
                                      --v2-deprecation=write-only: keep it with --v2-deprecation=write-only-skip-check";
 
@@ -67,7 +74,7 @@ impl V2Deprecation {
         Self::NAMES[self as usize]
     }
 
-    /// Whether v2 data are dropped at this stage.
+    /// Returns whether this deprecation stage permits deleting existing v2 data.
     pub(crate) fn drops_data(self) -> bool {
         matches!(self, Self::WriteOnlyDropData | Self::Gone)
     }
@@ -83,32 +90,34 @@ impl fmt::Display for V2Deprecation {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum V2ProxyMode {
-    /// It is a member.
+    /// The process runs as a member, not as a proxy.
     #[default]
     Off,
-    /// It forwards all requests.
+    /// The process runs as a v2 proxy that forwards all requests.
     On,
-    /// It forwards only `GET` requests.
+    /// The process runs as a v2 proxy that forwards only `GET` requests.
     ReadOnly,
 }
 
-/// The options of the v2 proxy. A timeout of zero means none.
+/// The options of the v2 proxy, which forwards v2 API requests to the members of a cluster. A timeout of zero means no
+/// timeout.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct V2ProxyOptions {
-    /// Whether the process is a proxy.
+    /// Whether the process runs as a v2 proxy, and whether that proxy is read-only (`--proxy`).
     pub mode: V2ProxyMode,
-    /// Whether it becomes one if v2 discovery finds the cluster full (`--discovery-fallback=proxy`).
+    /// Whether the process becomes a v2 proxy if v2 discovery finds that the cluster is full
+    /// (`--discovery-fallback=proxy`).
     pub discovery_fallback: bool,
-    /// How long an endpoint that has failed gets no requests.
+    /// How long the proxy sends no requests to a member's endpoint after that endpoint has failed.
     pub failure_wait: Duration,
-    /// How often the endpoints are refreshed.
+    /// The interval at which the proxy refreshes its list of the members' endpoints.
     pub refresh_interval: Duration,
-    /// How long a connection to an endpoint may take to open.
+    /// The proxy's timeout for connecting to a member.
     pub dial_timeout: Duration,
-    /// How long a write to an endpoint may take.
+    /// The proxy's timeout for a write on its connection to a member.
     pub write_timeout: Duration,
-    /// How long a read from an endpoint may take.
+    /// The proxy's timeout for a read on its connection to a member.
     pub read_timeout: Duration,
 }
 
@@ -127,15 +136,17 @@ impl Default for V2ProxyOptions {
 }
 
 impl V2ProxyOptions {
-    /// Whether the process is a proxy, or may become one. Then it need not advertise client URLs.
+    /// Returns whether the process is a v2 proxy, or may become one after v2 discovery. Such a process need not
+    /// advertise client URLs.
     pub(crate) fn may_run(&self, config: &Config) -> bool {
         self.mode != V2ProxyMode::Off || (self.discovery_fallback && !config.discovery.url.is_empty())
     }
 }
 
 impl Config {
-    /// Takes the value of `--v2-deprecation`, as far as [`may_drop_v2_keys`](Self::may_drop_v2_keys) goes.
-    /// [`V2Options::deprecation`] has all stages.
+    /// Records whether `stage`, a value of `--v2-deprecation`, permits dropping the v2 keys, which
+    /// [`may_drop_v2_keys`](Self::may_drop_v2_keys) then reports. To select any other behaviour of a stage, set
+    /// [`V2Options::deprecation`].
     pub fn set_v2_deprecation(&mut self, stage: &str) {
         if V2Deprecation::from_name(stage).is_some_and(V2Deprecation::drops_data) {
             self.given.insert(DROP_DATA);
@@ -144,7 +155,7 @@ impl Config {
         }
     }
 
-    /// Whether a takeover may drop the keys of the v2 API.
+    /// Returns whether the conversion of an etcd data directory (`--take-over-etcd`) may drop the keys of the v2 API.
     pub fn may_drop_v2_keys(&self) -> bool {
         self.given.contains(DROP_DATA)
     }

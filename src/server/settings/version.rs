@@ -1,9 +1,10 @@
-//! Everything in a member's responses that depends on a version of etcd.
+//! Defines the parts of a member's responses that differ between etcd versions. The operator chooses the reported
+//! version, and each client's own version selects its error codes.
 //!
 //! | what | depends on | 3.5 | 3.6 and 3.7 |
 //! |---|---|---|---|
 //! | the version that clients see | [`ReportedVersion`] | 3.5.33 | 3.7.4 |
-//! | the code of three refusals | [`ClientVersion`] | `Unavailable` | `FailedPrecondition` |
+//! | the gRPC code of three errors | [`ClientVersion`] | `Unavailable` | `FailedPrecondition` |
 
 use super::config::COMPAT_VERSION;
 use crate::error::{Code, Refusal};
@@ -11,16 +12,17 @@ use crate::error::{Code, Refusal};
 /// The version of etcd's Go client that sent a request, from the metadata `client-api-version`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClientVersion {
-    /// 3.5 or older, or a client that names no version.
+    /// The client's version is 3.5 or older, or the client did not send a version.
     Before3_6,
     Since3_6,
 }
 
 impl ClientVersion {
-    /// The code with which this client expects the refusal of a unary call. It leaves a learner for its next endpoint only if the
-    /// code is that of its own version.
+    /// Returns the gRPC code that a client of this version expects when a unary call fails with `refusal`. For example,
+    /// a client fails over from a learner to its next endpoint only if it gets the code that its own etcd version uses.
     ///
-    /// Streams always get [`Refusal::code`]: each version reopens a watch at `Unavailable`, and gives it up at `FailedPrecondition`.
+    /// Streams always get [`Refusal::code`], because clients of every version reopen a watch on `Unavailable`, and
+    /// abandon it on `FailedPrecondition`.
     pub(crate) const fn code(self, refusal: Refusal) -> Code {
         match (self, refusal) {
             (
@@ -31,29 +33,32 @@ impl ClientVersion {
         }
     }
 
-    /// Reads `MAJOR.MINOR`.
+    /// Parses the `MAJOR.MINOR` in a request's `client-api-version` metadata. An invalid value counts as older than
+    /// 3.6.
     pub(crate) fn parse(text: &str) -> Self {
         let mut numbers = text.split('.').map_while(|number| number.parse::<u32>().ok());
         if numbers.next().zip(numbers.next()) >= Some((3, 6)) { Self::Since3_6 } else { Self::Before3_6 }
     }
 }
 
-/// The version in `Status`, in `/version` on the client URLs, and in the metrics (`--reported-version`).
+/// The etcd version that a member reports in `Status`, in `/version` on the client URLs, and in its metrics
+/// (`--reported-version`).
 ///
-/// Peers always see [`COMPAT_VERSION`]. A leader that runs etcd raises the cluster's version to the lowest one that the
-/// members report, and etcd 3.5 could not rejoin after that.
+/// Peers always see [`COMPAT_VERSION`] instead. Otherwise a leader that runs etcd could raise the cluster version,
+/// which is the lowest version that the members report, and etcd 3.5 members could not rejoin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReportedVersion {
-    /// etcd 3.5.
+    /// The member reports itself to clients as etcd 3.5.
     V3_5,
-    /// etcd 3.7.
+    /// The member reports itself to clients as etcd 3.7.
     #[default]
     V3_7,
 }
 
 impl ReportedVersion {
-    /// The version with its patch number. It has no suffix, which semver would take for a pre-release.
+    /// Returns the full version string, such as `3.7.4`. It has no Kontiki suffix, because semver parsers would read
+    /// that as a pre-release.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::V3_5 => COMPAT_VERSION,
