@@ -1,4 +1,5 @@
-//! The console's bundle, which is compiled into the binary. `make console` builds it.
+//! Serves the web console's static files (HTML, script, styles), which are compiled into the binary. `make console`
+//! builds them from `console/`.
 
 use std::sync::LazyLock;
 
@@ -32,7 +33,8 @@ static FILES: LazyLock<[File; 5]> = LazyLock::new(|| {
     })
 });
 
-/// Serves a file. A browser may keep it, but has to ask each time whether it is current: the member may have been upgraded.
+/// Serves the console's static file `name`. A browser may cache the file, but must revalidate it by ETag on each use,
+/// because the member may have been upgraded.
 pub(super) fn serve(name: &str, request: &Request<Body>) -> Response<Body> {
     let Some(file) = FILES.iter().find(|file| file.name == name) else { return not_found() };
     let mut response = match *request.method() {

@@ -1,5 +1,6 @@
-//! Keeps other sites out of the console. A browser shows its client certificate, and reaches its private network, for any
-//! page that asks.
+//! Protects the web console against cross-site attacks; the console's router applies these checks to its requests. They
+//! are needed because a browser presents its client certificate, and connects to its private network, on behalf of any
+//! web page.
 //!
 //! | another site tries to | and fails on |
 //! |---|---|
@@ -21,18 +22,21 @@ use crate::server::{
     settings::Config,
 };
 
-/// The header that each call must have.
+/// The name of the HTTP header that every console API call must have. Forms and websockets cannot set a custom header,
+/// so other sites cannot use them to forge a call.
 const MARK: &str = "kontiki-console";
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
                       require-trusted-types-for 'script'; trusted-types 'none'";
 
-/// The names under which the console is served without TLS, besides IP addresses.
+/// The host names under which the console is served without TLS, as a defence against DNS rebinding. IP addresses are
+/// always allowed.
 pub(super) struct Hosts(Vec<String>);
 
 impl Hosts {
-    /// The default of `--host-whitelist`, `*`, adds none.
+    /// Collects the allowed host names: those of the member's client URLs, those in `--host-whitelist`, and
+    /// `localhost`. The whitelist's default, `*`, adds no name.
     pub fn of(config: &Config) -> Self {
         let urls = [&config.advertise_client, &config.listen_client, &config.listen_client_http];
         let own = urls.into_iter().flatten().filter(|url| !url.scheme().is_unix()).map(|url| url.host());
@@ -54,10 +58,10 @@ impl Hosts {
     }
 }
 
-/// Refuses a call that does not come from the console's own page.
+/// Rejects an API call that does not come from the console's own page. The error is the text for the 403 response.
 pub(super) fn check_caller(request: &Request<Body>) -> Result<(), &'static str> {
     let header = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
-    // The first is right behind a reverse proxy, too. Browsers send it only over TLS and to loopback.
+    // `Sec-Fetch-Site` is correct even behind a reverse proxy, but browsers send it only over TLS and to loopback.
     let is_own = match (header("sec-fetch-site"), header("origin")) {
         (Some(site), _) => site == "same-origin",
         (None, Some(origin)) => origin.split_once("://").is_some_and(|(_, authority)| {
@@ -78,7 +82,8 @@ pub(super) fn check_caller(request: &Request<Body>) -> Result<(), &'static str> 
     Ok(())
 }
 
-/// Adds the headers that each of the console's responses has.
+/// Adds the security headers that every console response needs, and forbids caching unless `response` already has a
+/// `Cache-Control` header.
 pub(super) fn protect(mut response: Response<Body>) -> Response<Body> {
     let headers = response.headers_mut();
     for (name, value) in [
@@ -86,7 +91,7 @@ pub(super) fn protect(mut response: Response<Body>) -> Response<Body> {
         ("cross-origin-opener-policy", "same-origin"),
         ("cross-origin-resource-policy", "same-origin"),
         ("referrer-policy", "no-referrer"),
-        // nginx would hold back the events of a watch.
+        // Otherwise nginx would buffer the events of a watch.
         ("x-accel-buffering", "no"),
         ("x-content-type-options", "nosniff"),
         ("x-frame-options", "DENY"),

@@ -1,4 +1,5 @@
-//! The web console at `/console` (`--enable-console`). Its source is in `console/` at the root of the repository.
+//! Serves the web console at `/console` (`--enable-console`): a static bundle for the browser, and an API that builds
+//! on the JSON gateway. The source of the bundle is in `console/` at the root of the repository.
 //!
 //! ```text
 //!   request ─ own host? ─┬─ /console/api/… ─ from the console's page? ─▶ the JSON gateway's methods
@@ -6,7 +7,7 @@
 //! ```
 //!
 //! Invariants:
-//! - the console has no rights of its own: a call has those of its token, or of its connection's certificate;
+//! - the console has no permissions of its own: a call has those of its token, or of its connection's certificate;
 //! - no other site can make a call, read a response or frame the page, whatever `--cors` allows.
 
 mod files;
@@ -37,7 +38,8 @@ const API: &str = "/console/api/";
 const STARTING: &str = "this member is starting: it is catching up, or it is new and waits for a quorum. If this lasts, start \
     the other members. If they run, repair the network to their peer URLs";
 
-/// The routes of `/console` and all below it. If the console is off, they say so.
+/// Returns the router for `/console` and all paths below it. If the console is disabled, every route responds with a
+/// 404 that explains how to enable it.
 pub(super) fn router(
     config: &Config,
     extensions: &Extensions,
@@ -55,7 +57,7 @@ pub(super) fn router(
     Router::new().fallback(async move |request| guard::protect(respond(&hosts, &startup, api, request).await))
 }
 
-/// Where a browser finds the console.
+/// Returns the URLs at which a browser can open this member's console.
 pub(super) fn addresses(config: &Config) -> impl Iterator<Item = String> {
     let urls = if config.listen_client_http.is_empty() {
         &config.advertise_client
@@ -85,17 +87,19 @@ async fn respond(
         let status = serde_json::json!({ "code": tonic::Code::Unavailable as i32, "message": STARTING });
         return answer(StatusCode::SERVICE_UNAVAILABLE, "application/json", status.to_string());
     }
-    // Credentials with a scheme, such as `Basic`, are a reverse proxy's. The page sends its token as `Grpc-Metadata-Token`.
+    // Credentials with a scheme, such as `Basic`, are meant for a reverse proxy. The page sends its token as
+    // `Grpc-Metadata-Token`.
     if request.headers().get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().contains(&b' ')) {
         request.headers_mut().remove(header::AUTHORIZATION);
     }
-    // So that the console's own load is recognized among the clients.
+    // A fixed user agent identifies the console's own requests in the load statistics.
     request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("kontiki-console"));
     let Ok(response) = api.call(request).await;
     response
 }
 
-/// Adds the slash to `/console`. All addresses are relative, so a reverse proxy may serve them under a prefix.
+/// Redirects `/console` to `/console/`. The location is relative, like all of the console's URLs, so a reverse proxy
+/// may serve the console under a path prefix.
 fn to_page() -> Response<Body> {
     let mut response = answer(StatusCode::TEMPORARY_REDIRECT, TEXT, "");
     response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("console/"));

@@ -1,4 +1,5 @@
-//! The service `Archive`: which timeline the cluster writes, and a full snapshot on request.
+//! Implements the gRPC service `Archive`, a client's view of the continuous backup. It reports which timeline of the
+//! archive the cluster is writing to, and takes a full snapshot on request.
 
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ use crate::{
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
-/// How long a member that has just started is given to find its timeline.
+/// How many times the `Timeline` RPC polls, `POLL_EVERY` apart, before it fails. A member that has just started needs
+/// some time to find its timeline in the archive.
 const TIMELINE_POLLS: u32 = 30;
 
 impl<R: Runtime> Inspector<R> {
@@ -54,7 +56,8 @@ impl<R: Runtime> Archive for Inspection<R> {
     ) -> Result<Response<ArchiveSnapshotResponse>, Status> {
         self.require_root().await?;
         let feed = self.feed()?;
-        // With this entry applied, the snapshot has all acknowledged writes, and no earlier one can pass for it.
+        // Once this entry is applied, the snapshot has all acknowledged writes, and no earlier snapshot can be mistaken
+        // for it.
         if !self.member.announce().await {
             return Err(Status::unavailable(
                 "a full snapshot needs a quorum; `snapshot save` works without one",

@@ -1,4 +1,5 @@
-//! The service `Browse`: who the caller is, and the history of a key.
+//! Implements the gRPC service `Browse`, which the web console uses to show the caller's identity and permissions, and
+//! the past revisions of a key.
 
 use tonic::{Request, Response, Status};
 

@@ -1,6 +1,8 @@
-//! Asks the other members for their parts of a response, and answers them.
+//! Collects the other members' parts of a cluster-wide `Overview` or `Usage` response, and serves this member's part to
+//! them.
 //!
-//! A question is a POST to `/kontiki/inspect/<cluster>/<member>/<question>` on the peer port. Both bodies are protobuf messages.
+//! A request is a POST to `/kontiki/inspect/<cluster>/<member>/<kind>` on the peer port. The request and response
+//! bodies are protobuf messages.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -25,15 +27,15 @@ use crate::{
     wire::kontikipb::Absent,
 };
 
-/// How long a member may take to answer.
+/// The timeout for another member's response to an inspection request.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 const QUESTION_BYTES_MAX: usize = 64 << 10;
 
-/// Why a member gave no response, as the end of a sentence.
+/// The reason why another member did not respond to an inspection request. `why` is worded as the end of a sentence.
 pub(super) struct NoResponse {
     pub why: String,
-    /// Whether the member does not know the request: it runs etcd or an earlier release.
+    /// Whether the member does not support inspection requests, because it runs etcd or an earlier release of Kontiki.
     pub is_unsupported: bool,
 }
 
@@ -51,7 +53,7 @@ impl From<ClientError> for NoResponse {
 }
 
 impl<R: Runtime> Inspector<R> {
-    /// Asks one member.
+    /// Sends an inspection request of the kind `question` to the peer port of `member`, and decodes the response.
     pub(super) async fn ask<A: Message + Default>(
         &self,
         member: &Member,
@@ -62,14 +64,15 @@ impl<R: Runtime> Inspector<R> {
         let path = format!("/kontiki/inspect/{}/{}/{question}", self.member.cluster().0, member.id.0);
         let call =
             peer::call_member(&self.peer_tls, &member.peer_urls, &path, body.encode_to_vec().into(), timeout);
-        // The call gives each URL that long.
+        // `call_member` applies the timeout to each URL, so limit the total here.
         let answer = tokio::time::timeout(timeout, call)
             .await
             .map_err(|_| "it did not answer in time".to_owned())??;
         A::decode(answer).map_err(|error| format!("its answer is malformed: {error}").into())
     }
 
-    /// Asks all other members that are `wanted`, at the same time.
+    /// Sends an inspection request concurrently to every other member for which `wanted` is true. Returns the
+    /// responses, and the members that failed to respond, each with the reason.
     pub(super) async fn gather<A: Message + Default>(
         &self,
         question: &str,
@@ -92,7 +95,7 @@ impl<R: Runtime> Inspector<R> {
         (parts, absent)
     }
 
-    /// The route on which the other members ask this one.
+    /// Returns the peer-port route on which this member serves the other members' inspection requests.
     pub fn peer_routes(self: Arc<Self>) -> Router {
         let serve = async move |Path((cluster, to, question)): Path<(u64, u64, String)>, body: Bytes| {
             let handle = &self.member;

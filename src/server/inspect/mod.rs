@@ -1,4 +1,5 @@
-//! Kontiki's own gRPC services (`kontikipb`), which show a running cluster from the inside. The console and `ctl top` use them.
+//! Kontiki's own gRPC services (`kontikipb`), which let an operator inspect and manage a running cluster. The web
+//! console and `ctl` commands such as `ctl top` use them.
 //!
 //! ```text
 //!   client ──▶ Usage, Overview ──▶ this member's part
@@ -7,8 +8,8 @@
 //!
 //! Invariants:
 //! - a request has the permissions of its user and no others, as in `api`;
-//! - a member that does not answer delays a response by a second at most, and the response names it;
-//! - every response has a limit, whatever the number of keys, leases, watches and clients.
+//! - a member that does not respond delays a response by at most a second, and the response names that member;
+//! - every response is bounded in size, whatever the number of keys, leases, watches and clients.
 
 mod archive;
 mod browse;
@@ -50,7 +51,7 @@ use crate::{
 
 pub(crate) use usage::UsageState;
 
-/// The services of one member.
+/// Serves Kontiki's own gRPC services (`kontikipb`) on one member, and holds the state that their requests share.
 pub(crate) struct Inspector<R: Runtime> {
     member: Handle<R>,
     backup: Option<Arc<Feed>>,
@@ -79,7 +80,8 @@ impl<R: Runtime> Inspector<R> {
         })
     }
 
-    /// This member's part of the response to `question`, for another member. None if the question is unknown or malformed.
+    /// Handles another member's request of the kind `question`, and returns this member's encoded part of the
+    /// cluster-wide response. Returns `None` if the kind is unknown or `body` is malformed.
     async fn answer_peer(&self, question: &str, body: bytes::Bytes) -> Option<Vec<u8>> {
         match question {
             overview::QUESTION => Some(self.report(Message::decode(body).ok()?).await.encode_to_vec()),
@@ -88,7 +90,7 @@ impl<R: Runtime> Inspector<R> {
     }
 }
 
-/// The handler of one request: the services, and the client that has called them.
+/// The handler for one `kontikipb` request: the member's shared `Inspector`, paired with the calling client.
 struct Inspection<R: Runtime> {
     inspector: Arc<Inspector<R>>,
     client: Client,
@@ -103,12 +105,13 @@ impl<R: Runtime> Deref for Inspection<R> {
 }
 
 impl<R: Runtime> Inspection<R> {
-    /// The client, if this member serves it now. Learners do, too.
+    /// Runs the admission checks for the request, and returns the calling client if they pass. A learner also serves
+    /// these requests.
     fn admit(&self) -> Result<&Client, Refusal> {
         self.client.admit(OnLearner::Serve).map(|()| &self.client)
     }
 
-    /// Refuses the request unless its user has the role root, or auth is off.
+    /// Rejects the request unless its user has the role `root`, or auth is disabled.
     async fn require_root(&self) -> Result<(), Refusal> {
         self.admit()?.need(&[Need::Root]).await.map(drop)
     }
@@ -123,7 +126,7 @@ impl<R: Runtime> OwnServices for Inspector<R> {
     ) -> Option<Responding> {
         let message_bytes_max = self.member.limits().message_bytes_max();
         let handler = Inspection { inspector: self, client };
-        // The generated servers have these methods, and no trait for them.
+        // A macro is needed because the generated servers share these methods, but no trait.
         macro_rules! serve {
             ($server:ident) => {
                 $server::new(handler)

@@ -1,4 +1,5 @@
-//! The service `Quotas`.
+//! Implements the gRPC service `Quotas`, with which root sets, removes and lists limits on the keys and bytes stored
+//! under a key prefix. `ctl quota` uses it.
 
 use tonic::{Request, Response, Status};
 
@@ -15,7 +16,7 @@ use crate::{
     },
 };
 
-/// The quotas that a member has applied.
+/// Returns the prefix quotas in the store of `member`, each with its limits and current usage.
 pub(super) fn of<R: Runtime>(member: &Handle<R>) -> Vec<PrefixQuota> {
     let quotas = member.state().store().quotas().into_iter().map(|(prefix, quota)| PrefixQuota {
         prefix,
@@ -27,7 +28,8 @@ pub(super) fn of<R: Runtime>(member: &Handle<R>) -> Vec<PrefixQuota> {
     quotas.collect()
 }
 
-/// A hash of a member's prefixes and limits; 0 if it has none.
+/// Returns a hash of the prefixes and limits of a member's quotas, or 0 if it has no quotas. The overview compares
+/// these hashes to detect members whose quotas differ.
 pub(super) fn hash<R: Runtime>(member: &Handle<R>) -> u64 {
     member.state().store().quotas().into_iter().fold(0, |hash, (prefix, quota)| {
         xxhash_rust::xxh3::xxh3_64_with_seed(

@@ -1,4 +1,5 @@
-//! The rules for HTTP requests from browsers: etcd's whitelist of hosts and its CORS, and which origins are served at all.
+//! Access control for HTTP requests from browsers, applied before a request reaches an endpoint. It implements etcd's
+//! host whitelist and CORS rules, and on protected ports also rejects requests from unlisted origins.
 
 use axum::body::Body;
 use hyper::{
@@ -15,30 +16,31 @@ use crate::server::{
     settings::Config,
 };
 
-/// The pages of which other origins may send requests to a port.
+/// The policy that decides whether a port serves requests from web pages of other origins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origins {
-    /// All, as in etcd: `--cors` decides only who may read a response.
+    /// Requests from all origins are served, as in etcd. `--cors` only decides which pages may read the response.
     Any,
-    /// Those that `--cors` names, which `*` does not.
+    /// Cross-origin requests are served only if `--cors` lists their origin explicitly; `*` does not count.
     Named,
 }
 
 impl Origins {
-    /// A port is protected if it has the console, or requires client certificates.
+    /// Returns the origin policy of a client port: `Named` if the port serves the console or requires client
+    /// certificates, and `Any` otherwise.
     #[cfg_attr(fuzzing, allow(dead_code))]
     pub fn of(config: &Config, has_console: bool) -> Self {
         if has_console || config.client_tls.asks_for_certificates() { Self::Named } else { Self::Any }
     }
 }
 
-/// Who may send HTTP requests.
+/// The origins and host names for which a port accepts HTTP requests (`--cors` and `--host-whitelist`).
 #[derive(Clone, Debug)]
 pub struct Access {
     /// The allowed origins (`--cors`). `*` allows all.
     pub cors: Vec<String>,
-    /// The allowed host names (`--host-whitelist`), without ports. `*` or an empty list allows all. Over TLS, all are
-    /// allowed.
+    /// The allowed host names (`--host-whitelist`), without ports. `*` or an empty list allows all names. Requests over
+    /// TLS are not checked against this list.
     pub hosts: Vec<String>,
 }
 
@@ -49,7 +51,8 @@ impl Default for Access {
 }
 
 impl Access {
-    /// Has `serve` respond to a request that passes the checks of host and origin, and applies the CORS rules.
+    /// Rejects `request` if its host or origin is not allowed. Otherwise passes it to `serve`, unless it is an
+    /// `OPTIONS` preflight, and sets the CORS headers of the response.
     pub(crate) async fn guard<F: Future<Output = Response<Body>>>(
         &self,
         request: Request<Body>,
@@ -74,13 +77,14 @@ impl Access {
             let names = HeaderValue::from_static("accept, content-type, authorization");
             headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names);
         } else if origins == Origins::Named {
-            // With a member's `*`, any page could read a forwarded response from the browser's cache.
+            // If a forwarded response kept the member's `*`, any page could read it from the browser's cache.
             response.headers_mut().remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
         }
         response
     }
 
-    /// Returns the refusal of a request for a host that is not allowed.
+    /// Returns a 421 response if `request` arrived without TLS and its host is not in the whitelist, or `None` if it is
+    /// allowed.
     pub(super) fn check_host(&self, request: &Request<Body>) -> Option<Response<Body>> {
         let host = host_of(request);
         let is_allowed = request.extensions().get::<OverTls>().is_some() || self.host_known(&host);
@@ -91,7 +95,8 @@ impl Access {
         self.hosts.is_empty() || self.hosts.iter().any(|known| known == "*" || known == host)
     }
 
-    /// Returns the refusal of a request from a page whose origin is not among `origins`.
+    /// Returns a 403 response if `request` comes from a web page whose origin the policy `origins` rejects, or `None`
+    /// if it is allowed.
     pub(super) fn check_origin<B>(&self, request: &Request<B>, origins: Origins) -> Option<Response<Body>> {
         let is_allowed = origins == Origins::Any
             || !origin::is_foreign(request)
@@ -102,7 +107,8 @@ impl Access {
         (!is_allowed).then(|| go_error(StatusCode::FORBIDDEN, text))
     }
 
-    /// The value of `Access-Control-Allow-Origin`, if the origin is allowed.
+    /// Returns the `Access-Control-Allow-Origin` value for the response to `request`, or `None` if `--cors` does not
+    /// allow the request's origin.
     fn allowed_origin<B>(&self, request: &Request<B>, origins: Origins) -> Option<HeaderValue> {
         if origins == Origins::Any && (self.cors.is_empty() || self.cors.iter().any(|allowed| allowed == "*"))
         {

@@ -1,11 +1,12 @@
-//! How many files the process may open, and how many of them connections may take.
+//! Divides the process's limit on open files among client connections, peer connections and storage.
 //!
-//! A connection counts as an open file. If clients could take all files, the log could not begin its next segment, the
-//! tables could not write their next file, and the member would stop.
+//! Each connection uses a file descriptor. If clients could use them all, the WAL could not create its next segment,
+//! the backend could not write its next file, and the member would stop.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// The files that are kept for the tables, the log and snapshots.
+/// The maximum number of file descriptors reserved for the backend, the WAL and snapshots. Under a low limit on open
+/// files, a third of the limit is reserved instead.
 const RESERVED_MAX: usize = 1_024;
 
 fn limit() -> usize {
@@ -14,27 +15,29 @@ fn limit() -> usize {
         .map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX))
 }
 
-/// Peers need only a part of their share of many files. A large backend may keep so many more of its files open.
+/// Returns how many file descriptors move from the peers' share to the backend, given the process's limit `files`.
+/// Under a high limit, peers need only part of their share, and a large backend benefits from more open files.
 fn spare(files: usize) -> usize {
     (files.saturating_sub(16_384) / 12).min(16_384)
 }
 
-/// How many table files the backend may keep open.
+/// Returns how many SST files RocksDB may keep open under the process's current limit on open files.
 pub(crate) fn table_files_max() -> i32 {
     (RESERVED_MAX / 2 + spare(limit())) as i32
 }
 
-/// How many connections the server accepts.
+/// The limits on the number of connections that the server keeps open at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Connections {
-    /// From clients, on all ports together.
+    /// The maximum number of client connections, over all ports together.
     pub clients_max: usize,
-    /// From peers.
+    /// The maximum number of peer connections.
     pub peers_max: usize,
 }
 
 impl Connections {
-    /// Raises the limit of open files as far as the system allows, as Go's programs do, and divides the files.
+    /// Raises the process's soft limit on open files to the hard limit, as Go programs do, and derives the connection
+    /// limits from it.
     pub fn prepare() -> Self {
         let maximum = getrlimit(Resource::Nofile).maximum;
         // If this fails, the limit stays as it is.
@@ -42,7 +45,7 @@ impl Connections {
         Self::within_limit()
     }
 
-    /// Divides the files that the process may open now.
+    /// Derives the connection limits from the process's current limit on open files, without raising that limit.
     pub fn within_limit() -> Self {
         Self::of(limit())
     }

@@ -1,5 +1,6 @@
-//! The service of a client port or a metrics port, from the first moment of a start. Until the member serves, the gate answers
-//! probes from the [start-up phase](crate::server::startup), and makes other requests wait.
+//! Serves a client or metrics port while the member is still starting. Until the member serves, the gate responds to
+//! health probes according to the [start-up phase](crate::server::startup), and makes other client requests wait. After
+//! that it passes all requests to the member's service.
 
 use std::{
     convert::Infallible,
@@ -28,24 +29,28 @@ use crate::server::{
     startup::{Phase, Startup},
 };
 
-/// The methods that `ctl top` calls.
+/// The path prefixes of the gRPC methods that `ctl top` calls. A starting member may serve these before it serves other
+/// requests.
 const INSPECTING: [&str; 3] = ["/kontikipb.Browse/WhoAmI", "/kontikipb.Overview/Get", "/kontikipb.Usage/"];
 
-/// How long `/health` on a client port waits for the member. With etcd it waits, too, so a script may ask only once after a start.
+/// How long a `/health` request on a client port waits for a starting member to become ready. etcd also makes the
+/// request wait, so scripts may check only once after a start.
 const HEALTH_WAIT: Duration = Duration::from_secs(5);
 
 type PortResponse = Response<<ClientService as Respond>::Body>;
 
-/// Clones share the service that [`Gate::connect`] gives to one of them.
+/// The HTTP service of a port, which holds requests back until the member has started. Clones share the member's
+/// service once [`Gate::connect`] has been called on any of them.
 #[derive(Clone)]
 pub(crate) struct Gate {
     startup: Startup,
     is_for_metrics: bool,
     service: Arc<OnceLock<ClientService>>,
     connection: Connection,
-    /// The service for this connection. None if the connection is older than the service.
+    /// The member's service, bound to this gate's connection. `None` if the connection was accepted before that service
+    /// existed.
     of_connection: Option<ClientService>,
-    /// Whether this clone has seen the member serve. That saves its later requests a lock.
+    /// Whether this clone has already seen that the member is serving. Caching the fact saves later requests a lock.
     is_open: bool,
 }
 
@@ -60,7 +65,8 @@ impl Gate {
         Self { is_for_metrics: true, ..Self::for_clients(startup) }
     }
 
-    /// Puts the member's service behind the gate. Call it once, before [`Startup::member_runs`].
+    /// Installs the member's service, to which the gate passes requests. Call it exactly once, before
+    /// [`Startup::member_runs`].
     pub fn connect(&self, service: ClientService) {
         assert!(self.service.set(service).is_ok(), "a port was given two services");
     }
@@ -80,7 +86,8 @@ impl Gate {
         }
     }
 
-    /// Answers a probe, unless the member serves. A member that starts is alive, and not ready.
+    /// Responds to a health probe while the member is starting, and reports it as alive but not ready. Returns `None`
+    /// if `uri` is not a probe or the member is already serving.
     async fn probe(&self, uri: &Uri) -> Option<Response<Body>> {
         let response = match uri.path().split('/').nth(1)? {
             "livez" => answer(StatusCode::OK, TEXT, "ok\n"),
@@ -97,7 +104,8 @@ impl Gate {
         (!self.startup.is_serving()).then_some(response)
     }
 
-    /// Waits until a client's request for `path` may pass. The console refuses its own calls, with the reason.
+    /// Waits until the starting member may handle a client request for `path`. Console requests wait only until the
+    /// member runs, because the console itself rejects early API calls with an explanation.
     async fn hold(&self, path: &str) {
         self.startup.until_member_runs().await;
         let is_console = path.split('/').nth(1) == Some("console");

@@ -1,8 +1,9 @@
-//! HTTP on the client port and on the metrics port: version, health, metrics, and the way to the gRPC services.
+//! Routes the requests of the client and metrics ports, either to the gRPC services or to HTTP endpoints. It also
+//! implements the endpoints for version, health, metrics and debugging.
 //!
-//! A request with the content type of gRPC passes only the check of its origin. Every other request also passes the host
-//! check and CORS, as in etcd. Then an endpoint answers it, or the JSON gateway. If neither has its path, the
-//! answer is 404 with Go's text.
+//! A request with gRPC's content type is only checked for its origin. Every other request also goes through the host
+//! check and CORS, as in etcd, and then to an endpoint or the JSON gateway. An unknown path gets a 404 with the text of
+//! Go's HTTP server.
 //!
 //! ```text
 //! request ─ application/grpc? ─ yes ─▶ gRPC services (counted)
@@ -50,42 +51,44 @@ use crate::{
     types::{Index, NodeId, Term},
 };
 
-/// The state of raft that `/debug/vars` shows.
+/// A member's Raft status, as shown by `/debug/vars`.
 #[derive(Clone, Debug, Default)]
 pub struct RaftVars {
     /// The id of this member.
     pub id: NodeId,
-    /// Its term.
+    /// The member's current Raft term.
     pub term: Term,
-    /// Whom it voted for in that term; 0 for nobody.
+    /// The member that this member voted for in the current term, or 0 if it has not voted.
     pub vote: NodeId,
-    /// Its commit index.
+    /// The index of the last entry that this member knows to be committed.
     pub commit: Index,
-    /// Its applied index.
+    /// The index of the last entry that this member has applied.
     pub applied: Index,
-    /// The leader; 0 for none.
+    /// The id of the leader, or 0 if none is known.
     pub lead: NodeId,
-    /// Its role, as `StateLeader`.
+    /// The member's Raft role under etcd's name for it, such as `StateLeader`.
     pub state: String,
-    /// The member to which it transfers the leadership; 0 for none.
+    /// The target of a leadership transfer in progress, or 0 if there is none.
     pub transferee: NodeId,
-    /// What the leader knows of all members: id, match, next, and the state as `StateReplicate`.
+    /// The leader's replication progress for each member, as (member id, match index, next index, state). The state has
+    /// etcd's name, such as `StateReplicate`.
     pub progress: Vec<(NodeId, Index, Index, String)>,
 }
 
-/// What the endpoints need of the member.
+/// The interface through which the HTTP endpoints, such as `/health` and `/version`, query the member.
 #[tonic::async_trait]
 pub trait HttpService: Send + Sync + 'static {
-    /// The versions that `/version` shows.
+    /// Returns the versions that `/version` reports.
     fn versions(&self) -> Versions;
 
-    /// The active alarms, by member.
+    /// Returns the active alarms, each with the member that it concerns.
     fn alarms(&self) -> Vec<Alarm>;
 
-    /// Whether a leader is known.
+    /// Returns whether this member knows a leader.
     fn has_leader(&self) -> bool;
 
-    /// The member to which this one relays its clients' requests, because it can't serve them in time.
+    /// Returns the relay target: the peer that serves this member's clients while this member is too slow to do so.
+    /// Returns `None` if no requests are being relayed.
     fn stand_in(&self) -> Option<NodeId> {
         None
     }
@@ -93,45 +96,48 @@ pub trait HttpService: Send + Sync + 'static {
     /// Whether this member is a learner.
     fn is_learner(&self) -> bool;
 
-    /// Reads one key as root, within the request timeout. The error's text says why that failed.
+    /// Reads one key with root permissions for a health check, within the request timeout. The error describes why the
+    /// read failed.
     async fn probe_read(&self, linearizable: bool) -> Result<(), String>;
 
-    /// Whether the holder of a token may do what root may. Anybody may while authorization is off.
+    /// Returns whether `token` grants root permissions. Always true while auth is disabled.
     async fn is_root(&self, token: &str) -> bool;
 
-    /// The state of raft that `/debug/vars` shows.
+    /// Returns the member's Raft status for `/debug/vars`.
     async fn raft_vars(&self) -> RaftVars;
 }
 
-/// The endpoints of one port.
+/// The settings and dependencies of the HTTP endpoints on one port.
 pub struct Endpoints {
-    /// The member.
+    /// The member that the endpoints query for health, versions and status.
     pub service: Arc<dyn HttpService>,
-    /// The metrics that `/metrics` shows. RPCs are counted in them.
+    /// The metrics that `/metrics` exports. The port also records its gRPC calls in them.
     pub metrics: Arc<Metrics>,
-    /// Who may ask.
+    /// The origins and host names for which HTTP requests are accepted.
     pub access: Access,
-    /// The JSON gateway. Without one, the answer to its paths is 404.
+    /// The router of the JSON gateway under `/v3`. If `None`, those paths return 404.
     pub gateway: Option<Router>,
-    /// Whether there are profiles under `/debug/pprof/` (`--enable-pprof`).
+    /// Whether profiles are served under `/debug/pprof/` (`--enable-pprof`).
     pub profiles: bool,
-    /// Changes the log's level; None if nobody may.
+    /// The callback through which `/config/local/log` changes the log level. `None` if the level cannot be changed.
     pub set_level: Option<SetLevel>,
     /// Whether this is a metrics port, which serves only `/metrics` and the health checks.
     pub metrics_only: bool,
 }
 
-/// The service of the client port: gRPC and HTTP. `grpc` is a router or the services themselves.
+/// Returns the service for a client port that serves both gRPC and HTTP. `grpc` handles the gRPC requests, and may be a
+/// router or the gRPC services themselves.
 pub fn client_router<G>(grpc: G, endpoints: Arc<Endpoints>) -> PortService<G> {
     PortService { grpc: Some(grpc), ..http_router(endpoints) }
 }
 
-/// The service of a client port beside which HTTP has ports of its own (`--listen-client-http-urls`).
+/// Returns the service for a client port that serves only gRPC, because HTTP has separate ports
+/// (`--listen-client-http-urls`).
 pub fn grpc_router<G>(grpc: G, endpoints: Arc<Endpoints>) -> PortService<G> {
     PortService { grpc_only: true, ..client_router(grpc, endpoints) }
 }
 
-/// The service of a port without gRPC: a metrics port, or `--listen-client-http-urls`.
+/// Returns the service for a port that serves only HTTP: a metrics port, or one of `--listen-client-http-urls`.
 pub fn http_router<G>(endpoints: Arc<Endpoints>) -> PortService<G> {
     let connection = Connection::default();
     PortService {
@@ -145,7 +151,8 @@ pub fn http_router<G>(endpoints: Arc<Endpoints>) -> PortService<G> {
     }
 }
 
-/// A port's service, for [`super::listen::serve`].
+/// The request handler of one port, which routes each request to gRPC or to an HTTP endpoint. Pass it to
+/// [`super::listen::serve`].
 #[derive(Clone)]
 pub struct PortService<G> {
     grpc: Option<G>,
@@ -266,7 +273,7 @@ impl<G> PortService<G> {
                 let (endpoints, v2, origins) = (Arc::clone(&self.endpoints), self.v2.clone(), self.origins);
                 let is_console = request.uri().path().split('/').nth(1) == Some("console");
                 let console = self.console.clone().filter(|_| is_console);
-                // The JSON gateway and the v2 API need it.
+                // The JSON gateway and the v2 API read the connection from the request's extensions.
                 request.extensions_mut().insert(self.connection.clone());
                 Box::pin(async move {
                     plain(endpoints.answer(request.map(Body::new), v2, console, origins).await)
@@ -276,8 +283,8 @@ impl<G> PortService<G> {
     }
 }
 
-/// Whether a request goes to the gRPC services. A page that a browser shows can send their content type, but not over HTTP/2
-/// without TLS. So all else has to pass the whitelist of hosts.
+/// Returns whether `request` is a gRPC request: HTTP/2 with gRPC's content type. Such requests skip the host whitelist,
+/// which is safe because a web page can send that content type, but not over HTTP/2 without TLS.
 pub fn is_grpc<B>(request: &Request<B>) -> bool {
     let kind = request.headers().get(header::CONTENT_TYPE);
     request.version() == Version::HTTP_2
@@ -286,12 +293,13 @@ pub fn is_grpc<B>(request: &Request<B>) -> bool {
 
 const JSON: &str = "application/json";
 
-/// Whether the query of `/health` asks for a check without the leader. etcd looks at the first value of a repeated parameter.
+/// Returns whether the query of a `/health` request has `serializable=true`, which selects a check that needs no
+/// leader. As in etcd, only the first value of a repeated parameter counts.
 pub(super) fn asks_for_serializable(query: Option<&str>) -> bool {
     query_values(query, "serializable").first().is_some_and(|value| value == "true")
 }
 
-/// The response of `/health`, given the reason why the member is not healthy.
+/// Builds the response of `/health`. `reason` is why the member is unhealthy, or `None` if it is healthy.
 pub(super) fn health_response(reason: Option<String>) -> Response<Body> {
     match reason {
         None => answer(StatusCode::OK, TEXT, r#"{"health":"true","reason":""}"#),
@@ -302,7 +310,7 @@ pub(super) fn health_response(reason: Option<String>) -> Response<Body> {
     }
 }
 
-/// The checks of livez and readyz.
+/// An individual health check of `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
     DataCorruption,
@@ -415,7 +423,8 @@ impl Endpoints {
         response
     }
 
-    /// Sets the log's level to that of a body such as `{"Level":"DEBUG"}`, as etcd 3.4 does.
+    /// Handles `PUT /config/local/log`: sets the log level from a body such as `{"Level":"DEBUG"}`, as etcd 3.4 does.
+    /// With auth enabled, only root may do so.
     async fn change_level(&self, request: Request<Body>) -> Response<Body> {
         const BODY_BYTES_MAX: usize = 1024;
         let Some(set_level) = &self.set_level else { return not_found() };
@@ -442,7 +451,8 @@ impl Endpoints {
         response
     }
 
-    /// Answers `/health`. It checks the alarms, then the leader, then a read.
+    /// Handles `/health`. The member is healthy if no alarm is active, a leader is known, and a test read succeeds; the
+    /// checks run in that order.
     async fn health(&self, query: Option<&str>) -> Response<Body> {
         let excluded = query_values(query, "exclude");
         let reason = self.unhealthy(&excluded, asks_for_serializable(query)).await;
@@ -517,7 +527,7 @@ impl Endpoints {
         }
     }
 
-    /// Answers `/debug/vars`: Go's expvar page, with the values that a Rust process has.
+    /// Returns the body of `/debug/vars`: the JSON of Go's expvar page, limited to the values that a Rust process has.
     async fn debug_vars(&self) -> String {
         let vars = self.service.raft_vars().await;
         let progress: serde_json::Map<_, _> = vars

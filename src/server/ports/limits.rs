@@ -1,4 +1,5 @@
-//! The limits of the listeners for peers and for clients.
+//! Builds the `ServeOptions` (timeouts, keepalive rules and connection limits) of the peer and client listeners from
+//! the member's config.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ pub(crate) fn peer_options(connections: Connections) -> ServeOptions {
     }
 }
 
-/// etcd's rule if the flag is not given.
+/// The minimum interval between a client's HTTP/2 pings if `--grpc-keepalive-min-time` is 0, as in etcd.
 const PING_TIME_MIN: Duration = Duration::from_secs(300);
 
 pub(crate) fn client_options(config: &Config, connections: Connections) -> ServeOptions {
@@ -30,7 +31,8 @@ pub(crate) fn client_options(config: &Config, connections: Connections) -> Serve
     }
 }
 
-/// For the ports that etcd serves with Go's HTTP server: those without gRPC, and those with both TLS and HTTP. It allows any pings.
+/// Returns the listener options for the ports that etcd serves with Go's HTTP server: ports without gRPC, and ports
+/// with both TLS and HTTP. Like that server, these options do not limit how often a client pings.
 pub(crate) fn http_options(config: &Config, connections: Connections) -> ServeOptions {
     ServeOptions { ping_time_min: None, ..client_options(config, connections) }
 }

@@ -1,10 +1,10 @@
-//! Accepting connections and serving HTTP on them, for the client port, the metrics port and the peer port.
+//! Accepts connections and serves HTTP/1.1 and HTTP/2 on them, for the client, metrics and peer ports.
 //!
-//! One task per connection, its TLS handshake included; when the shutdown comes, a connection finishes the requests that it has
-//! (HTTP/2 says GOAWAY) within a grace period and is cut after it.
+//! Each connection has its own task, which also does the TLS handshake. At shutdown, a connection gets a grace period
+//! to finish its in-flight requests (HTTP/2 sends GOAWAY), and is then closed.
 //!
-//! What one client may take is bounded in [`ServeOptions`] and, for its requests and answers, in
-//! [`api`](crate::server::api::Connection).
+//! [`ServeOptions`] limits a client's connections and streams, and [`api`](crate::server::api::Connection) limits the
+//! memory for its requests and responses.
 
 use std::{
     future::Future,
@@ -45,26 +45,29 @@ use crate::wire::grpc::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 
 pub use crate::server::net::host::OverTls;
 
-/// How connections are served.
+/// The limits and timeouts for the connections of one port.
 #[derive(Clone, Copy, Debug)]
 pub struct ServeOptions {
-    /// Requests at once on an HTTP/2 connection (`--max-concurrent-streams`). 0 and `u32::MAX`, which are no limit to etcd,
-    /// mean [`STREAMS_MAX`].
+    /// The maximum number of concurrent requests on one HTTP/2 connection (`--max-concurrent-streams`). 0 and
+    /// `u32::MAX`, which mean no limit in etcd, select [`STREAMS_MAX`].
     pub concurrent_streams_max: u32,
-    /// How long an HTTP/2 connection may be silent before it is asked for life (`--grpc-keepalive-interval`);
-    /// None never asks.
+    /// How long an HTTP/2 connection may be silent before the server sends a keepalive ping
+    /// (`--grpc-keepalive-interval`). `None` disables the pings.
     pub keepalive_interval: Option<Duration>,
-    /// How long the answer to that may take (`--grpc-keepalive-timeout`); zero for the default.
+    /// How long the server waits for the response to a keepalive ping before it closes the connection
+    /// (`--grpc-keepalive-timeout`). Zero selects the default.
     pub keepalive_timeout: Duration,
-    /// How long one write may wait for a peer that reads nothing; None for ever.
+    /// How long a write to the socket may block when the other end is not reading. `None` means no limit.
     pub write_timeout: Option<Duration>,
-    /// How long requests may go on after the shutdown.
+    /// How long in-flight requests may continue after a shutdown begins, before their connections are closed.
     pub grace: Duration,
-    /// How far apart a client's pings have to be (`--grpc-keepalive-min-time`); None for as it likes.
+    /// The minimum interval between a client's HTTP/2 pings (`--grpc-keepalive-min-time`). `None` allows pings at any
+    /// rate.
     pub ping_time_min: Option<Duration>,
-    /// How long an HTTP/1.1 client may take for the head of its next request, and so how long its connection may be idle.
+    /// The timeout for receiving the headers of an HTTP/1.1 client's next request. It therefore also limits how long
+    /// the connection may be idle.
     pub head_max: Duration,
-    /// Connections at once; one more is closed at once.
+    /// The maximum number of open connections on the port. Any further connection is closed right after it is accepted.
     pub connections_max: usize,
 }
 
@@ -84,16 +87,16 @@ impl Default for ServeOptions {
     }
 }
 
-/// Where connections come in, and how.
+/// A listening socket, with the TLS settings for the connections that it accepts.
 #[derive(Debug)]
 pub struct Port {
-    /// The socket.
+    /// The listening TCP or Unix socket.
     pub listener: Listener,
-    /// What speaks TLS there, if anything does.
+    /// The TLS acceptor for the port's connections, or `None` if the port has no TLS.
     pub secure: Option<Arc<Secure>>,
-    /// Whether connections may do without.
+    /// Whether a port with TLS also accepts plaintext connections.
     pub plain: bool,
-    /// Whether the common names of clients' certificates are users (`--client-cert-auth`).
+    /// Whether the common name in a client's certificate identifies its etcd user (`--client-cert-auth`).
     pub names_are_users: bool,
 }
 
@@ -105,13 +108,15 @@ impl Port {
     }
 }
 
-/// Requests at once on an HTTP/2 connection, where no flag says another number. A client that knows it waits with more.
+/// The default limit on concurrent requests on one HTTP/2 connection. The server announces it, so a conforming client
+/// queues further requests.
 pub const STREAMS_MAX: u32 = 16_384;
 
-/// The pause after the system had no socket to give (too many open files).
+/// How long a listener pauses after it has failed to accept a connection, for example because too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Serves HTTP/1.1 and HTTP/2 (told apart by the preface) until `shutdown` ends.
+/// Serves HTTP/1.1 and HTTP/2 on `port` until `shutdown` completes. The protocol of each connection is detected from
+/// the HTTP/2 preface.
 pub async fn serve<S, B>(
     port: impl Into<Port>,
     service: S,
@@ -128,7 +133,8 @@ pub async fn serve<S, B>(
     serve_sockets(sockets, opener, service, None, options, shutdown).await;
 }
 
-/// As [`serve`], for a port of gRPC's clients: their connections are served with less effort than hyper's.
+/// Serves a port for gRPC clients until `shutdown` completes. Unlike [`serve`], it handles HTTP/2 with Kontiki's own
+/// server, which costs less per request than hyper's.
 pub(crate) async fn serve_grpc(
     port: Port,
     service: impl HyperService + Respond,
@@ -139,8 +145,10 @@ pub(crate) async fn serve_grpc(
     serve_sockets(sockets, opener, service, Some(serve_http2), options, shutdown).await;
 }
 
-/// As [`serve_grpc`], for a peer port. Raft's streams never end, so HTTP/1.1 gets only the grace period of `options`. Relayed calls
-/// come over HTTP/2, and get `relay_grace`.
+/// Serves a peer port until `shutdown` completes, with the same HTTP/2 server as [`serve_grpc`].
+///
+/// At shutdown, HTTP/1.1 connections get only the grace period in `options`, because they carry Raft streams that never
+/// finish. Relayed client calls arrive over HTTP/2, and get `relay_grace`.
 #[cfg_attr(fuzzing, allow(dead_code))]
 pub(super) async fn serve_peers(
     port: Port,
@@ -154,7 +162,8 @@ pub(super) async fn serve_peers(
     serve_sockets(sockets, opener, service, Some(serve_http2), options, shutdown).await;
 }
 
-/// As [`serve_grpc`], for a member's client port, which may accept connections during the member's `startup`.
+/// Serves a member's client port until `shutdown` completes, with the same HTTP/2 server as [`serve_grpc`]. The port
+/// already accepts connections during `startup`, but makes gRPC clients wait until the member is serving.
 #[cfg_attr(fuzzing, allow(dead_code))]
 pub(crate) async fn serve_clients(
     port: Port,
@@ -175,7 +184,8 @@ pub(crate) async fn serve_clients(
     .await;
 }
 
-/// As [`serve_grpc`], for connections that need neither a port nor TLS.
+/// Serves connections from within this process, which need neither a listening port nor TLS, until `shutdown`
+/// completes. It uses the same HTTP/2 server as [`serve_grpc`].
 #[cfg_attr(fuzzing, allow(dead_code))]
 pub(crate) async fn serve_in_process(
     sockets: BoxStream<'static, io::Result<Socket>>,
@@ -186,7 +196,8 @@ pub(crate) async fn serve_in_process(
     serve_sockets(sockets, Opener::plain(&options), service, Some(serve_http2), options, shutdown).await;
 }
 
-/// A service that hyper can serve.
+/// Shorthand for the bounds that a per-connection tower service must meet so that hyper can serve HTTP requests with
+/// it.
 pub(crate) trait HyperService:
     Service<Request<Incoming>, Response = Response<Self::Sent>, Future: Send + 'static, Error: Into<BoxError>>
     + PerConnection
@@ -207,7 +218,8 @@ where
     type Sent = B;
 }
 
-/// How HTTP/2 is served in place of hyper.
+/// A function that serves one HTTP/2 connection in place of hyper. Its last argument becomes `true` when the port shuts
+/// down.
 type ServeHttp2<S> = fn(
     TimedIo,
     http2::Options,
@@ -256,12 +268,12 @@ async fn serve_sockets<S: HyperService>(
             continue;
         }
         let connection = Arc::clone(&opener).connection(socket, service.clone(), http2, stopped.clone());
-        // Boxed, it is compiled once, and not for each kind of runtime.
+        // Boxing makes this future compile once, rather than once for each kind of runtime.
         connections.spawn(connection.boxed());
     }
     drop(sockets);
     if opener.startup.as_ref().is_some_and(|startup| !startup.is_serving()) {
-        // The requests that wait would never finish.
+        // Requests that are waiting for the member to start would never finish, so skip the grace period.
         return connections.shutdown().await;
     }
     stop.send_replace(true);
@@ -293,9 +305,9 @@ fn http2_options(options: &ServeOptions) -> http2::Options {
 fn builder(options: &ServeOptions) -> auto::Builder<Executor> {
     let http2::Options { streams_max, keepalive, .. } = http2_options(options);
     let mut builder = auto::Builder::new(Executor::default());
-    // Go's spelling of header names, which scripts look for.
+    // Spell header names as Go does, because scripts search for that spelling.
     builder.http1().title_case_headers(true).timer(Timer::default()).header_read_timeout(options.head_max);
-    // Otherwise hyper copies a body into a buffer that is not counted, and that an idle connection keeps.
+    // Otherwise hyper copies each body into a buffer that no memory limit covers, and that an idle connection retains.
     builder.http1().writev(true);
     builder
         .http2()
@@ -311,9 +323,9 @@ fn builder(options: &ServeOptions) -> auto::Builder<Executor> {
     builder
 }
 
-/// What all connections of a port have in common.
+/// The settings that all connections of a port share, used to turn each accepted socket into a served connection.
 struct Opener {
-    /// Set for the client port of a member.
+    /// The member's start-up status if this is a member's client port, and `None` for any other port.
     startup: Option<Startup>,
     secure: Option<Arc<Secure>>,
     plain: bool,
@@ -334,10 +346,11 @@ impl Opener {
         }
     }
 
-    /// Makes a connection of a socket; None if its handshake fails.
+    /// Performs the TLS handshake on `socket` if the port uses TLS. Returns the stream and what the handshake
+    /// established about the client, or `None` if the handshake fails.
     async fn open(&self, socket: Socket) -> Option<(Stream, Proof)> {
         let Some(secure) = &self.secure else { return Some((without_tls(socket), Proof::default())) };
-        // Boxed: a handshake is large, and its room would stay for as long as the connection does.
+        // The handshake's future is large. Unboxed, it would occupy memory for the whole life of the connection.
         let (stream, name) = Box::pin(secure.accept(socket, self.plain)).await?;
         let over_tls = stream.has_tls();
         let name = name.filter(|_| self.names_are_users);
@@ -368,14 +381,15 @@ impl Opener {
             first = tokio::time::timeout(self.options.head_max, io.is_http2()) => first,
             () = until(&mut stopped) => return,
         };
-        // etcd accepts no connection before it is ready, so gRPC's balancers choose other members. To keep those away, HTTP/2's
-        // preface goes only to a client that sends a request first, as browsers do.
+        // etcd accepts no connection before it is ready, so gRPC load balancers choose other members. For the same
+        // effect, a starting member sends its HTTP/2 preface only to a client that sends a request first, as browsers
+        // do.
         if let (Some(startup), Ok(Ok(true))) = (&self.startup, &is_http2)
             && !startup.is_serving()
         {
             let begins = async {
                 io.first_request().await.ok()?;
-                // The member's service chooses the connection's windows.
+                // The member's service chooses the connection's flow-control windows.
                 startup.until_member_runs().map(Some).await
             };
             tokio::select! {
@@ -405,7 +419,7 @@ impl Opener {
         if let Err(error) = result {
             tracing::debug!(error, "connection closed with an error");
         }
-        // A websocket goes on, and counts.
+        // A websocket outlives the HTTP exchange, and must still count toward the connection limit.
         tokio::select! {
             biased;
             () = connection.ended() => {}
@@ -433,11 +447,12 @@ impl Opener {
 }
 
 async fn until(stopped: &mut watch::Receiver<bool>) {
-    // A sender that is gone has stopped, too.
+    // A dropped sender also means that the server has stopped.
     drop(stopped.wait_for(|stopped| *stopped).await);
 }
 
-/// What the handshake has shown of the other end.
+/// What the TLS handshake established about a connection: whether it uses TLS, and the common name in the client's
+/// certificate if that identifies a user.
 #[derive(Clone, Debug, Default)]
 struct Proof {
     over_tls: bool,
@@ -456,7 +471,8 @@ impl Proof {
     }
 }
 
-/// A service whose requests carry what their connection has proved.
+/// Wraps a connection's service, and adds the results of the TLS handshake (`OverTls`, `CommonName`) to the extensions
+/// of each request.
 #[derive(Clone)]
 struct Proved<S> {
     service: S,

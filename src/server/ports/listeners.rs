@@ -1,4 +1,4 @@
-//! The running listeners of a member, and the order in which a graceful stop ends them and the member.
+//! Owns the listener tasks of a running member, and shuts the listeners and the member down in the right order.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -24,24 +24,25 @@ use crate::{
     },
 };
 
-/// A server that stops waits this long for in-flight requests.
+/// How long a stopping server waits for in-flight requests to finish.
 const GRACE: Duration = Duration::from_secs(5);
-/// Watches get only this part of it. A call that waits for a lock needs the rest to delete its key.
+/// How long a graceful stop waits before it closes the watches. It is shorter than `GRACE`, because a call that is
+/// waiting for a lock needs the remaining time to delete its key.
 const WATCH_GRACE: Duration = Duration::from_secs(2);
 
-/// The service of a client port.
+/// The request handler of a member's client port, which serves both gRPC and the HTTP endpoints.
 pub(super) type ClientService = PortService<GrpcRouter>;
 
-/// Dropping the listeners closes all their connections at once.
+/// The running listeners of a member. Dropping this value closes all their connections immediately.
 pub(crate) struct Listeners {
-    /// The listeners' tasks, and other tasks that end after [`Self::stopped`].
+    /// The tasks that serve the listeners, and other tasks that exit once [`Self::stopped`] completes.
     pub tasks: JoinSet<()>,
     stop: watch::Sender<bool>,
     grpc: GrpcRouter,
 }
 
 impl Listeners {
-    /// No listener runs yet. A graceful stop sets `stop`.
+    /// Creates an empty set of listeners. `stop` is set to `true` when a graceful stop begins.
     pub fn new(grpc: GrpcRouter, stop: watch::Sender<bool>) -> Self {
         Self { tasks: JoinSet::new(), stop, grpc }
     }
@@ -49,12 +50,12 @@ impl Listeners {
     /// Completes when a graceful stop begins.
     pub fn stopped(&self) -> impl Future<Output = ()> + use<> {
         let mut stopped = self.stop.subscribe();
-        // If the sender is gone, the server has stopped, too.
+        // A dropped sender also means that the server has stopped.
         async move { drop(stopped.wait_for(|stop| *stop).await) }
     }
 
-    /// Serves a peer port. In a graceful stop it stays open until the calls that wait for locks have deleted their keys:
-    /// without its streams, few proposals fit the queue.
+    /// Spawns the task that serves a peer port. In a graceful stop, the port stays open until the calls waiting for
+    /// locks have deleted their keys, because few proposals fit in the send queue once the Raft streams are closed.
     pub fn serve_peers(&mut self, port: Port, service: PeerPort<ClientService>, connections: Connections) {
         let (stopped, claims_ended) = (self.stopped(), self.grpc.claims_ended());
         let closes = async move {
@@ -64,7 +65,8 @@ impl Listeners {
         self.tasks.spawn(listen::serve_peers(port, service, peer_options(connections), GRACE, closes));
     }
 
-    /// Ends the listeners and the member. A member that `was_asked` to stop goes on serving the requests in flight.
+    /// Shuts down the listeners and the member. If `was_asked` is true, the stop was requested, and the member keeps
+    /// running until in-flight requests finish or the grace period ends. Otherwise the member stops at once.
     pub async fn close<R: Runtime>(mut self, running: Running<R>, was_asked: bool) {
         self.stop.send_replace(true);
         let mut closed = pin!(timeout(GRACE, async {
@@ -78,13 +80,15 @@ impl Listeners {
             }
             running.stop().await;
         } else {
-            // Nothing that waits for raft can succeed any more. The stop fails it, so that its client tries another member.
+            // No request that waits for Raft can succeed any more. Stopping the member fails them, so their clients try
+            // another member.
             let _ = tokio::join!(closed, running.stop());
         }
     }
 }
 
-/// The service of a peer port: `routes`, and the calls that `peers` relay to the service for `clients`.
+/// Builds the service of a peer port. It serves the member-to-member `routes`, and passes gRPC calls that other members
+/// relay to `clients`, the service of the client port. `peers` authenticates the relayed calls.
 pub(crate) fn peer_service<R: Runtime>(
     config: &Config,
     extensions: &Extensions,

@@ -1,4 +1,5 @@
-//! The listeners: their sockets, and the HTTP routes that they serve.
+//! The network ports of a member or proxy. This module opens the listening sockets, accepts and limits connections, and
+//! routes each HTTP request to the gRPC services or an HTTP endpoint.
 
 mod access;
 pub(crate) mod files;

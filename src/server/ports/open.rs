@@ -1,4 +1,5 @@
-//! Opens the sockets that the flags name, and reads the files for TLS.
+//! Binds the listening sockets for the `--listen-*-urls` flags and loads the TLS files, at the start of a member or a
+//! v2 proxy.
 
 use std::{net::IpAddr, os::fd::AsFd as _, path::Path, sync::Arc};
 
@@ -19,7 +20,8 @@ use crate::{
     storage::{OsDisk, Paths},
 };
 
-/// A socket for one or more URLs. As in etcd, an `http://` and an `https://` URL may have the same address.
+/// A bound listening socket that serves one or more listen URLs. As in etcd, an `http://` and an `https://` URL may
+/// share an address.
 pub(crate) struct Bound {
     address: String,
     listener: Listener,
@@ -33,28 +35,28 @@ impl From<TcpListener> for Port {
     }
 }
 
-/// The server's ends of socket pairs, whose other ends are in this process, too.
+/// A channel of connections from clients in this process. Each item is the server's end of a Unix socket pair.
 #[cfg_attr(fuzzing, allow(dead_code))]
 pub(crate) type InProcess = mpsc::UnboundedReceiver<std::os::unix::net::UnixStream>;
 
-/// The sockets of the connections from within the process, as they arrive.
+/// Converts the channel of in-process connections into a stream of accepted sockets.
 pub(crate) fn accept_in_process(mut sockets: InProcess) -> BoxStream<'static, std::io::Result<Socket>> {
     let sockets = stream::poll_fn(move |context| sockets.poll_recv(context));
     sockets.map(|socket| UnixStream::from_std(socket).map(Socket::Unix)).boxed()
 }
 
-/// All sockets of a member.
+/// All listening sockets of a member, grouped by the kind of port.
 pub(crate) struct Sockets {
     pub(crate) peers: Vec<Bound>,
     pub(crate) clients: Vec<Bound>,
     pub(crate) clients_http: Vec<Bound>,
     pub(crate) metrics: Vec<Bound>,
-    /// The connections of a program that embeds the member.
+    /// The source of in-process connections, if a program embeds the member.
     pub(crate) in_process: Option<InProcess>,
 }
 
 impl Sockets {
-    /// Opens the sockets that the flags name.
+    /// Binds a socket for each peer, client, client HTTP and metrics listen URL in `config`.
     pub(crate) async fn bind(config: &Config) -> Result<Self, Fault> {
         Ok(Self {
             peers: bind_all(&config.listen_peer, config.reuse_port).await?,
@@ -67,7 +69,7 @@ impl Sockets {
 }
 
 impl Bound {
-    /// Another handle of a TCP socket.
+    /// Returns a second handle to this listening socket, or `None` if it is not a TCP socket or cannot be duplicated.
     pub(crate) fn duplicate(&self) -> Option<Self> {
         let Listener::Tcp(listener) = &self.listener else { return None };
         let listener = TcpListener::from_std(listener.as_fd().try_clone_to_owned().ok()?.into()).ok()?;
@@ -75,7 +77,8 @@ impl Bound {
     }
 }
 
-/// `url` with the port that the system chose, if it has port 0 and is the URL of one of `sockets`.
+/// If `url` has port 0 and belongs to one of `sockets`, returns it with the port that the system chose. Otherwise
+/// returns `url` unchanged.
 pub(crate) fn resolve_port(url: &Url, sockets: &[Bound]) -> Url {
     let resolved = || {
         let bound = sockets.iter().find(|bound| bound.address == url.address())?;
@@ -86,7 +89,7 @@ pub(crate) fn resolve_port(url: &Url, sockets: &[Bound]) -> Url {
     resolved().unwrap_or_else(|| url.clone())
 }
 
-/// Opens the sockets of some URLs.
+/// Binds one listening socket for each distinct address in `urls`.
 async fn bind_all(urls: &[Url], reuse_port: bool) -> Result<Vec<Bound>, Fault> {
     let mut sockets: Vec<Bound> = Vec::new();
     for url in urls {
@@ -113,15 +116,16 @@ async fn bind_all(urls: &[Url], reuse_port: bool) -> Result<Vec<Bound>, Fault> {
     Ok(sockets)
 }
 
-/// TLS for clients and for peers, with certificates and keys.
+/// A member's TLS configurations, including certificates and keys: one for client connections and one for peer
+/// connections.
 pub(crate) struct Transport {
     pub(crate) clients: Arc<Tls>,
     pub(crate) peers: Arc<Tls>,
 }
 
 impl Transport {
-    /// Reads the files, and makes those that `--auto-tls` and `--peer-auto-tls` ask for. This is a start's first use of
-    /// the data directory, so it refuses dangling links.
+    /// Loads the TLS files, after generating the self-signed ones for `--auto-tls` and `--peer-auto-tls`. Because this
+    /// is the first use of the data directory at startup, it also rejects dangling symbolic links there.
     pub(crate) fn prepare(config: &Config) -> Result<Self, Fault> {
         Paths::new(&config.data_dir, config.wal_dir.as_deref()).check_links(&OsDisk)?;
         let refused = |error: FileError| Fault::Refused(error.to_string());
@@ -150,8 +154,11 @@ impl Transport {
     }
 }
 
-/// The address that connections to peers start from (`SetMemberLocalAddr`): the first advertised one that is not a
-/// loopback address. Peers may check certificates by address. Then a machine with several addresses must use this one.
+/// Returns the source address for connections to peers if the feature gate `SetMemberLocalAddr` is on: the first
+/// advertised peer IP address that is neither loopback nor unspecified.
+///
+/// Peers may check a certificate against the source address, so a machine with several addresses must dial from this
+/// one.
 pub(crate) fn source(config: &Config) -> Option<IpAddr> {
     if !config.gates.enabled(SET_MEMBER_LOCAL_ADDR) {
         return None;
@@ -168,7 +175,7 @@ pub(crate) fn source(config: &Config) -> Option<IpAddr> {
     source
 }
 
-/// The hosts that a certificate for these URLs must name.
+/// Returns the distinct hosts of `urls`, sorted. A certificate for these URLs must name all of them.
 pub(crate) fn hosts(urls: &[Url]) -> Vec<String> {
     let mut hosts: Vec<String> =
         urls.iter().map(|url| url.host().to_owned()).filter(|host| !host.is_empty()).collect();
@@ -182,7 +189,8 @@ impl Bound {
         self.secure
     }
 
-    /// Returns what logs that clients are served here from now on. `traffic` is `grpc`, `http` or `grpc+http`.
+    /// Returns a closure that logs that this socket has begun to serve clients. `traffic` is `grpc`, `http` or
+    /// `grpc+http`.
     pub(crate) fn serving_log(&self, traffic: &'static str) -> impl FnOnce() + use<> {
         let (address, plain, secure) = (self.address.clone(), self.plain, self.secure);
         move || {
@@ -200,7 +208,8 @@ impl Bound {
         }
     }
 
-    /// Makes a port of the socket. It has TLS (`secure`) if one of its URLs asks for it.
+    /// Converts the socket into a `Port`, which uses the TLS acceptor `secure` if any of the socket's URLs has a TLS
+    /// scheme.
     pub(crate) fn port(self, secure: &Arc<Secure>, names_are_users: bool) -> Port {
         let secure = self.secure.then(|| Arc::clone(secure));
         Port { listener: self.listener, secure, plain: self.plain, names_are_users }

@@ -1,5 +1,6 @@
-//! The service of the peer port: what members ask each other. As in etcd 3.5 it also has the client API, but only where
-//! peers have no TLS and clients need no certificate, or for the calls that other members relay.
+//! Routes the requests that arrive on the peer port, which mainly come from other members. As in etcd 3.5, the port
+//! also serves the client API, but only if peers use no TLS and clients need no certificate, or for calls that another
+//! member relays.
 
 use std::{
     convert::Infallible,
@@ -25,7 +26,8 @@ use crate::server::{
     settings::{Config, Extensions},
 };
 
-/// The service of the peer port. `C` is the service of the client port.
+/// The request handler of the peer port. `C` is the handler of the client port, to which it passes the gRPC calls that
+/// it accepts.
 #[derive(Clone)]
 pub(crate) struct PeerPort<C> {
     members: Router,
@@ -34,7 +36,8 @@ pub(crate) struct PeerPort<C> {
     admit: Admit,
 }
 
-/// Marks a request as [`Relayed`] if it is, or refuses it.
+/// A check that runs on every request to the peer port. It marks a call that another member has relayed as [`Relayed`],
+/// and rejects an invalid relayed call with an HTTP status.
 pub(crate) type Admit = Arc<dyn Fn(&mut Request<Received>) -> Result<(), StatusCode> + Send + Sync>;
 
 impl<C: Clone> PeerPort<C> {

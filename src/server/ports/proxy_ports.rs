@@ -1,4 +1,4 @@
-//! The listeners of a v2 proxy: a member's client ports, and no others.
+//! Opens the listeners of a v2 proxy. The proxy takes a member's flags, but binds only `--listen-client-urls`.
 
 use std::{path::Path, sync::Arc};
 
@@ -16,17 +16,17 @@ use crate::{
     },
 };
 
-/// The sockets of `--listen-client-urls`, before anything is written.
+/// A v2 proxy's bound sockets for `--listen-client-urls`, before TLS is set up and before any file is written.
 pub(crate) struct ProxySockets {
     sockets: Sockets,
     config: Config,
 }
 
-/// These sockets with their TLS.
+/// A v2 proxy's client ports with TLS set up, ready to be served.
 pub(crate) struct ProxyPorts {
     pub ports: Vec<Port>,
     pub options: ServeOptions,
-    /// For connections to peer URLs.
+    /// The TLS configuration for the proxy's connections to the members' peer URLs.
     pub peer_tls: Arc<Tls>,
 }
 
@@ -37,7 +37,8 @@ impl ProxySockets {
         Ok(Self { sockets: Sockets::bind(&config).await?, config })
     }
 
-    /// Reads the files for TLS. The certificate of `--auto-tls` is in the proxy's `dir`, as with etcd.
+    /// Loads the TLS files and turns the sockets into ports. As in etcd, the `--auto-tls` certificate is generated
+    /// under `dir`, the proxy's directory.
     pub(crate) fn secure(self, dir: &Path) -> Result<ProxyPorts, Fault> {
         let Self { sockets, mut config } = self;
         if config.client_tls.auto && config.client_tls.cert.is_empty() {

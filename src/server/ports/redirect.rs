@@ -1,4 +1,5 @@
-//! Sends clients from `//health` to `/health`, as Go's library does: base URLs often end with a slash.
+//! Redirects requests for non-canonical paths, such as `//health` to `/health`, as Go's HTTP server does. Clients send
+//! such paths when their base URL ends with a slash.
 
 use axum::body::Body;
 use hyper::{
@@ -8,7 +9,8 @@ use hyper::{
 
 use crate::server::net::answers::answer;
 
-/// The path without empty parts and dots, as `/health` for `//health`. None if it has none.
+/// Returns `path` with empty, `.` and `..` segments resolved, such as `/health` for `//health`. Returns `None` if
+/// `path` is already canonical.
 pub fn cleaned(path: &str) -> Option<String> {
     if !path.contains("//") && !path.contains("/.") {
         return None;
@@ -25,7 +27,7 @@ pub fn cleaned(path: &str) -> Option<String> {
     Some(format!("/{}{end}", parts.join("/"))).filter(|clean| clean != path)
 }
 
-/// Sends a client to the cleaned path, as Go's library does.
+/// Builds a temporary redirect to the canonical `path` that keeps the query of `request`, as Go's HTTP server does.
 pub fn to(path: &str, request: &Request<Body>) -> Response<Body> {
     let query = request.uri().query().map_or_else(String::new, |query| format!("?{query}"));
     let place = format!("{path}{query}");

@@ -1,4 +1,5 @@
-//! Connects the HTTP endpoints and the peer port with the member.
+//! Implements `HttpService` and `PeerService` for the member's `Handle`. Through these traits, the HTTP endpoints and
+//! the peer port's routes query the member.
 
 use std::time::Duration;
 
@@ -79,7 +80,7 @@ impl<R: Runtime> HttpService for Handle<R> {
     async fn raft_vars(&self) -> RaftVars {
         let id = self.id();
         let Ok(Answer::Status(status)) = self.ask(|waiter| Request::Status { waiter }).await else {
-            // The member stops.
+            // The member is stopping.
             return RaftVars { id, ..RaftVars::default() };
         };
         let peers = status.peers.into_iter();

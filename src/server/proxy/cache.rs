@@ -1,8 +1,10 @@
-//! Answers to ranges, for clients that take an old one (`serializable`).
+//! The gRPC proxy's LRU cache of range responses. `kv` serves serializable reads from it, since they accept stale data.
 //!
-//! Invariants: A client gets only what was read with its own token. What was written through this proxy is never hidden
-//! by an older answer: a write drops the answers that it touches before it begins and when it has ended, and what was
-//! read in the meantime is not kept. Nor is what a member says that does not have the write yet.
+//! Invariants:
+//! - A client only gets responses that were read with its own token.
+//! - An older response never hides a write made through this proxy. A write evicts the affected responses both before
+//!   it starts and after it finishes. A response whose read was in flight at either moment is not cached, nor is one
+//!   from a member that has not applied the write yet.
 
 use std::collections::BTreeMap;
 
@@ -14,15 +16,16 @@ use crate::{
     wire::etcdserverpb::{RangeRequest, RangeResponse},
 };
 
-/// Who asked, and the encoded request.
+/// The key of a cached range response: the caller's credentials and the encoded request.
 type Key = (Caller, Vec<u8>);
 
 struct Kept {
     answer: RangeResponse,
-    /// None if it is of a revision that does not change any more.
+    /// The key range that the cached response covers. `None` if the request named a fixed revision, so that no write
+    /// can invalidate the response.
     range: Option<KeyRange>,
     revision: i64,
-    /// When it was asked for last.
+    /// The value of the cache's logical clock when this response was last used, for LRU eviction.
     used: u64,
 }
 
@@ -30,17 +33,19 @@ struct Kept {
 pub(super) struct Cache {
     answers_max: usize,
     answers: BTreeMap<Key, Kept>,
-    /// The same, the oldest first.
+    /// The keys of the cached responses by the logical time of their last use, least recently used first.
     by_use: BTreeMap<u64, Key>,
     clock: u64,
-    /// How many writes have begun or ended.
+    /// A counter that increases whenever a write through the proxy starts or finishes. A response is cached only if the
+    /// counter did not change during its read.
     writes: u64,
-    /// The revision of the newest write.
+    /// The highest revision returned by any write through this proxy.
     written: i64,
     compacted: i64,
 }
 
-/// What is asked: the request, without whether an old answer will do.
+/// Returns the cache key for a range request. It ignores the `serializable` flag, so the response to a linearizable
+/// read can serve a later serializable one.
 fn key(caller: &Caller, request: &RangeRequest) -> Key {
     (caller.clone(), RangeRequest { serializable: false, ..request.clone() }.encode_to_vec())
 }
@@ -50,12 +55,13 @@ impl Cache {
         Self { answers_max, ..Self::default() }
     }
 
-    /// How many answers there are.
+    /// Returns the number of cached responses.
     pub(super) fn len(&self) -> usize {
         self.answers.len()
     }
 
-    /// The state of writes, to be given to [`Cache::keep`].
+    /// Returns the current value of the write counter. Read it before sending a range request, and pass it to
+    /// [`Cache::keep`] with the response.
     pub(super) fn now(&self) -> u64 {
         self.writes
     }
@@ -70,7 +76,8 @@ impl Cache {
         Some(kept.answer.clone())
     }
 
-    /// Keeps an answer, unless it may hide a write, such as one after `since`. The answer before it goes in any case.
+    /// Caches the response to `request`, unless it could hide a write or its revision is compacted. `since` is the
+    /// write counter from before the read. Any response already cached for the request is evicted in either case.
     pub(super) fn keep(
         &mut self,
         caller: &Caller,
@@ -99,14 +106,15 @@ impl Cache {
         }
     }
 
-    /// Drops what a write to these ranges changes. Its `revision` is 0 while that is not known.
+    /// Records the start or end of a write to `ranges`, and evicts the cached responses that it may change. `revision`
+    /// is the write's revision, or 0 if that is not known.
     pub(super) fn written(&mut self, ranges: &[KeyRange], revision: i64) {
         self.writes += 1;
         self.written = self.written.max(revision);
         self.drop_if(|kept| kept.range.iter().any(|kept| ranges.iter().any(|range| overlap(kept, range))));
     }
 
-    /// Drops answers of revisions that are gone.
+    /// Records a compaction at `revision`, and evicts the cached responses for earlier revisions.
     pub(super) fn compacted(&mut self, revision: i64) {
         self.compacted = self.compacted.max(revision);
         self.drop_if(|kept| kept.revision > 0 && kept.revision < revision);
@@ -124,7 +132,7 @@ impl Cache {
     }
 }
 
-/// Whether two ranges have a key in common, or could have one.
+/// Returns whether two key ranges overlap, regardless of which keys exist in the store.
 pub(super) fn overlap(a: &KeyRange, b: &KeyRange) -> bool {
     !a.is_empty() && !b.is_empty() && (a.contains(&b.start) || b.contains(&a.start))
 }
@@ -155,7 +163,7 @@ mod tests {
         let before = cache.now();
         cache.written(&[range("b")], 0);
         assert_eq!((cache.len(), cache.get(&me, &ask("b", ""))), (1, None));
-        // It was read before the write ended.
+        // This response was read before the write finished.
         cache.keep(&me, &ask("b", ""), &answer, before);
         assert_eq!(cache.get(&me, &ask("b", "")), None);
     }
@@ -167,17 +175,17 @@ mod tests {
             header: Some(ResponseHeader { revision, ..Default::default() }),
             ..Default::default()
         };
-        // A negative revision is the current one.
+        // A negative revision means the current one.
         let read = RangeRequest { serializable: true, revision: -1, ..ask("a", "") };
         cache.keep(&me, &read, &at(4), cache.now());
         cache.written(&[range("a")], 5);
         assert_eq!(cache.get(&me, &read), None);
-        // Its member lags.
+        // A response from a member that has not applied the write is not cached.
         cache.keep(&me, &read, &at(4), cache.now());
         assert_eq!(cache.get(&me, &read), None);
         cache.keep(&me, &read, &at(5), cache.now());
         assert_eq!(cache.get(&me, &read), Some(at(5)));
-        // A newer answer that can't be kept outdates it all the same.
+        // A newer response evicts the cached one even if it can't be cached itself.
         let before = cache.now();
         cache.written(&[range("b")], 7);
         cache.keep(&me, &RangeRequest { serializable: false, ..read.clone() }, &at(6), before);

@@ -1,14 +1,17 @@
-//! In whose name a proxy asks the cluster.
+//! Captures a client's credentials from its gRPC metadata, so that the gRPC proxy can call the cluster on that client's
+//! behalf.
 
 use tonic::{
     Request,
     metadata::{AsciiMetadataValue, MetadataMap},
 };
 
-/// What of a request's metadata says who asks, and on which terms.
+/// The gRPC metadata keys that the proxy copies from a client's request to its upstream request: the auth token (under
+/// either name) and the require-leader flag.
 const PASSED_ON: [&str; 3] = ["token", "authorization", "hasleader"];
 
-/// A client, as far as it matters to the cluster: its token, and whether it wants a leader.
+/// The identity under which the proxy calls the cluster for a client: the client's auth token, and whether it requires
+/// a leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Caller([Option<String>; PASSED_ON.len()]);
 
@@ -17,7 +20,8 @@ impl Caller {
         Self(PASSED_ON.map(|name| Some(metadata.get(name)?.to_str().ok()?.to_owned())))
     }
 
-    /// The proxy itself, for a stream that is to end when its member has no leader.
+    /// Returns a caller without a token that requires a leader. The proxy uses it for its own streams that must fail
+    /// when their member loses its leader.
     pub(super) fn requiring_leader() -> Self {
         Self([None, None, Some("true".into())])
     }
@@ -27,7 +31,7 @@ impl Caller {
         token.is_some() || authorization.is_some()
     }
 
-    /// A request in its name.
+    /// Wraps `message` in a gRPC request that carries this caller's token and require-leader flag.
     pub fn request<M>(&self, message: M) -> Request<M> {
         let mut request = Request::new(message);
         for (name, value) in PASSED_ON.into_iter().zip(&self.0) {

@@ -1,5 +1,6 @@
-//! Locks and elections in a namespace. Their names and keys get the prefix, so that these services and clients that
-//! build locks from keys exclude each other, and so that `Unlock` deletes no key outside.
+//! The gRPC proxy's Lock and Election services, used when it has a `--namespace`. They add the namespace prefix to
+//! names and keys, so that these services and clients that build locks from plain keys exclude each other, and so that
+//! `Unlock` cannot delete a key outside the namespace.
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
@@ -11,7 +12,8 @@ use crate::wire::{
     v3lockpb::{self as lock, lock_client::LockClient, lock_server::Lock},
 };
 
-/// Both services.
+/// Implements the Lock and Election gRPC services for a proxy with a namespace, by rewriting names and keys and
+/// forwarding each call.
 #[derive(Clone)]
 pub(super) struct ConcurrencyProxy {
     pub(super) upstream: Upstream,
@@ -19,7 +21,7 @@ pub(super) struct ConcurrencyProxy {
 }
 
 impl ConcurrencyProxy {
-    /// An empty key stays empty, for the cluster to refuse.
+    /// Adds the namespace prefix to `key`. An empty key stays empty, so that the cluster rejects it.
     fn enter_key(&self, key: &mut Bytes) {
         if !key.is_empty() {
             *key = self.namespace.prefixed(key);

@@ -1,13 +1,13 @@
-//! `grpc-proxy`: the port that clients talk to.
+//! The client-facing port of `grpc-proxy`. It assembles the proxy's services, and routes each request to one of them:
 //!
-//! | what | goes to |
+//! | request | handled by |
 //! |---|---|
-//! | keys | `kv`, with the cache |
-//! | watches | `watch`, where clients share them |
+//! | KV | `kv`, with the cache |
+//! | watches | `watch`, where clients share upstream watches |
 //! | leases | `lease`, where renewals share a stream |
 //! | locks and elections, in a namespace | `concurrency` |
-//! | the list of members | `register`: the proxies stand in for the members |
-//! | all other RPCs of etcd's API | the cluster, as they are |
+//! | `MemberList` | `register`, which lists the proxies in place of the members |
+//! | all other RPCs of etcd's API | the cluster, unchanged |
 //! | `/health`, `/metrics`, `/proxy/…` | `pages` |
 
 use std::{
@@ -58,45 +58,50 @@ use crate::{
     },
 };
 
-/// How a proxy behaves.
+/// The settings of a gRPC proxy.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The cluster.
+    /// The cluster's endpoints, and the settings for connecting to them.
     pub reach: Reach,
-    /// How often the cluster is asked for its endpoints; zero for never.
+    /// The interval at which the proxy refreshes its endpoints from the cluster's member list. Zero disables the
+    /// refresh.
     pub sync: Duration,
-    /// What the keys begin with that clients see; empty for all keys.
+    /// The prefix that the proxy adds to all keys in requests and strips from responses. If empty, clients see the
+    /// whole key space.
     pub namespace: String,
-    /// Where clients are to connect; empty to show them the cluster's members.
+    /// The address that the proxy advertises to clients in `MemberList` responses. If empty, `MemberList` returns the
+    /// cluster's real members.
     pub address: String,
-    /// Where proxies register; empty for nowhere.
+    /// The key prefix under which proxies register their addresses in the cluster. If empty, the proxy does not
+    /// register.
     pub prefix: String,
-    /// For how many seconds.
+    /// The TTL, in seconds, of the lease that keeps the proxy's registration alive.
     pub ttl: i64,
-    /// The largest request, in bytes.
+    /// The maximum size of a request from a client, in bytes.
     pub request_bytes_max: usize,
-    /// The largest answer of the cluster, in bytes.
+    /// The maximum size of a response from the cluster, in bytes.
     pub answer_bytes_max: usize,
-    /// Whether there are profiles (`--enable-pprof`).
+    /// Whether profiles are served under `/debug/pprof/` (`--enable-pprof`).
     pub profiles: bool,
 }
 
-/// What etcd's proxy calls experimental.
+/// The gRPC proxy settings whose flags etcd marks as experimental.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Experimental {
-    /// `--experimental-serializable-ordering`.
+    /// Whether the revisions of serializable reads must never decrease (`--experimental-serializable-ordering`).
     pub ordering: bool,
-    /// `--experimental-leasing-prefix`; empty for no leasing.
+    /// The prefix of the keys through which the proxy claims keys to serve their linearizable reads locally
+    /// (`--experimental-leasing-prefix`). If empty, leasing is off.
     pub leasing_prefix: String,
-    /// `--experimental-enable-grpc-logging`.
+    /// Whether to log every gRPC request and response (`--experimental-enable-grpc-logging`).
     pub logging: bool,
 }
 
-/// The service of a proxy's port.
+/// The request handler of a gRPC proxy's client port, which serves both gRPC calls and the HTTP endpoints.
 #[derive(Clone)]
 pub struct Proxy {
     routes: Arc<Routes>,
-    /// Where the client is.
+    /// The remote address of the client's connection, if known, for the gRPC message log.
     peer: Option<SocketAddr>,
 }
 
@@ -113,7 +118,8 @@ struct Routes {
     logging: bool,
 }
 
-/// The cluster's members bound what their clients may ask, so a proxy treats all connections alike.
+/// Binds the proxy to a connection by recording only the client's address. The proxy has no per-connection limits,
+/// because the cluster's members enforce their own.
 impl PerConnection for Proxy {
     fn over(&self, connection: &Connection) -> Self {
         Self { routes: Arc::clone(&self.routes), peer: connection.remote() }
@@ -121,13 +127,13 @@ impl PerConnection for Proxy {
 }
 
 impl Proxy {
-    /// Starts to connect to the cluster.
+    /// Creates a proxy without experimental features, and starts connecting to the cluster in the background.
     pub fn start(options: Options) -> Self {
         Self::new(options, &Experimental::default(), false)
     }
 
-    /// The same, with experimental features. Returns when they are ready. `protected` says whether clients need
-    /// certificates.
+    /// Creates a proxy with the given experimental features, and waits until they are ready. `protected` is whether
+    /// clients need certificates, in which case requests from web pages of other origins are rejected.
     pub(crate) async fn start_with(options: Options, experimental: &Experimental, protected: bool) -> Self {
         let proxy = Self::new(options, experimental, protected);
         proxy.routes.services.start().await;
@@ -180,13 +186,14 @@ impl Proxy {
         Self { routes: Arc::new(routes), peer: None }
     }
 
-    /// The service of `--metrics-addr`.
+    /// Returns the request handler for the proxy's separate metrics port (`--metrics-addr`).
     pub(crate) fn metrics_port(&self) -> MetricsPort {
         MetricsPort(Arc::clone(&self.routes))
     }
 }
 
-/// The service of a proxy's metrics port: metrics and health, and nothing else. That port may have no TLS.
+/// The request handler of a proxy's metrics port. It serves only metrics and health checks, because that port may have
+/// no TLS.
 #[derive(Clone)]
 pub(crate) struct MetricsPort(Arc<Routes>);
 
@@ -211,8 +218,9 @@ impl Service<Request<Incoming>> for MetricsPort {
     }
 }
 
-/// The services whose requests are forwarded unchanged. No other path may be: the cluster would serve it under the
-/// proxy's certificate, and past its namespace.
+/// The gRPC services whose requests the proxy forwards to the cluster unchanged. No other path may be forwarded,
+/// because the cluster would serve it with the permissions of the proxy's certificate and outside the proxy's
+/// namespace.
 const FORWARDED: [&str; 6] = [
     "etcdserverpb.Auth",
     "etcdserverpb.Cluster",
@@ -226,7 +234,7 @@ fn is_forwarded(service: &str, method: &str) -> bool {
     FORWARDED.contains(&service) && method.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }
 
-/// Answers who the members are.
+/// The handler for the `MemberList` RPC, which lists the proxies in place of the cluster's members.
 struct MemberList(Register);
 
 impl UnaryService<MemberListRequest> for MemberList {
@@ -245,7 +253,7 @@ impl Routes {
         let path = request.uri().path();
         let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or((path, ""));
         let answer = match (service, method) {
-            // It goes past the cache, the namespace and the ordering.
+            // Forwarding bypasses the cache, the namespace and the ordering check.
             ("etcdserverpb.KV", "RangeStream") if namespace.is_none() && ordering.is_none() => {
                 return upstream.forward(request).await;
             }
@@ -267,7 +275,7 @@ impl Routes {
         }
     }
 
-    /// [`Self::call`], with metrics.
+    /// Routes a gRPC request through [`Self::call`], and records the call in the proxy's gRPC metrics.
     async fn counted(&self, request: Request<Received>) -> Response<Body> {
         let Some(call) = self.pages.page.grpc.begin(request.uri().path(), request.headers()) else {
             return self.call(request.map(Counted::plain)).await.map(Body::new);
@@ -300,7 +308,7 @@ impl Respond for Proxy {
         let Self { routes, peer } = self.clone();
         Box::pin(async move {
             if !is_grpc(&request) {
-                // This includes the preflight, without which a browser sends no gRPC.
+                // This also rejects the CORS preflight, without which a browser sends no gRPC request.
                 if routes.pages.protected && origin::is_foreign(&request) {
                     return origin::refusal();
                 }

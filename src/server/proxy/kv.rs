@@ -1,4 +1,5 @@
-//! Keys through a proxy. A request passes the cache, then leasing if that is on, and then goes to the cluster.
+//! The gRPC proxy's KV service. A request goes through the response cache, then through leasing if that is enabled, and
+//! then to the cluster.
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use crate::{
     wire::etcdserverpb::{self as pb, kv_server::Kv},
 };
 
-/// The service.
+/// The gRPC proxy's implementation of etcd's KV service, which caches range responses.
 #[derive(Clone)]
 pub struct KvProxy {
     pub(super) remote: Remote,
@@ -29,11 +30,12 @@ pub struct KvProxy {
 
 impl KvProxy {
     fn cache(&self) -> MutexGuard<'_, Cache> {
-        // A cache is whole after each of its methods.
+        // The cache is consistent after each of its methods, so a poisoned lock is harmless.
         lock(&self.cache)
     }
 
-    /// Makes a request that writes to `ranges`.
+    /// Runs `request`, a write to `ranges`, and evicts the affected cached responses both before and after it. `header`
+    /// extracts the header from the response.
     async fn write<R>(
         &self,
         ranges: &[KeyRange],

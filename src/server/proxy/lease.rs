@@ -1,5 +1,5 @@
-//! Leases through a proxy: renewals of all clients with the same token go over one stream, and those of the same lease
-//! that come at the same time are one.
+//! The gRPC proxy's Lease service. Renewals from all clients with the same token share one keepalive stream to the
+//! cluster, and concurrent renewals of the same lease are merged into one request. The other lease RPCs are forwarded.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,15 +14,17 @@ use crate::{
 };
 
 type Renewed = Result<pb::LeaseKeepAliveResponse, Status>;
-/// A lease, and who waits for its renewal.
+/// A queued lease renewal: the lease id, and the channel on which the client waits for the result.
 type Asked = (i64, oneshot::Sender<Renewed>);
 
-/// The service.
+/// The gRPC proxy's implementation of etcd's Lease service, which multiplexes its clients' renewals onto shared
+/// streams.
 #[derive(Clone)]
 pub struct LeaseProxy {
     runtime: Runtime,
     namespace: Namespace,
-    /// The streams to the cluster, by who renews there.
+    /// For each set of client credentials, the queue of the task that runs the keepalive stream to the cluster with
+    /// those credentials.
     lines: Arc<Mutex<BTreeMap<Caller, mpsc::UnboundedSender<Asked>>>>,
 }
 
@@ -35,7 +37,8 @@ impl LeaseProxy {
         lock(&self.lines)
     }
 
-    /// [`Lease::lease_keep_alive`] for any stream of requests.
+    /// Serves [`Lease::lease_keep_alive`] from any stream of requests, so that it can be called without a gRPC
+    /// transport.
     pub fn keep_alive_over<R>(&self, request: Request<R>) -> BoxStream<'static, Renewed>
     where
         R: Stream<Item = Result<pb::LeaseKeepAliveRequest, Status>> + Send + 'static,
@@ -52,7 +55,7 @@ impl LeaseProxy {
         let (waiter, renewed) = oneshot::channel();
         {
             let mut lines = self.lines();
-            // The task of one that was idle has just ended.
+            // A closed queue means that its task has just exited after being idle.
             if lines.get(caller).is_none_or(mpsc::UnboundedSender::is_closed) {
                 let (line, asked) = mpsc::unbounded_channel();
                 lines.insert(caller.clone(), line);
@@ -63,7 +66,8 @@ impl LeaseProxy {
         renewed.await.unwrap_or_else(|_| Err(Status::unavailable("lease keepalive was aborted")))
     }
 
-    /// Renews leases in the name of `caller` until nobody asks for a while.
+    /// Sends the queued lease renewals to the cluster with the credentials of `caller`, reopening the stream as needed.
+    /// Exits when no renewal has arrived for `idle_max`.
     async fn run(self, caller: Caller, mut asked: mpsc::UnboundedReceiver<Asked>) {
         while let Some(Some(first)) = self.runtime.timeout(self.runtime.limits.idle_max, asked.recv()).await {
             let mut waiting = BTreeMap::new();
@@ -72,7 +76,7 @@ impl LeaseProxy {
                 waiters.for_each(|waiter: oneshot::Sender<Renewed>| drop(waiter.send(Err(status.clone()))));
             }
         }
-        // Under the lock, so that nobody asks in between.
+        // Close the queue under the lock, so that no renewal is queued in between.
         let mut lines = self.lines();
         asked.close();
         lines.retain(|_, line| !line.is_closed());
@@ -82,7 +86,8 @@ impl LeaseProxy {
         }
     }
 
-    /// Passes on renewals over one stream, until that breaks.
+    /// Opens one keepalive stream to the cluster and forwards renewals over it, until it fails or has been idle for
+    /// `idle_max`. On failure, `waiting` holds the clients that have no response yet, by lease id.
     async fn renew_all(
         &self,
         caller: &Caller,

@@ -1,20 +1,21 @@
-//! Proxies between clients and a cluster: processes of their own, without a log or a vote.
+//! The proxies that can run between clients and a cluster: the TCP gateway, the gRPC proxy and the v2 HTTP proxy. Each
+//! is a separate process that has no log and takes no part in Raft.
 //!
-//! | | |
+//! | module | purpose |
 //! |---|---|
-//! | `tcp` | `gateway`: passes on connections |
-//! | `grpc` | `grpc-proxy`: speaks gRPC with both sides, with the files below |
-//! | `services`, `runtime` | keys, watches and leases, which the simulator runs, too; what they take from their surroundings |
-//! | `production`, `upstream`, `caller` | the real surroundings; the connections to the cluster; in whose name it is asked |
-//! | `kv`, `cache`, `remote`, `namespace` | keys |
-//! | `leasing`, `ordering` | linearizable reads without the cluster; serializable reads that never go back |
+//! | `tcp` | the `gateway` command, which forwards TCP connections |
+//! | `grpc` | the `grpc-proxy` command, built from the modules below (except `v2`) |
+//! | `services`, `runtime` | the KV, watch and lease services, which the simulator also runs; the traits for their I/O |
+//! | `production`, `upstream`, `caller` | the real I/O; the connections to the cluster; the client's credentials |
+//! | `kv`, `cache`, `remote`, `namespace` | key-value requests |
+//! | `leasing`, `ordering` | linearizable reads from a local cache; serializable reads whose revisions never decrease |
 //! | `concurrency` | locks and elections in a namespace |
-//! | `watch` | watches that clients share |
-//! | `lease` | renewals that share a stream |
-//! | `register` | the list of proxies |
-//! | `payloads` | the log of all messages |
-//! | `pages` | health and metrics |
-//! | `v2` | `--proxy`: forwards HTTP requests |
+//! | `watch` | upstream watches that clients share |
+//! | `lease` | lease renewals that share a stream |
+//! | `register` | the registry of running proxies |
+//! | `payloads` | the log of all gRPC messages |
+//! | `pages` | the HTTP endpoints for health and metrics |
+//! | `v2` | the `--proxy` mode, which forwards HTTP requests |
 
 mod cache;
 mod caller;

@@ -1,4 +1,5 @@
-//! `--namespace`: clients see the keys that begin with a prefix, and see them without it.
+//! Implements the gRPC proxy's `--namespace`, which confines clients to the keys under a prefix. The proxy's services
+//! use it to add the prefix to keys in requests, and to strip it from keys in responses.
 
 use bytes::{Bytes, BytesMut};
 
@@ -14,7 +15,8 @@ use crate::{
     },
 };
 
-/// The prefix; none if it is empty.
+/// A key prefix that the proxy adds to keys in requests and strips from keys in responses. An empty prefix leaves keys
+/// unchanged.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Namespace(Bytes);
 
@@ -27,7 +29,7 @@ impl Namespace {
         self.0.is_empty()
     }
 
-    /// The cluster's keys that are inside.
+    /// Returns the range of all keys in the cluster that begin with the prefix.
     pub(super) fn all(&self) -> KeyRange {
         KeyRange::from_wire(self.0.clone(), prefix_end(&self.0))
     }
@@ -39,7 +41,8 @@ impl Namespace {
         whole.freeze()
     }
 
-    /// Makes a client's range one of the cluster's. Without a key there is none, as without a namespace.
+    /// Translates a client's key range into the cluster's key space by adding the prefix. An empty `key` is rejected
+    /// with `EmptyKey`, as it would be without a namespace.
     pub(super) fn enter(&self, key: &mut Bytes, range_end: &mut Bytes) -> Result<(), Refusal> {
         if key.is_empty() {
             return Err(Refusal::EmptyKey);
@@ -50,7 +53,7 @@ impl Namespace {
         *key = self.prefixed(key);
         *range_end = match range_end.as_ref() {
             [] => Bytes::new(),
-            // To the end of all keys that a client sees.
+            // "To the end of the key space" becomes "to the end of the namespace".
             [0] => prefix_end(&self.0),
             end => self.prefixed(end),
         };
@@ -75,14 +78,14 @@ impl Namespace {
         Ok(())
     }
 
-    /// Takes the prefix off a key that the cluster has sent.
+    /// Strips the prefix from a key that the cluster has returned.
     pub(super) fn leave_key(&self, key: &mut Bytes) {
         *key = key.slice(self.0.len().min(key.len())..);
     }
 
-    /// Takes the prefix off a key-value that the cluster has sent.
+    /// Strips the prefix from the key of an encoded key-value pair that the cluster has returned.
     pub(super) fn leave(&self, kv: &mut RawKeyValue) {
-        // What can't be read is passed on as it is: the client says what is wrong with it.
+        // Pass on undecodable data unchanged, so that the client reports the error.
         if !self.is_none()
             && let Ok(mut decoded) = kv.decode_kv()
         {
@@ -109,7 +112,7 @@ impl Namespace {
         event.kv.iter_mut().chain(&mut event.prev_kv).for_each(|kv| self.leave(kv));
     }
 
-    /// The keys of a lease that a client may see.
+    /// Returns those of a lease's `keys` that are inside the namespace, with the prefix stripped.
     pub(super) fn leave_keys(&self, keys: Vec<Bytes>) -> Vec<Bytes> {
         let inside = |key: Bytes| key.starts_with(&self.0).then(|| key.slice(self.0.len()..));
         keys.into_iter().filter_map(inside).collect()

@@ -1,5 +1,5 @@
-//! `--experimental-serializable-ordering`: no read gets a lower revision than a response before it had, although the
-//! members that serve serializable reads may lag.
+//! Implements the gRPC proxy's `--experimental-serializable-ordering`: no read returns a lower revision than an earlier
+//! response did. Serializable reads may reach a lagging member, so such reads are retried on other endpoints.
 
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 
@@ -7,13 +7,14 @@ use tonic::{Response, Status};
 
 use crate::wire::etcdserverpb::ResponseHeader;
 
-/// How often each endpoint is asked for one read; etcd's value.
+/// How many times each endpoint is tried for one read, before the read fails because all members are behind. etcd uses
+/// the same value.
 const ROUNDS_MAX: usize = 5;
 
 const ALL_BEHIND: &str =
     "etcdclient: no cluster members have a revision higher than the previously received revision";
 
-/// The highest revision of all responses.
+/// The highest revision that the proxy has seen in any response. It keeps later reads from returning a lower one.
 #[derive(Debug, Default)]
 pub(super) struct Ordering(AtomicI64);
 
@@ -30,7 +31,8 @@ impl Ordering {
         self.0.fetch_max(revision, SeqCst);
     }
 
-    /// Repeats a read until a member that is not behind responds. Each attempt goes to the next endpoint.
+    /// Repeats `read` until its response has at least the highest revision seen before the call. Each attempt goes to
+    /// the next endpoint, and the read fails after `ROUNDS_MAX` rounds over all of them.
     pub(super) async fn read<R, F>(
         &self,
         endpoints: usize,

@@ -1,4 +1,5 @@
-//! What a proxy answers over HTTP: its health and the cluster's, its metrics and a member's.
+//! The gRPC proxy's HTTP endpoints. `/health` and `/metrics` report on the cluster through one of its members, and
+//! `/proxy/health` and `/proxy/metrics` report on the proxy itself.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -23,15 +24,15 @@ use crate::{
     wire::etcdserverpb::RangeRequest,
 };
 
-/// How long a read may take; etcd's value.
+/// The timeout for the test read of a health check, as in etcd.
 const READ_MAX: Duration = Duration::from_secs(1);
-/// How long a watch may take to begin; etcd's value.
+/// The timeout for creating the test watch of `/proxy/health`, as in etcd.
 const WATCH_MAX: Duration = Duration::from_secs(3);
-/// How long a member may take to send its metrics.
+/// The timeout for fetching a member's `/metrics` page.
 const PAGE_MAX: Duration = Duration::from_secs(10);
 const PAGE_BYTES_MAX: usize = 64 << 20;
 
-/// The key that is read and watched; etcd's.
+/// The key that the proxy's health checks read and watch, as in etcd.
 const KEY: Bytes = Bytes::from_static(b"a");
 
 pub(super) struct Pages {
@@ -39,9 +40,10 @@ pub(super) struct Pages {
     pub(super) remote: Remote,
     pub(super) watch: WatchProxy,
     pub(super) page: Arc<ProxyPage>,
-    /// Whether there are profiles (`--enable-pprof`).
+    /// Whether profiles are served under `/debug/pprof/` (`--enable-pprof`).
     pub(super) profiles: bool,
-    /// Whether the proxy requires client certificates. Its members may not, and then name keys in their metrics.
+    /// Whether the proxy requires client certificates. If so, it removes the series that name key prefixes from a
+    /// member's metrics, because the member itself may be unprotected and export them.
     pub(super) protected: bool,
 }
 
@@ -54,7 +56,7 @@ impl Pages {
         self.monitoring(method, path).await
     }
 
-    /// Metrics and health.
+    /// Handles a request for the metrics and health endpoints. Any other `path` gets a 404.
     pub(super) async fn monitoring(&self, method: Method, path: &str) -> Response<Body> {
         match path {
             "/metrics" => self.members_page().await,
@@ -69,7 +71,8 @@ impl Pages {
         }
     }
 
-    /// Reads a key. Who must not read it has an answer, too.
+    /// Checks the cluster's health by reading a key. A permission error also counts as healthy, because it shows that
+    /// the cluster responds.
     async fn read(&self) -> Result<(), String> {
         let caller = Caller::default();
         let read = self.remote.range(&caller, RangeRequest { key: KEY, ..RangeRequest::default() });
@@ -86,7 +89,7 @@ impl Pages {
         watched.map_err(|_| "WATCH TIMEOUT".to_owned())?.map_err(|status| status.message().to_owned())
     }
 
-    /// The metrics of a member.
+    /// Handles `/metrics` by fetching and returning the metrics page of one of the cluster's members.
     async fn members_page(&self) -> Response<Body> {
         match timeout(PAGE_MAX, self.fetch("/metrics")).await.map_err(io::Error::from).flatten() {
             Ok(page) if self.protected => {
@@ -113,7 +116,7 @@ impl Pages {
     }
 }
 
-/// A page of metrics without the series that name key prefixes.
+/// Returns a Prometheus metrics page without the `kontiki_prefix_*` series, whose labels reveal key prefixes.
 fn without_prefixes(page: &[u8]) -> Vec<u8> {
     let lines = page.split_inclusive(|byte| *byte == b'\n');
     lines.filter(|line| !line.starts_with(b"kontiki_prefix_")).flatten().copied().collect()

@@ -1,4 +1,5 @@
-//! `--experimental-enable-grpc-logging`: a log line for each message of each request and response, with etcd's words.
+//! Implements the gRPC proxy's `--experimental-enable-grpc-logging`. It wraps request and response bodies, and logs
+//! each gRPC message as JSON, with the same log messages and fields as etcd.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -10,20 +11,22 @@ use tonic::{Code, Status};
 
 use crate::wire::{DESCRIPTORS, grpc::PREFIX_BYTES};
 
-/// A longer message is logged without its content.
+/// The maximum size, in bytes, of a gRPC message whose content is logged. A larger message is logged with empty
+/// content.
 const MESSAGE_BYTES_MAX: usize = 2 << 20;
 
-/// Fields whose values stay out of the log.
+/// The protobuf fields whose values are redacted in the log.
 const SECRETS: [&str; 3] = ["password", "hashedPassword", "token"];
 
-/// A call whose messages are logged.
+/// The context for logging the messages of one gRPC call: its method and the client's address.
 pub(super) struct Logged {
     method: MethodDescriptor,
     peer: String,
 }
 
 impl Logged {
-    /// None if `path` is no method of etcd's API.
+    /// Creates the logging context for a call to the gRPC method at `path`. Returns `None` if `path` is not a method of
+    /// etcd's API.
     pub(super) fn of(path: &str, peer: Option<SocketAddr>) -> Option<Arc<Self>> {
         let (service, name) = path.trim_start_matches('/').split_once('/')?;
         let method =
@@ -31,7 +34,7 @@ impl Logged {
         Some(Arc::new(Self { method, peer: peer.map(|peer| peer.to_string()).unwrap_or_default() }))
     }
 
-    /// Logs the messages of a request as they are read.
+    /// Wraps a request body so that each gRPC message in it is logged as it is read.
     pub(super) fn request<B>(self: Arc<Self>, body: B) -> impl Body<Data = Bytes, Error = B::Error> + Send
     where
         B: Body<Data = Bytes> + Send,
@@ -51,7 +54,8 @@ impl Logged {
         })
     }
 
-    /// Logs the messages of a response as they are sent, and its error.
+    /// Wraps a response body so that each gRPC message in it is logged as it is sent. An error status in `headers` or
+    /// in the trailers is logged too.
     pub(super) fn response<B>(
         self: Arc<Self>,
         headers: &HeaderMap,
@@ -92,7 +96,8 @@ impl Logged {
     }
 }
 
-/// A message as JSON; empty if it can't be shown.
+/// Formats a protobuf message of the type `kind` as JSON, with secrets redacted. Returns an empty string if `message`
+/// is `None` or cannot be decoded.
 fn content(kind: MessageDescriptor, message: Option<Bytes>) -> String {
     let Some(Ok(mut message)) = message.map(|bytes| DynamicMessage::decode(kind, bytes)) else {
         return String::new();
@@ -105,16 +110,17 @@ fn content(kind: MessageDescriptor, message: Option<Bytes>) -> String {
     serde_json::to_string(&message).unwrap_or_default()
 }
 
-/// Finds the messages in a body.
+/// An incremental parser that splits the data of an HTTP body into length-prefixed gRPC messages.
 #[derive(Default)]
 struct Messages {
     buffer: BytesMut,
-    /// How many more bytes belong to a message that is not kept.
+    /// The number of bytes still to be discarded of a message that is compressed or too long to log.
     skipped: usize,
 }
 
 impl Messages {
-    /// Returns the next messages: None for one that is compressed or too long.
+    /// Consumes the next chunk of the body, and returns the gRPC messages found so far. A message that is compressed or
+    /// too long appears as `None`.
     fn feed(&mut self, data: &[u8]) -> Vec<Option<Bytes>> {
         self.buffer.extend_from_slice(data);
         let mut messages = Vec::new();

@@ -1,4 +1,5 @@
-//! The gRPC proxy's [`Runtime`] in production: tonic's clients, tokio and Prometheus.
+//! The production implementation of the gRPC proxy's [`Runtime`], built on tonic's clients, tokio and Prometheus. The
+//! simulator supplies its own implementation.
 
 use std::{sync::Arc, time::Duration};
 
@@ -196,7 +197,8 @@ impl Cluster for Upstream {
             Ok(answers.map(|answers| (answers, requests)))
         });
         let (answers, requests) = opened.await?.into_inner();
-        // The stream ends when its requests are dropped: the cluster does not hear that nobody reads the answers any more.
+        // Tie the request sender to the response stream. Dropping the sender closes the stream, whereas the cluster
+        // would not notice that nobody reads the responses.
         let answers = answers.inspect(move |_| {
             let _kept = &requests;
         });

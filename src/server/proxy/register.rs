@@ -1,4 +1,5 @@
-//! Who serves a cluster's clients: proxies register under a prefix (`--resolver-prefix`), and name each other as members.
+//! Lets clients discover gRPC proxies. Each proxy registers its address in the cluster under `--resolver-prefix`, and
+//! responds to `MemberList` with the registered proxies in place of the members.
 
 use std::{io, time::Duration};
 
@@ -13,29 +14,31 @@ use crate::{
     wire::etcdserverpb::{self as pb, kv_server::Kv, lease_server::Lease},
 };
 
-/// The pause before the proxy registers again; etcd's value.
+/// How long the proxy waits before it registers again, after a failure or the loss of its lease. etcd uses the same
+/// value.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The proxies of a cluster.
+/// The registry of a cluster's gRPC proxies, stored as keys in that cluster. It registers this proxy and lists all
+/// registered ones.
 #[derive(Clone)]
 pub(super) struct Register {
     pub(super) kv: KvProxy,
     pub(super) lease: LeaseProxy,
-    /// Where clients are to connect to this proxy.
+    /// The address at which clients can connect to this proxy (`--advertise-client-url`).
     pub(super) address: String,
-    /// What proxies register under; empty if they don't.
+    /// The key prefix under which proxies register (`--resolver-prefix`). If empty, this proxy does not register.
     pub(super) prefix: String,
-    /// How long an entry stays when its proxy has gone, in seconds.
+    /// The TTL of the registration's lease, in seconds. It bounds how long the registration outlives a dead proxy.
     pub(super) ttl: i64,
 }
 
-/// An entry, as etcd's clients write and read it.
+/// The JSON value of a proxy's registration key, in the format of the endpoint resolver in etcd's Go client.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Entry {
     op: u8,
     addr: String,
-    /// JSON again, within a text.
+    /// A string that itself contains JSON: the `Metadata` with the proxy's host name.
     metadata: String,
 }
 
@@ -54,7 +57,8 @@ fn member(name: String, url: String) -> pb::Member {
 }
 
 impl Register {
-    /// The members that clients are told: the proxies. This one alone, if no other has registered.
+    /// Returns the `MemberList` response for clients, which lists the registered proxies as members. If none is
+    /// registered, it lists only this proxy.
     pub(super) async fn members(&self) -> Result<pb::MemberListResponse, Status> {
         let mut members = Vec::new();
         if !self.prefix.is_empty() {
@@ -75,7 +79,7 @@ impl Register {
         Ok(pb::MemberListResponse { header: None, members })
     }
 
-    /// Keeps this proxy's entry alive for as long as the process runs.
+    /// Keeps this proxy registered for as long as the process runs, and registers again whenever the lease is lost.
     pub(super) async fn run(self) {
         loop {
             if let Err(error) = self.register().await {
@@ -85,7 +89,8 @@ impl Register {
         }
     }
 
-    /// Registers, and returns when the entry's lease is lost.
+    /// Writes this proxy's registration key with a fresh lease, and keeps renewing the lease. Returns when the lease
+    /// has expired or a request fails.
     async fn register(&self) -> Result<(), Status> {
         let grant = pb::LeaseGrantRequest { ttl: self.ttl, id: 0 };
         let lease = self.lease.lease_grant(Request::new(grant)).await?.into_inner().id;

@@ -1,4 +1,5 @@
-//! The cluster's keys, as a proxy's clients see them: within the namespace, and in order if that is asked for.
+//! Sends the gRPC proxy's KV requests to the cluster, beneath the caches of `kv` and `leasing`. It applies the
+//! namespace, and the ordering of serializable reads if that is enabled.
 
 use std::sync::Arc;
 
@@ -23,7 +24,8 @@ pub(super) struct Remote {
     pub(super) ordering: Option<Arc<Ordering>>,
 }
 
-/// All ranges that these operations may write to.
+/// Returns all key ranges that the transaction operations `ops` may write to, including both branches of nested
+/// transactions.
 pub(super) fn written<'a>(ops: impl IntoIterator<Item = &'a RequestOp>) -> Vec<KeyRange> {
     let (mut ops, mut ranges) = (Vec::from_iter(ops), Vec::new());
     while let Some(RequestOp { request }) = ops.pop() {
@@ -40,7 +42,8 @@ pub(super) fn written<'a>(ops: impl IntoIterator<Item = &'a RequestOp>) -> Vec<K
 }
 
 impl Remote {
-    /// Makes a request that can be repeated.
+    /// Sends a read-only request by calling `read`. If serializable ordering is enabled, repeats it until a member that
+    /// is not behind responds.
     async fn read<R, F>(
         &self,
         read: impl Fn() -> F,
@@ -124,7 +127,8 @@ impl Remote {
         }
     }
 
-    /// The revision below which no response may be.
+    /// Returns the lowest revision that a response may have under serializable ordering, which is the highest seen so
+    /// far. Returns 0 if ordering is disabled.
     pub(super) fn floor(&self) -> i64 {
         self.ordering.as_ref().map_or(0, |ordering| ordering.newest())
     }

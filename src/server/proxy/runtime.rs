@@ -1,6 +1,6 @@
-//! What the gRPC proxy's services take from their surroundings: the cluster, tasks, the time, and metrics.
+//! The traits through which the gRPC proxy's services call the cluster, spawn tasks, read the time and update metrics.
 //!
-//! They reach these only through [`Runtime`], so the simulator runs the same code as production.
+//! The services do these things only through [`Runtime`], so the simulator runs the same code as production.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,18 +11,18 @@ use tonic::{Response, Status};
 pub use super::caller::Caller;
 use crate::{types::Instant, wire::etcdserverpb as pb};
 
-/// The cluster's response to a request.
+/// The result of a unary gRPC call to the cluster.
 pub type Answer<R> = Result<Response<R>, Status>;
 
-/// The cluster's responses on a stream. Dropping this ends the stream.
+/// The responses of a streaming gRPC call to the cluster. Dropping the stream cancels the call.
 pub type Answers<R> = BoxStream<'static, Result<R, Status>>;
 
-/// The cluster behind a proxy. Each request goes to the next endpoint, in the name of `caller`, and is applied once at
-/// most.
+/// The client interface to the cluster behind a proxy. Each request goes to the next endpoint in turn, carries the
+/// credentials of `caller`, and is applied at most once.
 #[tonic::async_trait]
 #[allow(missing_docs, reason = "etcd's methods")]
 pub trait Cluster: Send + Sync {
-    /// How many endpoints there are.
+    /// Returns the number of cluster endpoints among which the requests rotate.
     fn endpoints(&self) -> usize;
 
     async fn range(&self, caller: &Caller, request: pb::RangeRequest) -> Answer<pb::RangeResponse>;
@@ -59,15 +59,15 @@ pub trait Cluster: Send + Sync {
         request: pb::LeaseLeasesRequest,
     ) -> Answer<pb::LeaseLeasesResponse>;
 
-    /// Opens a stream of renewals.
+    /// Opens a `LeaseKeepAlive` stream to the cluster that sends `requests`, and returns its responses.
     async fn lease_keep_alive(
         &self,
         caller: &Caller,
         requests: mpsc::UnboundedReceiver<pb::LeaseKeepAliveRequest>,
     ) -> Result<Answers<pb::LeaseKeepAliveResponse>, Status>;
 
-    /// Opens a stream for clients' watches, on a connection that no other kind of request uses. By default it fails with
-    /// `Unimplemented`, and the proxy then opens one [`Self::watch`] for each watch.
+    /// Opens a `Watch` stream that carries several clients' watches, on a connection reserved for watches. The default
+    /// implementation fails with `Unimplemented`, and the proxy then calls [`Self::watch`] once for each watch.
     async fn watches(
         &self,
         _caller: &Caller,
@@ -76,7 +76,7 @@ pub trait Cluster: Send + Sync {
         Err(Status::unimplemented("this cluster opens no stream with several watches"))
     }
 
-    /// Opens a stream with one watch, for the proxy's own use.
+    /// Opens a `Watch` stream that carries only the watch described by `create`, and returns its responses.
     async fn watch(
         &self,
         caller: &Caller,
@@ -84,55 +84,58 @@ pub trait Cluster: Send + Sync {
     ) -> Result<Answers<pb::WatchResponse>, Status>;
 }
 
-/// The process that a proxy runs in.
+/// The tasks, clock and metrics of the process in which a proxy runs. Production implements it with tokio, and the
+/// simulator with simulated time.
 pub trait Process: Send + Sync {
-    /// Starts a task.
+    /// Spawns `task` to run in the background.
     fn spawn(&self, task: BoxFuture<'static, ()>);
 
-    /// Monotonic time.
+    /// Returns the current time on a monotonic clock.
     fn now(&self) -> Instant;
 
     /// Waits for `duration`.
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
 
-    /// Updates a metric.
+    /// Applies an update to one of the proxy's metrics.
     fn measure(&self, metric: Metric);
 }
 
 /// An update of one of the proxy's metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Metric {
-    /// A serializable range was served from the cache.
+    /// A serializable range request was served from the proxy's cache.
     CacheHit,
-    /// One was not.
+    /// A serializable range request could not be served from the proxy's cache.
     CacheMiss,
-    /// The cache has so many responses.
+    /// Sets the current number of responses in the range cache.
     CacheKeys(usize),
-    /// So many watches share another one's watch of the cluster.
+    /// Sets the current number of client watches that share an upstream watch with another client watch.
     WatchersCoalescing(usize),
-    /// A response of the cluster went to so many watches beside the first.
+    /// Counts the additional client watches, beyond the first, to which one upstream watch response was delivered.
     EventsCoalescing(usize),
 }
 
-/// Limits that no flag sets. The simulator makes them small, so that its runs reach them.
+/// The gRPC proxy's limits that no flag controls. The simulator lowers them so that its runs reach them.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// How many responses the cache keeps; etcd's value.
+    /// The maximum number of range responses in the proxy's cache, as in etcd.
     pub cached_max: usize,
-    /// How many responses may wait for a client: one for each of its watches, if all fire at once. (etcd has room for
-    /// 1,024, and waits a little if that is full.)
+    /// The maximum number of watch responses queued for one client stream. It is large enough for one response per
+    /// watch if all of a client's watches fire at once. (etcd queues 1,024, and waits briefly when the queue is full.)
     pub unread_max: usize,
-    /// How many renewals of a client's stream may be under way.
+    /// The maximum number of lease renewals in flight for one client's keepalive stream.
     pub renewals_max: usize,
-    /// After this time without a renewal, their stream to the cluster is given up.
+    /// How long a keepalive stream to the cluster stays open without any lease renewal.
     pub idle_max: Duration,
-    /// Beyond so many held keys, the one that was not read for longest is given up.
+    /// The maximum number of keys in the leasing cache. Beyond it, the least recently read key is released.
     pub held_keys_max: usize,
-    /// The same for the bytes of their values.
+    /// The maximum total size of the values in the leasing cache, in bytes. Beyond it, the least recently read key is
+    /// released.
     pub held_bytes_max: usize,
-    /// How long a revoked key is left to its writers, in milliseconds; etcd's value.
+    /// How long the leasing proxy waits before it caches a key again after a writer has revoked it, in milliseconds.
+    /// etcd uses the same value.
     pub backoff_ms: u64,
-    /// The TTL of a leasing session, in seconds; etcd's value.
+    /// The TTL of the lease of a leasing session, in seconds, as in etcd.
     pub session_ttl: i64,
 }
 
@@ -151,7 +154,8 @@ impl Default for Limits {
     }
 }
 
-/// See the module.
+/// The environment of the gRPC proxy's services: the cluster, the process's tasks and clock, and the limits. Production
+/// and the simulator each supply their own.
 #[derive(Clone)]
 #[allow(missing_docs, reason = "their types say it")]
 pub struct Runtime {
@@ -173,7 +177,7 @@ impl Runtime {
         self.process.sleep(duration).await;
     }
 
-    /// None if `work` takes longer than `duration`.
+    /// Runs `work` and returns its result, or `None` if it does not finish within `duration`.
     pub(super) async fn timeout<R>(&self, duration: Duration, work: impl Future<Output = R>) -> Option<R> {
         tokio::select! { biased; result = work => Some(result), () = self.sleep(duration) => None }
     }

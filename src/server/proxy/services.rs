@@ -1,4 +1,5 @@
-//! The services that the gRPC proxy does not just forward: keys, watches and leases, on any [`Runtime`].
+//! Assembles the gRPC proxy's KV, watch and lease services, which do more than forward requests. They run on any
+//! [`Runtime`], so `grpc` and the simulator both use them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,7 +11,7 @@ use super::{
 };
 use crate::{sync::Mutex, wire::etcdserverpb::RangeRequest};
 
-/// See the module.
+/// The KV, watch and lease services of one gRPC proxy.
 #[derive(Clone)]
 #[allow(missing_docs, reason = "etcd's services")]
 pub struct Services {
@@ -20,7 +21,8 @@ pub struct Services {
 }
 
 impl Services {
-    /// An empty `namespace` or `leasing_prefix` is none.
+    /// Creates the proxy's services. `ordering` keeps the revisions of serializable reads from decreasing. An empty
+    /// `namespace` or `leasing_prefix` disables that feature.
     pub fn new(runtime: Runtime, namespace: &str, ordering: bool, leasing_prefix: &str) -> Self {
         let namespace = Namespace::new(namespace);
         let cache = Arc::new(Mutex::new(Cache::new(runtime.limits.cached_max)));
@@ -32,7 +34,7 @@ impl Services {
         Self { kv: KvProxy { remote, leasing, cache }, watch, lease }
     }
 
-    /// Returns when ordering and leasing are ready.
+    /// Initializes serializable ordering and leasing, if they are enabled, and waits until they are ready.
     pub async fn start(&self) {
         if self.kv.remote.ordering.is_some() {
             recover_ordering(&self.kv.remote).await;
@@ -43,7 +45,8 @@ impl Services {
     }
 }
 
-/// Learns the cluster's revision, which is at least that of any response before a restart of the proxy.
+/// Initializes serializable ordering with a linearizable read, retrying while the cluster is unavailable. The resulting
+/// revision is at least that of any response sent before the proxy restarted.
 async fn recover_ordering(remote: &Remote) {
     tracing::info!("waiting for linearized read from cluster to recover ordering");
     let read = RangeRequest { key: "_".into(), keys_only: true, ..RangeRequest::default() };

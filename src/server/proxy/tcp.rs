@@ -1,4 +1,5 @@
-//! `gateway`: passes TCP connections on to the members that answer, without a look at what they carry.
+//! Implements the `gateway` command, a TCP proxy that spreads client connections over the reachable members. It copies
+//! bytes without inspecting them.
 
 use std::{
     convert::Infallible,
@@ -18,14 +19,16 @@ use tokio::{
 
 use crate::server::discovery::srv::Target;
 
-/// How long a member may take to accept a connection.
+/// The timeout for opening a TCP connection to a member.
 const DIAL_MAX: Duration = Duration::from_secs(10);
-/// What a retry delay of zero means; etcd's value.
+/// The interval between attempts to reconnect to an unreachable member if the configured retry delay is zero, as in
+/// etcd.
 const RETRY_UNSET: Duration = Duration::from_secs(300);
-/// The pause after the system had no socket to give (too many open files).
+/// How long the gateway pauses after it has failed to accept a connection, for example because too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// A member, and whether it answered last time.
+/// A member to which the gateway forwards connections. `active` is false from a failed connection attempt until a retry
+/// succeeds.
 struct Remote {
     target: Target,
     active: AtomicBool,
@@ -33,12 +36,13 @@ struct Remote {
 
 struct Gateway {
     remotes: Vec<Remote>,
-    /// How many connections there have been.
+    /// The number of connection attempts so far, which drives the round-robin choice of a member.
     turn: AtomicUsize,
     retry: Duration,
 }
 
-/// Serves until the process ends. Members that don't answer are tried again after `retry`, or five minutes if that is zero.
+/// Accepts connections on `listener` and forwards each to one of `targets`, until the process exits. An unreachable
+/// member is retried every `retry`, or every five minutes if `retry` is zero.
 pub async fn serve(listener: TcpListener, targets: Vec<Target>, retry: Duration) -> Infallible {
     let endpoints: Vec<String> = targets.iter().map(Target::address).collect();
     tracing::info!(endpoints = endpoints.join(","), "ready to proxy client requests");
@@ -62,11 +66,12 @@ impl Gateway {
     async fn pass_on(self: Arc<Self>, mut client: TcpStream) {
         let Some(mut server) = self.connect().await else { return };
         let _ = client.set_nodelay(true);
-        // Either end may break off. The other then sees its connection end.
+        // Ignore errors: if either side disconnects, the other sees its connection close.
         let _ = copy_bidirectional(&mut client, &mut server).await;
     }
 
-    /// Connects to the next member that answers; None if none does.
+    /// Connects to one of the active members, deactivating each one that cannot be reached. Returns `None` if no active
+    /// member is left.
     async fn connect(self: &Arc<Self>) -> Option<TcpStream> {
         loop {
             let active: Vec<&Remote> =
@@ -79,7 +84,7 @@ impl Gateway {
                     let remote = active[picked];
                     let address = remote.target.address();
                     tracing::warn!(address, interval = ?self.retry, %error, "deactivated endpoint");
-                    // Others may have found out at the same time.
+                    // Other connections may have failed at the same time; only the first starts the retry task.
                     if remote.active.swap(false, Relaxed) {
                         let index = self.remotes.iter().position(|other| std::ptr::eq(other, remote))?;
                         tokio::spawn(Arc::clone(self).revive(index));
@@ -89,7 +94,7 @@ impl Gateway {
         }
     }
 
-    /// Tries a member now and then until it answers.
+    /// Retries the inactive member at `index` periodically until it accepts a connection, then marks it active again.
     async fn revive(self: Arc<Self>, index: usize) {
         let remote = &self.remotes[index];
         let address = remote.target.address();
@@ -114,8 +119,9 @@ async fn dial(target: &Target) -> io::Result<TcpStream> {
     Ok(server)
 }
 
-/// Picks one of those with the lowest priority, by their weights (RFC 2782). Without weights they take turns. `drawn` is
-/// any number.
+/// Returns the index of the target for the next connection, or `None` if there are no targets. Among the targets with
+/// the lowest priority value, it chooses by weight using the random number `drawn` (RFC 2782), or round-robin by `turn`
+/// if all weights are 0.
 fn pick(targets: &[&Target], turn: usize, drawn: u32) -> Option<usize> {
     let best = targets.iter().map(|target| target.priority).min()?;
     let mut group: Vec<usize> = (0..targets.len()).filter(|at| targets[*at].priority == best).collect();
@@ -123,7 +129,7 @@ fn pick(targets: &[&Target], turn: usize, drawn: u32) -> Option<usize> {
     if total == 0 {
         return Some(group[turn % group.len()]);
     }
-    // Those without weight come first, so that they are picked now and then.
+    // Targets with weight 0 come first, so that they are still picked occasionally.
     group.sort_by_key(|at| targets[*at].weight > 0);
     let mut left = drawn % (total + 1);
     for at in &group {

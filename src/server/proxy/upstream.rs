@@ -1,4 +1,5 @@
-//! A proxy's connections to the cluster.
+//! The gRPC proxy's connections to the cluster. `Upstream` spreads calls over the members' endpoints, retries those
+//! that are safe to repeat, and can keep the endpoints in sync with the member list.
 
 use std::{
     io,
@@ -27,14 +28,16 @@ use crate::{
     wire::etcdserverpb::{MemberListRequest, cluster_client::ClusterClient},
 };
 
-/// How long a request waits for a member that answers; etcd's value.
+/// How long a request waits for a connection to any member before it fails with `Unavailable`, as in etcd.
 const PICK_MAX: Duration = Duration::from_secs(5);
 
-/// How often a request that learners refuse is sent, and the pause after each round of the endpoints; etcd's values.
+/// The maximum number of attempts for a request that keeps being rejected by learners. `ROUND_PAUSE` is the pause after
+/// each round over all endpoints. Both are etcd's values.
 const ATTEMPTS_MAX: usize = 100;
 const ROUND_PAUSE: Duration = Duration::from_millis(25);
 
-/// Waits until a member is connected.
+/// Waits until `pool` has a connection to some member, and returns the pool with that connection. Fails with
+/// `Unavailable` after `PICK_MAX`.
 pub(super) async fn pick(pool: Arc<Pool>) -> Result<(Arc<Pool>, Picked), Status> {
     match timeout(PICK_MAX, pool.pick()).await {
         Ok(picked) => Ok((pool, picked)),
@@ -46,10 +49,11 @@ pub(super) async fn pick(pool: Arc<Pool>) -> Result<(Arc<Pool>, Picked), Status>
     }
 }
 
-/// The connections to one list of endpoints.
+/// The connection pools for one list of endpoints: one pool for watches, and one for all other requests.
 struct Pools {
     requests: Arc<Pool>,
-    /// Opened for the first watch. Watches last, and must not take all streams that a member allows other requests.
+    /// The connections for clients' watches, opened on first use. They are separate because watches are long-lived, and
+    /// must not use up the streams that a member allows on a connection.
     watches: OnceLock<Arc<Pool>>,
 }
 
@@ -59,16 +63,16 @@ impl Pools {
     }
 }
 
-/// The cluster.
+/// The gRPC proxy's client for the cluster. Clones share the connections.
 #[derive(Clone)]
 pub(super) struct Upstream {
-    /// Replaced when the members change.
+    /// The current connection pools, which are replaced when the members' client URLs change.
     pools: watch::Sender<Pools>,
     answer_bytes_max: usize,
 }
 
 impl Upstream {
-    /// Starts to connect to it.
+    /// Creates the client, and starts connecting to the endpoints in `reach` in the background.
     pub(super) fn open(reach: Reach, answer_bytes_max: usize) -> Self {
         Self { pools: watch::Sender::new(Pools::open(reach)), answer_bytes_max }
     }
@@ -77,18 +81,19 @@ impl Upstream {
         self.pools.borrow().requests.clone()
     }
 
-    /// The connections for clients' watches.
+    /// Returns the connection pool reserved for clients' watches, opening it on first use.
     pub(super) fn watch_pool(&self) -> Arc<Pool> {
         let pools = self.pools.borrow();
         pools.watches.get_or_init(|| Pool::open(pools.requests.reach().clone())).clone()
     }
 
-    /// The largest answer that is read, in bytes.
+    /// Returns the maximum size of a response that the proxy accepts from the cluster, in bytes.
     pub(super) fn answer_bytes_max(&self) -> usize {
         self.answer_bytes_max
     }
 
-    /// Asks the cluster for its members now and then, and connects to those.
+    /// Fetches the member list every `period`, and replaces the proxy's endpoints with the voters' client URLs if they
+    /// differ. Never returns.
     pub(super) async fn follow_members(self, period: Duration) {
         let caller = Caller::default();
         loop {
@@ -114,7 +119,8 @@ impl Upstream {
         }
     }
 
-    /// Connects to a member that answers, for HTTP/1.1. Returns the connection and the host's name.
+    /// Opens a connection for HTTP/1.1 to the first reachable endpoint. Returns the connection and the value for the
+    /// `Host` header.
     pub(super) async fn open_http(&self) -> io::Result<(Stream, String)> {
         let pool = self.pool();
         let mut failed = io::Error::other("no endpoints available");
@@ -127,7 +133,8 @@ impl Upstream {
         Err(failed)
     }
 
-    /// Makes a request for a client. If a learner refuses it, it goes to the next endpoint.
+    /// Calls the gRPC `method` on the cluster with the credentials of `caller`. If a learner rejects the request, it is
+    /// retried on the next endpoint.
     pub(super) async fn call<M: Clone, R, F>(
         &self,
         caller: &Caller,
@@ -155,7 +162,8 @@ impl Upstream {
         }
     }
 
-    /// Makes a request that goes to another member only if it can't have reached the first.
+    /// Calls the gRPC `method` so that it is applied at most once: the request is retried on another member only if it
+    /// certainly was not sent.
     pub(super) async fn call_once<M: Clone, R, F>(
         &self,
         caller: &Caller,
@@ -181,7 +189,7 @@ impl Upstream {
         }
     }
 
-    /// Passes on a request that the proxy has nothing to do with, and its answer.
+    /// Forwards a gRPC request to a member without decoding it, and returns that member's response unchanged.
     pub(super) async fn forward<B>(&self, request: http::Request<B>) -> http::Response<Body>
     where
         B: HttpBody<Data = Bytes> + Send + 'static,

@@ -1,4 +1,5 @@
-//! One request: its head, its sender, and the memory that its body takes.
+//! The context of one v2 API request, which the handlers share: its HTTP head, its connection, and its reservations in
+//! the memory budget. It also reads the request body within that budget.
 
 use std::{
     net::IpAddr,
@@ -12,7 +13,8 @@ use hyper::{Method, body::Body as _, header::HeaderName, http::request::Parts};
 use super::failure::Failure;
 use crate::server::api::{Budget, Connection, Permit, Upload};
 
-/// A body is in memory so many times before it is proposed: as a value, as an entry, and in buffers.
+/// The factor by which a request body's size is multiplied for the memory budget. Before it is proposed, the body
+/// exists three times: as a value, as a log entry, and in buffers.
 const COPIES: usize = 3;
 
 pub(super) struct Call {
@@ -20,7 +22,8 @@ pub(super) struct Call {
     budget: Arc<Budget>,
     connection: Connection,
     memory: OnceLock<Permit>,
-    /// The memory for its result, until the response holds its own.
+    /// The memory reserved for the result of this request. It covers the result until the encoded response has its own
+    /// reservation.
     pub result_memory: OnceLock<Permit>,
 }
 
@@ -44,7 +47,7 @@ impl Call {
         self.connection().remote().map(|address| address.ip())
     }
 
-    /// The client's address, for the log.
+    /// Returns the client's address for log messages, or `unix` if the connection has none.
     pub fn remote(&self) -> String {
         self.connection().remote().map_or_else(|| "unix".into(), |address| address.to_string())
     }
@@ -53,12 +56,13 @@ impl Call {
         [Method::GET, Method::HEAD].contains(&self.head.method)
     }
 
-    /// The first value of a header; empty if there is none.
+    /// Returns the first value of the request header `name`, or an empty slice if the header is absent.
     pub fn header(&self, name: HeaderName) -> &[u8] {
         self.head.headers.get(name).map_or(&[], |value| value.as_bytes())
     }
 
-    /// Reads a body of at most `bytes_max`. `invalid` makes the route's failure for a larger or a broken one.
+    /// Reads a request body of at most `bytes_max` bytes, and reserves memory for it. If the body is larger or cannot
+    /// be read, `invalid` converts the error text into the failure that suits the route.
     pub async fn read(
         &self,
         mut body: Body,

@@ -1,4 +1,5 @@
-//! Why a request failed, and etcd's two forms of errors in JSON.
+//! The error type of the v2 API's handlers, and its conversion into etcd's two JSON error formats: with an error code,
+//! or with only a message.
 
 use axum::body::Body;
 use hyper::{Response, StatusCode};
@@ -15,16 +16,17 @@ pub(super) type Outcome = Result<Response<Body>, Failure>;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// An error with a code: `{"errorCode":100,…}`.
+    /// An error with one of the v2 API's error codes, sent as `{"errorCode":100,…}`.
     Coded(v2::Error),
-    /// An error with a message alone: `{"message":"…"}`.
+    /// An error with an HTTP status and no v2 error code, sent as `{"message":"…"}`.
     Message(StatusCode, String),
-    /// The member could not serve the request, for this cause.
+    /// An internal error of the member (HTTP 500), with a description of its cause.
     Internal(String),
 }
 
 impl Failure {
-    /// An error of a request that did not reach the store.
+    /// Creates an error with a v2 error code for a request that was rejected before it reached the store. Its store
+    /// index is therefore 0.
     pub fn coded(code: ErrorCode, cause: impl Into<String>) -> Self {
         Self::Coded(v2::Error::new(code, cause, 0))
     }
@@ -41,7 +43,8 @@ impl Failure {
         }
     }
 
-    /// Clients of `/v2/keys` expect a code in every error.
+    /// Converts this failure into an HTTP response. If `needs_code` is set, an internal error is sent with the code
+    /// `RAFT_INTERNAL`, because clients of `/v2/keys` expect an error code.
     pub fn into_response(self, needs_code: bool) -> Response<Body> {
         let status = self.status();
         match self {

@@ -1,21 +1,23 @@
-//! Forms and queries, read as strictly as Go's `net/http` reads them, with its error texts.
+//! Parses URL-encoded forms, queries and paths for the v2 API. For compatibility with etcd, it is as strict as Go's
+//! `net/http` and uses the same error texts.
 
 use std::collections::BTreeMap;
 
 use crate::go;
 
-/// Go's limit for a form in a body.
+/// The maximum size of a form in a request body, in bytes, as in Go's `net/http`.
 pub(super) const BODY_BYTES_MAX: usize = 10 << 20;
 
-/// Go's limit for the fields of a body, and of a query.
+/// The maximum number of form fields in one request body or one URL query, as in Go.
 const FIELDS_MAX: usize = 10_000;
 
-/// The first value of each field.
+/// The decoded form fields of a request, by name. If a name is repeated, only its first value is kept.
 #[derive(Debug, Default)]
 pub(super) struct Form(BTreeMap<String, String>);
 
 impl Form {
-    /// Adds the fields of a body or a query.
+    /// Parses a URL-encoded body or query, and adds the fields that the form does not have yet. The error is the text
+    /// that Go would return.
     pub fn add(&mut self, encoded: &[u8]) -> Result<(), String> {
         let fields = encoded.split(|byte| *byte == b'&');
         if fields.clone().count() > FIELDS_MAX {
@@ -39,12 +41,13 @@ impl Form {
 }
 
 fn unescape_field(encoded: &[u8]) -> Result<String, String> {
-    // The error quotes the text as it came.
+    // Validate before replacing `+`, so that an error quotes the original text.
     go::url::path_unescape(encoded)?;
     unescape(&encoded.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect::<Vec<_>>())
 }
 
-/// Decodes a path. Each byte that is not UTF-8 becomes U+FFFD, as it does in etcd's responses and snapshots.
+/// Percent-decodes a URL path. Each byte that is not valid UTF-8 becomes U+FFFD, as it does in etcd's responses and
+/// snapshots.
 pub(super) fn unescape(encoded: &[u8]) -> Result<String, String> {
     let bytes = go::url::path_unescape(encoded)?;
     let mut text = String::with_capacity(bytes.len());
@@ -55,7 +58,8 @@ pub(super) fn unescape(encoded: &[u8]) -> Result<String, String> {
     Ok(text)
 }
 
-/// Whether a body of this content type is a form. Any other body is ignored, a multipart form included.
+/// Returns whether `content_type` denotes a URL-encoded form, or Go's error text if it is malformed. The v2 keys API
+/// ignores any other body, including a multipart form.
 pub(super) fn is_form(content_type: &str) -> Result<bool, String> {
     if content_type.is_empty() {
         return Ok(false);
@@ -76,13 +80,15 @@ pub(super) fn is_form(content_type: &str) -> Result<bool, String> {
     Ok(media_type.eq_ignore_ascii_case("application/x-www-form-urlencoded"))
 }
 
-/// What follows the token at the start of `text`; None if there is no token.
+/// Skips the MIME token at the start of `text` and returns the rest. Returns `None` if `text` does not start with a
+/// token.
 fn after_token(text: &str) -> Option<&str> {
     let rest = text.trim_start_matches(|c: char| c.is_ascii_graphic() && !r#"()<>@,;:\"/[]?="#.contains(c));
     (rest.len() < text.len()).then_some(rest)
 }
 
-/// What follows `; name=value` or `; name="value"`.
+/// Skips one media type parameter, `; name=value` or `; name="value"`, at the start of `text` and returns the rest.
+/// Returns `None` if the parameter is malformed.
 fn after_parameter(text: &str) -> Option<&str> {
     let name = text.trim_start().strip_prefix(';')?.trim_start();
     let value = after_token(name)?.trim_start().strip_prefix('=')?.trim_start();

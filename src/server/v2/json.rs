@@ -1,4 +1,5 @@
-//! JSON as Go's library writes it, and as it reads it into a struct.
+//! JSON helpers for the v2 API's handlers. For compatibility with etcd, they encode values and decode objects the way
+//! Go's `encoding/json` does.
 
 use axum::body::Body;
 use hyper::{Response, StatusCode};
@@ -9,10 +10,10 @@ use crate::{go, server::net::answers::answer};
 
 pub(super) const JSON: &str = "application/json";
 
-/// The largest body of a request that is JSON.
+/// The maximum size of a JSON request body, in bytes.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// A value and a newline.
+/// Encodes `value` as Go-compatible JSON, followed by a newline.
 pub(super) fn line(value: &impl Serialize) -> String {
     go::json(value) + "\n"
 }
@@ -21,17 +22,17 @@ pub(super) fn response(status: StatusCode, value: &impl Serialize) -> Response<B
     answer(status, JSON, line(value))
 }
 
-/// A response without the newline.
+/// Builds a JSON response whose body has no trailing newline, as some of etcd's v2 endpoints send it.
 pub(super) fn bare_response(status: StatusCode, value: &impl Serialize) -> Response<Body> {
     answer(status, JSON, go::json(value))
 }
 
-/// A value of another type than its field has.
+/// A decoding error: a JSON value has a different type than the field that it is decoded into.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Mismatch {
-    /// The JSON type.
+    /// The JSON type of the value that was found, such as `number`.
     pub found: &'static str,
-    /// The Go type of the field.
+    /// The Go type that etcd has for the field, such as `[]string`, for use in a Go-style error message.
     pub expected: &'static str,
 }
 
@@ -47,7 +48,8 @@ fn mismatch(value: &Value, expected: &'static str) -> Mismatch {
     Mismatch { found, expected }
 }
 
-/// An object. The names of its fields match in any case, and `null` counts as absent.
+/// A view of a JSON object that looks up fields as Go's decoder does: names match case-insensitively, and `null` counts
+/// as absent.
 #[derive(Clone, Copy)]
 pub(super) struct Fields<'v>(Option<&'v Map<String, Value>>);
 

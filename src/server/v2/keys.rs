@@ -1,4 +1,5 @@
-//! `/v2/keys`: turns a form into a request to the store, and its event into a response.
+//! The handler for `/v2/keys`. It parses the request's form into a v2 store request, checks the permission, and encodes
+//! the resulting event as the response, or streams events for a watch.
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -26,10 +27,11 @@ use crate::{
     v2::{self, Action, ErrorCode, Event, KEYS, Node, Timestamp},
 };
 
-/// A larger response is encoded on a thread of its own.
+/// The maximum size, in bytes, of a response that is encoded directly in the async task. A larger one is encoded on a
+/// blocking thread.
 const INLINE_BYTES_MAX: usize = 256 << 10;
 
-/// About the length of a node's JSON.
+/// Estimates the length in bytes of the JSON for `node`, including its children.
 fn size(node: &Node) -> usize {
     64 + node.key.len()
         + node.value.as_ref().map_or(0, String::len)
@@ -94,7 +96,8 @@ impl<R: Runtime> Api<R> {
         if is_long { spawn_blocking(encode).await.map_err(|_| Refusal::Stopped) } else { Ok(encode()) }
     }
 
-    /// A response that finds no room is dropped, and made again when there is some.
+    /// Executes a read, and returns the HTTP status, the store's index and the JSON body. If the memory budget cannot
+    /// hold the response, discards it, waits for enough memory, and repeats the read.
     async fn read(
         &self,
         request: v2::Request,
@@ -131,8 +134,10 @@ impl<R: Runtime> Api<R> {
         }
     }
 
-    /// Sends the head at once, and each event when it comes. A client that leaves drops the body, and with it the watcher.
-    /// The body ends in place of an event that the client may no longer read.
+    /// Serves a v2 watch (`wait=true`): sends the response headers immediately, and then each event as it occurs.
+    ///
+    /// The permission is checked again before each event, and the body ends if the client has lost it. A client that
+    /// disconnects drops the body, which cancels the watch.
     async fn wait(&self, request: v2::Request, permit: Permit, connection: Connection) -> Outcome {
         self.metrics.watch_requests.inc();
         let watch = self.host.store.watch(request).await.map_err(failure)?;
@@ -140,7 +145,7 @@ impl<R: Runtime> Api<R> {
         let stopped = async move { stopping.wait_for(|stopping| *stopping).await.is_ok() };
         let (store, budget, mut events) =
             (self.host.store.clone(), self.host.budget.clone(), watch.events.fuse());
-        // An event from the history is encoded while the request has its memory.
+        // Encode an event from the store's history now, while the request still holds its memory reservation.
         let mut next = match events.next().now_or_never().flatten() {
             Some(event) => Some(self.held_line(for_client(event), &connection).await?),
             None => None,
@@ -174,7 +179,8 @@ impl<R: Runtime> Api<R> {
     }
 }
 
-/// The fields of the body, and then those of the query.
+/// Parses the form fields of a request's body and URL query. A field in the body takes precedence over one in the
+/// query.
 async fn read_form(call: &Call, body: Body) -> Result<Form, Failure> {
     let invalid = |cause: String| Failure::coded(ErrorCode::INVALID_FORM, cause);
     let mut form = Form::default();
@@ -188,7 +194,8 @@ async fn read_form(call: &Call, body: Body) -> Result<Form, Failure> {
     Ok(form)
 }
 
-/// Returns the request, and whether it has `noValueOnSuccess`. The fields are checked in etcd's order.
+/// Builds the v2 store request for `key` from the form's fields, validating them in etcd's order. The `bool` is the
+/// value of the `noValueOnSuccess` field.
 fn parse(method: &Method, key: &str, form: &Form, now: Timestamp) -> Result<(v2::Request, bool), Failure> {
     let invalid = |code, name: &str| Failure::coded(code, format!("invalid value for {name}"));
     let number = |name: &str, code| {
@@ -239,13 +246,15 @@ fn parse(method: &Method, key: &str, form: &Form, now: Timestamp) -> Result<(v2:
     Ok((request, omits_nodes))
 }
 
-/// When a TTL ends. None if that is after 2262, the last year of a timestamp: then the key does not expire.
+/// Returns the time at which a TTL of `seconds` expires. Returns `None` if that is after the year 2262, the limit of a
+/// `Timestamp`; the key then never expires.
 fn expiration(now: Timestamp, seconds: u64) -> Option<Timestamp> {
     let nanos = i64::try_from(seconds).ok()?.checked_mul(1_000_000_000)?;
     now.0.checked_add(nanos).map(Timestamp)
 }
 
-/// An event with the clients' keys for the store's paths.
+/// Converts a store event into the form that clients see, by stripping the store's internal prefix from every key and
+/// clearing the `refresh` flag.
 fn for_client(mut event: Event) -> Event {
     fn trim_node(node: &mut Node) {
         trim(&mut node.key);

@@ -1,4 +1,5 @@
-//! `/v2/members` and `/v2/machines`.
+//! The handlers for `/v2/members`, which lists, adds, updates and removes cluster members, and for `/v2/machines`,
+//! which lists their client URLs. Membership changes use the same member operations as the v3 API.
 
 use axum::body::Body;
 use hyper::{Method, Response, StatusCode, header};
@@ -53,7 +54,7 @@ impl<R: Runtime> Api<R> {
         answer(StatusCode::OK, TEXT, urls.join(", "))
     }
 
-    /// `rest` is what follows `/v2/members/`.
+    /// Handles a request under `/v2/members`. `rest` is the remainder of the path: a member id, `leader`, or empty.
     pub(super) async fn members(&self, call: &Call, rest: &str, body: Body) -> Outcome {
         let member = &self.host.member;
         match (&call.head.method, rest) {
@@ -87,7 +88,7 @@ impl<R: Runtime> Api<R> {
         Ok(response(StatusCode::CREATED, &added.map(MemberJson::from)))
     }
 
-    /// Updates a member, or removes it if there are no `peer_urls`.
+    /// Sets the peer URLs of the member `id`, or removes that member if `peer_urls` is `None`.
     async fn change_member(&self, id: NodeId, peer_urls: Option<Vec<String>>) -> Outcome {
         self.require_no_v3_auth()?;
         let (member, removes) = (&self.host.member, peer_urls.is_none());
@@ -109,8 +110,8 @@ impl<R: Runtime> Api<R> {
         }
     }
 
-    /// With v3 authentication only its role root may change members. A v2 request names no v3 user, so it is refused, as in
-    /// etcd.
+    /// Rejects a membership change through the v2 API while v3 authentication is enabled, as etcd does. Only the v3
+    /// role `root` may change members then, and a v2 request has no v3 user.
     fn require_no_v3_auth(&self) -> Result<(), Failure> {
         let cause =
             "v3 authentication is enabled, so the v2 API can't change members: use the v3 API as root";
@@ -130,7 +131,7 @@ fn conflict(refusal: Refusal) -> Failure {
     }
 }
 
-/// Reads a body such as `{"peerURLs":["http://10.0.0.1:2380"]}`.
+/// Reads the peer URLs from a JSON request body such as `{"peerURLs":["http://10.0.0.1:2380"]}`.
 async fn read_peer_urls(call: &Call, body: Body) -> Result<Vec<String>, Failure> {
     let content_type = String::from_utf8_lossy(call.header(header::CONTENT_TYPE));
     let media_type = match content_type.split_once(';') {
@@ -145,7 +146,7 @@ async fn read_peer_urls(call: &Call, body: Body) -> Result<Vec<String>, Failure>
     parse_peer_urls(&body).map_err(Failure::bad_request)
 }
 
-/// The errors are Go's.
+/// Parses and normalizes the `peerURLs` list in a JSON body. The error texts match those of Go's JSON decoder.
 fn parse_peer_urls(body: &[u8]) -> Result<Vec<String>, String> {
     let value: Value = serde_json::from_slice(body)
         .map_err(|error| syntax::document_complaint(body).unwrap_or_else(|| error.to_string()))?;

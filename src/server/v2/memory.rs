@@ -1,4 +1,5 @@
-//! Keeps the responses of v2, which are made as a whole, within the memory budget.
+//! Keeps the v2 API's responses within the server's memory budget. Unlike a streamed response, each is encoded in full,
+//! so the handlers reserve memory for it and send it in chunks to detect stalled clients.
 
 use std::convert::Infallible;
 
@@ -14,10 +15,12 @@ use crate::{
     v2::Request,
 };
 
-/// A result is in memory so many times: as an event, in the history, and as JSON.
+/// The factor by which a result's size is multiplied for the memory budget. The result exists three times: as an event,
+/// in the store's event history, and as JSON.
 const COPIES: usize = 3;
 
-/// A held response in pieces, by which a client that has stopped reading shows.
+/// Splits a response body that is already counted in the memory budget into a stream of chunks. Tracking the progress
+/// of the chunks reveals a client that has stopped reading.
 pub(super) fn pieces(
     mut text: Bytes,
     budget: &Budget,
@@ -33,7 +36,8 @@ pub(super) fn pieces(
     }))
 }
 
-/// Sends a held response in [`pieces`] if it is large.
+/// Converts a response whose body is already counted in the memory budget for sending. A large body is streamed in
+/// chunks by [`pieces`].
 pub(super) fn paced(
     mut response: Response<Bytes>,
     budget: &Budget,
@@ -48,7 +52,8 @@ pub(super) fn paced(
 }
 
 impl<R: Runtime> Api<R> {
-    /// Waits for the memory of a result that can't be made a second time.
+    /// Waits until memory is reserved for the result of a write or a watch, and stores the reservation in `call`.
+    /// Unlike a read, such a request cannot be repeated if its result does not fit. Small results need no reservation.
     pub(super) async fn reserve_result(&self, call: &Call, request: &Request) {
         let needed = || self.host.store.result_bytes(request);
         while let bytes @ PIECE_BYTES.. = needed() {
@@ -61,7 +66,8 @@ impl<R: Runtime> Api<R> {
         }
     }
 
-    /// Counts the response to a failure: that of a comparison has the stored value.
+    /// Counts an error response against the memory budget, and prepares it for sending. Such a response can be large,
+    /// because a failed comparison includes the stored value.
     pub(super) async fn held_failure(&self, call: &Call, response: Response<Body>) -> Response<Body> {
         let ((head, body), budget) = (response.into_parts(), &self.host.budget);
         let text = budget.hold(call.connection(), to_bytes(body, usize::MAX).await.unwrap_or_default());

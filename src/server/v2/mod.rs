@@ -1,11 +1,12 @@
-//! etcd's v2 API over HTTP (`--enable-v2`): keys, members, statistics, and users and roles of its own.
+//! Serves etcd's v2 HTTP API (`--enable-v2`): keys, members, statistics, and the v2 API's own users and roles.
 //!
 //! ```text
 //!   request ─▶ Route ─▶ method allowed? ─▶ root, if the route needs it ─▶ handler ─▶ V2Api or the member
 //! ```
 //!
-//! Statuses, headers and bodies are those of etcd 3.5. The handlers keep no state: keys, users and roles are in the store
-//! behind [`V2Api`]. So permissions are checked here, against what this member has applied, as in etcd.
+//! Statuses, headers and bodies match etcd 3.5. The handlers are stateless: keys, users and roles live in the store
+//! behind [`V2Api`]. As in etcd, the handlers check permissions themselves, against the state that this member has
+//! applied.
 
 mod auth;
 mod call;
@@ -36,37 +37,40 @@ use call::Call;
 use failure::{Failure, Outcome};
 use route::Route;
 
-/// With this field set to `true`, a listing has the hidden keys, too. It is not etcd's: `ctl copy-v2` needs it.
+/// The query parameter that, when `true`, makes a v2 directory listing include hidden keys (those whose names begin
+/// with `_`). It is a Kontiki extension that `ctl copy-v2` needs.
 pub(crate) const HIDDEN_FIELD: &str = "hidden";
-/// The header of such a listing. etcd ignores the field, and so does Kontiki for a user that is not root.
+/// The response header that confirms that a v2 listing includes hidden keys. Clients need it because etcd ignores
+/// `HIDDEN_FIELD`, and so does Kontiki for a user who is not root.
 pub(crate) const HIDDEN_HEADER: &str = "x-kontiki-hidden-keys";
 
-/// What the API needs of its server.
+/// The parts of the server that the v2 API's handlers depend on.
 pub(crate) struct Host<R: Runtime> {
     pub store: Arc<dyn V2Api>,
     pub member: Handle<R>,
     /// The member's name.
     pub name: String,
-    /// The memory for requests and responses, which it shares with the v3 API.
+    /// The memory budget for requests and responses, which the v2 API shares with the v3 API.
     pub budget: Arc<Budget>,
     pub traffic: Arc<Traffic>,
-    /// Becomes true when the server stops, which ends all waits.
+    /// Becomes `true` when the server is stopping, which ends all open v2 watches.
     pub stopping: watch::Receiver<bool>,
 }
 
 struct Api<R: Runtime> {
     host: Host<R>,
     metrics: V2Metrics,
-    /// A listing is made as a whole before its size is known, so only one is encoded at a time.
+    /// Held while a directory listing is encoded. A listing must be built in full before its size is known, so the lock
+    /// bounds memory by allowing only one at a time.
     listing: tokio::sync::Mutex<()>,
     started: Timestamp,
-    /// When the leader last changed.
+    /// The time at which this member last saw the leader change, for `/v2/stats/self`.
     leader_since: watch::Receiver<Timestamp>,
     failed_logins: Arc<LogLimit>,
     failures: Arc<LogLimit>,
 }
 
-/// The routes under `/v2/`. Their metrics are added to `metrics`.
+/// Returns the router for all paths under `/v2/`, and registers the v2 API's metrics in `metrics`.
 pub(crate) fn router<R: Runtime>(host: Host<R>, metrics: &Metrics) -> Router {
     let api = Arc::new(Api {
         metrics: stats::register(&host.store, metrics),
@@ -131,7 +135,8 @@ impl<R: Runtime> Api<R> {
         }
     }
 
-    /// The response to a failure. The member's own are logged, since most routes don't tell the client their cause.
+    /// Converts `failure` into the HTTP error response for `route`. Internal errors are also logged, because most
+    /// routes do not reveal their cause to the client.
     fn failed(&self, call: &Call, route: &Route, failure: Failure) -> Response<Body> {
         if let Failure::Internal(cause) = &failure
             && self.failures.admit(&self.host.member, call.ip())

@@ -1,4 +1,5 @@
-//! The paths of the v2 API, with the methods and the permission that each takes.
+//! Maps URL paths to the v2 API's routes, and defines for each route the allowed HTTP methods and whether it requires
+//! root. The v2 request dispatcher applies these rules before it calls a handler.
 
 use hyper::Method;
 
@@ -6,9 +7,10 @@ use crate::v2;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Route {
-    /// With the key: a clean path, which ends with a slash if the request's does, or nothing for `/v2/keys`.
+    /// A path under `/v2/keys`, with the normalized key. The key ends with a slash if the request's path does, and is
+    /// empty for `/v2/keys` itself.
     Keys(String),
-    /// With an id, `leader` or nothing.
+    /// A path under `/v2/members`, with the remainder of the path: a member id, `leader`, or empty.
     Members(String),
     Machines,
     SelfStats,
@@ -19,12 +21,13 @@ pub(super) enum Route {
     User(String),
     Roles,
     Role(String),
-    /// A path below a user or a role.
+    /// A path with extra segments after a user or role name, such as `/v2/auth/users/a/b`. It gets a 400 response.
     InvalidAuthPath,
 }
 
 impl Route {
-    /// The route of a decoded path. Escaped dots and slashes never lead out of their route's directory in the store.
+    /// Returns the route for a percent-decoded URL path, or `None` if there is none. Keys and names are normalized, so
+    /// that escaped dots and slashes cannot reach outside the route's directory in the store.
     pub fn of(path: &str) -> Option<Self> {
         let below =
             |prefix| path.strip_prefix(prefix).filter(|rest: &&str| rest.is_empty() || rest.starts_with('/'));
@@ -57,7 +60,8 @@ impl Route {
         }
     }
 
-    /// The allowed methods, as the header `Allow` lists them; None for all.
+    /// Returns the HTTP methods that this route allows, formatted for the `Allow` header, or `None` if it allows all
+    /// methods.
     pub fn methods(&self) -> Option<&'static str> {
         match self {
             Self::Keys(_) => Some("HEAD,GET,PUT,POST,DELETE"),
@@ -69,7 +73,8 @@ impl Route {
         }
     }
 
-    /// Whether a request needs the role root while v2 authentication is on. Keys have their own permissions.
+    /// Returns whether a request to this route with `method` requires the role `root` while v2 authentication is
+    /// enabled. Keys never do, because they have their own permission check.
     pub fn needs_root(&self, method: &Method) -> bool {
         match self {
             Self::Users | Self::User(_) | Self::Roles | Self::Role(_) => true,
@@ -83,7 +88,7 @@ impl Route {
         }
     }
 
-    /// Whether its responses have the header `X-Etcd-Cluster-Id`.
+    /// Returns whether responses for this route carry the `X-Etcd-Cluster-Id` header.
     pub fn names_cluster(&self) -> bool {
         !matches!(
             self,

@@ -1,4 +1,5 @@
-//! `/v2/stats`, and the store's counters as metrics.
+//! The handlers for `/v2/stats/self`, `/v2/stats/leader` and `/v2/stats/store`, in etcd's JSON formats. This module
+//! also exports the v2 store's counters as Prometheus metrics.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -100,7 +101,8 @@ impl<R: Runtime> Api<R> {
     }
 }
 
-/// Notes the time of each change of the leader, until the receiver is dropped.
+/// Spawns a task that records when the leader changes, and returns a receiver for the time of the latest change. The
+/// task exits when the receiver is dropped.
 pub(super) fn follow_leader<R: Runtime>(host: &Host<R>) -> watch::Receiver<Timestamp> {
     let (sender, since) = watch::channel(host.store.now());
     let (mut leader, store) = (host.member.leader().clone(), Arc::downgrade(&host.store));
@@ -118,10 +120,11 @@ pub(super) fn follow_leader<R: Runtime>(host: &Host<R>) -> watch::Receiver<Times
     since
 }
 
-/// Adds the families of the v2 API to a member's metrics.
+/// Registers the v2 API's metrics in a member's `metrics`, and arranges for each scrape to read the counters of
+/// `store`.
 pub(super) fn register(store: &Arc<dyn V2Api>, metrics: &Metrics) -> V2Metrics {
     let families = metrics.add_v2();
-    // Weak: the store is the member's, the member holds its metrics, and they hold this hook.
+    // A weak reference avoids a cycle: the store refers to the member, which holds the metrics, which hold this hook.
     let (store, shown) = (Arc::downgrade(store), families.clone());
     metrics.on_scrape(move || {
         if let Some(store) = store.upgrade() {

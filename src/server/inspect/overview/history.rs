@@ -1,26 +1,27 @@
-//! A member's counters at the ends of the last periods, and the rates and latencies between them. Pure.
+//! Keeps half an hour of periodic readings of a member's metrics, and computes the rates and latencies between readings
+//! for the member's overview report. It does no I/O.
 
 use std::collections::VecDeque;
 
 use crate::wire::kontikipb::{Latency, Sample};
 
-/// The length of a period.
+/// The length of one sampling period, in seconds. A member reads its metrics at the end of each period.
 pub(super) const SAMPLE_SECONDS: u32 = 5;
 
-/// How many periods are kept: half an hour.
+/// The number of sampling periods that a member keeps, which amounts to half an hour.
 const SAMPLES_MAX: usize = 360;
 
-/// What a histogram has counted.
+/// A copy of the counts of a Prometheus latency histogram.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Buckets {
-    /// Each upper bound in seconds, with how many durations were at most that long.
+    /// The cumulative buckets, each as (upper bound in seconds, number of durations at or below that bound).
     pub at_most: Vec<(f64, u64)>,
     pub count: u64,
     pub sum_seconds: f64,
 }
 
 impl Buckets {
-    /// Adds a histogram that has the same bounds.
+    /// Adds the counts of `other`, which must have the same bucket bounds, to this histogram.
     pub fn add(&mut self, other: &Self) {
         self.at_most.resize(other.at_most.len(), (0.0, 0));
         for (own, (bound, count)) in self.at_most.iter_mut().zip(&other.at_most) {
@@ -30,7 +31,8 @@ impl Buckets {
         self.sum_seconds += other.sum_seconds;
     }
 
-    /// The latency of what was counted after `earlier`; None if nothing was.
+    /// Returns the median and 99th percentile of the durations recorded since `earlier`, an older copy of this
+    /// histogram. Returns `None` if there are no such durations.
     pub fn latency_since(&self, earlier: &Self) -> Option<Latency> {
         let before = earlier.at_most.iter().map(|(_, count)| *count).chain(std::iter::repeat(0));
         let at_most = self.at_most.iter().zip(before);
@@ -46,8 +48,9 @@ impl Buckets {
         })
     }
 
-    /// Interpolates within a bucket, as Prometheus does. Most durations are far below the first bound, so the first bucket
-    /// is taken to end at twice the mean if that is less.
+    /// Estimates the quantile `share` (0 to 1) in seconds by interpolating within a bucket, as Prometheus does. Most
+    /// durations are far below the first bound, so the first bucket is assumed to end at twice the mean if that is
+    /// lower.
     fn quantile(&self, share: f64) -> f64 {
         let (rank, mean) = (share * self.count as f64, self.sum_seconds.max(0.0) / self.count as f64);
         let (mut start, mut below) = (0.0, 0);
@@ -62,17 +65,17 @@ impl Buckets {
     }
 }
 
-/// The counters at one moment.
+/// One reading of a member's cumulative counters and latency histograms.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Totals {
     pub unix_millis: u64,
-    /// The monotonic clock.
+    /// The time of the reading on the monotonic clock, in milliseconds.
     pub millis: u64,
     pub reads: u64,
     pub writes: u64,
-    /// Failed reads and proposals, also those of the v2 API.
+    /// The number of failed reads and proposals, including those of the v2 API.
     pub failures: u64,
-    /// Failed gRPC calls, also those that were refused before a proposal, as at a quota.
+    /// The number of failed gRPC calls, including those rejected before a proposal, for example by a quota.
     pub errors: u64,
     pub requests: Buckets,
     pub fsyncs: Buckets,
@@ -81,7 +84,8 @@ pub(super) struct Totals {
 }
 
 impl Totals {
-    /// The nearest end of a period, in seconds since 1970. So the samples of all members have the same times.
+    /// Returns the time of this reading in Unix seconds, rounded to the nearest end of a sampling period. The rounding
+    /// gives the samples of all members the same timestamps.
     fn period(&self) -> i64 {
         let millis = u64::from(SAMPLE_SECONDS) * 1000;
         ((self.unix_millis + millis / 2) / millis) as i64 * i64::from(SAMPLE_SECONDS)
@@ -101,7 +105,7 @@ impl Totals {
     }
 }
 
-/// The oldest first, and never empty.
+/// The recent readings of a member's metrics, oldest first. It always holds at least one reading.
 #[derive(Debug)]
 pub(super) struct History(VecDeque<Totals>);
 
@@ -110,8 +114,9 @@ impl History {
         Self(VecDeque::from([first]))
     }
 
-    /// If the clock was set back, the periods that now lie ahead are dropped. The oldest totals stay: they end no
-    /// period, and those of a start may be nearest to the end of the first one.
+    /// Appends a reading. If the wall clock was set back, first drops the readings whose periods are not before that of
+    /// `totals`. The oldest reading is exempt: it only marks the start of a period, and a reading taken at startup may
+    /// round to the same time as the next one.
     pub fn push(&mut self, totals: Totals) {
         while self.0.len() > 1 && self.0.back().is_some_and(|last| last.period() >= totals.period()) {
             self.0.pop_back();
@@ -122,13 +127,15 @@ impl History {
         self.0.push_back(totals);
     }
 
-    /// The newest totals that are at least so many seconds older than `now`, or else the oldest.
+    /// Returns the newest reading that is at least `seconds` older than `now`, or the oldest reading if none is that
+    /// old.
     pub fn before(&self, now: &Totals, seconds: u64) -> &Totals {
         let is_old = |totals: &&Totals| now.millis.saturating_sub(totals.millis) >= seconds * 1000;
         self.0.iter().rev().find(is_old).unwrap_or(&self.0[0])
     }
 
-    /// The periods that have ended in so many seconds before `now`.
+    /// Returns the rates and latencies of each sampling period that ended less than `seconds` before `now`, oldest
+    /// first.
     pub fn samples(&self, now: &Totals, seconds: u64) -> Vec<Sample> {
         let periods = self.0.iter().zip(self.0.iter().skip(1));
         let wanted = periods.filter(|(_, end)| now.millis.saturating_sub(end.millis) < seconds * 1000);

@@ -1,4 +1,5 @@
-//! Puts together the state of each member from what it and the leader have answered. Pure.
+//! Builds each member's `MemberState` for the `Overview` service from that member's own report and the leader's. It
+//! does no I/O.
 
 use crate::{
     membership::Member,
@@ -8,7 +9,8 @@ use crate::{
     wire::kontikipb::{BackupState, MemberReport, MemberState},
 };
 
-/// What has come of asking a member.
+/// The outcome of contacting one member for an overview: whether it is reachable, which version it runs, and its report
+/// if it sent one.
 #[derive(Debug, Default)]
 pub(super) struct Contact {
     reachable: bool,
@@ -23,14 +25,16 @@ impl Contact {
         Self { reachable: true, etcd_version, report: Some(report), ..Self::default() }
     }
 
-    /// For a member that was not asked.
+    /// Creates the `Contact` for a member to which no request was sent. The member counts as reachable if a peer link
+    /// to it is connected.
     pub fn of_link(is_connected: bool) -> Self {
         let reason = if is_connected { "" } else { "this member has no connection to it" };
         Self { reachable: is_connected, reason: reason.into(), ..Self::default() }
     }
 
-    /// `version` is from `/version`, and `etcd` from the member's last link if that came from etcd. Without a link, the answer
-    /// to `/version` may be that of another cluster's member.
+    /// Creates the `Contact` for a member from its responses. `version` comes from its `/version` endpoint, and `etcd`
+    /// is the version on its last peer link if that link came from etcd. A `/version` response without a connected link
+    /// does not make the member reachable, because it may come from another cluster.
     pub(super) fn of_answers(
         report: Result<MemberReport, NoResponse>,
         version: Option<String>,
@@ -45,7 +49,7 @@ impl Contact {
         };
         let error = why.split(" (os error ").next().unwrap_or_default().to_owned();
         if !runs_etcd && !is_unsupported {
-            // With only that version it would look like an earlier release.
+            // With a version but no report, the member would be mistaken for an earlier release.
             etcd_version.clear();
         }
         let reason = match (answers, is_connected) {
@@ -59,7 +63,8 @@ impl Contact {
     }
 }
 
-/// Sorted by name, and those without one last.
+/// Builds the `MemberState` of each contacted member, including its lag. The result is sorted by name, with unnamed
+/// members last.
 pub(super) fn states(
     contacts: Vec<(&Member, Contact)>,
     leader: Option<NodeId>,
@@ -103,11 +108,12 @@ pub(super) fn states(
     states
 }
 
-/// None without a leader. The reports are of different moments. So where it can, this compares only indexes of one report.
+/// Returns how many entries `member` is behind, or `None` if that is unknown, as when there is no leader. The reports
+/// were taken at different times, so indexes are compared within a single report where possible.
 fn lag(member: &MemberState, all: &[MemberState]) -> Option<u64> {
     let leader = all.iter().find(|one| one.is_leader)?.report.as_ref();
     let lacking = leader.and_then(|leader| {
-        // A new leader knows nothing of a log until its member has answered.
+        // A new leader does not know a member's matched index until that member has responded.
         let progress =
             leader.progress.iter().find(|one| one.member_id == member.id && one.matched_index > 0)?;
         Some(leader.committed_index.saturating_sub(progress.matched_index))
@@ -118,7 +124,8 @@ fn lag(member: &MemberState, all: &[MemberState]) -> Option<u64> {
     Some(lacking.unwrap_or(0).max(committed.saturating_sub(report.applied_index)))
 }
 
-/// Keeps only what `/metrics` and `/debug/vars` of the member `me` show.
+/// Strips `members` down to the information that the member `me` publishes at `/metrics` and `/debug/vars`, for a
+/// caller who is not root.
 pub(super) fn restrict(members: &mut [MemberState], me: NodeId) {
     for member in members.iter_mut() {
         let MemberState {
@@ -145,8 +152,11 @@ pub(super) fn restrict(members: &mut [MemberState], me: NodeId) {
     members.sort_by_key(|member| member.id);
 }
 
-/// Followers learn late what the leader has uploaded, and a member without a leader misses the newest changes. So the state is
-/// that of the member with a leader and the least age. Any member's failures count.
+/// Returns the state of the continuous backup for the whole cluster, or `None` if no member reports one.
+///
+/// Followers learn late what the leader has uploaded, and a member without a leader misses the newest changes. So the
+/// report with the lowest backup age is used, preferring members that have a leader. The failure count is the highest
+/// of any member.
 pub(super) fn backup(members: &[MemberState]) -> Option<BackupState> {
     let reports = members.iter().filter_map(|member| member.report.as_ref());
     let known = reports.filter_map(|report| Some((report.leader_id == 0, report.backup?)));
@@ -172,7 +182,7 @@ mod tests {
         Contact::reported(report, String::new())
     }
 
-    /// Member 1 leads.
+    /// Returns the lag computed for each of `contacts`. They are numbered from 1, and member 1 is the leader.
     fn lags(contacts: Vec<Contact>) -> Vec<Option<u64>> {
         let member = |id| Member {
             id: NodeId(id),

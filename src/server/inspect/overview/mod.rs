@@ -1,4 +1,5 @@
-//! The service `Overview`: the state of each member, what is wrong with the cluster, and moving its leader.
+//! Implements the gRPC service `Overview`, which reports the state of each member and the cluster's problems, and
+//! transfers leadership on request.
 //!
 //! ```text
 //!   metrics ── every 5 s ──▶ history ──▶ report ─┐
@@ -7,7 +8,8 @@
 //!
 //! Invariants:
 //! - `Get` needs no quorum, and waits for no member longer than [`ANSWER_MAX`];
-//! - a caller who is not root gets only what `/metrics` and `/debug/vars` show to anybody, and no other member is asked for it.
+//! - a caller who is not root gets only what `/metrics` and `/debug/vars` show to anybody, and causes no requests to
+//!   other members.
 //!
 //! `history`, `members` and `problems` are pure.
 
@@ -42,10 +44,12 @@ use crate::{
     },
 };
 
-/// What a member asks another one for its [`MemberReport`], with an [`OverviewRequest`].
+/// The kind of inspection request that fetches another member's [`MemberReport`]. The request body is an
+/// [`OverviewRequest`].
 pub(super) const QUESTION: &str = "overview";
 
-/// How long the check of a token may take. One that this member does not know yet makes it wait for the log.
+/// The timeout for authorizing an overview request, after which the caller gets the restricted response. Validating a
+/// token that this member does not know yet waits for the Raft log, which may never advance.
 const TOKEN_CHECK_MAX: Duration = Duration::from_millis(400);
 
 #[tonic::async_trait]
@@ -94,7 +98,7 @@ impl<R: Runtime> Overview for Inspection<R> {
         if handle.view().roster.member(target).is_none_or(|member| member.learner) {
             return Err(Refusal::BadLeaderTransferee.into());
         }
-        // The leader takes no writes while it tries.
+        // The leader accepts no writes during a transfer, so do not start one that must fail.
         if target != handle.id() && handle.links().active_since(target).is_none() {
             let text = format!("member {target} is not connected; start it first");
             return Err(Status::failed_precondition(text));
@@ -105,7 +109,8 @@ impl<R: Runtime> Overview for Inspection<R> {
 }
 
 impl<R: Runtime> Inspector<R> {
-    /// Asks another member for its report. etcd and earlier releases have none, but answer `/version`.
+    /// Requests the report and the `/version` of another member. Members that run etcd or an earlier release of Kontiki
+    /// have no report, but do serve `/version`.
     async fn contact(&self, member: &Member, request: OverviewRequest) -> Contact {
         let peers = self.member.links();
         let (report, versions) = tokio::join!(
@@ -120,7 +125,8 @@ impl<R: Runtime> Inspector<R> {
         Contact::of_answers(report, version, etcd, peers.active_since(member.id).is_some())
     }
 
-    /// A follower passes the wish on in Raft's own message, which a leader that runs etcd takes, too.
+    /// Transfers leadership to `target`, and waits until `target` leads. A follower forwards the request to the leader
+    /// as a Raft message, which also works if the leader runs etcd.
     async fn transfer_leadership(&self, target: NodeId) -> Result<(), Refusal> {
         let handle = &self.member;
         let mut leaders = handle.leaders();

@@ -1,4 +1,5 @@
-//! What a member says of itself, from its metrics, its samples of them, and its certificates.
+//! Builds a member's `MemberReport`, its own part of the `Overview` response, from its status, metrics and
+//! certificates. It also runs the task that samples the metrics periodically.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,22 +20,24 @@ use crate::{
     },
 };
 
-/// How long a report waits for the node, which has the leader's view of the logs.
+/// The timeout for fetching the followers' replication progress from the Raft node. After it, the member's report omits
+/// the progress.
 const PROGRESS_MAX: Duration = Duration::from_millis(250);
 
-/// A backup is late after so many times `--backup-max-lag`. Followers look at it that often.
+/// The continuous backup counts as late when its age exceeds this multiple of `--backup-max-lag`. Followers check the
+/// archive only once in that time.
 const BACKUP_LAGS_MAX: u32 = 12;
 
-/// A pass of the scrubber is overdue after so many seconds, beyond twice its usual round.
+/// A scrubber pass is overdue after twice the usual time between passes plus this many seconds.
 const SCRUB_GRACE_SECONDS: u64 = 2 * 3600;
 
-/// What a member keeps for its reports.
+/// The state from which a member builds its overview reports, including the recent readings of its metrics.
 pub(in crate::server::inspect) struct Reporter<R: Runtime> {
     checked: CheckedMember<R>,
     backup: Option<Arc<Feed>>,
     history: Mutex<History>,
     client_tls: Arc<Tls>,
-    /// By the monotonic clock.
+    /// The time at which the member started, in milliseconds on the monotonic clock.
     started_millis: u64,
 }
 
@@ -61,7 +64,8 @@ impl<R: Runtime> Reporter<R> {
 }
 
 impl<R: Runtime> Inspector<R> {
-    /// Samples the metrics at the end of each period, until `stop` completes.
+    /// Records a reading of the member's metrics every `SAMPLE_SECONDS`, aligned to the wall clock, until `stop`
+    /// completes.
     pub async fn sample_until(self: Arc<Self>, stop: impl Future<Output = ()>) {
         let (clock, period) = (self.member.runtime().clock(), u64::from(SAMPLE_SECONDS) * 1000);
         let sample = async {
@@ -109,7 +113,8 @@ impl<R: Runtime> Inspector<R> {
         }
     }
 
-    /// Empty unless this member leads.
+    /// Returns the matched log index of each member, as tracked by the leader. The result is empty if this member is
+    /// not the leader or its Raft node does not respond in time.
     async fn progress(&self) -> Vec<LogProgress> {
         let asked = self.member.ask(|waiter| Request::Progress { waiter });
         let Ok(Ok(Answer::Progress(matched))) = timeout(PROGRESS_MAX, asked).await else { return Vec::new() };
@@ -151,7 +156,8 @@ impl<R: Runtime> Inspector<R> {
     }
 }
 
-/// `prefix` is that of the flags.
+/// Describes the certificates of `tls` for the member's report. `prefix` is the prefix of their flag names: `peer-` for
+/// the peer port, or empty for the client port.
 async fn certificates(tls: &Arc<Tls>, prefix: &str) -> Vec<CertificateState> {
     let found = tls.certificates().await.into_iter();
     let states = found.map(|(flag, certificate)| CertificateState {
@@ -163,13 +169,14 @@ async fn certificates(tls: &Arc<Tls>, prefix: &str) -> Vec<CertificateState> {
     states.collect()
 }
 
-/// Reads two families of the metrics, and no others.
+/// Takes a reading of the member's counters. For speed, it collects only two metric families: the WAL fsync and request
+/// latency histograms.
 fn totals<R: Runtime>(handle: &Handle<R>, backup: Option<&Feed>, metrics: &Metrics) -> Totals {
     let clock = handle.runtime().clock();
     let mut totals = Totals {
         unix_millis: clock.unix_millis(),
         millis: clock.now().0,
-        // Its first leader is no change.
+        // The first leader that the member sees does not count as a change.
         leader_changes: handle.stats().leader_changes.get().saturating_sub(1),
         backup_failures: backup.map_or(0, |feed| feed.failures.get()),
         ..Totals::default()
@@ -179,7 +186,7 @@ fn totals<R: Runtime>(handle: &Handle<R>, backup: Option<&Feed>, metrics: &Metri
     }
     for (metric, requests) in histograms(&metrics.server.request_seconds) {
         let has = |value: &str| metric.get_label().iter().any(|label| label.value() == value);
-        // The member's own requests at its start wait for the first election.
+        // Skip the member's own startup requests, which are slow because they wait for the first election.
         if has("ClusterMemberAttrSet") || has("ClusterVersionSet") {
             continue;
         }

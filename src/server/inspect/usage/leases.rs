@@ -1,4 +1,5 @@
-//! Lists the leases, with their holders.
+//! Lists the leases page by page for the `Usage` service, each with its remaining TTL and the client that holds it. The
+//! TTLs come from the leader, and the holders from all members.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +28,7 @@ pub(super) const QUESTION: &str = "holders";
 const PAGE_MAX: usize = 200;
 const KEYS_MAX: usize = 5;
 
-/// For how many leases the leader is asked at the same time.
+/// The maximum number of concurrent requests to the leader for the remaining TTL of a lease.
 const ASKED_MAX: usize = 16;
 
 impl<R: Runtime> Inspector<R> {
@@ -47,7 +48,8 @@ impl<R: Runtime> Inspector<R> {
         Ok(LeasesResponse { header: convert::now(self.member.header()), absent, ..page })
     }
 
-    /// The seconds that leases have left, as far as the leader tells them in time.
+    /// Returns the remaining TTL in seconds of each lease in `ids`, by lease id. A lease is omitted if the leader does
+    /// not report its TTL within `ANSWER_MAX`.
     async fn remaining(&self, ids: Vec<i64>) -> BTreeMap<i64, i64> {
         let ask = |id| async move {
             let info = self.member.lease_info(LeaseId(id), false).await.ok()?;
@@ -58,7 +60,8 @@ impl<R: Runtime> Inspector<R> {
         answers.filter_map(std::future::ready).collect().await
     }
 
-    /// Who holds these leases: the caller that any member has seen last.
+    /// Queries all members for the holders of `leases`. The holder of a lease is the client that any member most
+    /// recently saw use it. Returns the holders by lease id, and the members that failed to respond.
     pub(super) async fn holders(&self, leases: Vec<i64>) -> (BTreeMap<i64, LeaseHolder>, Vec<Absent>) {
         let request = HoldersRequest { leases };
         let (parts, absent) = self.gather::<HoldersResponse>(QUESTION, &request, |_| true).await;
@@ -87,7 +90,8 @@ impl<R: Runtime> Inspector<R> {
     }
 }
 
-/// The leases from `from_id` on, in the order of their ids as unsigned numbers, which is how people see them.
+/// Returns up to `limit` leases, starting at `from_id`. They are ordered by id as an unsigned number, which is how
+/// users see lease ids.
 fn page(book: &Book, from_id: u64, limit: usize) -> LeasesResponse {
     let first = from_id.cast_signed();
     let positive = book.iter_from(LeaseId(first.max(0))).take_while(|_| first >= 0);

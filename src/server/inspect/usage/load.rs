@@ -1,4 +1,5 @@
-//! Turns a member's accounts into rates, and adds up those of several members.
+//! Converts a member's request counts per client and per key prefix into rates, and sums the rates of several members.
+//! This is the `Load` RPC of the `Usage` service.
 
 use std::{collections::BTreeMap, time::UNIX_EPOCH};
 
@@ -78,10 +79,12 @@ fn slow_request(member_id: u64, slow: &Slow) -> pb::SlowRequest {
     }
 }
 
-/// A caller's user, host and agent. None for the sum of the small ones.
+/// Identifies a client as (user, host, user agent). `None` stands for the sum of all clients that are too small to be
+/// listed.
 type Name = Option<(String, String, String)>;
 
-/// The sum of some loads, with the busiest of their prefixes and callers.
+/// Sums several load reports into one. The result lists only the busiest prefixes and callers, and the most recent slow
+/// requests.
 pub(super) fn merge(parts: impl IntoIterator<Item = LoadResponse>) -> LoadResponse {
     let mut all = LoadResponse::default();
     let mut prefixes = BTreeMap::<(Bytes, bool), Rates>::new();
@@ -122,7 +125,8 @@ fn callers(mut sums: BTreeMap<Name, Rates>) -> Vec<CallerLoad> {
     listed.into_iter().chain(rest.map(|rest| (None, rest))).map(row).collect()
 }
 
-/// Equal ones stay in order, so a prefix comes before all that it includes.
+/// Sorts `sums` by load, highest first. The sort is stable, so a prefix comes before the equally busy prefixes and keys
+/// under it.
 fn busiest_first<K>(sums: BTreeMap<K, Rates>) -> Vec<(K, Rates)> {
     let weight = |of: &Rates| {
         (of.reads + of.writes + of.others) * REQUEST_BYTES as f64 + of.received_bytes + of.sent_bytes

@@ -1,4 +1,5 @@
-//! Finds the locks and elections: the keys `<name>/<lease in hex>` that have that lease.
+//! Finds the locks and elections in the store for the `Usage` service. It scans the key index for keys of the form
+//! `<name>/<lease id in hex>` that are attached to that same lease.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -26,18 +27,19 @@ const VALUE_BYTES_MAX: usize = 256;
 #[derive(Default)]
 pub(super) struct Queues {
     by_name: BTreeMap<Vec<u8>, Queue>,
-    /// Also those that were dropped.
+    /// The total number of locks and elections found, including those dropped from `by_name` to bound its size.
     count: u64,
 }
 
 #[derive(Clone, Default)]
 struct Queue {
-    /// The oldest keys, by their creation.
+    /// The leases of the oldest contenders for the lock (at most `QUEUE_MAX`), by the create revision of their keys.
     first: BTreeMap<Revision, LeaseId>,
     length: u64,
 }
 
-/// The name of the lock or election that a key with this lease queues for, if any.
+/// Returns the name of the lock or election that `key` contends for, or `None` unless `key` has the form
+/// `<name>/<lease in hex>`.
 fn name_of(key: &[u8], lease: LeaseId) -> Option<&[u8]> {
     if lease == LeaseId(0) || key.len() > KEY_BYTES_MAX {
         return None;
@@ -48,7 +50,8 @@ fn name_of(key: &[u8], lease: LeaseId) -> Option<&[u8]> {
 }
 
 impl Queues {
-    /// Drops the shortest queues, but none that later keys than `key` may still join.
+    /// Bounds memory by keeping only the `LOCKS_MAX` longest of the fully scanned lock queues. A queue that keys after
+    /// the scan position `key` may still join is always kept.
     fn drop_shortest(&mut self, key: &[u8]) {
         let complete = self.by_name.iter().filter(|(name, _)| !key.starts_with(name));
         let mut complete: Vec<_> =
@@ -87,9 +90,11 @@ impl Survey for Queues {
     }
 }
 
-/// A queue as it is now, with its values. None if it is empty.
+/// Reads the current contenders for the lock or election `name`, with their values. `queue` is its state in an earlier
+/// scan. Returns `None` if no contender is left.
 fn read<T: Tables>(store: &Store<T>, name: Vec<u8>, queue: Queue) -> Result<Option<LockState>, mvcc::Error> {
-    // A busy lock has changed hands since the survey. Its keys are few, unless others begin with its name.
+    // A busy lock has changed hands since the scan, so rescan its keys. They are few, unless unrelated keys share the
+    // prefix.
     let (mut walk, mut now) = (Walk::under(&[&name[..], b"/"].concat()), Queues::default());
     let more = walk.step(store, |key| {
         if name_of(key.key, key.lease) == Some(&name) {

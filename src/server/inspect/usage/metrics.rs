@@ -1,4 +1,5 @@
-//! Shows the largest prefixes and the quotas as metrics.
+//! Exports the sizes of the largest key prefixes, and the limits and usage of the prefix quotas, as Prometheus metrics.
+//! The sizes come from a periodic background scan of the key index.
 
 use std::{cmp::Reverse, sync::Weak, time::Duration};
 
@@ -18,16 +19,19 @@ use crate::{
     wire::kontikipb::PrefixSize,
 };
 
-/// How many prefixes are shown by default. With auth on it is none, because anybody may read the metrics.
+/// The default number of key prefixes whose sizes are exported as metrics. With auth enabled the default is 0 instead,
+/// because anybody may read the metrics.
 const PREFIXES: usize = 20;
 
-/// A prefix with more separators is not shown, so that one large tree does not take all labels.
+/// The maximum number of separators in a key prefix that is exported as a metric label. The limit keeps one large tree
+/// of keys from taking all labels.
 const DEPTH_MAX: usize = 4;
 
-/// How often the sizes are counted, at most.
+/// The minimum interval between two scans of the key index for the prefix size metrics.
 const EVERY: Duration = Duration::from_secs(5);
 
-/// Registers the metrics, and returns the task that counts for them.
+/// Registers the metrics of prefix sizes and quotas, and returns the background task that recomputes the sizes.
+/// `prefixes` is how many prefixes to export, or `None` for the default.
 pub(super) fn feed<R: Runtime>(
     handle: &Handle<R>,
     state: Weak<UsageState>,
@@ -84,7 +88,8 @@ fn show_quotas<R: Runtime>(handle: &Handle<R>, shown: &PrefixMetrics, names_pref
     }
 }
 
-/// The prefixes that may be shown, the largest first. The first is the empty one.
+/// Returns the prefixes in `rows` that are shallow enough to be metric labels, largest first. The first is the empty
+/// prefix, which covers the whole store.
 fn largest(rows: &[PrefixSize]) -> Vec<PrefixSize> {
     let short = rows.iter().filter(|row| !row.is_key && prefix_ends(&row.prefix, 0).count() <= DEPTH_MAX);
     let mut short: Vec<PrefixSize> = short.cloned().collect();
@@ -92,7 +97,8 @@ fn largest(rows: &[PrefixSize]) -> Vec<PrefixSize> {
     short
 }
 
-/// Go's quoted form without its quotes: no two prefixes have the same, and it has no control characters.
+/// Formats a key prefix as a metric label, in Go's quoted form without the surrounding quotes. Distinct prefixes get
+/// distinct labels, and a label has no control characters.
 fn label(prefix: &[u8]) -> String {
     let quoted = crate::go::quote(prefix);
     quoted[1..quoted.len() - 1].to_owned()

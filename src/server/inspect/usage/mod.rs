@@ -1,10 +1,11 @@
-//! The service `Usage`: who fills the store, who sends the load, and who holds what.
+//! Implements the gRPC service `Usage`, which shows root the largest key prefixes, the clients that cause the load, and
+//! the watches, leases and locks in use.
 //!
-//! | what | comes from |
+//! | data | source |
 //! |---|---|
-//! | sizes, locks | a walk over this member's key index (`survey`) |
-//! | load, slow requests, the holders of leases | each member's accounts (`api::accounts`) |
-//! | watches | each member's hub |
+//! | sizes, locks | a scan of this member's key index (`survey`) |
+//! | load, slow requests, the holders of leases | each member's per-client statistics (`api::accounts`) |
+//! | watches | each member's watch hub |
 
 mod leases;
 mod load;
@@ -42,10 +43,12 @@ use crate::{
     wire::kontikipb::{self as pb, usage_server::Usage},
 };
 
-/// How often the store's revision is noted.
+/// The interval at which the store's current revision is recorded, so that the age of a key can be estimated from its
+/// revision.
 const TICK: Duration = Duration::from_secs(1);
 
-/// What a member keeps for the service.
+/// A member's state for the `Usage` service: per-client statistics, cached scans of the key index, and the times of
+/// past revisions.
 pub(crate) struct UsageState {
     pub(super) accounts: Arc<Accounts>,
     sizes: Surveys<Largest>,
@@ -54,7 +57,8 @@ pub(crate) struct UsageState {
 }
 
 impl UsageState {
-    /// Begins to follow a member, for as long as the result is held. `prefixes` is how many of the largest are metrics.
+    /// Creates the state and spawns the tasks that record the member's revisions and update its usage metrics. The
+    /// tasks exit when the result is dropped. `prefixes` is how many of the largest key prefixes to export as metrics.
     pub fn start<R: Runtime>(
         member: &Handle<R>,
         accounts: Arc<Accounts>,
@@ -97,7 +101,8 @@ impl<R: Runtime> Inspector<R> {
         })
     }
 
-    /// The parts of the members in `scope`. This member's is `own`.
+    /// Collects the responses to an inspection request from the members in `scope`; `own` computes this member's.
+    /// Returns the responses, and the members that failed to respond.
     async fn parts<A: Message + Default>(
         &self,
         question: &str,

@@ -1,4 +1,5 @@
-//! Finds the largest prefixes and keys, exactly, in one pass over sorted keys.
+//! Finds the largest key prefixes and keys, with exact sizes, in a single scan of the sorted key index. The `Sizes` RPC
+//! of the `Usage` service and the prefix metrics use the result.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -10,15 +11,18 @@ use crate::{
 
 const LISTED_MAX: usize = 500;
 
-/// By all their bytes, their name, and whether they are a key.
+/// The sizes of the largest prefixes and keys. The map is ordered by total bytes, and then in reverse by (name, whether
+/// the name is a key rather than a prefix).
 type Listed = BTreeMap<(u64, Reverse<(Vec<u8>, bool)>), Sizes>;
 
 pub(super) struct Largest {
-    /// The longest prefix of the last key.
+    /// The longest prefix of the most recently visited key.
     path: Vec<u8>,
-    /// The length of each prefix of the last key, with what it has besides the next one. The first is the requested one.
+    /// A stack of the prefixes of the most recently visited key, each as (length in bytes, sizes so far). The sizes
+    /// exclude those of the next prefix on the stack. The bottom entry is the prefix that the scan was requested for.
     open: Vec<(usize, Sizes)>,
-    /// The smallest first. Of equal ones the longer goes first, so a listed key has all its prefixes listed.
+    /// The largest prefixes and keys found so far, smallest first. Among equal sizes the longer name is evicted first,
+    /// so all prefixes of a listed key are listed too.
     listed: Listed,
 }
 
@@ -35,7 +39,8 @@ impl Largest {
         listed.insert((sizes.all_bytes(), Reverse((name.to_vec(), is_key))), sizes);
     }
 
-    /// Closes the prefixes that are longer than `length`.
+    /// Finishes the open prefixes that are longer than `length` bytes: adds the sizes of each to its parent prefix, and
+    /// lists it if it is among the largest.
     fn close(&mut self, length: usize) {
         while let [.., (_, parent), (end, sizes)] = &mut self.open[..]
             && *end > length

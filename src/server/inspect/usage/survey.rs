@@ -1,4 +1,5 @@
-//! Runs walks over the key index, and keeps their results, so that asking often costs a bounded share of a core.
+//! Runs scans of the key index (surveys) for the `Usage` service and its metrics. Results are cached, so that even
+//! frequent requests cost only a bounded share of one CPU core.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -13,24 +14,25 @@ use crate::{
     types::Revision,
 };
 
-/// A result is good for this many times as long as its walk took: for a request, and for the metrics.
+/// For a client's request, a cached scan result stays valid for this multiple of the time that the scan took.
+/// `FOR_METRICS` is the corresponding factor for the metrics task.
 pub(super) const ON_REQUEST: u32 = 20;
 pub(super) const FOR_METRICS: u32 = 200;
 
-/// While no request waits, a walk pauses this many times as long as a step took, up to a limit. Without that, the members of
-/// a small machine would take all its cores at once.
+/// While no request is waiting, a scan of the key index pauses after each step for this multiple of the step's
+/// duration, up to `PAUSE_MAX`. Otherwise the members on a small machine would occupy all its cores at once.
 const PAUSE_FACTOR: u32 = 20;
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// For how many prefixes results are kept.
+/// The maximum number of key prefixes for which a scan result is cached.
 const KEPT_MAX: usize = 8;
 
-/// What a walk works out.
+/// A computation over all keys under a prefix, fed by one scan of the key index.
 pub(super) trait Survey: Send + 'static {
     type Result: Send + Sync;
 
     fn begin(prefix: &[u8]) -> Self;
-    /// Gets the keys in order.
+    /// Processes the next key of the scan. Keys arrive in ascending order.
     fn visit(&mut self, key: KeyFacts<'_>);
     fn finish(self) -> Self::Result;
 }
@@ -38,10 +40,11 @@ pub(super) trait Survey: Send + 'static {
 pub(super) struct Found<T> {
     pub result: T,
     prefix: Vec<u8>,
-    /// The store's revision and its last finished compaction, before the walk.
+    /// The store's revision and the revision of its last finished compaction when the scan began. While both are
+    /// unchanged, the result is current.
     state: (Revision, Revision),
     ended: Instant,
-    /// The time of the walk's steps, without the waits between them.
+    /// The total duration of the scan's steps, excluding the pauses between them.
     took: Duration,
 }
 
@@ -52,9 +55,10 @@ impl<T> Found<T> {
 }
 
 pub(super) struct Surveys<S: Survey> {
-    /// The last results, the newest first. Its lock is held during a walk, so there is one at a time.
+    /// The cached scan results, newest first. The lock is held during a scan, so only one scan runs at a time.
     kept: Mutex<VecDeque<Arc<Found<S::Result>>>>,
-    /// Each waiting request holds a clone.
+    /// Counts the client requests that are waiting for a scan: each holds a clone of this `Arc`. A scan pauses between
+    /// steps only if there are none.
     requests: Arc<()>,
 }
 
@@ -65,7 +69,8 @@ impl<S: Survey> Default for Surveys<S> {
 }
 
 impl<S: Survey> Surveys<S> {
-    /// The result for the keys with `prefix`: the last one if nothing has changed, or while it is good by `factor`.
+    /// Returns the survey's result for the keys under `prefix`. A cached result is reused if the store has not changed,
+    /// or if its age is less than `factor` times the duration of its scan. Otherwise the key index is scanned again.
     pub async fn get<R: Runtime>(
         &self,
         handle: &Handle<R>,

@@ -1,4 +1,5 @@
-//! Remembers when the store had which revision.
+//! Maps the store's revisions to the times at which this member first saw them, in bounded memory. The `Usage` service
+//! uses it to estimate the age of a lock and how far a watch lags.
 
 use std::time::Duration;
 
@@ -8,10 +9,12 @@ use crate::types::Revision;
 
 const SAMPLES_MAX: usize = 4096;
 
-/// When the samples are thinned out, the gap before each may grow to its age divided by this.
+/// Bounds the error in the age of a revision when old samples are dropped: a sample is dropped only if the time to the
+/// next retained sample is less than its age divided by this value.
 const PRECISION: u32 = 64;
 
-/// When each of some revisions was first seen, in order. The first is that of the member's start.
+/// Sampled revisions of the store, each with the time at which this member first saw it, oldest first. The first sample
+/// is the revision at the member's start.
 pub(super) struct Timeline(Vec<(Revision, Instant)>);
 
 impl Timeline {
@@ -40,7 +43,7 @@ impl Timeline {
         }
     }
 
-    /// How long ago `revision` was written, at least.
+    /// Returns a lower bound on the time since `revision` was written.
     pub fn age(&self, revision: Revision, now: Instant) -> Duration {
         let seen = self.0.get(self.0.partition_point(|(sample, _)| *sample < revision));
         seen.map_or(Duration::ZERO, |(_, seen)| now - *seen)
@@ -51,7 +54,7 @@ impl Timeline {
         revision <= self.0[0].0
     }
 
-    /// The newest revision that is known to be at least `age` old.
+    /// Returns the newest revision that is known to be at least `age` old, or revision 0 if there is none.
     pub fn older_than(&self, age: Duration, now: Instant) -> Revision {
         let old = self.0.partition_point(|(_, seen)| now - *seen >= age);
         self.0[..old].last().map_or(Revision(0), |(revision, _)| *revision)

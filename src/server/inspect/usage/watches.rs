@@ -1,4 +1,5 @@
-//! Lists the watches, with their callers and how far they lag.
+//! Lists a member's watches for the `Usage` service, each with its client and how far it lags behind the store, and
+//! merges the lists of several members.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ pub(super) const QUESTION: &str = "watches";
 
 const WATCHES_MAX: usize = 500;
 
-/// A watch lags if its client lacks a revision of this age.
+/// A watch counts as lagging if its client has not yet been sent a revision that is at least this old.
 const OVERDUE: Duration = Duration::from_secs(1);
 
 impl<R: Runtime> Inspector<R> {

@@ -1,6 +1,7 @@
-//! Builds the file that `go tool pprof` reads.
+//! Encodes stack samples in the gzipped protobuf format that `go tool pprof` reads, for the `/debug/pprof/` endpoints.
 //!
-//! The `pprof` crate's `Report::pprof` keeps one line for each function, which would spoil `pprof -list`.
+//! The `pprof` crate's `Report::pprof` is not used because it keeps only one line per function, which would break
+//! `pprof -list`.
 
 use std::{collections::BTreeMap, io::Write as _, time::Duration};
 
@@ -9,7 +10,7 @@ use prost::Message as _;
 
 use super::messages::{File, Function, Label, Line, Location, Sample, ValueType};
 
-/// A profile that grows sample by sample.
+/// A builder for a pprof profile. It stores each distinct string, location and function only once.
 pub(super) struct Profile {
     file: File,
     texts: BTreeMap<String, i64>,
@@ -17,11 +18,13 @@ pub(super) struct Profile {
     functions: BTreeMap<(String, String), u64>,
 }
 
-/// A place in the code: the functions there with their files and lines. All but the last were inlined into the next.
+/// One stack frame, as a list of (function name, file, line). It has several entries if code was inlined: each function
+/// but the last was inlined into the next.
 pub(super) type Place = Vec<(String, String, i64)>;
 
 impl Profile {
-    /// An empty profile, whose samples have these values with these units.
+    /// Creates an empty profile. `values` gives the (type, unit) of each value that a sample will have, such as
+    /// `("cpu", "nanoseconds")`.
     pub fn new(values: &[(&str, &str)]) -> Self {
         let mut profile = Self {
             file: File::default(),
@@ -29,13 +32,14 @@ impl Profile {
             places: BTreeMap::new(),
             functions: BTreeMap::new(),
         };
-        // The first text has to be empty.
+        // The format requires the first entry of the string table to be empty.
         profile.text("");
         profile.file.sample_type = values.iter().map(|value| profile.value_type(*value)).collect();
         profile
     }
 
-    /// Says when samples were taken (since 1970), for how long, and how many nanoseconds each stands for.
+    /// Records when sampling began (`start`, since the Unix epoch), how long it lasted, and how many nanoseconds each
+    /// sample represents (`period`).
     pub fn took(&mut self, start: Duration, duration: Duration, period: i64) {
         self.file.time_nanos = start.as_nanos() as i64;
         self.file.duration_nanos = duration.as_nanos() as i64;
@@ -43,7 +47,7 @@ impl Profile {
         self.file.period = period;
     }
 
-    /// Adds a sample: its places from the innermost, its values, and a label.
+    /// Adds a sample with its stack frames (innermost first), its values, and an optional (key, text) label.
     pub fn add(
         &mut self,
         places: impl IntoIterator<Item = Place>,
@@ -56,7 +60,7 @@ impl Profile {
         self.file.sample.push(sample);
     }
 
-    /// The file.
+    /// Returns the profile as a gzipped protobuf, the file format of `go tool pprof`.
     pub fn compressed(&self) -> Vec<u8> {
         let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
         gzip.write_all(&self.file.encode_to_vec()).expect("writing to memory failed");
@@ -99,7 +103,7 @@ impl Profile {
         }
         let id = self.functions.len() as u64 + 1;
         let (name, filename) = (self.text(name), self.text(file));
-        // No `system_name`: pprof would take it for one of C++, and cut what is in `<>`.
+        // Omit `system_name`: pprof would treat it as a C++ name, and strip the parts in `<>`.
         self.file.function.push(Function { id, name, filename });
         self.functions.insert(key, id);
         id

@@ -1,10 +1,12 @@
-//! The fields of pprof's `profile.proto` that Kontiki writes. A text is an index into the string table.
+//! The subset of pprof's `profile.proto` that Kontiki's profiles use. Fields that represent strings hold an index into
+//! the profile's string table.
 //!
-//! The `pprof` crate has these messages, but only together with a second version of prost and of its compiler.
+//! The `pprof` crate also defines these messages, but using them would pull in a second version of prost and its
+//! compiler.
 
 use prost::Message;
 
-/// A whole profile.
+/// The top-level `Profile` message of pprof's `profile.proto`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct File {
     #[prost(message, repeated, tag = "1")]
@@ -27,7 +29,7 @@ pub(super) struct File {
     pub period: i64,
 }
 
-/// What a value of each sample means.
+/// The type and unit of one of the values in each profile sample, as indexes into the string table.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ValueType {
     #[prost(int64, tag = "1")]
@@ -36,7 +38,7 @@ pub(super) struct ValueType {
     pub unit: i64,
 }
 
-/// A stack, from its innermost location, and its values.
+/// One sample of a pprof profile: a call stack (innermost location first), its measured values and its labels.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Sample {
     #[prost(uint64, repeated, tag = "1")]
@@ -47,7 +49,7 @@ pub(super) struct Sample {
     pub label: Vec<Label>,
 }
 
-/// A text that a sample carries.
+/// A key-value label on a profile sample, such as the thread name. Both fields are indexes into the string table.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Label {
     #[prost(int64, tag = "1")]
@@ -56,7 +58,7 @@ pub(super) struct Label {
     pub str: i64,
 }
 
-/// A place in the code, with the functions that were inlined there.
+/// One stack frame in a pprof profile, with a `Line` for its function and for each function inlined there.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Location {
     #[prost(uint64, tag = "1")]
@@ -65,7 +67,7 @@ pub(super) struct Location {
     pub line: Vec<Line>,
 }
 
-/// A line of a function.
+/// A source line within a function, as part of a stack frame in a pprof profile.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Line {
     #[prost(uint64, tag = "1")]
@@ -74,7 +76,7 @@ pub(super) struct Line {
     pub line: i64,
 }
 
-/// A function and its file.
+/// A function in a pprof profile. Its name and source file are indexes into the string table.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Function {
     #[prost(uint64, tag = "1")]

@@ -1,14 +1,15 @@
-//! Profiles of this process under `/debug/pprof/`, as Go's servers have them, for `go tool pprof` (`--enable-pprof`).
+//! Serves profiles of this process under `/debug/pprof/`, as Go servers do, so that `go tool pprof` can read them
+//! (`--enable-pprof`).
 //!
 //! ```text
 //!   go tool pprof http://127.0.0.1:2379/debug/pprof/profile?seconds=10
 //! ```
 //!
-//! `profile` says where CPU time goes, with names and lines; `threadcreate` says which threads there are. The other
-//! profiles of Go describe its own runtime. A request for one gets 501, and what to look at instead.
+//! `profile` shows where CPU time is spent, with function names and lines, and `threadcreate` lists the threads. Go's
+//! other profiles describe the Go runtime, so a request for one of them gets a 501 that suggests an alternative.
 //!
-//! The profiler interrupts whichever thread uses the CPU, a hundred times for each second of CPU time, and only while
-//! a request waits. Its first run takes some 70 MB of memory, which the process keeps.
+//! The profiler runs only while a profile request is in flight. It interrupts the running thread a hundred times per
+//! second of CPU time. Its first run allocates about 70 MB of memory, which the process retains.
 
 #[cfg(all(feature = "profiling", not(madsim)))]
 mod format;
@@ -25,17 +26,17 @@ use hyper::{
 
 use crate::server::net::answers::{TEXT, answer, go_error};
 
-/// Where the profiles are.
+/// The URL path prefix under which the profiles are served.
 pub(crate) const PATH: &str = "/debug/pprof/";
 
-/// What each profile shows, for the page that lists them.
+/// The supported profiles as (name, description), for the index page at `/debug/pprof/`.
 const PROFILES: [(&str, &str); 3] = [
     ("profile", "CPU profile; ?seconds= sets its duration, 30 by default"),
     ("threadcreate", "the threads of this process, by name"),
     ("cmdline", "the command line of this process"),
 ];
 
-/// Go's other profiles, and what there is in their place.
+/// The Go profiles that Kontiki does not support, each as (name, error text that suggests an alternative).
 const MISSING: [(&str, &str); 6] = [
     (
         "heap",
@@ -51,7 +52,8 @@ const MISSING: [(&str, &str); 6] = [
     ("trace", "there is no trace of Go's runtime; --enable-distributed-tracing shows the stages of requests"),
 ];
 
-/// Answers a request below [`PATH`].
+/// Handles a request for the profile `name`, which is the part of the URL path after [`PATH`]. An empty name gets the
+/// index page.
 #[cfg_attr(any(madsim, not(feature = "profiling")), allow(unused_variables))]
 pub(crate) async fn serve(name: &str, query: Option<&str>) -> Response<Body> {
     match name {
@@ -65,7 +67,7 @@ pub(crate) async fn serve(name: &str, query: Option<&str>) -> Response<Body> {
             refuse(StatusCode::NOT_IMPLEMENTED, "this build lacks the Cargo feature \"profiling\"")
         }
         "cmdline" => answer(StatusCode::OK, TEXT, command_line().join("\0")),
-        // Profiles carry the names of their functions, so there is nothing to look up.
+        // The profiles already contain function names, so there are no symbols to look up.
         "symbol" => answer(StatusCode::OK, TEXT, "num_symbols: 0\n"),
         _ => match MISSING.iter().find(|(missing, _)| *missing == name) {
             Some((_, instead)) => refuse(StatusCode::NOT_IMPLEMENTED, instead),
@@ -74,12 +76,12 @@ pub(crate) async fn serve(name: &str, query: Option<&str>) -> Response<Body> {
     }
 }
 
-/// What this process was started with.
+/// Returns the command-line arguments of this process, including the program name.
 pub(super) fn command_line() -> Vec<String> {
     std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect()
 }
 
-/// An error whose text `go tool pprof` shows.
+/// Builds an error response with the header that makes `go tool pprof` show `text` to the user.
 fn refuse(status: StatusCode, text: &str) -> Response<Body> {
     let mut response = go_error(status, text);
     response.headers_mut().insert(HeaderName::from_static("x-go-pprof"), HeaderValue::from_static("1"));

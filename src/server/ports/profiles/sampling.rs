@@ -1,4 +1,5 @@
-//! Takes the CPU profile and the list of threads.
+//! Collects the two profiles that `/debug/pprof/` serves: a CPU profile, sampled with the `pprof` crate, and the list
+//! of threads, read from `/proc`.
 
 use std::{
     fs,
@@ -18,24 +19,25 @@ use super::{
 };
 use crate::server::{net::answers::answer, ports::query::query_values};
 
-/// Samples for each second of CPU time, as many as Go takes.
+/// The number of stack samples per second of CPU time. Go's profiler uses the same rate.
 const SAMPLES_A_SECOND: i32 = 100;
 
-/// How long a profile is taken unless the client says otherwise; Go's default.
+/// The default duration of a CPU profile in seconds, as in Go. The query parameter `seconds` overrides it.
 const SECONDS: u64 = 30;
 
-/// Samples the CPU for as long as the query says, or until the client is gone.
+/// Profiles the CPU for the number of seconds given in `query`, and responds with the profile. Profiling stops early if
+/// the client disconnects.
 pub(super) async fn cpu(query: Option<&str>) -> Response<Body> {
-    // Its handler must not interrupt the unwinder that it uses itself.
+    // The profiler's signal handler must not interrupt the unwinder, which it uses itself.
     let profiler = ProfilerGuardBuilder::default().frequency(SAMPLES_A_SECOND).blocklist(&["libgcc", "vdso"]);
-    // The first start reads the names of its own functions, which takes long.
+    // The profiler's first start loads symbol names, which is slow.
     let Ok(Ok(profiler)) = tokio::task::spawn_blocking(|| profiler.build()).await else {
-        // There is one timer for a process.
+        // A process has only one profiling timer.
         let text = "Could not enable CPU profiling: cpu profiling already in use";
         return refuse(StatusCode::INTERNAL_SERVER_ERROR, text);
     };
     tokio::time::sleep(Duration::from_secs(seconds(query))).await;
-    // Finding the names takes seconds of work.
+    // Resolving the symbols takes seconds of CPU time.
     match tokio::task::spawn_blocking(move || samples(&profiler)).await {
         Ok(Some(profile)) => file("profile", &profile),
         Ok(None) | Err(_) => refuse(StatusCode::INTERNAL_SERVER_ERROR, "failed to read the CPU samples"),
@@ -44,7 +46,7 @@ pub(super) async fn cpu(query: Option<&str>) -> Response<Body> {
 
 fn samples(profiler: &ProfilerGuard<'_>) -> Option<Profile> {
     let report = profiler.report().build().ok();
-    // The names of all functions take much memory.
+    // The symbol cache uses a lot of memory.
     backtrace::clear_symbol_cache();
     let report = report?;
     let period = 1_000_000_000 / i64::from(SAMPLES_A_SECOND);
@@ -63,12 +65,14 @@ fn samples(profiler: &ProfilerGuard<'_>) -> Option<Profile> {
     Some(profile)
 }
 
-/// Whether a place is in the profiler itself, which was at work when it looked.
+/// Returns whether a stack frame belongs to the profiler itself. Such frames top each stack, because the profiler is
+/// running when it takes a sample.
 fn is_profiler(place: &Place) -> bool {
     place.iter().all(|(_, file, _)| ["/pprof-", "/backtrace-"].iter().any(|crates| file.contains(crates)))
 }
 
-/// The threads of this process, each as one call of a function with its name.
+/// Responds with the `threadcreate` profile, which shows each thread of this process as a one-frame stack named after
+/// the thread.
 pub(super) fn threads() -> Response<Body> {
     let mut profile = Profile::new(&[("threadcreate", "count")]);
     let tasks = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();

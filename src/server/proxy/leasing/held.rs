@@ -1,12 +1,15 @@
-//! The keys that a proxy holds, with their values. It does no I/O.
+//! The leasing proxy's cache: the keys for which it owns a leasing key in the cluster, with their values. It does no
+//! I/O; the other `leasing` modules update it.
 //!
-//! A value that is here is the key's current one, because of these rules:
+//! A cached value is always the key's current value, because of these rules:
 //!
-//! - An entry has a value only under a leasing key that it has created itself, and only before the session's deadline.
+//! - An entry has a value only under a leasing key that was created for that entry, and only before the session's
+//!   deadline.
 //! - A leasing key is deleted only after the key's entry was removed.
-//! - A write through this proxy takes the values that it may change. A value is stored only if no other write of its key
-//!   was in flight at any time during the read.
-//! - A write whose outcome is unknown removes its entries. If it commits later, newer leasing keys fail its guard.
+//! - A write through this proxy clears the values that it may change. A value is stored only if no other write to its
+//!   key was in flight at any time during the read.
+//! - A write whose outcome is unknown removes its entries. If it commits later, any newer leasing key makes its guard
+//!   fail.
 
 use std::collections::BTreeMap;
 
@@ -18,38 +21,43 @@ use crate::{
     wire::etcdserverpb::ResponseHeader,
 };
 
-/// A longer key is not held.
+/// The maximum length, in bytes, of a key that the leasing proxy caches. Reads of longer keys are forwarded to the
+/// cluster.
 const KEY_BYTES_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Held {
     limits: Limits,
-    /// The session's lease, and until when it has surely not expired.
+    /// The lease of the proxy's leasing session, and the deadline before which that lease has certainly not expired.
+    /// `None` if there is no session.
     session: Option<(LeaseId, Instant)>,
     entries: BTreeMap<Bytes, Entry>,
-    /// Their keys, the one not read for longest first.
+    /// The cached keys by the logical time of their last read, least recently used first.
     by_use: BTreeMap<u64, Bytes>,
     value_bytes: usize,
-    /// The ranges of the writes in flight.
+    /// The key ranges of each in-flight write through this proxy, by the id that `begin_write` returned.
     writes: BTreeMap<u64, Vec<KeyRange>>,
-    /// Until when keys are not acquired.
+    /// The keys that a writer has recently revoked, each with the time before which the proxy will not try to acquire
+    /// it again.
     backoff: BTreeMap<Bytes, Instant>,
-    /// The newest of all reads.
+    /// The response header with the highest revision among all reads whose results were cached.
     header: ResponseHeader,
     releases: Vec<Release>,
-    /// Orders all events.
+    /// A logical clock that orders reads, writes and the creation of cache entries.
     clock: u64,
 }
 
 #[derive(Debug)]
 struct Entry {
-    /// When it was added, when a write of it last began, and when it was last read.
+    /// The logical time at which this cache entry was added. `written` is when a write to its key last began, and
+    /// `used` is when it was last read.
     added: u64,
     written: u64,
     used: u64,
-    /// The revision that created the leasing key; None while that is being tried.
+    /// The create revision of the leasing key for this cache entry, or `None` while the proxy is still trying to create
+    /// that key.
     created: Option<Revision>,
-    /// None if it is not known; `Some(None)` if the key does not exist.
+    /// The cached key-value pair. `None` if the value is unknown, and `Some(None)` if the key is known not to exist.
     value: Option<Option<KeyValue>>,
 }
 
@@ -59,7 +67,8 @@ impl Entry {
     }
 }
 
-/// Allows the result of a read that begins now to be stored.
+/// A permit to cache the result of one read of `key`. It records when the read began, so that the result is discarded
+/// if a write to the key begins later.
 #[derive(Debug)]
 pub(super) struct Ticket {
     pub key: Bytes,
@@ -67,16 +76,17 @@ pub(super) struct Ticket {
     issued: u64,
 }
 
-/// How to read a key whose value is not here.
+/// How the leasing proxy should read a key whose value is not cached.
 #[derive(Debug)]
 pub(super) enum Next {
     Forward,
     Acquire(Ticket),
-    /// The key is held.
+    /// The proxy already owns the key's leasing key, so a plain read can refill the cache.
     Reload(Ticket),
 }
 
-/// A leasing key that is to be deleted.
+/// A pending deletion of one of this proxy's leasing keys. `key` is the client's key, and `created` is the create
+/// revision of its leasing key.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Release {
     pub key: Bytes,
@@ -97,7 +107,8 @@ impl Held {
         self.session = Some((lease, deadline));
     }
 
-    /// Forgets all keys. Their leasing keys go with the lease.
+    /// Clears the session and all cached keys. Their leasing keys need no deletion, because they disappear with the
+    /// session's lease.
     pub fn end_session(&mut self) {
         *self =
             Self { writes: std::mem::take(&mut self.writes), clock: self.clock, ..Self::new(self.limits) };
@@ -116,12 +127,14 @@ impl Held {
         std::mem::take(&mut self.releases)
     }
 
-    /// A header for values that are here: all are still those of its revision.
+    /// Returns the header for a response served from the cache. Every cached value is still valid at the header's
+    /// revision.
     pub fn header(&self) -> ResponseHeader {
         self.header
     }
 
-    /// The key's value if it is here; `Some(None)` if the key does not exist.
+    /// Returns the cached value of `key`, or `Some(None)` if the key is known not to exist. Returns `None` if nothing
+    /// is cached or the session may have expired.
     pub fn value(&mut self, key: &Bytes, now: Instant) -> Option<Option<KeyValue>> {
         self.live_session(now)?;
         let used = self.tick();
@@ -132,7 +145,7 @@ impl Held {
         entry.value.clone()
     }
 
-    /// The revision that created this proxy's leasing key.
+    /// Returns the create revision of this proxy's leasing key for `key`, or `None` if the proxy does not hold `key`.
     pub fn created(&self, key: &Bytes) -> Option<Revision> {
         self.entries.get(key)?.created
     }
@@ -146,7 +159,7 @@ impl Held {
         if key.len() > KEY_BYTES_MAX || self.is_written(key) {
             return Next::Forward;
         }
-        // A copy, since a part of a request keeps all of it in memory.
+        // Copy the key, because a slice of the request would keep the whole request in memory.
         let ticket = Ticket { key: Bytes::copy_from_slice(key), session, issued: self.tick() };
         match self.entries.get(key) {
             Some(Entry { created: Some(_), .. }) => return Next::Reload(ticket),
@@ -162,7 +175,8 @@ impl Held {
         Next::Acquire(ticket)
     }
 
-    /// The leasing key was created, at the header's revision.
+    /// Records that the leasing key for the ticket's key was created at the revision in `header`, and caches `value`.
+    /// If the key's entry was removed in the meantime, releases the leasing key instead.
     pub fn acquired(&mut self, ticket: &Ticket, value: Option<KeyValue>, header: Option<ResponseHeader>) {
         let created = Revision(header.unwrap_or_default().revision);
         match self.entries.get_mut(&ticket.key).filter(|entry| entry.added == ticket.issued) {
@@ -174,14 +188,16 @@ impl Held {
         }
     }
 
-    /// An attempt to acquire a key has ended. If it has failed, its entry goes.
+    /// Finishes an attempt to acquire the ticket's key. If the attempt did not create the leasing key, removes the
+    /// key's cache entry.
     pub fn abandon(&mut self, ticket: &Ticket) {
         if self.entries.get(&ticket.key).is_some_and(|e| e.added == ticket.issued && e.created.is_none()) {
             self.remove(&ticket.key);
         }
     }
 
-    /// Keeps the result of a read, unless it may be outdated.
+    /// Caches `value` for the ticket's key, unless a write to the key began after the ticket was issued. If the value
+    /// is attached to a lease, releases the key instead.
     pub fn store(&mut self, ticket: &Ticket, value: Option<KeyValue>, header: Option<ResponseHeader>) {
         let Some(entry) = self.entries.get_mut(&ticket.key).filter(|entry| entry.written <= ticket.issued)
         else {
@@ -206,7 +222,7 @@ impl Held {
         }
     }
 
-    /// Removes a key's entry, and releases its leasing key.
+    /// Removes the cache entry for `key`, and queues the deletion of its leasing key.
     fn remove(&mut self, key: &Bytes) {
         let Some(mut entry) = self.entries.remove(key) else { return };
         self.by_use.remove(&entry.used);
@@ -216,7 +232,8 @@ impl Held {
         }
     }
 
-    /// Releases a leasing key of this proxy, whether or not it has an entry.
+    /// Queues the deletion of this proxy's leasing key for `key` that has the create revision `created`, even if no
+    /// cache entry refers to it. Also removes any cache entry for `key`.
     pub fn give_up(&mut self, key: &Bytes, created: Revision) {
         if let Some(session) = self.session().filter(|_| self.created(key) != Some(created)) {
             self.releases.push(Release { key: key.clone(), created, session });
@@ -224,7 +241,8 @@ impl Held {
         self.remove(key);
     }
 
-    /// A writer has asked for a leasing key of this proxy.
+    /// Handles a writer's request to revoke this proxy's leasing key for `key`: releases the leasing key, and blocks
+    /// acquiring it again for `backoff_ms`.
     pub fn revoked(&mut self, key: &Bytes, created: Revision, now: Instant) {
         self.give_up(key, created);
         if self.backoff.len() >= self.limits.held_keys_max {
@@ -233,7 +251,8 @@ impl Held {
         self.backoff.insert(key.clone(), now.after(self.limits.backoff_ms));
     }
 
-    /// A key's leasing key was deleted at this revision.
+    /// Handles the deletion of the leasing key for `key` at `revision`: removes the cache entry, unless the entry
+    /// belongs to a newer leasing key.
     pub fn deleted(&mut self, key: &Bytes, revision: Revision) {
         if self.created(key).is_none_or(|created| created < revision) {
             self.remove(key);
@@ -248,7 +267,8 @@ impl Held {
         ranges.iter().flat_map(keys).collect()
     }
 
-    /// Returns the write's number, and tickets for reading held keys in the same transaction.
+    /// Registers a write to `ranges`, and clears the cached values that it may change. Returns the write's id for
+    /// `end_write`, and tickets for the held keys that the write's transaction can read back to refill the cache.
     pub fn begin_write(&mut self, ranges: Vec<KeyRange>) -> (u64, Vec<Ticket>) {
         let (write, mut tickets) = (self.tick(), Vec::new());
         for key in self.keys_in(&ranges) {
@@ -266,7 +286,8 @@ impl Held {
         (write, tickets)
     }
 
-    /// If `keep` is false, the keys in the write's ranges are given up.
+    /// Unregisters the in-flight write with the id `write`. If `keep` is false, the proxy also releases all keys that
+    /// it holds in the write's ranges.
     pub fn end_write(&mut self, write: u64, keep: bool) {
         if let Some(ranges) = self.writes.remove(&write).filter(|_| !keep) {
             self.keys_in(&ranges).iter().for_each(|key| self.remove(key));
@@ -332,7 +353,7 @@ mod tests {
         held.revoked(&KEY, Revision(5), now);
         assert_eq!((held.value(&KEY, now), held.take_releases()), (None, release(&KEY).into()));
         assert!(matches!(held.next(&KEY, now), Next::Forward));
-        // The revocation overtakes the response.
+        // The revocation arrives before the response to the acquisition.
         let late = ticket(held.next(&KEY, now.after(held.limits.backoff_ms)));
         held.revoked(&KEY, Revision(9), now);
         held.acquired(&late, kv("old"), at(9));

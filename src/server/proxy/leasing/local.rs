@@ -1,4 +1,5 @@
-//! Responses from the values that a proxy holds, as the cluster would give them.
+//! Builds responses to reads and read-only transactions from the leasing proxy's cached values, matching what the
+//! cluster would return.
 
 use super::held::Held;
 use crate::{
@@ -10,21 +11,24 @@ use crate::{
     },
 };
 
-/// A longer transaction is left to the cluster, which may refuse it; the default of `--max-txn-ops`.
+/// The maximum number of operations in a transaction that the proxy serves from its cache, equal to the default of
+/// `--max-txn-ops`. A longer transaction is forwarded, because the cluster may reject it.
 const TXN_OPS_MAX: usize = 128;
 
-/// Whether a request is valid, and reads the current value of one key.
+/// Returns whether `read` is valid and requests the current value of a single key. Only such reads can be served from
+/// the leasing cache.
 pub(super) fn is_simple(read: &RangeRequest) -> bool {
     read.range.end == RangeEnd::Single && read.revision == Revision(0) && check_range(read).is_ok()
 }
 
-/// The response to a simple request.
+/// Builds the response to a read of one key from its `value` (`None` if the key does not exist), applying the request's
+/// revision filters, `keys_only` and `count_only`.
 pub(super) fn response(
     read: &RangeRequest,
     value: Option<&KeyValue>,
     header: Option<ResponseHeader>,
 ) -> RangeResponse {
-    // A bound of 0 is none.
+    // A bound of 0 means no bound.
     let within = |revision: Revision, min: Revision, max: Revision| {
         revision >= min && (max == Revision(0) || revision <= max)
     };
@@ -45,18 +49,21 @@ pub(super) fn response(
     }
 }
 
-/// Held values are also those of any later revision that this proxy has seen, such as `floor`.
+/// Returns the header for a response from the leasing cache, with a revision of at least `floor`. Raising the revision
+/// is safe, because cached values are still valid at any later revision that this proxy has seen.
 fn header(held: &Held, floor: i64) -> ResponseHeader {
     ResponseHeader { revision: held.header().revision.max(floor), ..held.header() }
 }
 
-/// None if the cluster has to be asked.
+/// Serves `read` from the leasing cache, with a header revision of at least `floor`. Returns `None` if the read must go
+/// to the cluster.
 pub(super) fn range(held: &mut Held, read: &RangeRequest, floor: i64, now: Instant) -> Option<RangeResponse> {
     let value = held.value(is_simple(read).then_some(&read.range.start)?, now)?;
     Some(response(read, value.as_ref(), Some(header(held, floor))))
 }
 
-/// None unless the transaction compares held keys, and the branch that it takes only reads held keys.
+/// Serves a transaction from the leasing cache if it compares only cached keys, and the chosen branch only reads cached
+/// keys. Otherwise returns `None`, and the transaction must go to the cluster.
 pub(super) fn txn(held: &mut Held, txn: &TxnRequest, floor: i64, now: Instant) -> Option<TxnResponse> {
     let mut succeeded = true;
     for compare in &txn.compare {

@@ -1,15 +1,17 @@
-//! `--experimental-leasing-prefix`: linearizable reads of single keys without a request to the cluster, by the protocol
-//! of etcd's `client/v3/leasing`.
+//! Lets the gRPC proxy serve linearizable reads of single keys from a local cache, without a request to the cluster
+//! (`--experimental-leasing-prefix`). It follows the protocol of etcd's `client/v3/leasing`.
 //!
-//! A proxy holds `KEY` while the *leasing key* `PREFIX + KEY` is attached to the lease of its session.
+//! A proxy *holds* `KEY`, and may cache it, while the *leasing key* `PREFIX + KEY` is attached to the lease of the
+//! proxy's session.
 //!
-//! | who | does | where |
+//! | role | action | module |
 //! |---|---|---|
-//! | a reader | creates the leasing key if there is none, in one transaction with its read | here |
+//! | a reader | creates the leasing key if there is none, in one transaction with its read | this one |
 //! | a writer | writes only if no other proxy has a leasing key. Otherwise it sets that key to `REVOKE`, and waits until it is deleted | `write` |
-//! | a holder | sees `REVOKE`, forgets the value, and deletes the leasing key | `session` |
+//! | a holder | sees `REVOKE`, drops the cached value, and deletes the leasing key | `session` |
 //!
-//! If a holder is cut off, its leasing keys expire with its lease. It stops serving them before that.
+//! If a holder is cut off from the cluster, its leasing keys expire with its lease. It stops serving the cached values
+//! before that.
 
 mod held;
 mod local;
@@ -34,16 +36,17 @@ use crate::{
 };
 use held::{Held, Next, Ticket};
 
-/// The value of a leasing key whose holder has to give it up.
+/// The value that a writer stores in a leasing key to make the proxy that holds the key stop caching it and release it.
 const REVOKE: &[u8] = b"REVOKE";
 
 pub(super) struct Leasing {
     remote: Remote,
     leases: LeaseProxy,
-    /// Maps keys to their leasing keys.
+    /// The leasing prefix. Prepending it to a key gives the leasing key, which records in the cluster which proxy may
+    /// cache that key.
     prefix: Namespace,
     held: Mutex<Held>,
-    /// Notified if the session's lease seems to be gone.
+    /// Wakes the session task when a response suggests that the session's lease has expired or been revoked.
     doubt: Notify,
 }
 
@@ -59,11 +62,12 @@ impl Leasing {
     }
 
     fn held(&self) -> MutexGuard<'_, Held> {
-        // It is whole after each of its methods.
+        // `Held` is consistent after each of its methods, so a poisoned lock is harmless.
         lock(&self.held)
     }
 
-    /// Changes what is held, and then deletes the leasing keys that were given up.
+    /// Runs `change` on the cache of held keys under its lock, then spawns a task to delete each leasing key that the
+    /// change released.
     fn change<R>(self: &Arc<Self>, change: impl FnOnce(&mut Held) -> R) -> R {
         let mut held = self.held();
         let result = change(&mut held);
@@ -98,14 +102,14 @@ impl Leasing {
                 found
             }
             Next::Acquire(ticket) => {
-                // In a task, so that a client that gives up leaves no leasing key behind.
+                // Acquire in a task, so that a client that cancels leaves no untracked leasing key behind.
                 let (done, acquired) = oneshot::channel();
                 let acquire = Arc::clone(self).acquire(caller.clone(), ticket);
                 self.runtime().spawn(async move { drop(done.send(acquire.await)) });
                 match acquired.await.map_err(|error| Status::internal(error.to_string()))? {
                     Ok(found) => found,
                     Err(status) if status.code() == Code::Unavailable => return Err(status),
-                    // A cluster that takes no writes may still serve the read.
+                    // A cluster that rejects writes may still serve the read.
                     Err(_) => return self.remote.range(caller, request).await,
                 }
             }
@@ -113,7 +117,8 @@ impl Leasing {
         Ok(local::response(&read, first(&found)?.as_ref(), found.header))
     }
 
-    /// Reads a key, and takes its leasing key if that is free. A key with a lease is not taken, since it can expire.
+    /// Reads the ticket's key and, in the same transaction, creates its leasing key if no proxy has one, so that the
+    /// value can be cached. A key that is attached to a lease is not acquired, because it can expire without a write.
     async fn acquire(self: Arc<Self>, caller: Caller, ticket: Ticket) -> Result<pb::RangeResponse, Status> {
         let leasing_key = self.prefix.prefixed(&ticket.key);
         let unleased = Compare {
@@ -137,7 +142,7 @@ impl Leasing {
             } else if let Some(owner) = first(&reads.next().ok_or_else(unexpected)?)?
                 && owner.lease == ticket.session
             {
-                // It is left from a request whose outcome was unknown.
+                // This proxy's leasing key is left over from a request whose outcome was unknown.
                 self.change(|held| held.give_up(&ticket.key, owner.created));
             }
             Ok::<_, Status>(found)
@@ -155,13 +160,14 @@ fn get(key: &Bytes) -> RangeRequest {
     RangeRequest::of(KeyRange::single(key.clone()))
 }
 
-/// Whether a key was created at this revision; at 0, whether it is missing.
+/// Builds a transaction condition that holds if `key` was created at `revision`. With revision 0, it holds if the key
+/// does not exist.
 fn created_at(key: &Bytes, revision: Revision) -> Compare {
     let range = KeyRange::single(key.clone());
     Compare { range, target: CompareTarget::Create(revision), result: CompareResult::Equal }
 }
 
-/// The responses to the ranges of a transaction.
+/// Returns the range responses among the responses of a transaction, in order.
 fn ranges(responses: impl IntoIterator<Item = pb::ResponseOp>) -> impl Iterator<Item = pb::RangeResponse> {
     responses.into_iter().filter_map(|op| match op.response {
         Some(Response::ResponseRange(range)) => Some(range),

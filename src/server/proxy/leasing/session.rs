@@ -1,4 +1,6 @@
-//! A proxy's session: the lease of its leasing keys, and the watch that tells it which of them to give up.
+//! Maintains the leasing proxy's session: the lease to which its leasing keys are attached, and the watch through which
+//! it learns that a writer wants one of them released. When the session is lost, the proxy drops its cache and starts
+//! another session.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,26 +19,29 @@ use crate::{
     },
 };
 
-/// A lease is trusted for this much less than its TTL, since clocks run at different rates.
+/// The safety margin, in milliseconds, by which the proxy assumes that its session's lease expires early, because
+/// clocks run at different rates.
 const DRIFT_MS: u64 = 1_000;
 
-/// The pause after a request has failed.
+/// How long the leasing proxy waits before it retries a failed request for its session.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 struct Session {
     lease: LeaseId,
     deadline: Instant,
-    /// The revision before its first leasing key.
+    /// The store's revision when the session's lease was granted. The watch on the leasing keys starts right after it.
     revision: i64,
 }
 
-/// Until when a lease has surely not expired, if its grant or renewal was sent at `sent`.
+/// Returns the time before which a lease has certainly not expired, given that its grant or renewal was sent at `sent`
+/// and returned `ttl` seconds.
 fn deadline(sent: Instant, ttl: i64) -> Instant {
     sent.after((ttl.unsigned_abs() * 1_000).saturating_sub(DRIFT_MS))
 }
 
 impl Leasing {
-    /// Keeps up a session from now on. Returns after the first attempt to begin one.
+    /// Spawns the task that maintains a leasing session and replaces it whenever it is lost. Returns after the first
+    /// attempt to create a session, even if that attempt failed.
     pub(in crate::server::proxy) async fn start(self: Arc<Self>) {
         let mut begun = self.begin().await;
         self.runtime().clone().spawn(async move {
@@ -77,7 +82,8 @@ impl Leasing {
         Ok(Session { lease, deadline, revision: revision(granted.header) })
     }
 
-    /// Returns when the session is lost.
+    /// Renews the session's lease and watches the leasing keys until the session is lost. Then drops all cached keys
+    /// and revokes the lease.
     async fn serve(self: &Arc<Self>, session: Session) {
         let reason = tokio::select! {
             biased;
@@ -89,8 +95,9 @@ impl Leasing {
         self.end(session.lease).await;
     }
 
-    /// Revokes the lease of a lost session, whose leasing keys writers wait for. Tries for as long as the cluster is
-    /// unavailable: no new session could begin meanwhile, and a new leader gives the lease its full TTL again.
+    /// Revokes the lease of a lost session, because writers are waiting for its leasing keys to disappear. Retries for
+    /// as long as the cluster is unavailable: no new session could start in the meantime, and a new leader resets the
+    /// lease to its full TTL.
     async fn end(&self, LeaseId(id): LeaseId) {
         loop {
             let revoke = self.leases.lease_revoke(Request::new(pb::LeaseRevokeRequest { id }));
@@ -110,7 +117,7 @@ impl Leasing {
         let (caller, period) = (Caller::default(), self.ttl() / 3);
         let (mut until, mut pause) = (session.deadline, period);
         loop {
-            // Whether the pause is over or cut short, a renewal follows.
+            // Renew when the pause ends, or earlier if the lease is suspected to be gone.
             self.runtime().timeout(pause, self.doubt.notified()).await;
             let sent = self.runtime().now();
             let left = Duration::from_millis(until.since(sent));
@@ -127,7 +134,9 @@ impl Leasing {
         }
     }
 
-    /// Watches all leasing keys. Held keys stay valid while the watch is down, since writers wait for this proxy.
+    /// Watches all leasing keys and applies their changes to the cache, reopening the watch if it breaks. Cached keys
+    /// stay valid while the watch is down, because writers wait for this proxy. Returns only when the session must be
+    /// abandoned, with the reason.
     async fn follow(self: &Arc<Self>, session: &Session) -> &'static str {
         let key = self.remote.namespace.prefixed(&self.prefix.all().start);
         let mut create = pb::WatchCreateRequest {
@@ -137,7 +146,8 @@ impl Leasing {
             progress_notify: true,
             ..Default::default()
         };
-        // A member without a leader ends the watch, so that it moves to one that sees revocations.
+        // Require a leader, so that a member without one closes the watch and it reopens on a member that sees
+        // revocations.
         let caller = Caller::requiring_leader();
         loop {
             if let Ok(mut responses) = self.runtime().cluster.watch(&caller, create.clone()).await {
@@ -160,7 +170,8 @@ impl Leasing {
         }
     }
 
-    /// Acts on a change of a leasing key, and returns its revision.
+    /// Applies a watch event for a leasing key, a deletion or a revocation request, to the cache. Returns the event's
+    /// revision, or `None` if the event is malformed.
     fn notice(self: &Arc<Self>, session: &Session, event: Event) -> Option<i64> {
         let mut kv = event.kv.as_ref()?.decode_kv().ok()?;
         self.remote.namespace.leave_key(&mut kv.key);
@@ -175,7 +186,8 @@ impl Leasing {
         Some(kv.modified.0)
     }
 
-    /// Deletes a leasing key, unless its session ends first.
+    /// Deletes one of this proxy's leasing keys from the cluster, retrying until that succeeds or the session that owns
+    /// the key is over.
     pub(super) async fn release(self: Arc<Self>, Release { key, created, session }: Release) {
         let key = self.prefix.prefixed(&key);
         let delete = DeleteRequest { range: KeyRange::single(key.clone()), prev_kv: false };

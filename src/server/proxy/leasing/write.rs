@@ -1,4 +1,5 @@
-//! Writes under leasing. Each is wrapped in a transaction whose guard fails if another proxy may hold one of its keys.
+//! Performs writes through a leasing proxy. Each write is wrapped in a transaction whose guard fails if another proxy
+//! may have cached one of the keys. The writer then revokes that proxy's leasing keys and retries.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,16 +18,19 @@ use crate::{
     },
 };
 
-/// How many guards, and how many reads of held keys, a write gets at most. They count against `--max-txn-ops`.
+/// The maximum number of guard conditions, and also of reads of held keys, that the leasing proxy adds to a write's
+/// transaction. The limit is low because they count against `--max-txn-ops`.
 const EXTRA_OPS_MAX: usize = 8;
 
-/// How many leasing keys a write revokes at once.
+/// The maximum number of other proxies' leasing keys that one write revokes concurrently.
 const REVOKES_MAX: usize = 64;
 
-/// The pause before a revocation whose watch has failed is repeated.
+/// How long a writer waits before it repeats the revocation of a leasing key, after its watch for the key's deletion
+/// has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// A write in flight. Unless it is known to be done, its keys are given up when this is dropped.
+/// A drop guard for a write in flight through the leasing proxy. When dropped, it unregisters the write, and releases
+/// the held keys in the write's ranges unless `keep` was set after a successful write.
 struct Write<'a> {
     leasing: &'a Arc<Leasing>,
     number: u64,
@@ -94,7 +98,7 @@ impl Leasing {
         let op = pb::RequestOp { request: Some(request) };
         let changed = written([&op]);
         let mut guards = self.guards(&changed)?;
-        // Such a write may delete this proxy's own leasing keys.
+        // A write that overlaps the leasing prefix may delete this proxy's own leasing keys.
         let keep = !changed.iter().any(|range| overlap(range, &self.prefix.all()));
         let (number, mut tickets) = self.held().begin_write(changed);
         let mut write = Write { leasing: self, number, keep: false };
@@ -119,7 +123,7 @@ impl Leasing {
             owners.retain(|owner| Some(owner.lease) != session);
             let revoked = stream::iter(owners).map(Ok::<_, Status>);
             revoked.try_for_each_concurrent(REVOKES_MAX, |owner| self.revoke(caller, owner)).await?;
-            // Of the leasing keys up to this revision, only this proxy's are left.
+            // All other proxies' leasing keys created up to this revision are gone.
             guards.iter_mut().for_each(|guard| guard.newest = Revision(revision(header)));
         }
     }
@@ -139,7 +143,8 @@ impl Leasing {
         }
     }
 
-    /// Asks another proxy to give up a leasing key, and returns when the key is gone.
+    /// Sets the leasing key `owner`, which belongs to another proxy, to `REVOKE`, and waits until that key has been
+    /// deleted.
     async fn revoke(&self, caller: &Caller, owner: KeyValue) -> Result<(), Status> {
         let KeyValue { key, created, .. } = owner;
         let ask =
@@ -172,13 +177,15 @@ impl Leasing {
     }
 }
 
-/// Leasing keys, of which none may have been created after the revision `newest`.
+/// A condition on a write: no key in the range `leasing_keys` may have been created after the revision `newest`. If one
+/// was, another proxy may have cached a key that the write changes.
 struct Guard {
     leasing_keys: KeyRange,
     newest: Revision,
 }
 
-/// The transaction around a write: it reads the held keys again, or else lists the leasing keys.
+/// Builds the transaction that wraps a write; the caller inserts the write itself. If `guards` hold, it reads back the
+/// keys of `tickets` to refill the cache. Otherwise it lists the leasing keys in the guarded ranges.
 fn guarded(guards: &[Guard], tickets: &[Ticket]) -> TxnRequest {
     let compare = |guard: &Guard| Compare {
         range: guard.leasing_keys.clone(),
@@ -192,7 +199,7 @@ fn guarded(guards: &[Guard], tickets: &[Ticket]) -> TxnRequest {
     }
 }
 
-/// One range that contains all of these.
+/// Returns the smallest single key range that contains all of `ranges`.
 fn cover(ranges: &[KeyRange]) -> KeyRange {
     let end = |range: &KeyRange| match &range.end {
         RangeEnd::Single => Some([&range.start[..], &[0]].concat().into()),

@@ -1,5 +1,5 @@
-//! The members of the cluster, as its peers list them. Their peer URLs are kept in a file, so that a proxy still finds a
-//! cluster whose initial members are all gone.
+//! Tracks the cluster's membership for the v2 proxy by querying the members' peer URLs. It saves those URLs in a file,
+//! so that a restarted proxy finds the cluster even if all initial members are gone.
 
 use std::{
     io,
@@ -21,10 +21,10 @@ use crate::{
 
 const FILE: &str = "cluster";
 
-/// How long a peer may take to list the members; etcd's value.
+/// The timeout for fetching the member list from one peer URL, as in etcd.
 const LIST_MAX: Duration = Duration::from_secs(10);
 
-/// The content of the file, in etcd's format.
+/// The JSON content of the v2 proxy's `cluster` file, in etcd's format.
 #[derive(Serialize, Deserialize)]
 struct Saved {
     #[serde(rename = "PeerURLs")]
@@ -34,14 +34,15 @@ struct Saved {
 pub(super) struct Cluster {
     dir: PathBuf,
     tls: Arc<Tls>,
-    /// Never empty.
+    /// The peer URLs from which the proxy fetches the member list. There is always at least one.
     peer_urls: Vec<String>,
-    /// Whether the file has these URLs.
+    /// Whether the current `peer_urls` have been written to the `cluster` file.
     saved: bool,
 }
 
 impl Cluster {
-    /// Takes the peer URLs from the file in `dir`, or else from the flags or from discovery. Then it creates `dir`.
+    /// Loads the cluster's peer URLs from the `cluster` file in `dir`, or from the flags or discovery if that file does
+    /// not exist. Then creates `dir` if necessary.
     pub(super) async fn open(dir: &Path, config: &Config, tls: Arc<Tls>) -> Result<Self, Fault> {
         let file = dir.join(FILE);
         let (peer_urls, saved) = match load(&file)? {
@@ -70,9 +71,10 @@ impl Cluster {
         Ok(Self { dir: dir.to_owned(), tls, peer_urls, saved })
     }
 
-    /// Asks the peers for the members, and returns their client URLs. None if no peer responds.
+    /// Fetches the member list from the known peers, updates and saves the peer URLs, and returns the members' client
+    /// URLs. Returns `None` if no peer responds.
     pub(super) async fn refresh(&mut self) -> Option<Vec<String>> {
-        // All at once, so that a peer that is down delays nothing.
+        // Query all peers concurrently, so that one that is down causes no delay.
         let requests = self
             .peer_urls
             .iter()
@@ -122,7 +124,7 @@ fn sorted(members: &[Member], urls: fn(&Member) -> &Vec<String>) -> Vec<String> 
     all
 }
 
-/// The peer URLs in the file; None if there is no file.
+/// Reads the peer URLs from the `cluster` file at `path`. Returns `None` if the file does not exist.
 fn load(path: &Path) -> Result<Option<Vec<String>>, Fault> {
     let content = match OsDisk.open(path, OpenMode::Read).and_then(|file| read_all(&file)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

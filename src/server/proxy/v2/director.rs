@@ -1,4 +1,5 @@
-//! The endpoints that requests go to, and the task that keeps their list current.
+//! Maintains the v2 proxy's list of member endpoints, which `forward` tries in order. It refreshes the list
+//! periodically from the cluster's member list.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -11,14 +12,15 @@ use crate::{
     sync::{Mutex, MutexGuard, lock},
 };
 
-/// The shortest time between two refreshes, and the longest while no endpoint is available.
+/// The minimum interval between two refreshes of the endpoint list. `RETRY_MAX` is the maximum interval while no
+/// endpoint is available.
 const REFRESH_MIN: Duration = Duration::from_millis(10);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct Director {
     tls: Arc<Tls>,
     options: V2ProxyOptions,
-    /// In the order in which they are tried.
+    /// The members' client endpoints, in the order in which a request tries them.
     endpoints: Mutex<Vec<Arc<Endpoint>>>,
 }
 
@@ -27,19 +29,20 @@ impl Director {
         Self { tls, options, endpoints: Mutex::default() }
     }
 
-    /// The endpoints that have not failed lately.
+    /// Returns the endpoints that have not failed recently, in the order in which to try them.
     pub(super) fn available(&self) -> Vec<Arc<Endpoint>> {
         self.lock().iter().filter(|endpoint| endpoint.is_available()).cloned().collect()
     }
 
-    /// Takes the endpoints from the cluster. If no peer responds, the known ones stay.
+    /// Replaces the endpoints with the members' current client URLs, shuffled and all marked available. If no peer
+    /// responds, the list stays unchanged.
     pub(super) async fn refresh(&self, cluster: &mut Cluster) {
         let Some(urls) = cluster.refresh().await else { return };
         let known = self.lock().clone();
         let endpoint = |text: &String| {
             let url =
                 Url::parse(text).inspect_err(|error| tracing::info!(%error, "upstream URL invalid")).ok()?;
-            // One that stays keeps its idle connections.
+            // Reuse a known endpoint, so that it keeps its idle connections.
             let kept = known.iter().find(|endpoint| *endpoint.url() == url).cloned();
             Some(kept.unwrap_or_else(|| Arc::new(Endpoint::new(url, Arc::clone(&self.tls), &self.options))))
         };
@@ -47,13 +50,14 @@ impl Director {
         if known.is_empty() && !endpoints.is_empty() {
             tracing::info!(endpoints = urls.join(","), "endpoints found");
         }
-        // Requests go to the first that is available. This spreads the proxies of a cluster over its members.
+        // Requests go to the first available endpoint, so shuffling spreads a cluster's proxies over its members.
         endpoints.shuffle(&mut rand::rng());
         endpoints.iter().for_each(|endpoint| endpoint.reset());
         *self.lock() = endpoints;
     }
 
-    /// Refreshes the endpoints from time to time.
+    /// Refreshes the endpoint list forever at the configured interval, and at least once a second while no endpoint is
+    /// available.
     pub(super) async fn follow(&self, mut cluster: Cluster) -> Infallible {
         let interval = self.options.refresh_interval.max(REFRESH_MIN);
         loop {

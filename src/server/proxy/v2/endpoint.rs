@@ -1,4 +1,5 @@
-//! One client URL of a member: the connections to it, their timeouts, and whether it has failed.
+//! The v2 proxy's HTTP client for one client URL of a member. It pools connections, applies the proxy's timeouts, and
+//! remembers a recent failure so that `director` can skip the endpoint.
 
 use std::{
     error::Error,
@@ -38,12 +39,13 @@ use crate::{
     sync::{Mutex, MutexGuard, lock},
 };
 
-/// How many idle connections are kept; etcd's value.
+/// The maximum number of idle connections kept open to one endpoint, as in etcd.
 const IDLE_MAX: usize = 128;
 
 pub(super) struct Endpoint {
     url: Url,
-    /// The error is for a malformed variable, and fails each attempt to connect.
+    /// How to connect to the endpoint: directly or through an HTTP proxy. It is an error if a proxy environment
+    /// variable is malformed, and then every connection attempt fails with that error.
     route: Result<Route, String>,
     client: Client<Connector, Full<Bytes>>,
     read_timeout: Duration,
@@ -76,13 +78,13 @@ impl Endpoint {
         self.failed_at().is_none_or(|at| at.elapsed() >= self.failure_wait)
     }
 
-    /// Makes it available again.
+    /// Clears the endpoint's last failure, so that it is available again immediately.
     pub(super) fn reset(&self) {
         *self.failed_at() = None;
     }
 
-    /// Sends a request, and returns the response as soon as its head has arrived. A failure makes the endpoint
-    /// unavailable for a while.
+    /// Sends a request to this endpoint, and returns the response as soon as its headers have arrived. A failure makes
+    /// the endpoint unavailable for `failure_wait`.
     pub(super) async fn send(&self, head: &Parts, body: Bytes) -> Result<Response<Body>, Failed> {
         let mut request = Request::new(Full::new(body));
         *request.method_mut() = head.method.clone();
@@ -105,7 +107,8 @@ impl Endpoint {
         Err(failed)
     }
 
-    /// The client needs an absolute URI. The connector knows where to connect, and the header `Host` is the client's.
+    /// Returns `uri` as an absolute URI on this endpoint, because hyper's client requires that form. The connector
+    /// already knows where to connect, and the request keeps its original `Host` header.
     fn target(&self, uri: &Uri) -> Uri {
         let host = if self.url.scheme().is_unix() { "localhost" } else { self.url.host_port() };
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
@@ -118,17 +121,17 @@ impl Endpoint {
     }
 }
 
-/// Why there is no response.
+/// How a request to an endpoint failed. It determines whether a write may safely be retried on another endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Failed {
-    /// There was no connection.
+    /// No connection could be established, so the member cannot have received the request.
     Unsent,
-    /// The member may have received the request.
+    /// The request failed after a connection was established, so the member may have received it.
     MaybeSent,
 }
 
-/// Passes on a body as it arrives. One that breaks off just ends, as with etcd: v2 clients repeat a wait whose response
-/// is empty, and so move on to another member.
+/// Streams a member's response body to the client as it arrives. As in etcd, a read error or timeout ends the body
+/// without an error: v2 clients repeat a watch whose response is empty, and so move on to another member.
 fn relay(body: Incoming, read_timeout: Duration) -> Body {
     Body::from_stream(stream::unfold(body, move |mut body| async move {
         let frame = within(read_timeout, body.frame()).await.ok()??.ok()?;
@@ -136,12 +139,13 @@ fn relay(body: Incoming, read_timeout: Duration) -> Body {
     }))
 }
 
-/// Applies a timeout, of which zero means none.
+/// Runs `future` with the timeout `limit`. A zero `limit` means no timeout.
 async fn within<T>(limit: Duration, future: impl Future<Output = T>) -> io::Result<T> {
     if limit.is_zero() { Ok(future.await) } else { Ok(timeout(limit, future).await?) }
 }
 
-/// The innermost error. The outer ones only name the step that failed.
+/// Describes the root cause of a failed request: a TLS error if there is one, and otherwise the innermost error. The
+/// outer errors only name the step that failed.
 fn cause(error: &(dyn Error + 'static)) -> String {
     let innermost = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
     explanation(error).unwrap_or_else(|| innermost.to_string())
@@ -174,7 +178,7 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// A connection that tells the client whether it leads to an HTTP proxy.
+/// A connection toward a member, which reports to hyper's client whether an HTTP proxy forwards its requests.
 struct Link {
     io: TimedIo,
     is_forwarded: bool,

@@ -1,4 +1,5 @@
-//! The service of the proxy's ports: serves its own two pages, and forwards all other requests.
+//! The request handler of the v2 proxy's ports. It serves `/metrics` and `/v2/config/local/proxy` itself, and forwards
+//! all other HTTP requests to an endpoint that `director` provides.
 
 use std::{
     convert::Infallible,
@@ -33,16 +34,19 @@ use crate::server::{
     ports::http::{Access, Origins, is_grpc},
 };
 
-/// The size of a request's body, which is held until a member responds; and of all that are held.
+/// The maximum size of one request body in bytes. The proxy buffers each body until a member responds, and
+/// `BODIES_BYTES_MAX` limits the total of all buffered bodies.
 const BODY_BYTES_MAX: usize = 16 << 20;
 const BODIES_BYTES_MAX: usize = 256 << 20;
 
-/// How many proxies a request may have passed. It ends the loop of a proxy that finds itself among the endpoints.
+/// The maximum number of hops in a request's `X-Forwarded-For` header. The limit breaks the forwarding loop of a proxy
+/// that finds itself among the endpoints.
 const HOPS_MAX: usize = 32;
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// The headers that are about one connection, besides those that `Connection` names.
+/// The hop-by-hop headers, which apply to a single connection and are not forwarded. Any header named in `Connection`
+/// is removed as well.
 const HOP_BY_HOP: [&str; 9] = [
     "connection",
     "keep-alive",
@@ -55,14 +59,14 @@ const HOP_BY_HOP: [&str; 9] = [
     "upgrade",
 ];
 
-/// What all connections share.
+/// The state that all client connections of the v2 proxy share to check and forward their requests.
 pub(super) struct Forwarder {
     director: Arc<Director>,
     access: Access,
     origins: Origins,
     read_only: bool,
     page: V2ProxyPage,
-    /// A permit for each byte of the bodies.
+    /// Limits the total size of the buffered request bodies, with one permit per byte.
     memory: Semaphore,
 }
 
@@ -109,7 +113,8 @@ impl Forwarder {
         answer(StatusCode::OK, TEXT, format!("{}\n", json!({ "endpoints": urls })))
     }
 
-    /// Tries the available endpoints in turn. A write that a member may have received is not sent again.
+    /// Forwards `request` to the available endpoints in turn, until one responds. A write that a member may have
+    /// received is not retried.
     async fn forward(
         &self,
         request: Request<Body>,
@@ -147,7 +152,8 @@ impl Forwarder {
         Err(ProxyError::NoResponse(tried))
     }
 
-    /// Reads a whole body, so that it can be sent more than once.
+    /// Buffers a whole request body, so that it can be sent to more than one endpoint. The returned permit counts it
+    /// against the memory limit.
     async fn read(&self, mut body: Body) -> Result<(Bytes, SemaphorePermit<'_>), ProxyError> {
         let reserve = |bytes: usize| self.memory.try_acquire_many(bytes as u32).map_err(|_| ProxyError::Busy);
         let (mut bytes, mut held) = (Vec::new(), reserve(0)?);
@@ -163,13 +169,15 @@ impl Forwarder {
     }
 }
 
-/// A method as the label of a metric. Clients can invent any number of others.
+/// Returns the metric label for an HTTP method. Uncommon methods all become `OTHER`, because clients can invent any
+/// number of them.
 fn label(method: &Method) -> &'static str {
     let known = ["GET", "HEAD", "PUT", "POST", "DELETE"];
     known.into_iter().find(|name| *name == method.as_str()).unwrap_or("OTHER")
 }
 
-/// Turns the headers of a client's request into those for a member.
+/// Rewrites the headers of a client's request for forwarding: removes the hop-by-hop headers, and appends `client` to
+/// `X-Forwarded-For`. Fails if the request has passed through too many proxies.
 fn rewrite(head: &mut Parts, client: Option<IpAddr>) -> Result<(), ProxyError> {
     let headers = &mut head.headers;
     remove_hop_by_hop(headers);
@@ -201,7 +209,8 @@ fn remove_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// Why a request has no response of a member. The first three texts are etcd's.
+/// The reason why the v2 proxy could not get a member's response to a request. The texts of the first three variants
+/// match etcd's.
 #[derive(Debug, thiserror::Error)]
 enum ProxyError {
     #[error("failed to read request body: {0}")]
@@ -235,11 +244,11 @@ impl ProxyError {
     }
 }
 
-/// The service of one connection.
+/// The v2 proxy's request handler for one client connection.
 #[derive(Clone)]
 pub(super) struct PortService {
     forwarder: Arc<Forwarder>,
-    /// None on a unix socket.
+    /// The client's IP address, for `X-Forwarded-For`. `None` on a Unix socket.
     client: Option<IpAddr>,
 }
 

@@ -1,4 +1,5 @@
-//! `--proxy`: a reverse proxy for the HTTP requests of a cluster's clients, as etcd 3.5 has one for its v2 API.
+//! Implements `--proxy`, a reverse proxy for the HTTP requests of a cluster's clients. It matches the proxy that etcd
+//! 3.5 has for its v2 API.
 //!
 //! ```text
 //!   client ──► forward ──► director (available endpoints) ──► endpoint ──► a member's client URL
@@ -6,7 +7,7 @@
 //!              cluster (peer URLs, in <data-dir>/proxy/cluster) ──► GET /members at a peer URL
 //! ```
 //!
-//! `process` decides whether the process is a member or a proxy, and runs it.
+//! `process` decides whether the process runs as a member or as a proxy, and starts the one or the other.
 
 mod cluster;
 mod director;

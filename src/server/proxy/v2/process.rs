@@ -1,6 +1,6 @@
-//! Decides whether the server's process is a member or a proxy, and runs the proxy.
+//! Decides at startup whether the server process runs as a member or as a v2 proxy, and runs the proxy.
 //!
-//! A data directory that was used stays what it was. Only with a new one do the flags decide.
+//! A data directory that has been used before keeps its role. The flags decide only for a fresh data directory.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -28,11 +28,12 @@ use crate::{
     storage::Paths,
 };
 
-/// How long requests may go on after a signal. Waits take all of it.
+/// How long in-flight requests may continue after the v2 proxy receives a stop signal. Open v2 watches always use the
+/// whole period.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Runs a member, or a proxy if the data directory, `--proxy` or `--discovery-fallback` calls for one. `managed` is for
-/// `kontiki managed`, which is never a proxy.
+/// Runs the server process until it stops: as a v2 proxy if the data directory, `--proxy` or `--discovery-fallback`
+/// calls for one, and otherwise as a member. `managed` is true for `kontiki managed`, which never runs as a proxy.
 pub(crate) async fn serve(
     config: Config,
     extensions: Extensions,
@@ -78,7 +79,7 @@ fn directory(config: &Config) -> PathBuf {
     config.data_dir.join("proxy")
 }
 
-/// Serves as a proxy until a signal comes, and returns its number.
+/// Runs the v2 proxy until a stop signal arrives, and returns the signal's number.
 async fn run(config: &Config, options: V2ProxyOptions) -> Result<i32, Fault> {
     tracing::info!("v2 API proxy starting");
     let read_only = options.mode == V2ProxyMode::ReadOnly;
@@ -104,12 +105,12 @@ async fn run(config: &Config, options: V2ProxyOptions) -> Result<i32, Fault> {
         never = director.follow(cluster) => match never {},
     };
     notify("STOPPING=1");
-    // It fails only after a panic, which has ended the process.
+    // Joining fails only after a panic, which has already ended the process.
     let _ = serving.await;
     Ok(number)
 }
 
-/// Opens the ports, and asks for the endpoints once. It is no error if the cluster is not up yet.
+/// Binds the v2 proxy's ports and fetches the members' endpoints once. It succeeds even if the cluster is not up yet.
 async fn start(
     config: &Config,
     options: V2ProxyOptions,
@@ -124,7 +125,8 @@ async fn start(
     Ok((listeners, cluster, director))
 }
 
-/// The files for connections to client URLs. As in etcd, a proxy without `--cert-file` uses those for peers.
+/// Returns the TLS files with which the v2 proxy connects to the members' client URLs. As in etcd, a proxy without
+/// `--cert-file` uses the peer TLS files.
 fn files_for_members(config: &Config) -> TlsFiles {
     let (client, peer) = (&config.client_tls, &config.peer_tls);
     let mut files =
@@ -132,6 +134,6 @@ fn files_for_members(config: &Config) -> TlsFiles {
     if files.trusted_ca.is_empty() {
         files.trusted_ca.clone_from(&client.trusted_ca);
     }
-    // The name that `--discovery-srv` implies is for peer URLs.
+    // The server name that `--discovery-srv` implies applies only to peer URLs.
     TlsFiles { trust_any: client.auto, server_name: String::new(), ..files }
 }

@@ -1,10 +1,12 @@
-//! Watches of clients that share an upstream watch.
+//! Fans the events of one upstream watch out to the client watches that share it. `feed` keeps one set of broadcasts
+//! for each watched range.
 //!
-//! A broadcast is an upstream watch with the clients' watches that it serves. A client's watch joins the broadcast that
-//! is current, unless that has passed its start revision. Then it gets its own, which is merged once it has caught up.
+//! A *broadcast* is an upstream watch together with the client watches that it serves. A client watch joins the
+//! broadcast that has caught up, unless that broadcast is already past the watch's start revision. In that case the
+//! watch gets its own broadcast, which is merged with the other once it has caught up.
 //!
-//! Invariant: a client's watch remembers what it was sent. So it gets each revision once, whichever broadcasts it was
-//! part of.
+//! Invariant: each client watch records which revisions it has been sent. So it receives each revision exactly once,
+//! whichever broadcasts have served it.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -23,15 +25,17 @@ use crate::{
     },
 };
 
-/// The watch id of a refusal, and of the progress of a whole stream.
+/// The watch id in a response that belongs to no single watch: the rejection of a create request, or a progress
+/// notification for the whole stream.
 pub(super) const NO_WATCH: i64 = -1;
 
-/// The sending side of a client's stream.
+/// The handle through which the proxy sends responses on one client's watch stream, or closes that stream with an
+/// error.
 pub(super) struct Client {
-    /// Unique among the clients.
+    /// An id for the client's watch stream, unique within this proxy.
     pub(super) number: u64,
     pub(super) out: mpsc::Sender<WatchResponse>,
-    /// Ends the stream.
+    /// Closes the client's watch stream with an error status. `None` once it has been used.
     end: Mutex<Option<oneshot::Sender<Status>>>,
 }
 
@@ -44,14 +48,16 @@ impl Client {
         Arc::new(Self { number, out, end: Mutex::new(Some(end)) })
     }
 
-    /// Ends the stream, because the client has fallen too far behind or its watches can't go on.
+    /// Closes the client's watch stream with `status`, for example because the client has fallen too far behind or its
+    /// watches cannot continue.
     pub(super) fn cut(&self, status: Status) {
         if let Some(end) = lock(&self.end).take() {
             let _ = end.send(status);
         }
     }
 
-    /// Queues a response. A client that does not read loses its stream, so that nobody waits for it.
+    /// Queues a response for the client without blocking. If the queue is full, closes the client's stream, so that a
+    /// slow client never delays others.
     pub(super) fn send(&self, response: WatchResponse) {
         let is_open = lock(&self.end).is_some();
         if is_open && self.out.try_send(response).is_err() {
@@ -60,33 +66,35 @@ impl Client {
     }
 }
 
-/// The events of an upstream response; none for a progress notification.
+/// The header and events of one complete upstream watch response. A progress notification has no events.
 pub(super) struct News {
     pub(super) header: ResponseHeader,
     pub(super) events: Vec<Change>,
 }
 
 impl News {
-    /// The first revision that the response does not cover. Not every member's header says that of events.
+    /// Returns the first revision that this response does not cover. It is derived from the last event if there is one,
+    /// because not every member sets the header to that event's revision.
     fn next(&self) -> i64 {
         self.events.last().map_or(self.header.revision, |(revision, _)| *revision) + 1
     }
 }
 
-/// A client's watch.
+/// One watch that a client has created through the proxy, with its delivery progress.
 pub(super) struct Watcher {
     pub(super) client: Arc<Client>,
-    /// The client's request, with the id that the watch has on its stream.
+    /// The client's create request, with `watch_id` set to the id that the watch has on the client's stream.
     pub(super) create: WatchCreateRequest,
-    /// Events below this revision are not sent.
+    /// The lowest revision whose events this watch still needs. Earlier events are not sent to it.
     pub(super) next: i64,
-    /// The last progress of the client's whole stream. It is apart from `next`, because an early etcd 3.5 reports such
-    /// progress ahead of events, which must not get lost.
+    /// The revision of the last progress notification for the client's whole stream. It is separate from `next` because
+    /// early etcd 3.5 releases send such notifications ahead of events, and those events must still be delivered.
     pub(super) bookmark: i64,
 }
 
 impl Watcher {
-    /// The revision up to which the watch needs no more events.
+    /// Returns the revision up to which this watch has been sent all events, or has been told so by a progress
+    /// notification.
     pub(super) fn complete(&self) -> i64 {
         self.bookmark.max(self.next - 1)
     }
@@ -96,10 +104,11 @@ impl Watcher {
         !self.create.filters.contains(&(filter as i32))
     }
 
-    /// Sends the part of `news` that is for this watch.
+    /// Sends this watch the events in `news` that it has not received and does not filter out, or a progress
+    /// notification if it asked for those.
     fn hear(&mut self, news: &News) {
         let WatchCreateRequest { watch_id, progress_notify, prev_kv, fragment, .. } = self.create;
-        // Clients would take progress with the id -1 for that of all their watches.
+        // Clients would mistake a notification with the id -1 for the progress of all their watches.
         let notifies = progress_notify && watch_id != NO_WATCH;
         if notifies && news.events.is_empty() && news.header.revision >= self.complete() {
             self.send(WatchResponse { header: Some(news.header), ..WatchResponse::default() });
@@ -119,7 +128,7 @@ impl Watcher {
     }
 }
 
-/// A watch that a member has created. Dropping this cancels the watch.
+/// A watch that the proxy has open on a member. Dropping this value sends a request to cancel the watch.
 pub(super) struct UpstreamWatch {
     pub(super) id: i64,
     pub(super) requests: mpsc::UnboundedSender<WatchRequest>,
@@ -132,15 +141,17 @@ impl Drop for UpstreamWatch {
     }
 }
 
-/// See the module.
+/// One upstream watch, together with the client watches to which its events are delivered.
 pub(super) struct Broadcast {
-    /// The first revision that the broadcast has not received.
+    /// The first revision that this broadcast has not yet received from its upstream watch.
     pub(super) next: i64,
-    /// The member's revision when the broadcast began.
+    /// The member's revision when this broadcast was created. The broadcast has caught up once it has received that
+    /// revision.
     began: i64,
-    /// None until the member has created the watch on the current stream.
+    /// The watch on the member that feeds this broadcast. `None` until the member has created it on the current
+    /// upstream stream.
     pub(super) upstream: Option<UpstreamWatch>,
-    /// By their clients' numbers and their ids.
+    /// The client watches that this broadcast serves, by (client number, watch id).
     pub(super) watchers: BTreeMap<(u64, i64), Watcher>,
 }
 
@@ -149,7 +160,8 @@ impl Broadcast {
         self.next > self.began
     }
 
-    /// Ends the watches with the member's `last` response. A compaction ends only those that need a compacted revision.
+    /// Cancels the client watches by sending them `last`, the member's final response for the upstream watch. If it
+    /// reports a compaction, only the watches that still need a compacted revision are canceled.
     pub(super) fn end(&mut self, last: &WatchResponse) {
         let ends = |_: &_, watcher: &mut Watcher| {
             last.compact_revision == 0 || watcher.complete() + 1 < last.compact_revision
@@ -161,20 +173,23 @@ impl Broadcast {
     }
 }
 
-/// The broadcasts for one range and one caller.
+/// All upstream watches on one key range for one set of credentials. There are several while some client watches are
+/// still catching up from old revisions.
 #[derive(Default)]
 pub(super) struct Broadcasts {
-    /// By their numbers.
+    /// The broadcasts on this range, by the unique number that the feed assigned to each.
     pub(super) all: BTreeMap<u64, Broadcast>,
 }
 
 impl Broadcasts {
-    /// How many watches share another one's broadcast.
+    /// Returns the number of client watches beyond the first in each broadcast, which is how many upstream watches the
+    /// sharing saves.
     pub(super) fn shared(&self) -> usize {
         self.all.values().map(|broadcast| broadcast.watchers.len().saturating_sub(1)).sum()
     }
 
-    /// Adds a watch while the member is at the revision `now`. If no broadcast fits, a new one gets the `number`.
+    /// Adds a client watch to a broadcast that has caught up and has not passed the watch's start revision. If there is
+    /// none, creates a broadcast with the id `number`. `now` is the member's current revision.
     pub(super) fn add(&mut self, watcher: Watcher, now: i64, number: u64) {
         let fits = self.all.iter().find(|(_, one)| one.is_current() && one.next <= watcher.next);
         let number = fits.map_or(number, |(number, _)| *number);
@@ -189,18 +204,21 @@ impl Broadcasts {
         self.all.entry(number).or_insert(new).watchers.insert(name, watcher);
     }
 
-    /// A client's watch, and whether the member has created the upstream watch that serves it.
+    /// Finds the client watch with the given (client number, watch id). The `bool` is whether the member has created
+    /// the upstream watch that serves it.
     pub(super) fn watcher(&mut self, name: (u64, i64)) -> Option<(&mut Watcher, bool)> {
         self.all.values_mut().find_map(|one| Some((one.watchers.get_mut(&name)?, one.upstream.is_some())))
     }
 
-    /// Sends `news` to a broadcast's watches. Returns how many copies were sent beside the first.
+    /// Delivers `news` to all client watches of the broadcast `number`, then merges the broadcasts that have caught up.
+    /// Returns the number of recipients beyond the first, for the coalescing metric.
     pub(super) fn publish(&mut self, number: u64, news: &News) -> usize {
         let Some(broadcast) = self.all.get_mut(&number) else { return 0 };
         broadcast.watchers.values_mut().for_each(|watcher| watcher.hear(news));
         broadcast.next = broadcast.next.max(news.next());
         let copies = broadcast.watchers.len().saturating_sub(1);
-        // Of the current broadcasts, the least advanced will receive all that the others wait for.
+        // Merge the caught-up broadcasts into the least advanced one, which will receive every event that the others
+        // still need.
         self.all.values_mut().filter(|one| one.is_current()).reduce(|a, b| {
             let (kept, merged) = if a.next <= b.next { (a, b) } else { (b, a) };
             kept.watchers.extend(std::mem::take(&mut merged.watchers));

@@ -1,14 +1,16 @@
-//! All watches of one caller, on one upstream stream. Nothing here waits: requests and responses go into queues.
+//! The state machine that multiplexes the watches of all clients with the same credentials onto one upstream stream. It
+//! never blocks: requests and responses go into queues, and the tasks in the parent module drive it.
 //!
-//! A member responds to create requests in order, and with its revision. So each [`Query`] of a client becomes one:
+//! A member responds to create requests in order, and includes its current revision. So each [`Query`] of a client is
+//! sent upstream as a create request:
 //!
-//! | query | upstream | on the response |
+//! | query | upstream request | on the response |
 //! |---|---|---|
-//! | create | a watch of the range from now on, whose permission the member checks | it is kept if a new broadcast can use it |
-//! | refuse | a watch of an empty range, which the member refuses to anybody | the refusal is sent with that header |
-//! | progress | the same | the client waits for progress of the upstream stream at or above that revision |
+//! | create | a watch on the range from the current revision, so that the member checks the permission | the watch is kept if a newly created broadcast can use it |
+//! | refuse | a watch on an empty range, which the member always rejects | the proxy's rejection is sent with that response's header |
+//! | progress | a watch on an empty range | the client waits for a progress notification at or above that response's revision |
 //!
-//! A new stream repeats the requests that have no response. That is how queries outlast an outage.
+//! A reopened stream repeats the requests that have no response yet, so queries survive an outage.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -35,63 +37,71 @@ use crate::{
     },
 };
 
-/// How many watches a client's stream may have, as at a member.
+/// The maximum number of watches on one client's stream. A member enforces the same limit.
 const WATCHES_MAX: usize = 1 << 20;
-/// etcd ends a response after so many revisions, and still puts its current revision into the header.
+/// The maximum number of revisions in one watch response from etcd. etcd cuts a response off there but still puts its
+/// current revision in the header, so the proxy must correct that header.
 const ETCD_BATCH_REVISIONS: usize = 1_000;
 
-/// A key and a range end, with the namespace.
+/// A watched key range as (key, range end), including the namespace prefix.
 type Range = (Bytes, Bytes);
 
-/// A client's request that needs a response of the member.
+/// A client's watch request that the proxy can complete only after a round trip to a member.
 pub(super) enum Query {
     Create(WatchCreateRequest),
     Refuse(String),
     Progress,
-    /// Repeats a progress request, unless it has got its response meanwhile.
+    /// Repeats an earlier progress request upstream, unless the client has received its progress notification in the
+    /// meantime.
     ProgressAgain,
 }
 
-/// Dropped when a query is done: wakes its session, and admits another query.
+/// Held while a client's query is in flight. Dropping it wakes the client's session (the sender), and lets another
+/// query start (the permit).
 pub(super) type Ticket = (oneshot::Sender<()>, OwnedSemaphorePermit);
 
-/// The purpose of a create request in flight.
+/// The reason for a create request that is in flight to the member: a client's query, or the upstream watch for a
+/// broadcast.
 enum Pending {
     Query { client: u64, query: Query, _ticket: Ticket },
     Broadcast(Range, u64),
 }
 
-/// A client's stream.
+/// The feed's state for one client's watch stream.
 struct Downstream {
     client: Arc<Client>,
-    /// The ids that are taken. The id of a watch that the member has ended stays until the client cancels it.
+    /// The watched range for each watch id in use on the client's stream. The id of a watch that the member has
+    /// canceled stays in use until the client cancels it.
     watches: BTreeMap<i64, Range>,
-    /// Where the search for a free id goes on.
+    /// The id at which the search for a free watch id starts, when the client does not choose one.
     next_id: i64,
 }
 
-/// See the module.
+/// The watches of all clients with the same credentials, and the state of the one upstream stream that serves them.
 pub(super) struct Feed {
     namespace: Namespace,
     clients: BTreeMap<u64, Downstream>,
-    /// The clients that wait for progress, with the lowest revision that each accepts.
+    /// The clients that are waiting for a progress notification, by client number, each with the lowest revision that
+    /// the notification may have.
     waiting: BTreeMap<u64, i64>,
     ranges: BTreeMap<Range, Broadcasts>,
     next_broadcast: u64,
-    /// How many watches share another one's broadcast.
+    /// The number of client watches in this feed that share an upstream watch with an earlier one.
     pub(super) shared: usize,
-    /// The header with the highest revision so far.
+    /// The response header with the highest revision received from the cluster so far.
     header: ResponseHeader,
-    /// Holds at most the requests in `pending`, a cancel for each upstream watch, and a progress request for each query.
+    /// The queue of requests for the upstream stream. Although the channel is unbounded, it holds at most the requests
+    /// in `pending`, one cancel for each upstream watch, and one progress request for each query.
     requests: mpsc::UnboundedSender<WatchRequest>,
     pending: VecDeque<Pending>,
-    /// The broadcasts by the ids of their upstream watches, until the member has canceled these.
+    /// Maps the id of each upstream watch to the range and number of the broadcast that it feeds. An entry stays until
+    /// the member has canceled the watch.
     routes: BTreeMap<i64, (Range, u64)>,
-    /// The events of a response whose last fragment is still to come.
+    /// The events collected from the fragments of an upstream response whose last fragment has not arrived yet.
     fragments: Vec<Event>,
 }
 
-/// The clients' side.
+/// The methods that handle the clients' requests and track their watches.
 impl Feed {
     pub(super) fn new(namespace: Namespace) -> Self {
         Self {
@@ -132,7 +142,8 @@ impl Feed {
         self.waiting.contains_key(&client)
     }
 
-    /// Sends a query upstream. The client may make no other request until the `ticket` is dropped.
+    /// Sends a client's query upstream. `ticket` is dropped when the query completes, and the client must make no other
+    /// request until then.
     pub(super) fn query(&mut self, client: u64, mut query: Query, ticket: Ticket) {
         let Some(stream) = self.clients.get(&client) else { return };
         if let Query::Create(create) = &mut query
@@ -143,7 +154,8 @@ impl Feed {
         self.request(Pending::Query { client, query, _ticket: ticket });
     }
 
-    /// Checks a request as a member does, and moves its range into the namespace. Fails with the cancel reason.
+    /// Validates a client's create request as a member would, and adds the namespace prefix to its range. The error is
+    /// the `cancel_reason` for the client.
     fn admit(&self, stream: &Downstream, create: &mut WatchCreateRequest) -> Result<(), String> {
         let WatchCreateRequest { key, range_end, start_revision, watch_id, .. } = create;
         if key.is_empty() {
@@ -168,7 +180,8 @@ impl Feed {
         });
     }
 
-    /// Calls `change` on a range's broadcasts, and drops those that have no watches left.
+    /// Runs `change` on the broadcasts for `range`, then updates the count of shared watches and drops the broadcasts
+    /// that have no client watches left.
     fn change<R>(&mut self, range: &Range, change: impl FnOnce(&mut Broadcasts) -> R) -> R {
         let broadcasts = self.ranges.entry(range.clone()).or_default();
         self.shared -= broadcasts.shared();
@@ -185,8 +198,11 @@ impl Feed {
         self.ranges.get_mut(range)?.all.get_mut(&number)
     }
 
-    /// Sends progress to a waiting client, if all of its watches are complete up to the revision of `header`, and none
-    /// is beyond it. `synced` says that the member has sent all events up to there, of the watches that it has created.
+    /// Sends a progress notification at the revision of `header` to `client`, if it is waiting for one, all its watches
+    /// have received everything up to that revision, and none is past it.
+    ///
+    /// `synced` means that the member has sent all events up to that revision for every upstream watch that it has
+    /// created.
     fn report_progress(&mut self, client: u64, header: ResponseHeader, synced: bool) {
         let (Some(stream), Some(floor)) = (self.clients.get(&client), self.waiting.get(&client)) else {
             return;
@@ -216,9 +232,10 @@ impl Feed {
     }
 }
 
-/// The member's side.
+/// The methods that manage the upstream stream and handle the member's responses.
 impl Feed {
-    /// Begins a new upstream stream, and returns its requests.
+    /// Resets the feed for a fresh upstream stream, and returns the receiver of the requests to send on it. It queues a
+    /// create request for every broadcast and for every unanswered query.
     pub(super) fn reopen(&mut self) -> mpsc::UnboundedReceiver<WatchRequest> {
         let (requests, receiver) = mpsc::unbounded_channel();
         self.requests = requests;
@@ -238,7 +255,8 @@ impl Feed {
         receiver
     }
 
-    /// The upstream stream has failed. Ends the streams of the clients that a new one would not help.
+    /// Handles a failure of the upstream stream. If reopening the stream cannot fix `status`, closes the streams of the
+    /// affected clients with that status.
     pub(super) fn failed(&self, status: &Status) {
         // `OutOfRange` is tonic's code for a response above `--max-recv-bytes`.
         if status.message() == Refusal::NoLeader.to_string() || status.code() == Code::OutOfRange {
@@ -257,7 +275,8 @@ impl Feed {
         }
     }
 
-    /// Sends the create request for `pending`, unless that is for a broadcast that has ended.
+    /// Sends the upstream create request for `pending`, and records it as in flight. Does nothing if `pending` is for a
+    /// broadcast that no longer exists.
     fn request(&mut self, pending: Pending) {
         let ((key, range_end), start_revision) = match &pending {
             Pending::Broadcast(range, number) => {
@@ -282,11 +301,12 @@ impl Feed {
     }
 
     fn send(&self, request: RequestUnion) {
-        // If the stream has broken, `reopen` follows.
+        // Ignore the error: a broken stream is followed by `reopen`.
         let _ = self.requests.send(WatchRequest { request_union: Some(request) });
     }
 
-    /// Handles a response of the member. Returns how many copies were sent beside the first.
+    /// Handles a watch response from the member. Returns the number of client watches beyond the first to which it was
+    /// delivered, for the coalescing metric.
     pub(super) fn receive(&mut self, mut response: WatchResponse) -> Result<usize, Status> {
         let header = response.header.unwrap_or_default();
         if header.revision >= self.header.revision {
@@ -317,7 +337,8 @@ impl Feed {
         Ok(0)
     }
 
-    /// Takes the events of a response that is complete.
+    /// Assembles the buffered fragments into one complete response, and strips the namespace prefix from its keys. If
+    /// etcd may have truncated the response, lowers the header's revision to that of the last event.
     fn news(&mut self, mut header: ResponseHeader) -> Result<News, Status> {
         let mut events = Vec::with_capacity(self.fragments.len());
         for mut event in std::mem::take(&mut self.fragments) {
@@ -334,7 +355,7 @@ impl Feed {
         Ok(News { header, events })
     }
 
-    /// Finishes a client's query with the member's response to its create request.
+    /// Completes a client's query, given the member's `response` to the create request that was sent for it.
     fn respond(&mut self, client: u64, query: Query, response: WatchResponse) {
         let header = response.header.unwrap_or_default();
         let upstream = (!response.canceled).then(|| self.upstream(&response));
@@ -359,7 +380,8 @@ impl Feed {
         }
     }
 
-    /// Adds a client's watch. `upstream` watches its range after the revision of `header`.
+    /// Registers a client's watch and sends the client its `created` response. `upstream` is the member's watch on the
+    /// same range, starting after the revision of `header`; it is canceled unless a fresh broadcast can use it.
     fn create(
         &mut self,
         client: u64,
@@ -393,20 +415,22 @@ impl Feed {
         UpstreamWatch { id: created.watch_id, requests: self.requests.clone() }
     }
 
-    /// Gives a broadcast its upstream watch. Cancels the watch if there is no such broadcast.
+    /// Makes `upstream` the source of events for the broadcast `number` on `range`. If that broadcast does not exist,
+    /// cancels the upstream watch.
     fn attach(&mut self, range: Range, number: u64, upstream: UpstreamWatch) {
         let Some(broadcast) = self.broadcast(&range, number) else { return };
         let id = broadcast.upstream.insert(upstream).id;
         self.routes.insert(id, (range, number));
     }
 
-    /// The member has refused or canceled a broadcast's upstream watch.
+    /// Handles the member's rejection or cancellation of a broadcast's upstream watch. Cancels the affected client
+    /// watches, and requests another upstream watch for any that remain.
     fn end(&mut self, range: Range, number: u64, last: &WatchResponse) {
         let stale = [Refusal::InvalidAuthToken, Refusal::UserEmpty, Refusal::AuthOldRevision];
         self.change(&range, |broadcasts| {
             let Some(broadcast) = broadcasts.all.get_mut(&number) else { return };
             if stale.iter().any(|refusal| last.cancel_reason.contains(&refusal.to_string())) {
-                // The member wants a new token. When their streams break, clients log in again and resume.
+                // The token is no longer valid. Breaking the clients' streams makes them log in again and resume.
                 let status = Status::unavailable(&last.cancel_reason);
                 broadcast.watchers.values().for_each(|watcher| watcher.client.cut(status.clone()));
             }

@@ -1,12 +1,13 @@
-//! Watches through a proxy. All clients with the same token share one upstream stream, and those that watch the same
-//! range share one watch on it.
+//! The gRPC proxy's Watch service. All clients with the same token share one upstream stream to a member, and those
+//! that watch the same range share one watch on that stream.
 //!
 //! ```text
 //!   client ──▶ Session ──▶ Feed of its caller ── requests ──▶ member
 //!          ◀── queue ◀──── Broadcasts by range ◀── Hub::run ◀──
 //! ```
 //!
-//! This file has the tasks. `feed` decides what to send, `broadcast` to whom, and `split` in which pieces.
+//! This file contains the async tasks. `feed` decides which requests and responses to send, `broadcast` decides which
+//! clients receive an event, and `split` divides events among responses.
 
 mod broadcast;
 mod feed;
@@ -49,20 +50,23 @@ use crate::{
     },
 };
 
-/// The pause before a broken upstream stream is opened again.
+/// How long the proxy waits before it reopens a broken watch stream to the cluster.
 const REOPEN_PAUSE: Duration = Duration::from_millis(100);
-/// The pause before a progress request is repeated. The upstream response may not have covered all of the client's
-/// watches, and etcd drops a request that it can't respond to at once.
+/// How long the proxy waits before it repeats a client's unanswered progress request upstream. Repeats are needed
+/// because a response may not cover all of the client's watches, and etcd drops a request that it can't respond to at
+/// once.
 const PROGRESS_PAUSE: Duration = Duration::from_millis(250);
-/// How many queries of a caller may be in flight, including those of clients that have left. Others wait.
+/// The maximum number of watch create and progress requests in flight to the cluster for one set of credentials,
+/// including those of clients that have disconnected. Further requests wait.
 const QUERIES_MAX: usize = 1_024;
 
-/// What a client sends on its stream.
+/// The stream of requests that a client sends on a `Watch` call.
 pub trait Requests: Stream<Item = Result<WatchRequest, Status>> + Send + Unpin + 'static {}
 
 impl<S: Stream<Item = Result<WatchRequest, Status>> + Send + Unpin + 'static> Requests for S {}
 
-/// All watches.
+/// The gRPC proxy's implementation of etcd's Watch service, which merges its clients' watches into shared upstream
+/// watches.
 #[derive(Clone)]
 pub struct WatchProxy {
     hub: Arc<Hub>,
@@ -72,7 +76,8 @@ struct Hub {
     runtime: Runtime,
     namespace: Namespace,
     links: Mutex<BTreeMap<Caller, Weak<Link>>>,
-    /// How many watches share another one's broadcast, in all feeds.
+    /// The number of client watches that share an upstream watch with an earlier one, summed over all upstream streams
+    /// for the coalescing metric.
     shared: Mutex<usize>,
     next_client: AtomicU64,
 }
@@ -83,7 +88,7 @@ impl WatchProxy {
         Self { hub: Arc::new(Hub { runtime, namespace, links, shared, next_client }) }
     }
 
-    /// [`Watch::watch`] for any stream of requests.
+    /// Serves [`Watch::watch`] from any stream of requests, so that it can be called without a gRPC transport.
     pub fn watch_over(
         &self,
         request: Request<impl Requests>,
@@ -98,7 +103,7 @@ impl WatchProxy {
             loop {
                 let answer = tokio::select! {
                     biased;
-                    // Without a status, the client has ended it.
+                    // If the sender was dropped without a status, the client has closed the stream.
                     status = &mut ended => status.ok().map(Err),
                     answer = answers.recv() => answer.map(Ok),
                 };
@@ -114,7 +119,7 @@ impl WatchProxy {
         answers.boxed()
     }
 
-    /// Returns when the cluster has begun to watch a key.
+    /// Checks that the cluster serves watches, by creating a watch on `key` and waiting for the first response.
     pub async fn is_served(&self, key: Bytes) -> Result<(), Status> {
         let create = WatchCreateRequest { key, ..WatchCreateRequest::default() };
         self.hub.runtime.cluster.watch(&Caller::default(), create).await?.next().await.transpose().map(drop)
@@ -122,7 +127,8 @@ impl WatchProxy {
 }
 
 impl Hub {
-    /// Returns the caller's link, which its first client starts.
+    /// Returns the upstream watch stream that all clients with the credentials `caller` share, and starts it if this is
+    /// the first such client.
     fn link(self: &Arc<Self>, caller: Caller) -> Arc<Link> {
         let mut links = lock(&self.links);
         if let Some(link) = links.get(&caller).and_then(Weak::upgrade) {
@@ -137,7 +143,7 @@ impl Hub {
         link
     }
 
-    /// Calls `change` on a feed, and updates the metric of shared watches.
+    /// Runs `change` on `feed` under its lock, and updates the metric of coalesced watches if their number changed.
     fn with<R>(&self, feed: &Mutex<Feed>, change: impl FnOnce(&mut Feed) -> R) -> R {
         let mut feed = lock(feed);
         let before = feed.shared;
@@ -150,7 +156,8 @@ impl Hub {
         result
     }
 
-    /// Keeps a feed's upstream stream open.
+    /// Runs the upstream watch stream for `feed`, and reopens it whenever it closes or fails. Runs until the task is
+    /// aborted.
     async fn run(self: Arc<Self>, caller: Caller, feed: Arc<Mutex<Feed>>) {
         loop {
             if let Err(status) = self.follow(&caller, &feed).await {
@@ -161,7 +168,7 @@ impl Hub {
         }
     }
 
-    /// Opens an upstream stream, and passes its responses to the feed until it breaks.
+    /// Opens one watch stream to the cluster, and passes its responses to `feed` until the stream closes or fails.
     async fn follow(&self, caller: &Caller, feed: &Mutex<Feed>) -> Result<(), Status> {
         let requests = lock(feed).reopen();
         let mut responses = match self.runtime.cluster.watches(caller, requests).await {
@@ -178,7 +185,8 @@ impl Hub {
     }
 }
 
-/// A caller's feed and the task that reads its upstream stream. Both end with the caller's last session.
+/// The upstream watch stream that all clients with the same credentials share: its state (`feed`) and the task that
+/// reads it. Both are dropped with the last of those clients' sessions.
 struct Link {
     hub: Arc<Hub>,
     caller: Caller,
@@ -191,14 +199,14 @@ impl Drop for Link {
     fn drop(&mut self) {
         self.task.abort();
         let mut links = lock(&self.hub.links);
-        // A new link may have taken the place already.
+        // A newer link for this caller may already have replaced this one.
         if links.get(&self.caller).is_some_and(|link| link.strong_count() == 0) {
             links.remove(&self.caller);
         }
     }
 }
 
-/// The receiving side of a client's stream.
+/// The handler for the requests on one client's watch stream. Dropping it removes all of that client's watches.
 struct Session {
     link: Arc<Link>,
     client: Arc<Client>,
@@ -215,7 +223,8 @@ impl Session {
         self.link.hub.with(&self.link.feed, change)
     }
 
-    /// Serves requests until the client has gone, whatever the cluster does meanwhile.
+    /// Serves the client's watch requests until the client disconnects or its request stream fails. An outage of the
+    /// cluster does not end the session.
     async fn run(self, requests: impl Requests) {
         tokio::select! {
             biased;
@@ -224,7 +233,7 @@ impl Session {
         }
     }
 
-    /// Serves one request after the other, until one can't be read.
+    /// Handles the client's watch requests one at a time. Returns only when reading a request fails, with that error.
     async fn serve(&self, requests: impl Requests) -> Status {
         // A client that has closed its side of the stream still receives events, as at a member.
         let mut requests = requests.chain(futures_util::stream::pending());
@@ -264,7 +273,7 @@ impl Session {
         }
     }
 
-    /// Returns when a member has responded to `query`.
+    /// Sends a client's create or progress request upstream, and waits until a member has responded to it.
     async fn query(&self, query: Query) {
         // The semaphore is never closed.
         let Ok(permit) = self.link.queries.clone().acquire_owned().await else { return };

@@ -1,6 +1,8 @@
-//! A stream of several watches, made of one stream for each. It serves a `Cluster` that was written before `Cluster::watches`.
+//! Emulates an upstream stream with several watches by opening one stream for each watch. The proxy falls back to this
+//! for a `Cluster` implementation that does not provide `Cluster::watches`.
 //!
-//! Such a cluster takes no request on an open stream, so progress is only what each watch's own notifications report.
+//! Such streams accept no further requests, so progress requests are ignored, and progress comes only from each watch's
+//! own notifications.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +27,8 @@ pub(super) fn watches(
     })
 }
 
-/// Serves `requests` with the streams that `watch` opens.
+/// Serves the create and cancel `requests` by calling `watch` to open one stream for each watch. Returns the merged
+/// responses, in which each watch has a distinct id.
 fn merged<F: Future<Output = Result<Answers<WatchResponse>, Status>> + Send>(
     mut requests: mpsc::UnboundedReceiver<WatchRequest>,
     watch: impl Fn(WatchCreateRequest) -> F + Send + 'static,
@@ -41,7 +44,7 @@ fn merged<F: Future<Output = Result<Answers<WatchResponse>, Status>> + Send>(
             };
             match next.map(|request| request.request_union) {
                 Ok(Some(RequestUnion::CreateRequest(create))) => {
-                    // A response must come whole: the fragments of different streams would be mixed.
+                    // Turn fragments off, because those of different streams would be interleaved.
                     let create = WatchCreateRequest { fragment: false, ..create };
                     let ended = stream::once(async { Err(Status::unavailable("upstream watch has ended")) });
                     watch_id += 1;

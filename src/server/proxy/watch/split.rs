@@ -1,4 +1,5 @@
-//! Splits a watch's events into responses that clients accept, whatever the member sent: it may run etcd.
+//! Splits a client watch's events into responses that are small enough for clients to accept. The proxy cannot rely on
+//! the sizes that the member chose, because the member may run etcd.
 
 use prost::Message as _;
 
@@ -11,13 +12,16 @@ use crate::{
     },
 };
 
-/// The limit for a fragment of several events: that of a member with default flags.
+/// The maximum size, in bytes, of a watch response fragment that holds several events. It matches the limit of a member
+/// with default flags.
 const FRAGMENT_BYTES_MAX: usize = 2 << 20;
 
-/// An event with its revision.
+/// A watch event, paired with the revision at which it occurred.
 pub(super) type Change = (i64, Event);
 
-/// The responses that carry `events`, which are all of a watch's up to the revision of `header`.
+/// Splits `events` into watch responses of bounded size, keeping each revision in one response. If `fragment` is set,
+/// large responses are further split into fragments. `events` must be all of the watch's pending events up to the
+/// revision of `header`.
 pub(super) fn responses(header: ResponseHeader, events: Vec<Change>, fragment: bool) -> Vec<WatchResponse> {
     let mut responses = Vec::new();
     let mut batches =

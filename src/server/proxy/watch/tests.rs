@@ -1,11 +1,12 @@
-//! A feed between one client and a scripted member.
+//! Unit tests of the proxy's watch `Feed`: sharing of upstream watches, compaction, progress and reconnection. Each
+//! test drives a feed with one client and scripted member responses, without any I/O.
 
 use prost::Message as _;
 
 use super::*;
 use crate::wire::{RawKeyValue, etcdserverpb::ResponseHeader, mvccpb::Event};
 
-/// Enough of a key-value for a feed.
+/// A protobuf `KeyValue` reduced to the fields that these tests need.
 #[derive(prost::Message)]
 struct Kv {
     #[prost(string, tag = "1")]
@@ -53,7 +54,8 @@ impl Rig {
         self.feed.receive(WatchResponse { created: true, ..response(id, now) }).unwrap();
     }
 
-    /// Creates a watch, for which the member creates the watch `id` at the revision `now`.
+    /// Creates a client watch from `start_revision`, and simulates the member's response, which creates the upstream
+    /// watch `id` at the revision `now`.
     fn watch(&mut self, start_revision: i64, id: i64, now: i64) {
         self.query(Query::Create(WatchCreateRequest {
             key: "k".into(),
@@ -73,7 +75,7 @@ impl Rig {
         self.feed.receive(WatchResponse { events: events(revisions, 1), ..response(id, now) }).unwrap();
     }
 
-    /// The watch, the number of events and the header's revision of each response to the client.
+    /// Drains the responses sent to the client, and returns each as (watch id, number of events, header revision).
     fn sent(&mut self) -> Vec<(i64, usize, i64)> {
         let responses = std::iter::from_fn(|| self.sent.try_recv().ok());
         responses.map(|one| (one.watch_id, one.events.len(), one.header.unwrap().revision)).collect()
@@ -142,12 +144,12 @@ fn progress_is_neither_stale_nor_ahead_of_events_nor_behind_them() {
     rig.watch(0, 10, 4);
     rig.request_progress(6);
     rig.publish(-1, [], 5);
-    // The member has not created the upstream watch for this one yet.
+    // The member has not yet created the upstream watch for this client watch.
     rig.watch(2, 11, 6);
     rig.publish(-1, [], 6);
     rig.created(12, 6);
     rig.publish(12, [2, 8], 8);
-    // The next member lags.
+    // The stream is reopened on a member that lags.
     rig.upstream = rig.feed.reopen();
     rig.created(0, 7);
     rig.publish(-1, [], 7);

@@ -1,4 +1,5 @@
-//! Finds out who sent a request, and whether they may. While v2 authentication is off, anybody may do anything.
+//! Authenticates the sender of a v2 request, by basic auth or client certificate, and checks the sender's permissions
+//! for the v2 handlers. While v2 authentication is disabled, every request is permitted.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use hyper::{StatusCode, header};
@@ -20,17 +21,20 @@ const INSUFFICIENT: &str = "Insufficient credentials";
 
 enum Sender {
     User(User),
-    /// It has no credentials, or a certificate of no user.
+    /// The request has no credentials, or a client certificate that names no v2 user. It gets the guest role's
+    /// permissions.
     Guest,
-    /// Its credentials are wrong.
+    /// The request has invalid credentials, so it is denied all access.
     Rejected,
 }
 
-/// The access that a request was permitted, for a watch to check again.
+/// A record of the key access that a v2 request was granted. A long-running watch keeps it to check later that the
+/// access is still permitted.
 pub(in crate::server::v2) struct Permit {
-    /// The name that the sender has proved, if any.
+    /// The user name that the sender authenticated as, by password or certificate. `None` for an anonymous request.
     user: Option<String>,
-    /// The hash of the password that has proved it. A user with another one may be somebody else.
+    /// The stored password hash of the user when the request was authenticated, or `None` if no password was checked.
+    /// If the hash changes, the name may belong to somebody else, so the sender counts as a guest.
     password: Option<String>,
     key: String,
     writes: bool,
@@ -38,7 +42,7 @@ pub(in crate::server::v2) struct Permit {
 }
 
 impl Permit {
-    /// Whether the current users and roles still permit the access.
+    /// Returns whether the current v2 users and roles still permit the access that this `Permit` records.
     pub async fn holds(&self, store: &dyn V2Api) -> Result<bool, Failure> {
         let records = Records(store);
         if !records.enabled().await? {
@@ -72,7 +76,8 @@ impl<R: Runtime> Api<R> {
         permitted.then_some(()).ok_or_else(|| Failure::Message(StatusCode::UNAUTHORIZED, INSUFFICIENT.into()))
     }
 
-    /// Refuses a request for `key` unless its sender has the permission.
+    /// Checks that the sender of `call` may read or write `key`, depending on the HTTP method. Returns a `Permit` with
+    /// which a watch can repeat the check, or an `UNAUTHORIZED` error.
     pub(in crate::server::v2) async fn require_access(
         &self,
         call: &Call,
@@ -94,7 +99,7 @@ impl<R: Runtime> Api<R> {
         permitted.then_some(permit).ok_or_else(|| Failure::coded(ErrorCode::UNAUTHORIZED, INSUFFICIENT))
     }
 
-    /// The header `Authorization` takes precedence over the client's certificate.
+    /// Authenticates the sender of `call`. The `Authorization` header takes precedence over the client's certificate.
     async fn sender(&self, call: &Call) -> Result<Sender, Failure> {
         let authorization = call.header(header::AUTHORIZATION);
         if authorization.is_empty() {
@@ -114,7 +119,8 @@ impl<R: Runtime> Api<R> {
     }
 }
 
-/// The name and the password of HTTP's basic authentication.
+/// Parses the user name and password from an `Authorization` header with HTTP's Basic scheme. Returns `None` for any
+/// other value.
 fn basic_credentials(authorization: &[u8]) -> Option<(String, String)> {
     const SCHEME: &[u8] = b"Basic ";
     let (_, encoded) = authorization

@@ -1,5 +1,5 @@
-//! `/v2/auth`: turns v2 authentication on and off, and manages its users and roles. They have nothing in common with those
-//! of the v3 API.
+//! The handlers for `/v2/auth`, which enable and disable v2 authentication and manage its users and roles. These users
+//! and roles are entirely separate from those of the v3 API.
 
 mod access;
 mod model;
@@ -24,7 +24,7 @@ use crate::{
 use model::{GUEST, ROOT, Record, Role, User, refused};
 use records::{Read, missing};
 
-/// A user as a read returns it.
+/// The JSON form of a v2 user in a GET response, with its roles expanded and without its password.
 #[derive(Serialize)]
 struct UserWithRoles {
     user: String,
@@ -34,7 +34,7 @@ struct UserWithRoles {
 
 #[derive(Serialize)]
 struct Users {
-    /// None if there are none.
+    /// All v2 users. `None` if there are no users, which encodes as `null` like etcd's response.
     users: Option<Vec<UserWithRoles>>,
 }
 
@@ -113,7 +113,9 @@ impl<R: Runtime> Api<R> {
         }
     }
 
-    /// With `roles` it creates a user, with `grant` or `revoke` it changes one, and with neither it does what is possible.
+    /// Handles `PUT /v2/auth/users/NAME`, and returns the HTTP status and the resulting user. A body with `roles`
+    /// creates a user, and one with `grant` or `revoke` updates a user. With neither, the user is updated if it exists
+    /// and created otherwise.
     async fn put_user(&self, call: &Call, user: User) -> Result<(StatusCode, User), Failure> {
         let is_change = !user.grant.is_empty() || !user.revoke.is_empty();
         if !user.roles().is_empty() {
@@ -225,7 +227,7 @@ fn require_modifiable(role: &str) -> Result<(), Failure> {
     }
 }
 
-/// Reads the user or the role in a body, which must have the name that the path has.
+/// Reads and parses the user or role in a request body. Fails unless its name equals `name`, the name in the URL path.
 async fn read_record<T: Record>(call: &Call, name: &str, body: Body) -> Result<T, Failure> {
     let body = call.read(body, BODY_BYTES_MAX, Failure::bad_request).await?;
     let record = T::parse(&body).ok_or_else(|| Failure::bad_request("Invalid JSON in request body."))?;
@@ -238,7 +240,7 @@ async fn read_record<T: Record>(call: &Call, name: &str, body: Body) -> Result<T
     Ok(record)
 }
 
-/// A success without a body.
+/// Returns a 200 response with an empty body.
 fn done() -> Response<Body> {
     answer(StatusCode::OK, JSON, "")
 }

@@ -1,6 +1,7 @@
-//! Users and roles, in the JSON of requests, responses and the store.
+//! The v2 API's users and roles, with their permission rules and the JSON form used in requests, responses and the
+//! store.
 //!
-//! etcd keeps a list that is absent (`null`) apart from one that is empty, and so do these types.
+//! Like etcd, these types distinguish an absent list (`null`) from an empty one.
 
 use std::collections::BTreeSet;
 
@@ -12,31 +13,32 @@ use crate::server::v2::{
     json::{Fields, Mismatch},
 };
 
-/// The user and the role that may do everything.
+/// The name of the v2 user, and of the role, that have all permissions.
 pub const ROOT: &str = "root";
 
-/// The role of requests without credentials.
+/// The name of the v2 role that applies to requests without credentials.
 pub const GUEST: &str = "guest";
 
 type List = Option<Vec<String>>;
 
-/// An error about users and roles.
+/// Builds an error response of the v2 auth API, with etcd's `auth: ` prefix on `message`.
 pub fn refused(status: StatusCode, message: impl std::fmt::Display) -> Failure {
     Failure::Message(status, format!("auth: {message}"))
 }
 
-/// What the store keeps a directory of.
+/// A v2 user or role, stored as JSON under its name in a directory of the v2 store.
 pub trait Record: Serialize + PartialEq + Sized {
-    /// `User` or `Role`, for messages.
+    /// The name of this kind of record in error messages: `User` or `Role`.
     const KIND: &'static str;
-    /// The name of the directory.
+    /// The directory under `/2` in the v2 store that holds this kind of record: `users` or `roles`.
     const DIRECTORY: &'static str;
 
     fn read(fields: Fields<'_>) -> Result<Self, Mismatch>;
 
     fn name(&self) -> &str;
 
-    /// Reads the first JSON value of a text.
+    /// Parses a user or role from the first JSON value in `text`, ignoring anything after it. Returns `None` if that
+    /// value is invalid.
     fn parse(text: &[u8]) -> Option<Self> {
         let value =
             serde_json::Deserializer::from_slice(text).into_iter::<serde_json::Value>().next()?.ok()?;
@@ -47,14 +49,14 @@ pub trait Record: Serialize + PartialEq + Sized {
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct User {
     pub user: String,
-    /// Plain in a request, hashed in the store, and empty in a response.
+    /// The user's password: plain text in a request, a hash in the store, and empty in a response.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub password: String,
     pub roles: List,
-    /// Roles that a request adds.
+    /// In an update request, the roles to grant to the user.
     #[serde(skip)]
     pub grant: Vec<String>,
-    /// Roles that a request removes.
+    /// In an update request, the roles to revoke from the user.
     #[serde(skip)]
     pub revoke: Vec<String>,
 }
@@ -87,7 +89,8 @@ impl User {
         self.roles().iter().any(|role| role == ROOT)
     }
 
-    /// The user root always has the role root.
+    /// Returns this user, with the role `root` added if the user is named `root`. That user always has the role,
+    /// whatever is stored.
     pub fn with_implied_role(mut self) -> Self {
         if self.user == ROOT && !self.is_root() {
             self.roles.get_or_insert_default().push(ROOT.into());
@@ -95,7 +98,8 @@ impl User {
         self
     }
 
-    /// The user after the grants and revocations of `change`.
+    /// Returns a copy of this user with the role grants and revocations in `change` applied. Fails on a duplicate
+    /// grant, or on revoking a role that the user lacks.
     pub fn changed(&self, change: &Self) -> Result<Self, Failure> {
         let conflict =
             |what, role| refused(StatusCode::CONFLICT, format!("{what} role {role} for user {}", self.user));
@@ -139,14 +143,16 @@ impl Record for Role {
 }
 
 impl Role {
-    /// A role that may read and write `/*`: root, and guest until it is changed.
+    /// Returns a role named `name` that may read and write all keys (`/*`). These are the permissions of `root`, and
+    /// the initial ones of `guest`.
     pub fn unrestricted(name: &str) -> Self {
         let all = Some(vec!["/*".to_owned()]);
         let permissions = Permissions { kv: Patterns { read: all.clone(), write: all } };
         Self { role: name.into(), permissions, ..Self::default() }
     }
 
-    /// A pattern is a key, or a prefix and `*`. Only a prefix permits a `recursive` request.
+    /// Returns whether this role permits reading `key`, or writing it if `write` is set. A permission pattern is an
+    /// exact key or a prefix followed by `*`, and only a prefix permits a `recursive` request.
     pub fn permits(&self, key: &str, write: bool, recursive: bool) -> bool {
         let Patterns { read: readable, write: writable } = &self.permissions.kv;
         let matches = |pattern: &String| match pattern.strip_suffix('*') {
@@ -156,12 +162,14 @@ impl Role {
         self.role == ROOT || (if write { writable } else { readable }).iter().flatten().any(matches)
     }
 
-    /// Whether a request changes a role, as opposed to creating one.
+    /// Returns whether this role, parsed from a request, grants or revokes permissions. If so, the request updates an
+    /// existing role rather than creating one.
     pub fn is_change(&self) -> bool {
         self.grant.iter().chain(&self.revoke).any(|permissions| !permissions.is_empty())
     }
 
-    /// The role after the grants and revocations of `change`. Revoking what it does not have is no error.
+    /// Returns a copy of this role with the permission grants and revocations in `change` applied. A duplicate grant is
+    /// an error, but revoking a permission that the role lacks is not.
     pub fn changed(&self, change: &Self) -> Result<Self, Failure> {
         let (grant, revoke) =
             (change.grant.clone().unwrap_or_default(), change.revoke.clone().unwrap_or_default());

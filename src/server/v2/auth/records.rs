@@ -1,4 +1,5 @@
-//! Keeps users and roles in the v2 store, where etcd keeps them: `/2/enabled`, `/2/users/NAME` and `/2/roles/NAME`.
+//! Reads and writes the v2 API's auth state for the handlers. It is kept in the v2 store at the same paths as in etcd:
+//! `/2/enabled`, `/2/users/NAME` and `/2/roles/NAME`.
 
 use hyper::StatusCode;
 
@@ -12,12 +13,12 @@ use crate::{
     v2::{AUTH, ErrorCode, Method, Node, Request},
 };
 
-/// How current a read is.
+/// The consistency level of a read of a v2 user or role.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Read {
-    /// What this member has applied.
+    /// Reads the state that this member has applied, which may be stale.
     Local,
-    /// Linearizable, for a change that depends on it.
+    /// A linearizable read, used when a subsequent change depends on the result.
     Quorum,
 }
 
@@ -43,7 +44,8 @@ pub fn missing<T: Record>(name: &str) -> Failure {
 }
 
 impl Records<'_> {
-    /// Returns the node of a request's event, or None if it fails with `expected`.
+    /// Executes `request` on the v2 store, and returns the node of the resulting event. Returns `None` instead of an
+    /// error if the request fails with the code `expected`.
     async fn attempt(self, request: Request, expected: ErrorCode) -> Result<Option<Node>, Failure> {
         match self.0.request(request).await {
             Ok(event) => Ok(event.node),
@@ -58,7 +60,8 @@ impl Records<'_> {
         self.attempt(request, ErrorCode::KEY_NOT_FOUND).await
     }
 
-    /// Whether authentication is on. If that can't be read, no request passes.
+    /// Returns whether v2 authentication is enabled. If the setting cannot be read, the error fails the request rather
+    /// than letting it through.
     pub async fn enabled(self) -> Result<bool, Failure> {
         let node = self.node(enabled_path(), Read::Local).await?;
         Ok(node.is_some_and(|node| node.value.as_deref() == Some("true")))
@@ -70,7 +73,8 @@ impl Records<'_> {
         Ok(())
     }
 
-    /// Creates the directories, and last of all `/2/enabled`, unless that is there.
+    /// Creates the auth directories in the v2 store, unless `/2/enabled` exists. That key is created last, so its
+    /// presence shows that the setup is complete.
     async fn prepare(self) -> Result<(), Failure> {
         if self.node(enabled_path(), Read::Local).await?.is_some() {
             return Ok(());
@@ -84,7 +88,7 @@ impl Records<'_> {
     }
 
     async fn get<T: Record>(self, name: &str, read: Read) -> Result<Option<T>, Failure> {
-        // A name from credentials or from a user's roles may be anything.
+        // A name from credentials or from a user's role list is unvalidated, and must not escape the directory.
         if matches!(name, "" | "." | "..") || name.contains('/') {
             return Ok(None);
         }
@@ -99,12 +103,12 @@ impl Records<'_> {
         Ok(self.get(name, read).await?.map(User::with_implied_role))
     }
 
-    /// The role root is not stored.
+    /// Returns the v2 role `name`, or `None` if it does not exist. The role `root` is built in rather than stored.
     pub async fn role(self, name: &str, read: Read) -> Result<Option<Role>, Failure> {
         if name == ROOT { Ok(Some(Role::unrestricted(ROOT))) } else { self.get(name, read).await }
     }
 
-    /// Those of the named roles that exist.
+    /// Returns the v2 roles with the given `names`, skipping any that do not exist.
     pub async fn roles(self, names: &[String]) -> Result<Vec<Role>, Failure> {
         let mut roles = Vec::new();
         for name in names {
@@ -113,7 +117,8 @@ impl Records<'_> {
         Ok(roles)
     }
 
-    /// The stored names, sorted. As in any directory, those that begin with `_` are hidden.
+    /// Returns the sorted names of all stored users or roles. As in any v2 directory, names that begin with `_` are
+    /// hidden.
     pub async fn names<T: Record>(self) -> Result<Vec<String>, Failure> {
         let nodes = self.node(path::<T>(""), Read::Local).await?.unwrap_or_default().nodes;
         let mut names: Vec<_> =
@@ -139,7 +144,7 @@ impl Records<'_> {
         updated.map(drop).ok_or_else(|| missing::<T>(record.name()))
     }
 
-    /// Returns whether it existed.
+    /// Deletes the v2 user or role `name`, and returns whether it existed.
     pub async fn delete<T: Record>(self, name: &str) -> Result<bool, Failure> {
         self.prepare().await?;
         let request = Request::new(Method::Delete, path::<T>(name));

@@ -1,15 +1,17 @@
-//! Certificates that are not valid, or soon will not be.
+//! Finds the TLS certificates in the members' reports that have expired, expire soon or are not valid yet, and adds
+//! them to the overview's problems.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{DAY, Findings, Severity, label, listed, span};
 use crate::wire::kontikipb::MemberState;
 
-/// A certificate ends soon in this time, but only in the last fifth of its life: tools renew short-lived ones before that.
+/// A certificate gets a warning when it expires within this many seconds and is also in the last fifth of its lifetime.
+/// The second condition spares short-lived certificates, which tools renew before then.
 const SOON_SECONDS: u64 = 30 * DAY;
 const SOON_PART: u64 = 5;
 
-/// Where one certificate is in use.
+/// The members that use one certificate, and the flags through which they load it.
 #[derive(Default)]
 struct Uses<'c> {
     flags: BTreeSet<&'c str>,

@@ -1,4 +1,5 @@
-//! Problems of the stored data: alarms, the quota, the backup and the scrubber.
+//! Finds the overview's problems that concern stored data: active alarms, nearly exhausted quotas, a late or failing
+//! backup, and overdue scrubber passes.
 
 use super::{DAY, Findings, HOUR, Severity, counted, label, listed, span};
 use crate::{
@@ -7,13 +8,14 @@ use crate::{
     wire::kontikipb::{MemberReport, MemberState},
 };
 
-/// From this share of the quota on, the store is nearly full.
+/// The usage of the backend quota or of a prefix quota, in percent, at which the overview starts to warn.
 const QUOTA_PERCENT_MAX: u64 = 80;
 
-/// How many prefixes one problem names.
+/// The maximum number of prefixes that the warning about nearly exhausted prefix quotas lists.
 const PREFIXES_MAX: usize = 3;
 
-/// A compaction is not advised: it frees nothing of live keys, and destroys the history that `ctl undo` needs.
+/// The advice for a full or nearly full backend. It does not suggest a compaction, which frees no space held by live
+/// keys and destroys the old revisions that `ctl undo` needs.
 const RAISE_QUOTA: &str = "Restart the members one at a time with a higher --quota-backend-bytes.";
 
 const WHAT_COUNTS: &str = "kontiki ctl top shows what takes the space. Deleted and overwritten values count until a compaction, \
@@ -50,7 +52,8 @@ impl Findings<'_> {
         }
     }
 
-    /// The remedy for CORRUPT depends on which members the alarms do not name. An alarm for the id 0 names all of them.
+    /// Returns the advice for a CORRUPT alarm, which depends on how many voters are named by no such alarm and whether
+    /// they are reachable. An alarm for member id 0 names all members.
     fn corruption_advice(&self, alarms: &[Alarm]) -> &'static str {
         let names = |alarm: &Alarm, id| alarm.kind == AlarmKind::Corrupt && [0, id].contains(&alarm.member.0);
         let (named, intact): (Vec<_>, Vec<_>) = self
@@ -73,7 +76,8 @@ impl Findings<'_> {
         }
     }
 
-    /// If there is an alarm of this kind: its member if it has only one, and words that name its members.
+    /// Returns `None` if no alarm of `kind` is active. Otherwise returns the id of the affected member (0 unless there
+    /// is exactly one), and a phrase such as " for m1 and m2" for the problem's summary.
     fn alarmed(&self, alarms: &[Alarm], kind: AlarmKind) -> Option<(u64, String)> {
         let ids: Vec<u64> =
             alarms.iter().filter(|alarm| alarm.kind == kind).map(|alarm| alarm.member.0).collect();
@@ -85,7 +89,8 @@ impl Findings<'_> {
         })
     }
 
-    /// One member that reaches its quota stops the writes of all, so only the fullest counts.
+    /// Warns if the fullest member is near its backend quota and no NOSPACE alarm is active yet. Only that member
+    /// matters, because one member that reaches its quota stops all writes in the cluster.
     pub(super) fn quota(&mut self, alarms: &[Alarm]) {
         let Some((member, report)) = self.reports().max_by_key(|(_, report)| percent_used(report)) else {
             return;
@@ -140,7 +145,7 @@ impl Findings<'_> {
     pub(super) fn backup(&mut self) {
         const FAILING: &str = "The members' logs have the error. Check that --backup-url is reachable and has room, and \
             that its credentials are valid.";
-        // Without a leader the age rises, though nothing is written.
+        // Without a leader the backup's age grows even though nothing is written, so only failures are reported.
         let Some(backup) =
             self.cluster.backup.filter(|backup| self.cluster.leader_id != 0 || backup.failures > 0)
         else {

@@ -1,14 +1,16 @@
-//! Problems of the quorum and of single members.
+//! Finds the overview's problems that concern membership: a lost quorum, a missing leader, unreachable or lagging
+//! members, and mixed versions.
 
 use std::collections::BTreeMap;
 
 use super::{Findings, Severity, counted, label, listed};
 use crate::{membership::majority, types::NodeId, wire::kontikipb::MemberState};
 
-/// A member that is so many entries behind lags. etcd refuses proposals at the same distance.
+/// A member that is at least this many entries behind is reported as lagging. etcd rejects proposals at the same
+/// distance.
 const LAG_ENTRIES_MAX: u64 = 5000;
 
-/// How long a member that has just started may take to find the leader.
+/// How many seconds a member may run after its start before the overview reports that it knows no leader.
 const FIND_LEADER_SECONDS: u64 = 10;
 
 const NO_QUORUM_ADVICE: &str = "Start the members that are down, or repair the network between them. If the other members \
@@ -19,16 +21,19 @@ const ELECTION_ADVICE: &str = "An election takes a few seconds. If this lasts, r
     disks and the network between them.";
 
 impl Findings<'_> {
-    /// How many voters there are, how many of them are reachable, and how many are needed. A restricted response does not
-    /// say who is a learner, so all its members count.
+    /// Returns the number of voters, the number of reachable voters, and the quorum size. A restricted response (for a
+    /// caller who is not root) does not identify learners, so they count as voters.
     fn voters(&self) -> (u64, u64, u64) {
         let voters = || self.cluster.members.iter().filter(|member| !member.is_learner);
         let all = voters().count() as u64;
         (all, voters().filter(|member| member.reachable).count() as u64, majority(all as usize) as u64)
     }
 
-    /// A leader that responds may reach members that this one does not. This member itself goes on leading for a moment
-    /// after it has lost the quorum.
+    /// Returns whether fewer than a quorum of voters are reachable and there is no sign of a working leader.
+    ///
+    /// A reachable remote leader is such a sign, because it may reach voters that this member cannot. This member's own
+    /// leadership counts only in a restricted response, since a leader steps down only a moment after it has lost the
+    /// quorum.
     fn lacks_quorum(&self) -> bool {
         let cluster = self.cluster;
         let me = cluster.header.as_ref().map_or(0, |header| header.member_id);
@@ -102,7 +107,7 @@ impl Findings<'_> {
             } else {
                 "Start it with the --initial-cluster that the cluster was bootstrapped with"
             };
-            // A removal takes a quorum.
+            // Removing a member requires a quorum.
             let advice = if self.lacks_quorum() {
                 format!("{start}.")
             } else {
@@ -122,7 +127,7 @@ impl Findings<'_> {
         self.add(severity, "unreachable", member.id, summary, &advice);
     }
 
-    /// How a reachable member keeps up with the leader.
+    /// Reports a reachable member that knows no leader or lags behind, and a learner that is ready for promotion.
     fn following(&mut self, member: &MemberState) {
         let (name, lag) = (label(member), member.lag_entries);
         let report = member.report.as_ref();

@@ -1,6 +1,8 @@
-//! Decides what is wrong with a cluster, and says what to do. Pure.
+//! Diagnoses a cluster's problems from its members' states, and attaches advice to each, for the `Overview` service. It
+//! does no I/O.
 //!
-//! One cause gives one problem: what follows from a worse one is left out, and so is what several members share.
+//! Each cause yields one problem: consequences of a worse problem are omitted, and a problem that several members share
+//! is listed once.
 
 mod certificates;
 mod data;
@@ -20,7 +22,7 @@ use crate::{
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
 
-/// The problems of `cluster`, the worst first. `alarms` may name members that it no longer has.
+/// Returns the problems of `cluster`, most severe first. `alarms` may name members that have been removed.
 pub(super) fn find(cluster: &OverviewResponse, alarms: &[Alarm]) -> Vec<Problem> {
     let mut findings = Findings { cluster, problems: Vec::new() };
     findings.quorum();
@@ -43,7 +45,7 @@ struct Findings<'c> {
 }
 
 impl<'c> Findings<'c> {
-    /// `member_id` is 0 for the whole cluster.
+    /// Records a problem. `member_id` is the affected member, or 0 if the problem concerns the whole cluster.
     fn add(&mut self, severity: Severity, kind: &str, member_id: u64, summary: String, advice: &str) {
         let (kind, advice) = (kind.to_owned(), advice.to_owned());
         self.problems.push(Problem { severity: severity.into(), kind, summary, advice, member_id });
@@ -53,7 +55,7 @@ impl<'c> Findings<'c> {
         self.cluster.members.iter().filter_map(|member| Some((member, member.report.as_ref()?)))
     }
 
-    /// The seconds since a time; 0 if it lies ahead.
+    /// Returns the seconds from `unix_seconds` to the time of the overview, or 0 if `unix_seconds` is later.
     fn age(&self, unix_seconds: i64) -> u64 {
         self.cluster.unix_seconds.saturating_sub(unix_seconds).max(0) as u64
     }
@@ -64,19 +66,19 @@ fn label(member: &MemberState) -> String {
     if member.name.is_empty() { NodeId(member.id).to_string() } else { member.name.clone() }
 }
 
-/// As "a, b and c".
+/// Joins `items` into an English list, such as "a, b and c".
 fn listed(items: impl IntoIterator<Item = String>) -> String {
     let mut items: Vec<String> = items.into_iter().collect();
     let last = items.pop().unwrap_or_default();
     if items.is_empty() { last } else { format!("{} and {last}", items.join(", ")) }
 }
 
-/// As "1 voter" or "3 voters".
+/// Formats a count with its noun in the singular or plural, such as "1 voter" or "3 voters".
 fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// A time in the largest unit of which it has at least two.
+/// Formats a duration in the largest unit that fits into it at least twice, such as "90 minutes" or "2 hours".
 fn span(seconds: u64) -> String {
     let units = [(DAY, "day"), (HOUR, "hour"), (60, "minute")];
     let (length, unit) = units.into_iter().find(|(length, _)| seconds >= 2 * length).unwrap_or((1, "second"));

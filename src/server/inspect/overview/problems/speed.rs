@@ -1,20 +1,24 @@
-//! Problems of speed: slow disks, slow requests, and leaders that come and go.
+//! Finds the overview's problems that concern performance: slow fsyncs, slow requests and frequent leader elections.
 
 use super::{Findings, Severity, label};
 use crate::wire::kontikipb::Latency;
 
-/// With fewer durations in a minute, a few outliers would decide the median, or one the 99th percentile.
+/// The minimum number of measurements in a minute for their median to be reported as too slow. With fewer, a few
+/// outliers would decide the median. `P99_COUNT_MIN` does the same for the 99th percentile.
 const MEDIAN_COUNT_MIN: u64 = 10;
 const P99_COUNT_MIN: u64 = 100;
 
-/// The limits of the median and of the 99th percentile, in seconds. The latter is that of etcd's alert for fsyncs.
+/// The fsync latencies in seconds, as (median, 99th percentile), above which a disk is reported as slow. The second
+/// value is the threshold of etcd's fsync alert.
 const FSYNC_MAX: (f64, f64) = (0.05, 0.5);
 const REQUEST_MAX: (f64, f64) = (0.25, 1.0);
 
-/// So many elections in 15 minutes are too many, as in etcd's alert. A rolling restart of three members takes fewer.
+/// The number of leader elections in 15 minutes at which the overview starts to warn, as in etcd's alert. A rolling
+/// restart of three members causes fewer.
 const LEADER_CHANGES_MIN: u64 = 4;
 
-/// Says how slow `latency` is, if it is above a limit.
+/// Returns a phrase that describes `latency` if its median or 99th percentile exceeds the given limit in seconds, and
+/// there are enough measurements to tell.
 fn too_slow(latency: Option<&Latency>, (median_max, p99_max): (f64, f64)) -> Option<String> {
     let Latency { count, median_seconds: median, p99_seconds: p99 } = *latency?;
     (count >= MEDIAN_COUNT_MIN && median > median_max || count >= P99_COUNT_MIN && p99 > p99_max).then(|| {

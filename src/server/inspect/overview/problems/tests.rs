@@ -1,4 +1,5 @@
-//! Each case changes a healthy cluster, and lists the problems that follow: severity, kind, and a part of the summary.
+//! Unit tests of the overview's problem diagnosis. Each case modifies the overview of a healthy cluster and lists the
+//! expected problems by severity, kind and a part of the summary.
 
 use super::{Severity::*, *};
 use crate::{
@@ -15,7 +16,8 @@ const DAYS: i64 = DAY as i64;
 type Cluster = OverviewResponse;
 type Expected<'a> = &'a [(Severity, &'a str, &'a str)];
 
-/// Members m1, m2 and so on, as m1 sees them while it leads.
+/// Returns the overview of a healthy cluster with `count` members, named m1, m2 and so on, as reported by its leader
+/// m1.
 fn healthy(count: u64) -> Cluster {
     let scrub =
         ScrubState { read_at: NOW - 30, compared_at: NOW - 30, due_seconds: 7200, ..Default::default() };
@@ -85,7 +87,8 @@ impl Cluster {
         Self { leader_id, ..self }
     }
 
-    /// With a certificate that is valid between so many days from now.
+    /// Adds a certificate to the report of member `id`. Its validity starts at `from` and ends at `to`, both in days
+    /// from `NOW`.
     fn certified(self, id: usize, flag: &str, (from, to): (i64, i64)) -> Self {
         let (not_before, not_after) = (NOW + from * DAYS, NOW + to * DAYS);
         let certificate =
