@@ -1,4 +1,5 @@
-//! Code on a stack of its own, which can stop anywhere and go on when others have run.
+//! Fibers: coroutines with their own stacks, which can be suspended in the middle of synchronous code. The simulator
+//! runs members' tasks and threads on them, so that it can preempt those although it has only one real thread.
 
 use std::{
     cell::Cell,
@@ -12,42 +13,44 @@ use generator::{Generator, Gn};
 
 use super::{lock::lock, units::Micros};
 
-/// A stack, in words: as large as that of a real thread.
+/// The size of a fiber's stack, in machine words: as large as the stack of a real thread.
 const STACK_WORDS: usize = 1 << 18;
 
-/// Why a fiber gave up its turn.
+/// The reason why a fiber returned control to its scheduler.
 pub(crate) enum Turn {
-    /// Others go first for so long.
+    /// The fiber was preempted, and must stay suspended for this many microseconds while other tasks run.
     Stopped(Micros),
-    /// It has polled a task, which has more to do.
+    /// The fiber polled a task once, and the task is still pending. Holds the task's future.
     Pending(Pin<Box<dyn Future<Output = ()> + Send>>),
-    /// It is done.
+    /// The fiber's code has finished.
     Done,
 }
 
-/// What is known of the code that runs on a fiber.
+/// Per-fiber state from which `drivers::holds` decides where to inject pauses: the kind of task, and the locks that it
+/// takes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Context {
-    /// What kind of task it is, as a hash.
+    /// A hash of the task's name, which identifies the kind of task.
     pub task: u64,
-    /// The same, for a reader.
+    /// The name of the kind of task, for traces.
     pub name: &'static str,
-    /// The place of the last lock that it took, and of the one before, as hashes.
+    /// Hashes of the source locations of the last two outermost locks that the task took, newest first.
     pub trail: [u64; 2],
-    /// How many locks it holds.
+    /// The number of locks that the fiber currently holds.
     pub locks: u32,
-    /// Whether the outermost of those locks is no point.
+    /// Whether the outermost lock that the fiber holds is exempt from injected pauses, so that releasing it must not
+    /// pause the fiber.
     pub is_passing: bool,
-    /// It was held a moment ago, and has to catch up before it is held again.
+    /// Whether the task is exempt from injected pauses because it was paused recently and needs time to catch up.
     pub spared: bool,
 }
 
 thread_local! {
-    /// None outside of fibers, and where one must not stop.
+    /// The context of the running fiber. `None` outside fibers, and in sections that must not be preempted.
     pub(crate) static CONTEXT: Cell<Option<Context>> = const { Cell::new(None) };
 }
 
-/// Puts a context back when it is dropped, also in a panic.
+/// A guard that restores the saved value of `CONTEXT` when it is dropped, also during a panic.
 struct Restore(Option<Context>);
 
 impl Drop for Restore {
@@ -56,8 +59,9 @@ impl Drop for Restore {
     }
 }
 
-/// Runs code of the simulator that a member has called. What it sees and notes is of one moment, and it takes locks of
-/// its own, so the member's locks are no reason to stop there.
+/// Runs `act` with preemption disabled. It wraps simulator code that a member calls: such code must observe and record
+/// a single instant, and it holds the simulator's own locks, so it must not be paused when it takes one of the member's
+/// locks.
 pub(crate) fn atomically<T>(act: impl FnOnce() -> T) -> T {
     let _outer = Restore(CONTEXT.take());
     act()
@@ -65,14 +69,14 @@ pub(crate) fn atomically<T>(act: impl FnOnce() -> T) -> T {
 
 type Code = Generator<'static, (), Turn>;
 
-/// The stacks of fibers that have ended. To map a new one costs more than most fibers ever do.
+/// A pool of the stacks of finished fibers. Mapping a fresh stack costs more than all the work of a typical fiber.
 static SPARE: Mutex<Vec<Code>> = Mutex::new(Vec::new());
 
-/// A fiber. If it is dropped before its end, its stack is unwound.
+/// A coroutine with its own stack. If it is dropped before it finishes, the stack is unwound.
 pub(crate) struct Fiber {
-    /// None once it is dropped.
+    /// The generator that owns the fiber's stack. It is `None` only after `drop` has taken it.
     code: Option<Code>,
-    /// As it was when the fiber stopped.
+    /// The fiber's context, saved when it was last suspended and restored when it resumes.
     pub context: Option<Context>,
     panicked: bool,
 }
@@ -85,13 +89,13 @@ impl Fiber {
         Self { code: Some(stack), context: Some(context), panicked: false }
     }
 
-    /// Says whether it is spared long holds for now.
+    /// Sets whether the fiber is exempt from injected pauses. An exempt fiber may still yield to ready tasks.
     pub fn spare(&mut self, spared: bool) -> &mut Self {
         self.context.iter_mut().for_each(|context| context.spared = spared);
         self
     }
 
-    /// Runs it until it gives up its turn.
+    /// Runs the fiber until it suspends itself or finishes, and returns the reason.
     pub fn resume(&mut self) -> Turn {
         let _outer = Restore(CONTEXT.replace(self.context));
         self.panicked = true;
@@ -103,7 +107,7 @@ impl Fiber {
 
 impl Drop for Fiber {
     fn drop(&mut self) {
-        // After a panic nothing is known of the stack.
+        // After a panic the state of the stack is unknown, so it is not reused.
         let Some(mut code) = self.code.take().filter(|_| !self.panicked) else { return };
         if !code.is_done() {
             atomically(|| code.cancel());
@@ -112,11 +116,11 @@ impl Drop for Fiber {
     }
 }
 
-/// Leaves the fiber that runs now, until it is resumed.
+/// Suspends the running fiber until it is resumed. The scheduler receives `turn` as the result of [`Fiber::resume`].
 #[allow(deprecated, reason = "the other way hands a value through all calls, and these are the server's")]
 pub(crate) fn give_up_turn(turn: Turn) {
-    // `async_stream` keeps the stream that is being polled in a thread-local, which other fibers overwrite. An empty
-    // stream around the stop puts it back afterwards.
+    // `async_stream` keeps the stream that is being polled in a thread-local, which other fibers overwrite. Suspending
+    // inside an empty stream restores the thread-local afterwards.
     let stop = async_stream::stream! { generator::yield_with(turn) };
     let _: Option<Option<()>> = pin!(stop).next().now_or_never();
 }

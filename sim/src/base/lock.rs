@@ -1,13 +1,13 @@
-//! Locks of a run's shared state.
+//! Mutex helpers that ignore poisoning, for the state that the simulator's tasks share during a run.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Takes a lock, whoever panicked with it: a panic ends the run, and what is left is dropped as it is.
+/// Locks `mutex`, ignoring poisoning. A panic ends the run anyway, and the remaining state only has to be dropped.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What a lock held, likewise.
+/// Consumes `mutex` and returns its value, ignoring poisoning.
 pub fn unlock<T>(mutex: Mutex<T>) -> T {
     mutex.into_inner().unwrap_or_else(PoisonError::into_inner)
 }

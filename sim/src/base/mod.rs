@@ -1,4 +1,5 @@
-//! What everything else in the simulator uses.
+//! Building blocks that the rest of the simulator uses: units of time and addresses, seeded randomness, fibers, and
+//! helpers for locks and panics.
 
 pub mod effort;
 pub(crate) mod fiber;

@@ -1,4 +1,5 @@
-//! Panics as findings: caught, with their place.
+//! Catches panics together with their message and source location, so that a run can report a panic as a violation
+//! instead of aborting the simulator.
 
 use std::{
     cell::{Cell, RefCell},
@@ -11,7 +12,8 @@ thread_local! {
     static CATCHES: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `act`; the text and place of its panic, if it did. Other panics, such as a test's, are printed as usual.
+/// Runs `act`, and returns the message and source location of its panic on one line, or `None` if it did not panic.
+/// Panics outside `act`, such as a test's, are printed as usual.
 pub fn caught(act: impl FnOnce()) -> Option<String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -41,7 +43,7 @@ mod tests {
         let told = caught(|| panic!("two\nlines")).expect("it panics");
         assert!(told.starts_with("panic: panicked at ") && told.contains("panics.rs:"), "{told}");
         assert!(told.ends_with("two lines"), "{told}");
-        // And the one before is forgotten.
+        // An earlier panic is not reported again.
         assert_eq!(caught(|| {}), None);
     }
 }

@@ -1,4 +1,5 @@
-//! Randomness from one 64-bit seed.
+//! Deterministic random number generators. Every random choice in a run derives from its 64-bit seed, through a
+//! separate named stream for each purpose.
 
 use std::sync::{Arc, Mutex};
 
@@ -6,13 +7,13 @@ use rand::{Rng as _, RngCore, SeedableRng, rngs::SmallRng};
 
 use super::lock::lock;
 
-/// A stream of random choices. Clones share it.
+/// A seeded random number generator. Clones share its state, and so draw from the same sequence.
 #[derive(Clone, Debug)]
 pub struct Rng(Arc<Mutex<SmallRng>>);
 
 impl Rng {
-    /// The stream called `purpose` of a seed: streams of one seed have nothing to do with each other, so that more
-    /// draws in one do not change what another gives.
+    /// Creates the generator named `purpose` for `seed`. Generators with different names are independent, so additional
+    /// draws from one do not change the values of another.
     pub fn of(seed: u64, purpose: &str) -> Self {
         let mut state = seed;
         for &byte in purpose.as_bytes() {
@@ -25,44 +26,44 @@ impl Rng {
         draw(&mut lock(&self.0))
     }
 
-    /// 64 random bits.
+    /// Returns 64 random bits.
     pub fn bits(&self) -> u64 {
         self.with(RngCore::next_u64)
     }
 
-    /// A number below `n`; 0 if `n` is 0.
+    /// Returns a uniformly random number in `0..n`, or 0 if `n` is 0.
     pub fn below(&self, n: u64) -> u64 {
         if n < 2 { 0 } else { self.with(|rng| rng.random_range(0..n)) }
     }
 
-    /// A number between two, both included.
+    /// Returns a uniformly random number in `low..=high`.
     pub fn between(&self, low: u64, high: u64) -> u64 {
         low + self.below(high.saturating_sub(low) + 1)
     }
 
-    /// A number between two, both included, small ones more often: each order of magnitude is as likely.
+    /// Returns a random number in `low..=high`, distributed log-uniformly: each order of magnitude is equally likely.
     pub fn log_between(&self, low: u64, high: u64) -> u64 {
         let (low, high) = (low.max(1), high.max(1));
         let bits = self.between(u64::from(low.ilog2()), u64::from(high.ilog2()));
         self.between(1 << bits, (2 << bits) - 1).clamp(low, high)
     }
 
-    /// Whether something that happens `per_million` times in a million happens now.
+    /// Returns `true` with a probability of `per_million` in a million.
     pub fn chance(&self, per_million: u32) -> bool {
         per_million > 0 && self.below(1_000_000) < u64::from(per_million)
     }
 
-    /// One of some.
+    /// Returns a uniformly random element of the slice.
     ///
     /// # Panics
-    /// If there is none.
+    /// If the slice is empty.
     #[track_caller]
     pub fn pick<'a, T>(&self, of: &'a [T]) -> &'a T {
         &of[self.below(of.len() as u64) as usize]
     }
 }
 
-/// One round of splitmix64.
+/// Scrambles `state` with one round of splitmix64.
 pub(crate) fn mix(state: u64) -> u64 {
     let mut z = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

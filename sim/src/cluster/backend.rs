@@ -1,4 +1,5 @@
-//! Tables in memory that show each batch to the probe.
+//! The backend of a simulated member. It wraps the in-memory `MemBackend`, reports each change to the simulator's trace
+//! and oracles, charges virtual time for reads, and injects preemptions and faults.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -22,79 +23,82 @@ use crate::{
     drivers::holds,
 };
 
-/// What a batch brings the tables to.
+/// The state that a backend has reached after it wrote a batch of applied entries, as read from the batch's rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Brought {
-    /// The applied index.
+    /// The applied index after the batch.
     pub index: u64,
-    /// The term of the entry there.
+    /// The Raft term of the last entry that the batch applied.
     pub term: u64,
-    /// The state hash there.
+    /// The state hash after the batch, if the batch records one.
     pub hash: Option<u64>,
-    /// The store's revision there, if the batch made one.
+    /// The store's revision after the batch, or `None` if the batch wrote no revision.
     pub revision: Option<i64>,
-    /// The configuration, as its row has it, if it changed.
+    /// The encoded Raft configuration (the `confState` row), if the batch changed it.
     pub config: Option<Bytes>,
-    /// The revision up to which history may go from now on, if that changed.
+    /// The revision of the compaction that the batch scheduled, if it scheduled one.
     pub compacted: Option<i64>,
 }
 
-/// What happens to tables.
+/// An event in a simulated member's backend, which [`SimBackend`] reports to the simulator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// They took the batch of an applied index.
+    /// The backend wrote a batch that advances its applied index.
     Brought(Brought),
-    /// Old revisions went.
+    /// A compaction step deleted old revisions from the backend.
     Compacted,
-    /// They were flushed.
+    /// The backend was flushed to disk.
     Flushed,
-    /// A flush failed.
+    /// A flush of the backend failed because the disk is full.
     NotFlushed,
-    /// They were replaced.
+    /// The whole contents of the backend were replaced, as when a snapshot is installed.
     Replaced,
 }
 
-/// Hears of each change of the tables.
+/// A callback that is invoked for each [`Change`] of a member's backend.
 pub type OnBatch = Arc<dyn Fn(Change) + Send + Sync>;
 
-/// Hears of tables that have taken a batch, with the index that it brings them to.
+/// A callback that is invoked after a backend has written a batch, with the backend, the batch and the resulting
+/// applied index.
 type Took = Arc<dyn Fn(&MemBackend, &Batch, u64) + Send + Sync>;
 
-/// Hears of the writes of a batch, with the applied index before and after it.
+/// A callback that receives the applied index before and after a batch, and the batch's writes.
 pub(super) type Wrote = Arc<dyn Fn((u64, u64), &[Write]) + Send + Sync>;
 
-/// A member's part in a run with a continuous backup.
+/// What a member's backend needs in a run with a continuous backup: the member's archive, and the callbacks that keep
+/// the backup oracles informed.
 #[derive(Clone)]
 pub(crate) struct Archiving {
-    /// None if this member has no `--backup-url`.
+    /// The archive that the member backs up to. `None` if the member has no `--backup-url`.
     pub archive: Option<Archive>,
     pub took: Took,
     pub replaced: Arc<dyn Fn() + Send + Sync>,
 }
 
-/// One incarnation's tables.
+/// The in-memory backend of one process of a simulated member, instrumented for the simulator's oracles and faults.
 #[derive(Clone)]
 pub struct SimBackend {
     tables: MemBackend,
     on_batch: OnBatch,
     stops: Stops,
-    /// What reading a row takes.
+    /// The virtual time that reading one row costs, in microseconds.
     read: Micros,
-    /// The disk that they are flushed to.
+    /// The speed and free space of the member's disk. A flush fails while the disk is full.
     pace: Pace,
     archiving: Option<Archiving>,
     wrote: Option<Wrote>,
     flawed: Flawed,
-    /// The disk of their member, if snapshots travel as table files.
+    /// The member's disk if snapshots are sent as table files in this run, and otherwise `None`.
     disk: Option<MemDisk>,
-    /// How their member checks them.
+    /// The member's options for consistency checks, scrubbing and self-repair.
     pub(super) integrity: IntegrityOptions,
-    /// The seed of their member's small limits, if it has such.
+    /// The seed from which `limits::lower` draws small limits for the member's node. `None` keeps the usual limits.
     pub(super) limits: Option<u64>,
 }
 
 impl SimBackend {
-    /// Shows the batches that `tables` take to `on_batch`. To read a row takes `read`.
+    /// Wraps `tables`, and reports each change of them to `on_batch`. Reading one row costs `read` microseconds of
+    /// virtual time.
     pub fn new(tables: MemBackend, on_batch: OnBatch, stops: Stops, read: Micros, pace: Pace) -> Self {
         let mut integrity = IntegrityOptions::default();
         integrity.repair = false;
@@ -113,12 +117,12 @@ impl SimBackend {
         }
     }
 
-    /// The same tables in a run with a continuous backup.
+    /// Returns this backend set up for a run with a continuous backup.
     pub(crate) fn archiving(self, archiving: Archiving) -> Self {
         Self { archiving: Some(archiving), ..self }
     }
 
-    /// Where they are backed up.
+    /// Returns the archive of the member's continuous backup, or `None` if the member has none.
     pub(crate) fn archive(&self) -> Option<Archive> {
         self.archiving.as_ref()?.archive.clone()
     }
@@ -135,7 +139,8 @@ impl SimBackend {
         self.disk.is_some()
     }
 
-    /// Creates the backend's directory `home`, if it has files.
+    /// Opens the backend. If snapshots are sent as table files, this also creates the backend's directory `home` on the
+    /// member's disk.
     pub(super) fn open(&self, home: &Path) -> Result<Self, Fault> {
         if let Some((disk, parent)) = self.disk.as_ref().zip(home.parent()) {
             disk.create_dir_all(home).and_then(|()| disk.sync_dir(parent)).map_err(table_files::failed)?;
@@ -143,7 +148,8 @@ impl SimBackend {
         Ok(self.clone())
     }
 
-    /// The tables in `dir`: these, or those of a received snapshot.
+    /// Opens the backend in `dir`: the member's live backend, or a received snapshot if `dir` holds that snapshot's
+    /// table files.
     pub(super) fn read(&self, dir: &Path) -> Result<Self, Fault> {
         match self.disk.as_ref().filter(|_| !dir.ends_with(Paths::new(Path::new(""), None).backend)) {
             Some(disk) => Ok(Self { tables: table_files::load(disk, dir)?, ..self.clone() }),
@@ -159,20 +165,21 @@ impl SimBackend {
         Self { flawed, integrity, ..self }
     }
 
-    /// The watch worker reads the whole history for each of a hundred watches. At the full cost, that outlasts a run.
+    /// Returns the virtual time that reading one row costs. The watch worker pays an eighth: it may read all revisions
+    /// for each of a hundred watches, which at the full cost would outlast a run.
     fn row_cost(&self) -> Micros {
         if threads::is_at(Work::Watch) { self.read / 8 } else { self.read }
     }
 }
 
-/// The main part of a revision as the tables hold it.
+/// Decodes the main revision from the key of a row in the revision table.
 fn main_revision(bytes: &[u8]) -> Option<i64> {
     bytes.first_chunk().copied().map(i64::from_be_bytes)
 }
 
 impl Tables for SimBackend {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
-        // What the keeper reads of live tables may change between two rows.
+        // The live backend may change between two reads of the maintenance worker.
         self.stops.here(Work::Keep);
         effort::spend(self.row_cost());
         self.tables.get(table, key)
@@ -234,7 +241,7 @@ impl Backend for SimBackend {
             }
             Ok::<_, Fault>(())
         })?;
-        // Written, and not yet published.
+        // Allow a preemption after the batch is written and before it is published.
         self.stops.here(Work::Apply);
         Ok(())
     }
@@ -253,7 +260,7 @@ impl Backend for SimBackend {
     }
 
     fn snapshot(&self) -> Result<Self::View, Fault> {
-        // The applier takes the views for checks.
+        // The apply worker takes the views for consistency checks, and only those show an injected flaw.
         if threads::is_at(Work::Apply) {
             holds::noted(|| self.flawed.view(&self.tables))
         } else {
@@ -269,7 +276,7 @@ impl Backend for SimBackend {
             self.archiving.iter().for_each(|archiving| (archiving.replaced)());
             Ok::<_, Fault>(tables)
         })?;
-        // It is long work, and what is built of the tables follows.
+        // Replacing is slow, and the in-memory state is rebuilt from the backend only afterwards.
         self.stops.long(Work::Apply);
         Ok(Self { tables, ..self.clone() })
     }

@@ -1,4 +1,5 @@
-//! A member's own clock: it may run slower or faster than the world's, and its wall clock may jump.
+//! The clock of a simulated member, which implements the server's `Clock` trait. It can run slower or faster than the
+//! simulation's virtual time, and its wall clock can jump.
 
 use std::{
     future::Future,
@@ -13,18 +14,18 @@ use crate::{
     drivers::host::Host,
 };
 
-/// The wall clock's time when a run begins, in milliseconds since 1970.
+/// The wall-clock time at which every run begins, in milliseconds since the Unix epoch.
 pub(crate) const BEGAN_UNIX_MS: i64 = 1_700_000_000_000;
 
-/// What a right wall clock shows at a time of the world.
+/// Returns what an accurate wall clock shows at the virtual time `at`.
 pub(crate) fn true_time(at: Micros) -> UnixMillis {
     UnixMillis(BEGAN_UNIX_MS as u64 + at / 1000)
 }
 
-/// A rate of one second a second.
+/// The rate of a clock that does not drift, in the clock's microseconds per second of virtual time.
 pub const TRUE_RATE: u64 = 1_000_000;
 
-/// A member's clock. Clones are the same one.
+/// A simulated member's monotonic clock and wall clock. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct SimClock<H> {
     host: H,
@@ -33,20 +34,20 @@ pub struct SimClock<H> {
 
 #[derive(Debug)]
 struct State {
-    /// The member's time at `since`, in microseconds.
+    /// The reading of the member's monotonic clock at the virtual time `since`, in microseconds.
     base: Micros,
     since: Micros,
-    /// The member's microseconds in a second of the world.
+    /// The microseconds by which the member's clock advances per second of virtual time.
     rate: u64,
     wall_offset_ms: i64,
-    /// The least and the greatest that it has been.
+    /// The minimum and maximum that `wall_offset_ms` has had so far.
     wall_offsets_ms: (i64, i64),
 }
 
 impl State {
     fn at(&self, world: Micros) -> Micros {
         let passed = world.saturating_sub(self.since);
-        // Most clocks are right, and this is asked for all the time.
+        // Fast path: most clocks do not drift, and the time is read very often.
         if self.rate == TRUE_RATE {
             return self.base + passed;
         }
@@ -55,7 +56,7 @@ impl State {
 }
 
 impl<H: Host> SimClock<H> {
-    /// A clock that starts now, at any time, and runs at `rate`.
+    /// Creates a clock that currently reads `base`, and advances by `rate` microseconds per second of virtual time.
     pub fn new(host: H, base: Micros, rate: u64) -> Self {
         let state = State { base, since: host.now(), rate, wall_offset_ms: 0, wall_offsets_ms: (0, 0) };
         Self { host, state: Arc::new(Mutex::new(state)) }
@@ -65,7 +66,8 @@ impl<H: Host> SimClock<H> {
         lock(&self.state)
     }
 
-    /// Runs at another rate from now on.
+    /// Changes the clock's rate from now on, in microseconds per second of virtual time. The current reading does not
+    /// jump.
     pub fn set_rate(&self, rate: u64) {
         let now = self.host.now();
         let mut state = self.lock();
@@ -74,7 +76,8 @@ impl<H: Host> SimClock<H> {
         state.rate = rate.max(1);
     }
 
-    /// Sets the wall clock off by so much more.
+    /// Moves the wall clock by `by_ms` milliseconds, backwards if negative. Jumps accumulate, and leave the monotonic
+    /// clock alone.
     pub fn jump_wall(&self, by_ms: i64) {
         let state = &mut *self.lock();
         state.wall_offset_ms += by_ms;
@@ -82,13 +85,14 @@ impl<H: Host> SimClock<H> {
         state.wall_offsets_ms = (least.min(state.wall_offset_ms), greatest.max(state.wall_offset_ms));
     }
 
-    /// How many milliseconds the wall clock has ever been behind, and ahead.
+    /// Returns the most that the wall clock has ever been behind, and the most that it has been ahead, in milliseconds.
     pub(crate) fn wall_errors(&self) -> (u64, u64) {
         let (least, greatest) = self.lock().wall_offsets_ms;
         (least.unsigned_abs(), greatest.unsigned_abs())
     }
 
-    /// Waits for `duration` on this clock, without borrowing it.
+    /// Returns a future that completes after `duration` as measured by this clock. The future does not borrow the
+    /// clock.
     pub(crate) fn timer(&self, duration: Duration) -> impl Future<Output = ()> + Send + 'static {
         let own = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX / 2);
         let rate = self.lock().rate;
@@ -100,7 +104,7 @@ impl<H: Host> SimClock<H> {
         self.host.sleep_until(at)
     }
 
-    /// What the clock showed, or will show, at a moment of the world.
+    /// Converts the virtual time `world` to a reading of this member's monotonic clock.
     pub fn at(&self, world: Micros) -> Instant {
         Instant(self.lock().at(world) / 1000)
     }

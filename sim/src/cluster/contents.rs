@@ -1,4 +1,5 @@
-//! What a member's tables mean, for a comparison of two that came to the same entry in different ways.
+//! Extracts the logical contents of a member's backend. The checks of takeovers, forced starts and power losses use
+//! them to compare two backends that reached the same log entry in different ways.
 
 use bytes::Bytes;
 use kontiki::{
@@ -13,15 +14,15 @@ use kontiki::{
 
 use super::truth::{self, Rest};
 
-/// The rows of the v2 store's keys lie between these.
+/// The start and the exclusive end of the key range in the `Meta` table that holds the v2 store's nodes.
 const V2_NODES: (&[u8], &[u8]) = (b"kontiki_v2/node", b"kontiki_v2/nodf");
 
-/// See the module. It leaves out what members may store differently: removed revisions, the time that leases have left, and
-/// the state hash.
+/// The logical contents of a backend, for comparison with another backend at the same log entry. They exclude what
+/// members may store differently: compacted revisions, the remaining TTLs of leases, and the state hash.
 pub(crate) struct Contents {
     pub position: SnapshotMeta,
     pub roster: Roster,
-    /// The revision, and `HashKV` there.
+    /// The store's current revision, and the `HashKV` checksum at that revision.
     keys: (Revision, u32),
     rest: Rest,
     v2: Vec<(Bytes, Bytes)>,
@@ -43,7 +44,7 @@ impl Contents {
         })
     }
 
-    /// Fails with the first part in which `found` differs.
+    /// Checks that the backend `found` has exactly these contents. The error names the first part that differs.
     pub fn are_in(&self, found: &MemBackend) -> Result<(), Fault> {
         let found = Self::of(found)?;
         same("position", &found.position, &self.position)?;
@@ -54,12 +55,12 @@ impl Contents {
     }
 }
 
-/// Fails unless what was `found` is what was `expected`.
+/// Returns an error that names `what` and shows both values, unless `found` equals `expected`.
 pub(crate) fn same<T: PartialEq + std::fmt::Debug>(what: &str, found: &T, expected: &T) -> Result<(), Fault> {
     demand(found == expected, || format!("{what}: found {found:?}, expected {expected:?}"))
 }
 
-/// Fails with the text of `wrong` unless something `holds`.
+/// Returns an error with the message that `wrong` builds, unless `holds` is true.
 pub(crate) fn demand(holds: bool, wrong: impl FnOnce() -> String) -> Result<(), Fault> {
     if holds { Ok(()) } else { Err(Fault::Refused(wrong())) }
 }

@@ -1,5 +1,6 @@
-//! Reads the durable records of a member's WAL as they are synced, each once. It is a reader of etcd's format of its own,
-//! so it shares no mistake with the member's recovery.
+//! Follows a member's WAL, and yields each record once when it becomes durable, so that the oracles know what the
+//! member has persisted. It is an independent reader of etcd's WAL format, and so shares no bugs with the member's own
+//! recovery.
 
 use std::path::PathBuf;
 
@@ -12,13 +13,14 @@ use prost::Message;
 
 use crate::check::promises::Record;
 
-/// The types of records.
+/// The value of `walpb.Record.type` for a log entry. The constants below are etcd's other record types.
 const ENTRY: i64 = 2;
 const STATE: i64 = 3;
 const CRC: i64 = 4;
 const SNAPSHOT: i64 = 5;
 
-/// `walpb.Record` as etcd reads it. Kontiki's own fields may have rotted without harm.
+/// A `walpb.Record` with only the fields that etcd reads. Kontiki's additional fields are skipped, because bit rot in
+/// them is harmless.
 #[derive(Message)]
 struct Frame {
     #[prost(int64, tag = "1")]
@@ -29,31 +31,31 @@ struct Frame {
     data: Bytes,
 }
 
-/// How far a WAL has been read.
+/// A cursor over the durable part of one member's WAL, which remembers how far it has read.
 #[derive(Debug)]
 pub(crate) struct DurableWal {
     dir: PathBuf,
     tail: Option<Segment>,
     offset: u64,
-    /// The checksum of all data so far.
+    /// The running CRC-32C over the data of all records read so far.
     chain: u32,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Segment {
     seq: u64,
-    /// The first index that it can hold.
+    /// The first log index that the segment can hold, from its file name.
     index: u64,
     file: u64,
 }
 
 impl DurableWal {
-    /// Before the first record of the WAL in `dir`.
+    /// Creates a cursor positioned before the first record of the WAL in `dir`.
     pub fn new(dir: PathBuf) -> Self {
         Self { dir, tail: None, offset: 0, chain: 0 }
     }
 
-    /// The newest segments without a gap that any crash leaves, oldest first.
+    /// Returns the newest consecutive segments whose directory entries would survive any crash, oldest first.
     fn segments(&self, disk: &MemDisk) -> Vec<Segment> {
         let parse = |(name, file): (String, u64)| {
             let (seq, index) = name.strip_suffix(".wal")?.split_once('-')?;
@@ -66,15 +68,17 @@ impl DurableWal {
         segments.split_off(gap.map_or(0, |at| at + 1))
     }
 
-    /// From which index on any crash leaves all segments; none if the newest one is gone.
+    /// Returns the first log index covered by the segments that would survive any crash. Returns `None` if no segment
+    /// has been read yet, or if the one being read is gone.
     pub fn first_index(&self, disk: &MemDisk) -> Option<u64> {
         let segments = self.segments(disk);
         let has_tail = segments.last()?.seq >= self.tail?.seq;
-        // A segment begins before the one in front of it if a new leader has replaced entries.
+        // A segment can start at a lower index than its predecessor if a new leader has replaced entries.
         segments.iter().map(|segment| segment.index).min().filter(|_| has_tail)
     }
 
-    /// The records that the sync of a file has made durable.
+    /// Returns the records that became durable through an fsync of `file`. There are none unless `file` is the segment
+    /// being read.
     pub fn file_synced(&mut self, disk: &MemDisk, file: u64) -> Vec<Record> {
         if self.tail.is_none_or(|tail| tail.file != file) {
             return Vec::new();
@@ -87,7 +91,8 @@ impl DurableWal {
         records
     }
 
-    /// The records of the segments that have got a durable name.
+    /// Handles an fsync of the WAL directory: advances to the segments whose names became durable, and returns their
+    /// durable records.
     pub fn dir_synced(&mut self, disk: &MemDisk) -> Vec<Record> {
         let mut records = Vec::new();
         for segment in self.segments(disk) {
@@ -99,7 +104,8 @@ impl DurableWal {
         records
     }
 
-    /// The next record in `file`, and the length of its frame. None at the end of what is whole.
+    /// Reads the next durable record of `file`, and returns its length on disk in bytes and the record. Returns `None`
+    /// if no complete record with a valid checksum follows.
     fn frame(&self, disk: &MemDisk, file: u64) -> Option<(usize, Frame)> {
         let read =
             |bytes| Some(disk.durable_bytes_up_to(file, self.offset, bytes)).filter(|all| all.len() == bytes);
@@ -112,7 +118,8 @@ impl DurableWal {
     }
 }
 
-/// What a record with a valid checksum says of the log, if anything.
+/// Decodes a WAL record with a valid checksum into an entry, a hard state or a snapshot marker. Returns `None` for
+/// other record types.
 fn decode(Frame { kind, data, .. }: Frame) -> Option<Record> {
     const WHOLE: &str = "a WAL record with a valid checksum can be decoded";
     match kind {

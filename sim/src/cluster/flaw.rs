@@ -1,6 +1,7 @@
-//! Flaws of a running member's tables, which its scrubber has to find.
+//! Injects corruption into a running member's backend, which the member's consistency checks and scrubber must detect.
 //!
-//! Clients do not see them. One that read a wrong row before the next check would rightly get no linearizable answer.
+//! The corruption is hidden from clients. A client that read a wrong row before the next consistency check would get a
+//! response that is not linearizable, through no fault of the server.
 
 use std::{
     collections::BTreeMap,
@@ -17,7 +18,8 @@ use kontiki::{
 
 use crate::base::{lock::lock, rng::Rng};
 
-/// A row that no entry writes, for each table that checks compare.
+/// Bogus rows to inject, as (table, key, value): one for each table that consistency checks compare. No log entry
+/// writes them.
 const EXTRA_ROWS: [(Table, &[u8], &[u8]); 5] = [
     (Table::AuthRoles, b"wrong", b"\x0a\x05wrong"),
     (Table::AuthUsers, b"wrong", b"\x0a\x05wrong"),
@@ -28,15 +30,17 @@ const EXTRA_ROWS: [(Table, &[u8], &[u8]); 5] = [
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flaw {
-    /// A row is extra, missing or changed, with a right checksum. The number draws which; 0 is an extra role.
+    /// A row is extra, missing or changed, but its checksum is valid. The number seeds the choice of row; 0 adds an
+    /// extra role.
     WrongRow(u64),
-    /// One of their files fails its checksum.
+    /// One of the backend's files fails its checksum when the scrubber verifies it.
     Unreadable,
-    /// As `Unreadable`, and no snapshot can be made of their files.
+    /// Like `Unreadable`, and making a snapshot from the backend's table files fails too.
     BadBlock,
 }
 
-/// The flaw of one member's tables. It outlives processes, and ends when the tables are replaced.
+/// The corruption, if any, that is injected into one member's backend. It survives restarts, and is cleared when the
+/// backend is replaced.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Flawed(Arc<Mutex<Option<Flaw>>>);
 
@@ -49,7 +53,8 @@ impl Flawed {
         *lock(&self.0) = flaw;
     }
 
-    /// The view that a check gets of `tables`.
+    /// Returns the view of `tables` that a consistency check reads: a copy with one wrong row if that flaw is injected,
+    /// and otherwise a plain snapshot.
     pub fn view(&self, tables: &MemBackend) -> Result<<MemBackend as Backend>::View, Fault> {
         let Some(Flaw::WrongRow(number)) = self.get() else { return tables.snapshot() };
         let copy = tables.crash(usize::MAX);
@@ -67,13 +72,14 @@ impl Flawed {
     }
 }
 
-/// The change that makes one row wrong.
+/// Builds a batch that adds, changes or deletes one row of `tables`. `number` seeds the choice.
 fn falsify(tables: &MemBackend, number: u64) -> Result<Batch, Fault> {
     let (rng, mut batch) = (Rng::of(number, "wrong row"), Batch::default());
-    // Half of the numbers mean the keys.
+    // Half of all numbers select the revision table.
     let (table, extra_key, extra_value) = EXTRA_ROWS[(number % 8).min(4) as usize];
     let rows = if number == 0 { Vec::new() } else { compared_rows(tables, table)? };
-    // One more field: another value, a further role, a further permission.
+    // An encoded protobuf field to append to the row: a different value, an additional role or an additional
+    // permission.
     let field: &[u8] = match table {
         Table::Rev => b"\x2a\x05wrong",
         Table::AuthUsers => b"\x1a\x05wrong",
@@ -90,7 +96,8 @@ fn falsify(tables: &MemBackend, number: u64) -> Result<Batch, Fault> {
     Ok(batch)
 }
 
-/// The rows of a table on which all members must agree: not those that a compaction is about to remove.
+/// Returns the rows of `table` on which all members must agree. This excludes rows that a scheduled compaction is about
+/// to remove.
 fn compared_rows(tables: &MemBackend, table: Table) -> Result<Vec<(Bytes, Bytes)>, Fault> {
     let compacted = tables.get(Table::Meta, b"scheduledCompactRev")?.unwrap_or_default();
     let (mut rows, mut kept) = (Vec::new(), BTreeMap::new());
@@ -109,7 +116,8 @@ fn compared_rows(tables: &MemBackend, table: Table) -> Result<Vec<(Bytes, Bytes)
     Ok(rows)
 }
 
-/// Whether an extra row was copied into these tables. Clients would see a missing or changed one.
+/// Returns whether `tables` contain one of the injected extra rows, which means that corrupt data was copied into them.
+/// Missing or changed rows need no such check, because clients would notice them.
 pub(crate) fn has_spread_to(tables: &MemBackend) -> bool {
     EXTRA_ROWS.iter().any(|(table, key, _)| tables.get(*table, key).is_ok_and(|row| row.is_some()))
 }

@@ -1,4 +1,5 @@
-//! Draws the constants that the shipped code declares as knobs, and the memory budget.
+//! Randomizes the server's tuning constants (those declared as a `Knob`) and its memory budget from the seed. Small
+//! values let a short run reach limits that production seldom does.
 
 use std::{cell::RefCell, collections::BTreeMap, ops::RangeInclusive};
 
@@ -20,7 +21,8 @@ thread_local! {
     static DRAWN: RefCell<Option<Drawn>> = const { RefCell::new(None) };
 }
 
-/// From now on, about half of the knobs of this thread's run differ from production's.
+/// Starts randomizing the server's tuning constants for the run on this thread. Each one gets a value drawn from `seed`
+/// with a probability of one half, and otherwise keeps its production value.
 pub(crate) fn begin(seed: u64, probe: Probe) {
     DRAWN.set(Some(Drawn { seed, probe, values: BTreeMap::new() }));
     internals::draw_knobs(Some(|name, range| draw("knob of the server drawn", name, range)));
@@ -40,12 +42,13 @@ pub(super) fn draw_memory(settings: &mut Settings) {
     }
 }
 
-/// Whether a read of a few keys needs a share of a budget that one long read can exhaust.
+/// Returns whether this run's limits are so tight that even a read of a few keys must reserve memory, from a budget
+/// that one large read can exhaust.
 pub(crate) fn is_memory_scarce() -> bool {
     is_drawn("shares.uncounted_bytes_max") && is_memory_small()
 }
 
-/// Whether a few long reads can exhaust the budget.
+/// Returns whether this run drew a memory limit so small that a few large reads can exhaust it.
 pub(crate) fn is_memory_small() -> bool {
     is_drawn(MEMORY) || is_drawn(RESPONSE_MEMORY)
 }
@@ -54,7 +57,8 @@ fn is_drawn(name: &str) -> bool {
     DRAWN.with_borrow(|drawn| *drawn.as_ref()?.values.get(name)?).is_some()
 }
 
-/// Each knob has its own generator, so a new one changes no other's value.
+/// Returns this run's value for the tuning constant `name`, or `None` if it keeps its default. Each constant has its
+/// own generator, so adding one does not change the values of the others.
 fn draw(counter: &'static str, name: &'static str, range: RangeInclusive<u64>) -> Option<u64> {
     DRAWN.with_borrow_mut(|drawn| {
         let Drawn { seed, probe, values } = drawn.as_mut()?;

@@ -1,10 +1,12 @@
-//! Limits of the node that follow from the memory budget or are fixed, and that no short run would come near.
+//! Lowers the limits in a member's `NodeOptions`, for runs with the `small_limits` scenario option. In production these
+//! limits are fixed or follow from the memory budget, and a short run would never come near them.
 
 use kontiki::node::NodeOptions;
 
 use crate::base::rng::Rng;
 
-/// Makes each of them small in half of the seeds.
+/// Lowers the node's limits on log bytes, proposals, reads, state hashes and lease checkpoints. Each limit is lowered
+/// with a probability of one half, to a small value drawn from `seed`.
 pub(super) fn lower(node: &mut NodeOptions, seed: u64) {
     let rng = Rng::of(seed, "node limits");
     let draw = |low, high, usual| if rng.chance(500_000) { rng.log_between(low, high) } else { usual };

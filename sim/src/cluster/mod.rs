@@ -1,6 +1,7 @@
-//! The simulated cluster: members with their disks, tables and clocks, and the network between them.
+//! The simulated cluster: members with their disks, backends and clocks, and the network between them.
 //!
-//! [`seams`] is what the shipped server sees of it, [`world`] what the rest of the simulator does.
+//! [`seams`] implements the I/O traits through which the production server uses the simulated machines. [`world`] is
+//! the interface through which the rest of the simulator starts, crashes and inspects members.
 
 pub mod backend;
 pub(crate) mod bucket;

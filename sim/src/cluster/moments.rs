@@ -1,5 +1,5 @@
-//! Moments of members that a fault waits for: where two steps of a member have to be one, a crash right behind the
-//! first shows whether they are.
+//! Lets a fault wait for a trigger event in a member, such as a vote or a received snapshot. If two steps of a member
+//! must be atomic, a crash right after the first one shows whether they are.
 
 use std::{
     collections::BTreeMap,
@@ -13,16 +13,16 @@ use crate::{
     plan::Moment,
 };
 
-/// Who waits for which moment. Clones are the same one.
+/// The registry of faults that are waiting for a trigger event ([`Moment`]) in a member. Clones share the registry.
 #[derive(Clone, Debug, Default)]
 pub struct Moments(Arc<Mutex<BTreeMap<Awaited, Vec<Waiting>>>>);
 
-/// What leaves a member.
+/// A kind of outgoing traffic of a member, which a fault can use as its trigger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Output {
-    /// For a peer.
+    /// A Raft message to a peer.
     Message,
-    /// For a client.
+    /// A response to a client.
     Answer,
 }
 
@@ -34,18 +34,20 @@ enum Awaited {
 
 #[derive(Debug)]
 struct Waiting {
-    /// How many come before the one that is waited for.
+    /// The number of occurrences of the event that remain to be skipped before the waiter is notified.
     skip: u64,
     tell: oneshot::Sender<Address>,
 }
 
 impl Moments {
-    /// Tells at which member the next moment of a kind comes, but for the first `skip`.
+    /// Waits for `moment` to occur in any member, ignoring the first `skip` occurrences. The receiver yields that
+    /// member's address.
     pub fn next(&self, moment: Moment, skip: u64) -> oneshot::Receiver<Address> {
         self.wait_for(Awaited::Moment(moment), skip)
     }
 
-    /// Tells of a member's next output of a kind, but for the first `skip`.
+    /// Waits for `member` to send a message or response, as `output` selects, ignoring the first `skip`. The receiver
+    /// yields the member's address.
     pub(crate) fn next_output(
         &self,
         member: Address,
@@ -55,12 +57,12 @@ impl Moments {
         self.wait_for(Awaited::Output(member, output), skip)
     }
 
-    /// It has come at a member.
+    /// Reports that `moment` has occurred in `member`, and wakes the faults that wait for it.
     pub fn come(&self, moment: Moment, member: Address) {
         self.tell(&Awaited::Moment(moment), member);
     }
 
-    /// It has left a member.
+    /// Reports that `member` has sent a message or response, and wakes the faults that wait for that.
     pub(crate) fn output(&self, member: Address, output: Output) {
         self.tell(&Awaited::Output(member, output), member);
     }
@@ -78,7 +80,7 @@ impl Moments {
             if one.skip > 0 {
                 waiting.push(Waiting { skip: one.skip - 1, ..one });
             } else {
-                // Whoever waited may be gone.
+                // The waiter may have been dropped.
                 let _ = one.tell.send(member);
             }
         }

@@ -1,7 +1,7 @@
-//! Shows the oracle of promises what members do, at the moment when they do it, and judges what their disks would leave
-//! after a power loss.
+//! Reports each action of a member to the invariant checker (`Promises`) at the moment when it happens. It also checks
+//! that a member could restart from what its disk would hold after a power loss.
 //!
-//! It takes no lock of the world or the network, so both may call it while they hold theirs.
+//! The observer takes no lock of the simulated cluster or the network, so both may call it while they hold theirs.
 
 use std::{
     collections::BTreeMap,
@@ -30,39 +30,42 @@ use crate::{
     history::{self, Call, Configuration, LogFact, Reply},
 };
 
-/// The observer of one cluster. Clones are the same one.
+/// Checks the invariants of one cluster's members as they send messages, sync their disks and respond to clients.
+/// Clones share its state.
 #[derive(Clone)]
 pub(crate) struct Observer(Arc<Mutex<State>>);
 
 struct State {
     promises: Promises,
-    /// The members that run, by their ids.
+    /// The storage and clock of each running member, by member id.
     machines: BTreeMap<u64, Machine>,
     now: Box<dyn Fn() -> Micros + Send>,
     probe: Probe,
-    /// Nothing is judged after it.
+    /// The first violated invariant, or the reason why checking was turned off. Nothing is checked once this is set.
     broken: Option<String>,
 }
 
-/// What a member runs on.
+/// The disk, backend and clock of a running member, which the observer inspects to check invariants.
 pub(crate) struct Machine {
     pub disk: MemDisk,
     pub paths: Paths,
     pub wal: DurableWal,
     pub tables: MemBackend,
-    /// Its clock, in milliseconds.
+    /// Reads the member's monotonic clock, in milliseconds.
     pub clock: Box<dyn Fn() -> u64 + Send>,
-    /// The snapshot that its log had at its start, if its backend was lost and is rebuilt from the entries before that.
+    /// If the member lost its backend and is rebuilding it by replaying the WAL, the index of the newest snapshot in
+    /// its log at startup.
     pub rebuilds: Option<u64>,
 }
 
-/// The applied index of tables.
+/// Returns the applied index (`consistent_index`) stored in a backend, or 0 if there is none.
 pub(crate) fn applied_index(tables: &impl Tables) -> u64 {
     let row = tables.get(Table::Meta, b"consistent_index").expect("tables in memory can be read");
     row.map_or(0, |row| u64::from_be_bytes(row[..].try_into().expect("an index has eight bytes")))
 }
 
-/// The revision of the last compaction, as a backend stores it, if the backend has finished that compaction. Empty before the first.
+/// Returns the encoded revision of a backend's last compaction, or `None` if that compaction has not finished. The
+/// bytes are empty if there has been no compaction.
 pub(crate) fn finished_compaction(tables: &impl Tables) -> Option<Bytes> {
     let row = |name: &[u8]| tables.get(Table::Meta, name).expect("tables in memory can be read");
     let scheduled = row(b"scheduledCompactRev");
@@ -79,8 +82,8 @@ impl Machine {
         super::table_files::load(&durable, &dir).is_ok_and(|tables| applied_index(&tables) == snapshot)
     }
 
-    /// After a power loss now, a start finds the log's newest snapshot: in the flushed backend or as a received body. And it
-    /// finds the segments from there on.
+    /// Checks that the member could restart after a power loss now. The state at the log's newest snapshot must be
+    /// durable, in the flushed backend or as a received snapshot, and so must the WAL segments from there on.
     fn can_restart(&self, node: u64, log: &DurableLog) -> Kept {
         let broken = |text| Err(Broken { rule: "disk/restart", text });
         let (snapshot, flushed) = (log.snapshot().last.index, applied_index(&self.tables.crash(0)));
@@ -104,7 +107,7 @@ impl Machine {
         }
     }
 
-    /// The log never names a snapshot whose file is missing.
+    /// Checks that the newest snapshot recorded in the member's WAL has a durable snapshot file.
     fn has_snapshot_file(&self, node: u64, log: &DurableLog) -> Kept {
         let path = self.paths.snap.join(snapshot_name(log.snapshot().last));
         let text = || format!("the log of {node:x} names {}, which is not durable", path.display());
@@ -152,24 +155,25 @@ impl State {
 }
 
 impl Observer {
-    /// For a cluster whose clocks run apart by at most `drift_ppm`.
+    /// Creates an observer for a cluster whose clock rates differ by at most `drift_ppm` parts per million.
     pub fn new(now: impl Fn() -> Micros + Send + 'static, probe: Probe, drift_ppm: u64) -> Self {
         let (promises, machines) = (Promises::new(drift_ppm), BTreeMap::new());
         Self(Arc::new(Mutex::new(State { promises, machines, now: Box::new(now), probe, broken: None })))
     }
 
-    /// The first promise that was broken.
+    /// Returns the first invariant violation, if there has been one.
     pub fn broken(&self) -> Option<String> {
         lock(&self.0).broken.clone()
     }
 
-    /// Judges nothing from now on.
+    /// Turns off all invariant checks for the rest of the run. From then on, [`Self::broken`] reports `oracle/blind`.
     pub fn look_away(&self) {
         Excuse::UnobservedWorld.count();
         lock(&self.0).broken = Some("oracle/blind: promises are not judged in this world".into());
     }
 
-    /// Judges an event of a member. What a start does is judged at its end.
+    /// Runs the invariant check `event` for the member `node`, and records its violation. It is skipped while the
+    /// member is starting, because a start is checked as a whole when it completes.
     fn judge(&self, node: u64, event: impl FnOnce(&mut Promises, &mut Machine, history::Micros) -> Kept) {
         let state = &mut *lock(&self.0);
         let is_judged = state.broken.is_none() && state.promises.runs(node);
@@ -179,7 +183,8 @@ impl Observer {
         state.note(now, kept);
     }
 
-    /// A member's start is over.
+    /// Reports that the member `node` has finished starting. Checks the state that it recovered, and begins to observe
+    /// it.
     pub fn started(&self, node: u64, machine: Machine, started: Started<'_>) {
         let state = &mut *lock(&self.0);
         if state.broken.is_some() {
@@ -191,7 +196,7 @@ impl Observer {
         state.machines.insert(node, machine);
     }
 
-    /// A member's process has ended.
+    /// Reports that the process of the member `node` has exited, and stops observing it.
     pub fn stopped(&self, node: u64) {
         let mut state = lock(&self.0);
         let Some(machine) = state.machines.remove(&node) else { return };
@@ -202,7 +207,8 @@ impl Observer {
         machine.disk.unobserve();
     }
 
-    /// What a member's WAL holds durably, if it is judged.
+    /// Calls `look` with the durable contents of the member's WAL. Returns `None` if the member is not running or
+    /// invariant checks have stopped.
     pub fn with_log<T>(&self, node: u64, look: impl FnOnce(&DurableLog) -> T) -> Option<T> {
         let state = lock(&self.0);
         (state.broken.is_none() && state.promises.runs(node)).then(|| look(state.promises.log(node)))
@@ -212,7 +218,7 @@ impl Observer {
         self.judge(node, |promises, machine, now| machine.changed(promises, now, node, event));
     }
 
-    /// A member hands messages to its links.
+    /// Checks the Raft messages that one member is about to pass to its transport.
     pub fn sent(&self, messages: &[Message]) {
         let Some(first) = messages.first() else { return };
         self.judge(first.from.0, |promises, machine, now| {
@@ -221,7 +227,7 @@ impl Observer {
         });
     }
 
-    /// The links of a member report that the process of a peer has ended.
+    /// Records that the transport of `member` has reported the process of `peer` as gone.
     pub fn finds_gone(&self, member: NodeId, peer: NodeId) {
         self.judge(member.0, |promises, _, _| {
             promises.finds_gone(member.0, peer.0);
@@ -229,7 +235,7 @@ impl Observer {
         });
     }
 
-    /// An event is put into the inbox of the member `to`.
+    /// Records the Raft message or snapshot in `event`, which is being put into the inbox of the member `to`.
     pub fn comes(&self, to: NodeId, event: &PeerEvent) {
         let receive = |message: &Message| {
             self.judge(to.0, |promises, machine, _| {
@@ -250,7 +256,7 @@ impl Observer {
         self.judge(node, |promises, _, now| promises.applied(now, node, last, revision, config));
     }
 
-    /// A member's start has applied entries up to `index`, which its flushed backend lacks.
+    /// Records that a member, while starting, has replayed the entries up to `index` that its flushed backend lacked.
     pub fn replayed(&self, node: u64, index: u64, config: Option<Configuration>) {
         self.judge(node, |promises, _, _| {
             promises.replayed(index, config);
@@ -258,14 +264,16 @@ impl Observer {
         });
     }
 
-    /// A member has replaced its backend by a snapshot.
+    /// Reports that the member `node` has replaced its backend with a snapshot, and checks the index that is durable
+    /// there.
     pub fn installed(&self, node: u64) {
         self.judge(node, |promises, machine, _| {
             promises.installed(node, applied_index(&machine.tables.crash(0)))
         });
     }
 
-    /// A client's request comes to a member.
+    /// Records that a client's request has reached the member `node`. Returns the value to pass to [`Self::response`],
+    /// or `None` if the member is not being checked.
     pub fn request(&self, node: u64, call: &Call) -> Option<Request> {
         let mut request = None;
         self.judge(node, |promises, _, now| {
@@ -275,7 +283,7 @@ impl Observer {
         request
     }
 
-    /// The successful response to it leaves the member.
+    /// Checks the successful response to `request` at the moment when it leaves the member.
     pub fn response(&self, request: Option<Request>, reply: &Reply) {
         let Some(request) = request else { return };
         self.judge(request.node(), |promises, _, now| promises.response(now, &request, reply));

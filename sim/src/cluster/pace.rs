@@ -1,4 +1,5 @@
-//! How fast a member's disk and workers are, and whether there is room on the disk.
+//! Models how long a member's disk and worker threads take for their jobs, and whether the disk is full. The nemesis
+//! changes these values to inject slow, stalled and full disks, and the simulated runtime and backend obey them.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -8,28 +9,28 @@ use crate::{
     plan::ClusterSettings,
 };
 
-/// How fast a member's disk and workers are. Clones are the same one.
+/// The latencies of one member's disk and worker threads, and whether its disk is full. Clones share the values.
 #[derive(Clone, Debug)]
 pub struct Pace(Arc<Mutex<PaceState>>);
 
 #[derive(Clone, Debug)]
 struct PaceState {
-    /// What a write with its sync takes, from and to.
+    /// The minimum and maximum duration of a WAL write with its fsync.
     sync: (Micros, Micros),
-    /// What a job of the keeper takes at least, from and to.
+    /// The minimum and maximum duration of a job of the maintenance worker. A slower fsync raises these bounds.
     keeper: (Micros, Micros),
-    /// How long those take who only work in memory.
+    /// The minimum and maximum duration of a job of the apply worker or the watch worker, which work only in memory.
     lag: (Micros, Micros),
-    /// Nothing comes back before this.
+    /// The disk is stalled until this time: no job of the log worker or the maintenance worker completes earlier.
     stalled_until: Micros,
-    /// No entry is applied before this.
+    /// The apply worker is stalled until this time: it applies no entry earlier.
     applies_from: Micros,
-    /// The next flush of the tables fails.
+    /// Whether the next flush of the backend fails because the disk is full.
     full: bool,
 }
 
 impl Pace {
-    /// A disk and workers as fast as a run's knobs say.
+    /// Creates the latencies of a healthy member from the run's cluster settings.
     pub fn new(knobs: &ClusterSettings) -> Self {
         let ClusterSettings { sync, keeper, lag, .. } = *knobs;
         Self(Arc::new(Mutex::new(PaceState {
@@ -42,8 +43,8 @@ impl Pace {
         })))
     }
 
-    /// How long a worker takes for what lies before it, from and to, and the moment before which nothing comes of it;
-    /// none if it takes no time.
+    /// Returns the timing of the next job of the worker `work`, as (minimum duration, maximum duration, earliest
+    /// completion time). Returns `None` if its jobs take no time.
     pub fn of(&self, work: Work) -> Option<(Micros, Micros, Micros)> {
         let PaceState { sync, keeper, lag, stalled_until, applies_from, full: _ } = self.lock().clone();
         match work {
@@ -59,27 +60,27 @@ impl Pace {
         lock(&self.0)
     }
 
-    /// Syncs take so long from now on, from and to.
+    /// Sets the minimum and maximum duration of a WAL write with its fsync.
     pub fn set_sync(&self, sync: (Micros, Micros)) {
         self.lock().sync = sync;
     }
 
-    /// There is no room for the next flush of the tables, or there is again.
+    /// Sets whether the next flush of the backend fails because the disk is full.
     pub fn set_full(&self, full: bool) {
         self.lock().full = full;
     }
 
-    /// Whether there is no room for this flush.
+    /// Returns whether the disk is full for the current flush, and clears the flag, so that only one flush fails.
     pub fn is_full(&self) -> bool {
         std::mem::take(&mut self.lock().full)
     }
 
-    /// Holds the apply worker until a point in time.
+    /// Stalls the member's apply worker until the time `until`.
     pub(crate) fn stall_applier(&self, until: Micros) {
         self.lock().applies_from = until;
     }
 
-    /// Nothing comes back from the disk before a moment.
+    /// Stalls the member's disk: no job of the log worker or the maintenance worker completes before `until`.
     pub fn stall(&self, until: Micros) {
         self.lock().stalled_until = until;
     }

@@ -1,4 +1,5 @@
-//! What a run shows: a rolling hash of all that happens, and the trace of it when somebody wants to read it.
+//! Records what happens in a run. It keeps a rolling hash of all events for the determinism check, counters for the
+//! summary, and optionally the full trace that `replay` prints and `report` draws.
 
 use std::{
     collections::BTreeMap,
@@ -23,131 +24,132 @@ use crate::{
     history::Outcome,
 };
 
-/// What happened, for a reader: the report draws it, `replay` prints it.
+/// An event in the human-readable trace of a run. `replay` prints these events, and `report` draws them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "what", rename_all = "snake_case")]
 pub enum Event {
     /// A member's process starts.
     Start {
-        /// Where.
+        /// The address of the member that starts.
         member: Address,
     },
-    /// It serves.
+    /// A member has finished starting, and serves requests.
     Up {
-        /// Where.
+        /// The address of the member that has begun to serve.
         member: Address,
-        /// Its id.
+        /// The member's id, in hexadecimal.
         id: String,
     },
-    /// It ended by itself, or could not start.
+    /// A member's process exited by itself, or failed to start.
     Exit {
-        /// Where.
+        /// The address of the member that exited.
         member: Address,
-        /// Why.
+        /// The reason why the member exited.
         why: String,
     },
-    /// It was ended.
+    /// The simulator ended a member's process, for example by a kill or a power loss.
     Crash {
-        /// Where.
+        /// The address of the member whose process was ended.
         member: Address,
-        /// How.
+        /// A description of how the member's process was ended.
         how: String,
     },
-    /// A fault begins or ends.
+    /// An injected fault begins or ends. This variant also carries other annotations of the trace, such as violations.
     Fault {
-        /// Of a member; 0 for one of the network.
+        /// The address of the member that the fault affects, or 0 if it is not specific to one, as for a network fault.
         member: Address,
-        /// Which.
+        /// A description of the fault.
         text: String,
     },
-    /// A message goes out.
+    /// A member sends a Raft message.
     Send {
-        /// Its number.
+        /// The message's sequence number in the run, by which `Deliver` and `Lose` events refer to it.
         number: u64,
-        /// From where.
+        /// The address of the message's sender.
         from: Address,
-        /// To where.
+        /// The address of the message's receiver.
         to: Address,
-        /// What kind it is.
+        /// The kind of Raft message, such as `Append` or `Vote`.
         kind: String,
-        /// The sender's term.
+        /// The sender's Raft term, as the message carries it.
         term: u64,
-        /// What else it says.
+        /// A summary of the message's other fields, such as log indices.
         detail: String,
     },
-    /// It comes in.
+    /// A Raft message arrives at its receiver.
     Deliver {
-        /// Its number.
+        /// The sequence number of the delivered message, as in its `Send` event.
         number: u64,
     },
-    /// It never does.
+    /// A Raft message is lost.
     Lose {
-        /// Its number.
+        /// The sequence number of the lost message, as in its `Send` event.
         number: u64,
     },
-    /// Tables took a batch.
+    /// A member wrote a batch of applied entries to its backend.
     Applied {
-        /// Where.
+        /// The address of the member that applied the entries.
         member: Address,
-        /// The applied index.
+        /// The member's applied index after the batch.
         index: u64,
-        /// The term of its entry.
+        /// The Raft term of the last applied entry.
         term: u64,
-        /// The state hash there.
+        /// The member's state hash after the batch.
         hash: u64,
     },
-    /// Who leads, as a member sees it.
+    /// A member learned who the current leader is.
     Lead {
-        /// Who sees it.
+        /// The address of the member that learned of the leader.
         member: Address,
-        /// The term.
+        /// The member's Raft term when it learned of the leader.
         term: u64,
-        /// Whether it is the member itself.
+        /// Whether the member that learned of the leader is itself the leader.
         leads: bool,
     },
     /// A client's call begins.
     Call {
-        /// Its number in the history.
+        /// The call's operation number in the recorded client history.
         op: u64,
-        /// Whose.
+        /// The number of the client that makes the call.
         client: u32,
-        /// To which member.
+        /// The address of the member that is called.
         member: Address,
-        /// What it asks.
+        /// A description of the client's request.
         text: String,
     },
-    /// It ends.
+    /// A client's call returns.
     Return {
-        /// Its number in the history.
+        /// The call's operation number in the recorded client history, as in its `Call` event.
         op: u64,
-        /// What came of it.
+        /// A description of the call's outcome.
         text: String,
     },
-    /// A watch hears something.
+    /// A client receives a response on a watch stream.
     Watch {
-        /// Whose.
+        /// The number of the client that owns the watch.
         client: u32,
-        /// What.
+        /// A description of the watch response.
         text: String,
     },
-    /// The run enters a phase.
+    /// The run enters another phase, such as the liveness phase.
     Phase {
-        /// Which.
+        /// The name of the phase that begins.
         name: String,
     },
 }
 
-/// An event and its moment.
+/// An event in a run's trace, with its timestamp.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Traced {
-    /// When.
+    /// The virtual time at which the event happened.
     pub at: Micros,
-    /// What.
+    /// The event that was recorded.
     #[serde(flatten)]
     pub event: Event,
 }
 
-/// Sees everything. Clones are the same one.
+/// The recorder of a run: it hashes all events to check determinism, counts them for the summary, and optionally keeps
+/// a trace. Clones share its state.
 #[derive(Clone)]
 pub struct Probe(Arc<Mutex<Seen>>);
 
@@ -173,7 +175,7 @@ impl Seen {
 }
 
 impl Probe {
-    /// A probe that takes the time from `now`, and keeps the trace if `keep`.
+    /// Creates a recorder that reads the virtual time from `now`. It keeps the full trace only if `keep` is set.
     pub fn new(now: impl Fn() -> Micros + Send + 'static, keep: bool) -> Self {
         let seen = Seen {
             hash: Xxh3::new(),
@@ -191,33 +193,34 @@ impl Probe {
         lock(&self.0)
     }
 
-    /// The hash of all that has happened.
+    /// Returns the rolling hash of the run so far. Two runs of the same plan must give the same hash.
     pub fn hash(&self) -> u64 {
         self.lock().hash.digest()
     }
 
-    /// The trace, if it was kept.
+    /// Removes and returns the trace, and stops tracing. The result is empty if no trace was kept.
     pub fn take_trace(&self) -> Vec<Traced> {
         self.lock().kept.take().unwrap_or_default()
     }
 
-    /// How often what was counted happened.
+    /// Returns how often each named event was counted with [`Self::count`].
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
         self.lock().counts.clone()
     }
 
-    /// The counts at the end of a run. Takes this thread's counts of excuses.
+    /// Returns the event counts at the end of a run, together with how often each oracle exemption (`Excuse`) was used.
+    /// Resets this thread's exemption counts.
     pub(crate) fn counts_with_excuses(&self) -> BTreeMap<&'static str, u64> {
         let excuses = Excuse::take_counts().into_iter().map(|(excuse, count)| (excuse.key(), count));
         self.counts().into_iter().chain(excuses).collect()
     }
 
-    /// Counts something for the coverage report.
+    /// Counts one occurrence of the event named `what`, for the run's summary and the coverage report.
     pub fn count(&self, what: &'static str) {
         *self.lock().counts.entry(what).or_default() += 1;
     }
 
-    /// How often this was asked for the same thing before.
+    /// Increments the counter `what`, and returns its previous value: 0 at the first call, then 1, and so on.
     pub fn turn(&self, what: &'static str) -> u32 {
         let mut seen = self.lock();
         let turns = seen.counts.entry(what).or_default();
@@ -225,17 +228,17 @@ impl Probe {
         *turns as u32 - 1
     }
 
-    /// Counts a fault by the state of the member that it hits.
+    /// Counts, for the coverage report, that a fault of the kind `fault` hit a member that was in `state`.
     pub fn hit(&self, fault: &'static str, state: &'static str) {
         *self.lock().cells.entry((fault, state)).or_default() += 1;
     }
 
-    /// How often each fault hit a member in each state.
+    /// Returns how often each kind of fault hit a member in each state, keyed by (fault, state).
     pub fn hits(&self) -> BTreeMap<(&'static str, &'static str), u64> {
         self.lock().cells.clone()
     }
 
-    /// Makes bytes part of the hash.
+    /// Adds the current time and `bytes` to the run's determinism hash.
     pub fn fold(&self, bytes: &[u8]) {
         let mut seen = self.lock();
         let now = (seen.now)();
@@ -243,7 +246,7 @@ impl Probe {
         seen.hash.update(bytes);
     }
 
-    /// Keeps an event, which is made only if there is a trace.
+    /// Appends an event to the trace. The closure is called only if the trace is being kept.
     pub fn event(&self, event: impl FnOnce() -> Event) {
         let mut seen = self.lock();
         if seen.kept.is_some() {
@@ -256,7 +259,7 @@ impl Probe {
         self.lock().fold_numbers(kind, numbers);
     }
 
-    /// A member's task is held.
+    /// Counts and traces a pause that was injected into a member's task.
     pub(crate) fn held(&self, Hold { task, place, span }: &Hold) {
         self.count("task held");
         self.event(|| {
@@ -265,7 +268,7 @@ impl Probe {
         });
     }
 
-    /// A message goes out; gives its number.
+    /// Records that a member sends a Raft message, and returns the message's sequence number in the trace.
     pub fn sent(&self, from: Address, to: Address, message: &Message) -> u64 {
         let number = {
             let mut seen = self.lock();
@@ -279,7 +282,8 @@ impl Probe {
         number
     }
 
-    /// It comes in.
+    /// Records that the Raft message with the sequence number `number` has arrived at `to`, and adds its `bytes` to the
+    /// run's hash.
     pub fn delivered(&self, number: u64, to: Address, bytes: &[u8]) {
         {
             let mut seen = self.lock();
@@ -289,14 +293,14 @@ impl Probe {
         self.event(|| Event::Deliver { number });
     }
 
-    /// It never does.
+    /// Records that the Raft message with the sequence number `number` was lost.
     pub fn lost(&self, number: u64) {
         self.fold_numbers(2, &[number]);
         self.count("message lost");
         self.event(|| Event::Lose { number });
     }
 
-    /// A client's call ended so.
+    /// Counts the outcome of a client's call to the method `call`: ok, refused or unknown.
     pub fn outcome(&self, call: &'static str, outcome: &Outcome) {
         let how = match outcome {
             Outcome::Ok(_) => "ok",
@@ -306,12 +310,12 @@ impl Probe {
         *self.lock().outcomes.entry((call, how)).or_default() += 1;
     }
 
-    /// How calls ended.
+    /// Returns the number of client calls for each pair of method and outcome.
     pub fn outcomes(&self) -> BTreeMap<(&'static str, &'static str), u64> {
         self.lock().outcomes.clone()
     }
 
-    /// A watch hears something.
+    /// Counts a watch response that a client has received, by its kind: creation, cancellation, progress or events.
     pub fn watch(&self, response: &pb::WatchResponse) {
         self.count(match response {
             r if r.created => "watch created",
@@ -324,14 +328,15 @@ impl Probe {
         });
     }
 
-    /// Tables took a batch.
+    /// Records that a member's backend has reached the applied index `index`, with that entry's term and the state
+    /// hash.
     pub fn applied(&self, member: Address, index: u64, term: u64, hash: u64) {
         self.fold_numbers(3, &[u64::from(member), index, term, hash]);
         self.event(|| Event::Applied { member, index, term, hash });
     }
 }
 
-/// A message's kind and what it says, for a reader.
+/// Returns the name of a Raft message's kind and a summary of its fields, for the trace.
 fn describe(body: &Body) -> (&'static str, String) {
     let none = String::new;
     match body {

@@ -1,4 +1,5 @@
-//! The server's seams on a simulated host.
+//! Implements the server's `Runtime` trait for a simulated member. Through this trait the production code gets its
+//! clock, randomness, disk, backend, peer network and threads, so it runs unchanged in the simulator.
 
 use std::{
     any::type_name_of_val,
@@ -43,38 +44,39 @@ use crate::{
     },
 };
 
-/// How often a thread that waits for a slow disk looks whether the disk is well again.
+/// How often a worker thread that waits for a slow disk checks whether the disk has recovered.
 const LOOK_EVERY: Micros = 500_000;
 
-/// One incarnation of one simulated member.
+/// The `Runtime` of one process of a simulated member. Each restart of the member creates another one.
 #[derive(Clone)]
 pub struct SimRuntime<H: Host> {
-    /// What runs it.
+    /// The driver that runs the member's tasks and provides virtual time.
     pub host: H,
-    /// Its process.
+    /// The simulated process to which the member's tasks belong.
     pub process: Process,
-    /// Where it is.
+    /// The member's address on the simulated network.
     pub address: Address,
-    /// Its disk, which outlives it.
+    /// The member's disk, which persists across restarts.
     pub disk: MemDisk,
-    /// Its tables.
+    /// The member's key-value backend.
     pub backend: SimBackend,
-    /// Its clock.
+    /// The member's clock, which may drift and jump.
     pub clock: SimClock<H>,
-    /// Its disk's speed.
+    /// The latencies of the member's disk and worker threads.
     pub pace: Pace,
-    /// The network.
+    /// The simulated network that connects the member to its peers.
     pub net: Net<H>,
-    /// Its randomness.
+    /// The source of the member's random numbers, derived from the run's seed.
     pub rng: Rng,
-    /// When its threads are overtaken.
+    /// Decides when the member's worker threads are preempted.
     pub stops: Stops,
-    /// The ports at which it listens for its peers.
+    /// The ports on which the member listens for its peers.
     pub ports: BTreeSet<u16>,
 }
 
 impl<H: Host> SimRuntime<H> {
-    /// The settings of this incarnation.
+    /// Builds the server settings for this process from `options`, adding the run's archive, integrity options and
+    /// randomized limits.
     pub(crate) fn settings(&self, options: MemberOptions) -> Settings {
         let (mut settings, limits) = (Settings::from(options), self.backend.limits);
         (settings.archive, settings.integrity) = (self.backend.archive(), self.backend.integrity);
@@ -95,7 +97,7 @@ impl<H: Host> Runtime for SimRuntime<H> {
     type Backend = SimBackend;
 
     fn clock(&self) -> SimClock<H> {
-        // The applier asks for it before it writes, and between publishing and reporting.
+        // A preemption point: the apply worker gets the clock before it writes, and between publishing and reporting.
         self.stops.here(Work::Apply);
         self.clock.clone()
     }
@@ -143,7 +145,7 @@ impl<H: Host> Runtime for SimRuntime<H> {
         self.net.call_member(self.address, &urls, request, timeout).await
     }
 
-    /// Simulated URLs have no names.
+    /// Resolves nothing, because simulated URLs contain IP addresses and no host names.
     async fn resolve_hosts(&self, _: Vec<String>) -> BTreeMap<String, Result<Vec<String>, String>> {
         BTreeMap::new()
     }
@@ -171,12 +173,13 @@ impl<H: Host> Runtime for SimRuntime<H> {
             let mut thread = Thread::new(work, act);
             let (mut batch, mut spared_until) = (Vec::new(), 0);
             while inbox.recv_many(&mut batch, batch_max).await > 0 {
-                // What a job takes for sure passes before its effects: nobody sees them earlier either way.
+                // Let the job's drawn duration pass before it runs: its effects would not be visible any earlier
+                // anyway.
                 if let Some((low, high, not_before)) = pace.of(work) {
                     let mut done = (host.now() + rng.between(low, high)).max(not_before);
                     while host.now() < done {
                         host.sleep_until(done.min(host.now() + LOOK_EVERY)).await;
-                        // Once a slow disk is well again, what it has begun takes no longer than what is new.
+                        // Once a slow disk has recovered, a job in progress takes no longer than a fresh one would.
                         if let Some((_, high, not_before)) = pace.of(work) {
                             done = done.min((host.now() + high).max(not_before));
                         }
@@ -203,7 +206,7 @@ impl<H: Host> Runtime for SimRuntime<H> {
     }
 }
 
-/// A member's randomness, from the seed.
+/// A simulated member's source of random numbers, derived from the run's seed.
 #[derive(Clone, Debug)]
 pub struct SimEntropy(Rng);
 

@@ -1,4 +1,6 @@
-//! A backend as files on a member's disk, in place of RocksDB's: old revisions give the same files again, and the others change.
+//! Stores an in-memory backend as files on a member's simulated disk, in place of RocksDB's table files, so that
+//! snapshots can be sent as files. The files with old revisions come out the same each time and the others change, so a
+//! transfer can reuse some files.
 
 use std::{
     io,
@@ -15,7 +17,7 @@ use kontiki::{
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The backend's directory of the member that keeps its snapshots in `snap_dir`.
+/// Returns the backend directory of the member whose snapshot directory is `snap_dir`.
 pub(super) fn home(snap_dir: &Path) -> PathBuf {
     Paths::new(snap_dir.ancestors().nth(2).expect("snapshots are in a data directory"), None).backend
 }
@@ -28,24 +30,25 @@ fn write_file(disk: &MemDisk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     disk.open(path, OpenMode::Truncate)?.write_at(0, bytes)
 }
 
-/// Stands for a hard link.
+/// Simulates a hard link by copying the file `from` to `to`.
 pub(super) fn link(disk: &MemDisk, from: &Path, to: &Path) -> io::Result<()> {
     write_file(disk, to, &disk.contents(from)?)
 }
 
-/// The checksum of a snapshot's body, be it a file or a directory of table files.
+/// Returns the checksum of a snapshot's body, which is either one file or a directory of table files.
 pub(super) fn checksum(disk: &MemDisk, body: &Path) -> io::Result<u64> {
     let files = disk.contents(body).map(|file| vec![file]).or_else(|_| table_files(disk, body))?;
     Ok(files.iter().fold(0, |sum, file| xxh3_64_with_seed(file, sum)))
 }
 
-/// Reads without an operation of the disk, so that oracles trigger no faults.
+/// Returns the contents of each table file in `dir`. The reads don't count as disk operations, so oracles that call
+/// this trigger no faults.
 fn table_files(disk: &MemDisk, dir: &Path) -> io::Result<Vec<Vec<u8>>> {
     let count = disk.contents(&dir.join("CURRENT"))?.first().copied().unwrap_or(0);
     (0..count).map(|number| disk.contents(&dir.join(format!("{number}.sst")))).collect()
 }
 
-/// Writes `tables` into a new directory.
+/// Creates the directory `dir`, and writes all rows of `tables` into it as simulated table files.
 pub(super) fn write(disk: &MemDisk, dir: &Path, tables: &impl Tables) -> Result<(), Fault> {
     let mut files = vec![Batch::default()];
     for table in Table::ALL {
@@ -67,7 +70,7 @@ pub(super) fn write(disk: &MemDisk, dir: &Path, tables: &impl Tables) -> Result<
     write_file(disk, &dir.join("CURRENT"), &[files.len() as u8]).map_err(failed)
 }
 
-/// The rows of each file in `dir`.
+/// Reads the table files in `dir`, and returns one batch of rows per file.
 pub(super) fn read(
     disk: &MemDisk,
     dir: &Path,
@@ -79,14 +82,15 @@ pub(super) fn load(disk: &MemDisk, dir: &Path) -> Result<MemBackend, Fault> {
     MemBackend::new().replace(&mut read(disk, dir)?)
 }
 
-/// Checks that `dir` holds a backend that has applied the entry `last`.
+/// Checks that the table files in `dir` hold a backend whose last applied entry is `last`.
 pub(super) fn check(disk: &MemDisk, dir: &Path, last: LogId) -> Result<(), String> {
     let found =
         load(disk, dir).and_then(|tables| state::position(&tables)).map_err(|fault| fault.to_string())?.last;
     (found == last).then_some(()).ok_or_else(|| format!("the backend is at {found:?}, not at {last:?}"))
 }
 
-/// Keeps the files of an installed snapshot where the next transfer looks for those that it need not fetch.
+/// Moves the table files of an installed snapshot to the backend's live directory, where the next transfer looks for
+/// files that it need not fetch.
 pub(super) fn keep_installed(disk: &MemDisk, dir: &Path) -> io::Result<()> {
     let installed = dir.with_file_name("tables-1");
     if disk.exists(&installed)? {

@@ -1,16 +1,16 @@
-//! Threads of a simulated member, which others overtake in the middle of a job.
+//! The worker threads of a simulated member, which can be preempted in the middle of a job.
 //!
-//! A worker's job is plain code that blocks. Here it runs on a stack of its own, so that it can stop wherever it calls
-//! the simulator, and go on when others have run:
+//! A worker's job is ordinary blocking code. Here it runs on a fiber, so that it can be suspended wherever it calls
+//! into the simulator, and resume after other tasks have run:
 //!
 //! ```text
 //!   worker's task   go_on ──────┐        ┌── sleeps ──▶ go_on ─┐          ┌─▶ next jobs
 //!   the job                     └─ write ┘                     └─ publish ┘
 //! ```
 //!
-//! A job never stops while it holds a lock that somebody else waits for: there is one real thread, which would wait
-//! for ever. It stops at the points of `drivers/holds.rs`, and at the slow places that [`crate::cluster::backend`] and
-//! [`crate::cluster::seams`] name.
+//! A job is never suspended while it holds a lock that another task needs: there is only one real thread, which would
+//! deadlock. It is suspended at the pause points of `drivers/holds.rs`, and at the preemption points in
+//! [`crate::cluster::backend`] and [`crate::cluster::seams`].
 
 use std::{
     cell::Cell,
@@ -27,21 +27,21 @@ use crate::{
     drivers::holds,
 };
 
-/// How long something takes that takes long.
+/// The minimum and maximum duration of a preemption during a slow operation, such as replacing the backend.
 const LONG: (Micros, Micros) = (1_000, 500_000);
 
-/// What a thread does.
+/// The role of one of a member's worker threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// Writes the log.
+    /// The log worker, which writes the WAL.
     Log,
-    /// Applies committed entries.
+    /// The apply worker, which applies committed entries to the backend.
     Apply,
-    /// Flushes, and makes snapshots and backups.
+    /// The maintenance worker, which flushes the backend and makes snapshots and backups.
     Keep,
-    /// Tells watches.
+    /// The watch worker, which sends events to watchers.
     Watch,
-    /// Something else.
+    /// Any other worker thread. The simulator adds no latency to its jobs.
     Other,
 }
 
@@ -49,12 +49,13 @@ thread_local! {
     static AT_WORK: Cell<Option<Work>> = const { Cell::new(None) };
 }
 
-/// Whether the code that runs now is that of a thread with this work.
+/// Returns whether the calling code runs on a simulated worker thread with the role `work`.
 pub(super) fn is_at(work: Work) -> bool {
     AT_WORK.get() == Some(work)
 }
 
-/// A thread that does one batch of jobs after the other.
+/// A simulated worker thread. It runs batches of jobs one after another on a fiber, so that it can be preempted in the
+/// middle of a batch.
 pub struct Thread<T> {
     work: Work,
     jobs: Arc<Mutex<Vec<T>>>,
@@ -62,7 +63,7 @@ pub struct Thread<T> {
 }
 
 impl<T: Send + 'static> Thread<T> {
-    /// A thread that hands its jobs to `act`.
+    /// Creates a worker thread with the role `work`, which calls `act` for each batch of jobs.
     pub fn new(work: Work, mut act: impl FnMut(Vec<T>) + Send + 'static) -> Self {
         let jobs = Arc::new(Mutex::new(Vec::new()));
         let given = jobs.clone();
@@ -83,19 +84,20 @@ impl<T: Send + 'static> Thread<T> {
         Self { work, jobs, fiber }
     }
 
-    /// Says whether it is spared long holds for now.
+    /// Sets whether the thread is exempt from the pauses that `drivers::holds` injects.
     pub(super) fn spare(&mut self, spared: bool) {
         self.fiber.spare(spared);
     }
 
-    /// Gives it its next jobs.
+    /// Sets the batch of jobs that the thread processes next.
     pub fn give(&mut self, batch: Vec<T>) {
         *lock(&self.jobs) = batch;
     }
 
-    /// Lets it work until it is done, or stops: then for how long.
+    /// Runs the thread until it finishes its batch or is preempted. Returns the duration of the preemption, or `None`
+    /// if the batch is finished.
     pub fn go_on(&mut self) -> Option<Micros> {
-        /// A job that panics is over, too.
+        /// A guard that clears `AT_WORK` when the thread stops running, even if its job panics.
         struct Over;
         impl Drop for Over {
             fn drop(&mut self) {
@@ -111,29 +113,32 @@ impl<T: Send + 'static> Thread<T> {
     }
 }
 
-/// When a member's threads are overtaken. Clones are the same.
+/// Decides at random when a member's worker threads are preempted, and for how long. Clones share the random number
+/// generator.
 #[derive(Clone, Debug)]
 pub struct Stops {
     rng: Rng,
-    /// How often, in a million.
+    /// The chance of a preemption at each preemption point, in parts per million.
     chance: u32,
-    /// For how long at most.
+    /// The maximum duration of an ordinary preemption, in microseconds.
     span_max: Micros,
     ended: Arc<OnceLock<()>>,
 }
 
 impl Stops {
-    /// Threads that are overtaken at so many in a million of the places where they may be.
+    /// Creates a policy that preempts a thread at `chance` in a million of the preemption points, for up to `span_max`
+    /// microseconds each.
     pub fn new(rng: Rng, chance: u32, span_max: Micros) -> Self {
         Self { rng, chance, span_max, ended: Arc::default() }
     }
 
-    /// Preempts threads only until `ended` is set.
+    /// Returns this policy changed to preempt threads only until `ended` is set.
     pub(crate) fn until(self, ended: Arc<OnceLock<()>>) -> Self {
         Self { ended, ..self }
     }
 
-    /// The longest time for which a thread is preempted, given the setting `span_max`.
+    /// Returns the longest possible preemption of a thread, in microseconds, if ordinary preemptions last up to
+    /// `span_max`.
     pub(crate) fn longest(span_max: Micros) -> Micros {
         span_max.max(LONG.1)
     }
@@ -142,14 +147,16 @@ impl Stops {
         is_at(work) && self.ended.get().is_none()
     }
 
-    /// The thread may be overtaken here, if this is its work.
+    /// Marks a preemption point: if the caller runs on the worker thread with the role `work`, it may be suspended
+    /// here.
     pub fn here(&self, work: Work) {
         if self.may_stop(work) && self.rng.chance(self.chance) {
             give_up_turn(Turn::Stopped(self.rng.log_between(1, self.span_max)));
         }
     }
 
-    /// The thread is at something that takes long, if this is its work: it is overtaken more often, and for longer.
+    /// Marks a preemption point in a slow operation of the worker thread with the role `work`. Unless preemption is
+    /// off, the thread is suspended here half of the time, for up to half a second.
     pub fn long(&self, work: Work) {
         if self.may_stop(work) && self.chance > 0 && self.rng.chance(500_000) {
             give_up_turn(Turn::Stopped(self.rng.log_between(LONG.0, LONG.1)));
@@ -180,7 +187,7 @@ mod tests {
         assert_eq!(thread.go_on(), None);
         thread.give(vec![3]);
         assert!(thread.go_on().is_some());
-        // It is dropped in the middle, and outside nothing stops.
+        // The thread is dropped in the middle of a job. Outside a thread, a preemption point has no effect.
         drop(thread);
         stops.here(Work::Apply);
         assert_eq!(*lock(&seen), [1, 2, 3]);

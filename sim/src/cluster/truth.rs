@@ -1,4 +1,5 @@
-//! What the members' tables held at each index, noted as they took their batches. Restores are compared with it.
+//! The reference record of what a cluster's backends held at each applied index, collected as the members write their
+//! batches. The oracles of the continuous backup compare restored data with it.
 
 use std::collections::BTreeMap;
 
@@ -18,13 +19,13 @@ use crate::base::units::Micros;
 
 const COMPACTED: &[u8] = b"scheduledCompactRev";
 
-/// The rows of quotas lie between these.
+/// The start and the exclusive end of the key range in the `Meta` table that holds the quotas.
 const QUOTAS: (&[u8], &[u8]) = (b"kontikiQuota/", b"kontikiQuota0");
 
-/// A quota's limits of keys and of bytes.
+/// A quota's limits, as [number of keys, number of bytes]. `None` means unlimited.
 pub(crate) type QuotaLimits = [Option<u64>; 2];
 
-/// The quotas in a backend, by prefix.
+/// Returns the limits of each quota stored in a backend, by key prefix.
 pub(crate) fn quota_rows(tables: &MemBackend) -> Result<BTreeMap<Bytes, QuotaLimits>, Fault> {
     let mut quotas = BTreeMap::new();
     tables.scan(Table::Meta, QUOTAS.0, Some(QUOTAS.1), &mut |key, mut row| {
@@ -35,13 +36,13 @@ pub(crate) fn quota_rows(tables: &MemBackend) -> Result<BTreeMap<Bytes, QuotaLim
     Ok(quotas)
 }
 
-/// What tables hold besides revisions.
+/// A summary of a backend's state apart from its revisions: quotas, leases, auth data, alarms and the compact revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rest {
     quotas: BTreeMap<Bytes, QuotaLimits>,
-    /// Ids and TTLs.
+    /// The id and the granted TTL of each lease.
     leases: Vec<(i64, i64)>,
-    /// A hash of users, roles, and whether they are in force.
+    /// A hash of the users, the roles, and whether authentication is enabled.
     users: u64,
     alarms: u64,
     compacted: Option<Bytes>,
@@ -69,20 +70,22 @@ impl Rest {
     }
 }
 
-/// See the module.
+/// The reference record of every state that a cluster has gone through, with its time. Restores from the continuous
+/// backup are checked against it.
 #[derive(Default)]
 pub(crate) struct Truth {
-    /// All revisions that there ever were.
+    /// Every row that was ever written to the revision table, including those that were compacted since.
     rows: BTreeMap<Bytes, Bytes>,
-    /// At the indices where a batch has ended.
+    /// The state other than revisions, at each applied index where a member's batch has ended.
     rest: BTreeMap<u64, Rest>,
-    /// When the first member came to each of some indices, ascending.
+    /// Pairs of an applied index and the time at which the first member reached it, in ascending order. Indices inside
+    /// a batch are not listed.
     reached: Vec<(u64, Micros)>,
-    /// When the first member applied each revision that this cluster has made.
+    /// For each revision that this cluster has written, the time at which the first member applied it.
     written: BTreeMap<Revision, Micros>,
 }
 
-/// The first key after the rows of `revision`.
+/// Returns the smallest key in the revision table that sorts after all rows of `revision`.
 fn key_after(revision: Revision) -> Bytes {
     SubRevision { main: revision.next(), sub: 0 }.to_key(false).into()
 }
@@ -92,11 +95,12 @@ fn revision_of(key: &[u8]) -> Revision {
 }
 
 impl Truth {
-    /// The truth of a cluster that begins `now` with `tables`, and has this history up to the revision `shared`.
+    /// Returns the record for a cluster that branches off this one, as by a restore. That cluster starts at the time
+    /// `now` with the backend `tables`, and shares this cluster's writes up to the revision `shared`.
     pub fn branch(&self, shared: Revision, tables: &MemBackend, now: Micros) -> Self {
         let mut rows = self.rows.clone();
         rows.retain(|key, _| revision_of(key) <= shared);
-        // A bump has a row of its own.
+        // A restore's revision bump writes a row of its own.
         let scanned = tables.scan(Table::Rev, &key_after(shared), None, &mut |key, value| {
             rows.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
             Ok(Scan::Continue)
@@ -105,27 +109,29 @@ impl Truth {
         Self { rows, reached: vec![(applied_index(tables), now)], ..Self::default() }
     }
 
-    /// Whether both histories have the same writes up to `revision`.
+    /// Returns whether this cluster and `other` have the same writes up to and including `revision`.
     pub fn shares(&self, other: &Self, revision: Revision) -> bool {
         self.rows.range(..key_after(revision)).eq(other.rows.range(..key_after(revision)))
     }
 
-    /// The highest revision that any member has applied.
+    /// Returns the highest revision that any member of the cluster has applied.
     pub fn revision(&self) -> Revision {
         self.rows.keys().next_back().map_or(Revision(1), |key| revision_of(key))
     }
 
-    /// When the cluster first went beyond `revision`.
+    /// Returns the time at which the cluster first applied a revision above `revision`, or `None` if it never did.
     pub fn written_after(&self, revision: Revision) -> Option<Micros> {
         self.written.range(revision.next()..).next().map(|(_, at)| *at)
     }
 
-    /// By when an entry after `index` had changed `rest`.
+    /// Returns the time at which the state other than revisions first differed from `rest` after the entry `index`, or
+    /// `None` if it never did.
     pub fn changed_after(&self, index: u64, rest: &Rest) -> Option<Micros> {
         self.applied_at(*self.rest.range(index + 1..).find(|(_, later)| *later != rest)?.0)
     }
 
-    /// `tables` have taken `batch`, which brings them to `index`. The first member that gets there counts.
+    /// Records that a member's backend `tables` has written `batch` and reached the applied index `index`. Only the
+    /// first member to reach an index is recorded.
     pub fn take(&mut self, tables: &MemBackend, batch: &Batch, index: u64, now: Micros) {
         self.rest.entry(index).or_insert_with(|| Rest::of(tables).expect("a member's leases can be read"));
         if index > self.applied() {
@@ -139,12 +145,13 @@ impl Truth {
         }
     }
 
-    /// The highest index that any member has applied.
+    /// Returns the highest log index that any member of the cluster has applied.
     pub fn applied(&self) -> u64 {
         self.reached.last().map_or(0, |(index, _)| *index)
     }
 
-    /// When an entry was first applied. No client has heard of it before.
+    /// Returns the time at which any member first applied the entry `index`. No client can have seen its effect
+    /// earlier.
     pub fn applied_at(&self, index: u64) -> Option<Micros> {
         self.reached.get(self.reached.partition_point(|(reached, _)| *reached < index)).map(|(_, at)| *at)
     }
@@ -153,7 +160,7 @@ impl Truth {
         self.rest.get(&index)
     }
 
-    /// The `HashKV` of a store at `revision` that is compacted as in `rest`.
+    /// Computes the `HashKV` checksum that a store should have at `revision`, given the compact revision in `rest`.
     pub fn hash_kv(&self, revision: Revision, rest: &Rest) -> Result<u32, String> {
         let (tables, mut batch) = (MemBackend::new(), Batch::default());
         let end = key_after(revision);
@@ -164,7 +171,7 @@ impl Truth {
     }
 }
 
-/// The revision of tables, and their `HashKV` there.
+/// Returns the current revision of a backend, and its `HashKV` checksum at that revision.
 pub(crate) fn hash_kv(tables: &MemBackend) -> Result<(Revision, u32), String> {
     let store = Store::open(tables.clone(), StoreOptions::default()).map_err(|fault| fault.to_string())?;
     let hash = store.hash_kv(Revision(0)).map_err(|error| format!("{error:?}"))?;

@@ -1,7 +1,7 @@
-//! One host type for both drivers.
+//! A single `Host` type that wraps either driver.
 //!
-//! The simulated cluster and the whole server in it are generic over their host, and the compiler generates their code
-//! once for each host type. Runs use [`AnyHost`], so that this happens only once.
+//! The simulated cluster and the entire server in it are generic over their `Host`, and the compiler generates their
+//! code once for each such type. Runs use [`AnyHost`], so that this happens only once.
 
 use std::future::Future;
 
@@ -23,18 +23,19 @@ use crate::{
     history::{Call, Reply},
 };
 
-/// The host of either driver. Each method calls the same method of the host inside.
+/// A [`Host`] that is either the event-loop driver or the madsim driver, chosen at run time. Each method delegates to
+/// the wrapped driver.
 #[derive(Clone)]
 #[non_exhaustive]
 pub enum AnyHost {
-    /// The event-loop driver.
+    /// The event-loop driver, which runs tasks on the simulator's own executor.
     EventLoop(Executor),
-    /// The madsim driver.
+    /// The madsim driver, which also runs the production listeners and HTTP clients.
     #[cfg(madsim)]
     Madsim(super::whole::MadsimHost),
 }
 
-/// Evaluates `$call` with `$host` bound to the host inside `$any`.
+/// Evaluates `$call` with `$host` bound to the driver that the `AnyHost` `$any` wraps.
 macro_rules! delegate {
     ($any:expr, $host:ident => $call:expr) => {
         match $any {
@@ -46,7 +47,7 @@ macro_rules! delegate {
 }
 
 impl Host for AnyHost {
-    // The constant says what holds for both drivers, and the method what holds for the driver inside.
+    // The constant is the conservative value for both drivers. The method returns the value of the wrapped driver.
     const CONNECTS_FOR_EACH_CALL: bool = false;
 
     fn connects_for_each_call(&self) -> bool {

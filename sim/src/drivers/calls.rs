@@ -1,5 +1,6 @@
-//! Makes the calls of simulated clients through an [`Api`]. On the event loop that is a member's router, and these functions run
-//! in the member's process. On madsim it is a connection, and they run in the clients' process.
+//! Makes the calls of simulated clients through an [`Api`], for both drivers. With the event-loop driver, the `Api` is
+//! a member's router, and these functions run in the member's process. With the madsim driver it is a connection, and
+//! they run in the clients' process.
 
 use std::any::type_name_of_val;
 
@@ -28,7 +29,8 @@ use crate::{
     history::{Call, Reply},
 };
 
-/// Has a process run a handler.
+/// Runs `handler` as a task of `process`, and returns its result, or "connection reset" if the process exits first.
+/// Dropping the future cancels the handler.
 pub(crate) async fn run_in<H: Host, T: Send + 'static>(
     host: &H,
     process: Process,
@@ -37,7 +39,8 @@ pub(crate) async fn run_in<H: Host, T: Send + 'static>(
     run_as(host, process, type_name_of_val(&handler), handler).await
 }
 
-/// Likewise, for a handler of the kind with this name.
+/// Runs `handler` as a task of `process`, as [`run_in`] does. `name` identifies the kind of task for injected pauses
+/// and traces.
 pub(super) async fn run_as<H: Host, T: Send + 'static>(
     host: &H,
     process: Process,
@@ -46,7 +49,7 @@ pub(super) async fn run_as<H: Host, T: Send + 'static>(
 ) -> Result<T, Status> {
     let (mut reply, answered) = oneshot::channel();
     let answering = async move {
-        // As behind a connection: a client that has gone takes its handler along.
+        // As with a real connection, the handler is cancelled when its client goes away.
         let answer = tokio::select! {
             biased;
             () = reply.closed() => return,
@@ -58,7 +61,8 @@ pub(super) async fn run_as<H: Host, T: Send + 'static>(
     answered.await.unwrap_or_else(|_| Err(connection_reset()))
 }
 
-/// Carries a stream of watches.
+/// Opens a watch stream on `api`, sends it the requests from `asked`, and forwards its responses to `responses` until
+/// either side closes.
 pub(super) async fn serve_watch<M: MemberApi>(
     api: Api<M>,
     proof: Option<Proof>,
@@ -74,7 +78,8 @@ pub(super) async fn serve_watch<M: MemberApi>(
     }
 }
 
-/// Carries any other stream.
+/// Makes the call or opens the stream that `opening` describes, with the metadata of `envelope`, and forwards each
+/// response to `parts`. It is cancelled when the receiver of `parts` is dropped.
 pub(super) async fn open<M: MemberApi>(api: Api<M>, opening: Opening, envelope: Request<()>, parts: Parts) {
     let method = opening.name();
     let serving = async {
@@ -107,7 +112,7 @@ pub(super) async fn open<M: MemberApi>(api: Api<M>, opening: Opening, envelope: 
     while_read(&parts, serving).await;
 }
 
-/// Hands on what comes, until one of the two ends is gone.
+/// Forwards the items of `from` to `to`, until the stream ends or the channel's receiver is dropped.
 pub async fn forward<T>(mut from: impl Stream<Item = T> + Unpin, to: mpsc::Sender<T>) {
     while let Some(next) = from.next().await {
         if to.send(next).await.is_err() {
@@ -130,7 +135,7 @@ macro_rules! dispatch {
     };
 }
 
-/// Runs a call in its handler.
+/// Calls the gRPC method of `api` that matches `call`, with the metadata of `envelope`, and returns its reply.
 pub(super) async fn dispatch<M: MemberApi>(
     api: &Api<M>,
     call: Call,
@@ -186,7 +191,7 @@ pub(super) async fn dispatch<M: MemberApi>(
     }
 }
 
-/// Renews leases on one stream.
+/// Renews `leases` on one keep-alive stream, and returns up to one response per lease.
 pub(super) async fn renew<M: MemberApi>(
     api: &Api<M>,
     leases: Vec<i64>,

@@ -1,16 +1,19 @@
-//! Holds a member's task or thread wherever it has let go of state, while all others go on.
+//! Injects pauses into a member's tasks and threads at points where they hold no lock, while all others keep running.
+//! This exposes races in which a task acts on state that has changed since it read it.
 //!
 //! ```text
-//!   handler   wakes ─●─ lock, read, unlock ─●─────────── held ───────────▶ acts on what it read
-//!   applier                                     write ── write ── compact
+//!   handler        wakes ─●─ lock, read, unlock ─●────────── paused ──────────▶ acts on what it read
+//!   apply worker                                     write ── write ── compact
 //! ```
 //!
-//! The points come from the seams, so new code has them without being listed: a task is woken behind an await, is about
-//! to take a lock of `kontiki::sync`, or has let go of its last one. The simulated disk and backend have such locks, so
-//! each call of these is a point, too. Nobody is held with a lock: there is one real thread, which would wait for ever.
+//! The *pause points* come from the runtime and the locks, so code has them without being listed: a task wakes after an
+//! await, is about to take a lock of `kontiki::sync`, or has released its last one. The simulated disk and backend use
+//! such locks, so each call to them is a pause point too. A task is never paused while it holds a lock: there is only
+//! one real thread, which would deadlock.
 //!
-//! Points are told apart by the kind of task and its last locks. The more often one was passed, the less likely is a
-//! hold there: a point that a run passes ten times gets about as many holds as one that it passes at every tick.
+//! Pause points are identified by the kind of task and its most recent locks. The more often a point was passed, the
+//! less likely is a pause there: a point that a run passes ten times gets about as many pauses as one that it passes at
+//! every tick.
 
 use std::{
     cell::RefCell,
@@ -31,35 +34,39 @@ use crate::base::{
     units::Micros,
 };
 
-/// The shortest hold: about what a message takes.
+/// The shortest injected pause, which is about the latency of one message.
 const SPAN_MIN: Micros = 500;
 
-/// So many passes count as made before the first, so that not all holds are at the start of a run.
+/// Each pause point starts as if it had been passed this many times, so that the pauses don't all fall at the start of
+/// a run.
 const HEAD_START: u64 = 4;
 
-/// The oracles of the transport and of the proxy take all that a task does between two awaits for one step.
+/// The source directories whose locks are not pause points. The oracles of the transport and the proxy treat everything
+/// that a task does between two awaits as one step.
 const HELD_AT_AWAITS_ONLY: [&str; 2] = ["src/server/transport/", "src/server/proxy/"];
 
-/// A hold, as it is told to whoever traces them.
+/// A description of a pause that was injected into a member's task, for the trace.
 pub(crate) struct Hold {
     pub task: &'static str,
-    /// The task's last lock, or its next one; none behind an await.
+    /// The source location of the lock that the task is about to take or has just released. `None` if it is paused
+    /// after an await.
     pub place: Option<&'static Location<'static>>,
     pub span: Micros,
 }
 
 struct Holds {
     rng: Rng,
-    /// Between two holds at a point, the number of its passes grows by up to this factor.
+    /// How rare pauses are: between two pauses at one point, the point's pass count grows by up to this factor.
     rarity: u64,
     span_max: Micros,
-    /// At how many in a million points the tasks that are ready go first, without any time passing.
+    /// The chance, in parts per million, that a task yields to the other ready tasks at a pause point, without any time
+    /// passing.
     yields: u32,
-    /// For each point, how often it was passed, and at which pass it holds next.
+    /// For each pause point, by its hash: how often it was passed, and the pass count at which it pauses a task next.
     points: BTreeMap<u64, (u64, u64)>,
-    /// The last lock that was asked for.
+    /// The source location of the outermost lock that a task requested most recently, for the trace.
     place: Option<&'static Location<'static>>,
-    /// How long holds may still go on.
+    /// Returns the virtual time that remains until no more pauses may be injected.
     left: Box<dyn Fn() -> Micros>,
     tell: Box<dyn Fn(Hold)>,
 }
@@ -68,7 +75,8 @@ thread_local! {
     static HOLDS: RefCell<Option<Holds>> = const { RefCell::new(None) };
 }
 
-/// Tasks of this thread's run are held from now on. No hold lasts beyond `until`.
+/// Starts injecting pauses into members' tasks in the run on this thread. No pause lasts beyond `until`, and each is
+/// reported to `tell`.
 pub(crate) fn begin<H: Host>(host: H, seed: u64, until: Micros, tell: impl Fn(Hold) + 'static) {
     let rng = Rng::of(seed, "holds");
     let holds = Holds {
@@ -85,7 +93,7 @@ pub(crate) fn begin<H: Host>(host: H, seed: u64, until: Micros, tell: impl Fn(Ho
     observe_locks(Some(observe));
 }
 
-/// Nothing is held any more.
+/// Stops injecting pauses in the run on this thread.
 pub(crate) fn end() {
     observe_locks(None);
     drop(HOLDS.take());
@@ -95,13 +103,14 @@ fn are_on() -> bool {
     HOLDS.with_borrow(|holds| holds.as_ref().is_some_and(|holds| (holds.left)() > 0))
 }
 
-/// The context of a task of a kind.
+/// Creates the initial fiber context for a task of the kind `name`.
 pub(crate) fn context(name: &'static str) -> Context {
     Context { task: xxh3_64(name.as_bytes()), name, ..Context::default() }
 }
 
 impl Holds {
-    /// For how long a task is held that passes a point; 0 if it only lets others go first.
+    /// Counts one pass of a pause point, and returns how long to pause the task: 0 to only yield to other ready tasks,
+    /// or `None` to continue.
     fn pass(&mut self, context: &Context, side: u64) -> Option<Micros> {
         let point = mix(mix(context.task ^ context.trail[0]) ^ context.trail[1]) ^ side;
         let gap = |passes: u64| 1 + self.rng.below((passes + HEAD_START) * self.rarity);
@@ -111,7 +120,7 @@ impl Holds {
             return self.rng.chance(self.yields).then_some(0);
         }
         *next = *passes + gap(*passes);
-        // Half of them are near the longest: the state has to change meanwhile.
+        // Half of the pauses are close to the maximum, so that the state has time to change.
         let shortest = if self.rng.chance(500_000) { SPAN_MIN } else { self.span_max / 4 };
         let span = self.rng.log_between(shortest, self.span_max).min((self.left)());
         (self.tell)(Hold { task: context.name, place: self.place, span });
@@ -119,7 +128,8 @@ impl Holds {
     }
 }
 
-/// The running fiber passes a point.
+/// Passes a pause point, where the running fiber may be suspended. `side` is 0 before taking a lock, 1 after releasing
+/// one, and 2 after an await.
 fn pass(context: &Context, side: u64) {
     let span = HOLDS.with_borrow_mut(|holds| {
         holds.as_mut().filter(|holds| (holds.left)() > 0).and_then(|holds| holds.pass(context, side))
@@ -156,8 +166,8 @@ fn observe(event: LockEvent) {
     }
 }
 
-/// Runs a seam's call, with what the simulator notes of it, as if under one lock: there is a point before it and one behind
-/// it, and none inside.
+/// Runs `call`, typically an I/O call together with the simulator's recording of it, as one atomic step. There is a
+/// pause point before it and one after it, but none inside.
 #[track_caller]
 pub(crate) fn noted<T>(call: impl FnOnce() -> T) -> T {
     observe(LockEvent::Locking(Location::caller()));
@@ -166,8 +176,9 @@ pub(crate) fn noted<T>(call: impl FnOnce() -> T) -> T {
     done
 }
 
-/// Runs a fiber to its next turn that is no stop. `spared_until` is kept for its task: one that all requests need is held
-/// for a third of the time at most.
+/// Drives a fiber with `resume` until it finishes or is pending, sleeping through its injected pauses. After a pause,
+/// the task is exempt from further ones until `spared_until`, so that a task which all requests need is paused for at
+/// most a third of the time.
 pub(crate) async fn run<H: Host>(
     host: &H,
     spared_until: &mut Micros,
@@ -197,7 +208,8 @@ async fn wait_once(before: impl Fn(&task::Context<'_>)) {
     poll_fn(wait).await;
 }
 
-/// A member's task, which may be held at each of its points.
+/// Wraps `work`, a member's task of the kind `name`, so that pauses can be injected after its awaits and around its
+/// locks. Adds nothing if pauses are off.
 pub(crate) fn task<H: Host>(
     host: &H,
     name: &'static str,
@@ -228,7 +240,7 @@ pub(crate) fn task<H: Host>(
             let Turn::Pending(rest) = turn.await else { return };
             (work, known) = (rest, fiber.context.unwrap_or(known));
             drop(fiber);
-            // What woke it while it stood still is not known any more, so it has another look.
+            // If the task was paused, it may have missed a wake-up meanwhile, so poll it again without waiting.
             if turns == 1 {
                 wait_once(|_| {}).await;
             }
@@ -255,7 +267,8 @@ mod tests {
         },
     };
 
-    /// Two tasks count in one row, each step a read and a write without an await between them. Gives the row.
+    /// Runs two tasks that each increment one backend row 100 times, by a read and a write with no await between them.
+    /// Returns the row's final value. With a `seed`, pauses are injected.
     fn count(seed: Option<u64>) -> u8 {
         let (executor, tables, done) = (Executor::new(), MemBackend::new(), Arc::new(Mutex::new(0)));
         seed.inspect(|seed| begin(executor.clone(), *seed, 1_000_000, drop));

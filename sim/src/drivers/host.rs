@@ -1,4 +1,5 @@
-//! What runs the tasks of a simulated cluster: the seam between the two drivers.
+//! The [`Host`] trait, through which the simulator gets virtual time, runs tasks in simulated processes, and makes
+//! clients' calls. The event-loop driver and the madsim driver implement it.
 
 use std::{future::Future, pin::Pin};
 
@@ -16,24 +17,26 @@ use crate::{
     history::{Call, Reply},
 };
 
-/// A task.
+/// A boxed future that a driver runs as a task.
 pub type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Whose task it is: 0 is the world's own, each member's process has one of its own.
+/// The id of a simulated process, which owns tasks and can be killed or paused. Each start of a member gets a fresh id,
+/// and 0 is the simulator itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Process(pub u32);
 
 impl Process {
-    /// The world's own, which nothing ever stops.
+    /// The process of the simulator's own tasks, such as clients and faults. It is never killed or paused.
     pub const WORLD: Self = Self(0);
 }
 
-/// A request with what proves who the client is, as it reaches a handler.
+/// Wraps `message` in a gRPC request that carries the client's credentials `proof`, in the form in which a handler
+/// receives them.
 pub fn with_proof<T>(message: T, proof: Option<&Proof>) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     match proof {
         Some(Proof::Token(token)) => {
-            // A token that can't be a header's value counts as none.
+            // A token that is not a valid header value is left out.
             if let Ok(token) = token.parse() {
                 request.metadata_mut().insert("token", token);
             }
@@ -47,83 +50,91 @@ pub fn with_proof<T>(message: T, proof: Option<&Proof>) -> tonic::Request<T> {
     request
 }
 
-/// What came back on a stream of renewals.
+/// The responses and errors that a client received on a lease keep-alive stream.
 pub type Renewed = Vec<Result<pb::LeaseKeepAliveResponse, Status>>;
 
-/// A stream of renewals. It stays open: its end would end the renewals with it.
+/// Returns a stream with one keep-alive request for each of `leases`. The stream then stays open, because closing it
+/// would cancel the pending renewals.
 pub fn renewals(leases: Vec<i64>) -> impl Stream<Item = pb::LeaseKeepAliveRequest> + Send + Sync + Unpin {
     let requests: Vec<_> = leases.into_iter().map(|id| pb::LeaseKeepAliveRequest { id }).collect();
     stream::iter(requests).chain(stream::pending())
 }
 
-/// The answer on a stream with one renewal.
+/// Returns the result of a keep-alive stream that renewed a single lease, or "connection reset" if there was no
+/// response.
 pub fn only_renewal(mut renewed: Renewed) -> Result<Reply, Status> {
     renewed.pop().unwrap_or_else(|| Err(connection_reset())).map(Reply::from)
 }
 
-/// What a client sees whose member has gone.
+/// Returns the error that a client gets when the member's process exits during its call.
 pub fn connection_reset() -> Status {
     Status::unavailable("connection reset")
 }
 
-/// What proves who a client is.
+/// The credentials with which a simulated client authenticates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Proof {
-    /// What a member gave it for its password.
+    /// An auth token, which a member issued in exchange for the user's password.
     Token(String),
-    /// A certificate with a user's name.
+    /// A client certificate, represented by its common name, which is the user's name.
     Certificate(String),
 }
 
-/// Runs tasks on virtual time, all in one thread.
+/// A driver of the simulation: it runs the tasks of simulated processes on virtual time, all on one thread, and carries
+/// clients' calls to members.
 pub trait Host: Clone + Send + Sync + 'static {
-    /// Whether a member takes each call for one of another connection. It is fair between connections, not within one.
+    /// Whether a member sees each client call as coming from a separate connection. This matters because a member is
+    /// fair between connections, but not within one.
     const CONNECTS_FOR_EACH_CALL: bool;
 
-    /// Whether the handler of a call ends when its client gives up, as it does behind a real connection.
+    /// Whether a call's handler is cancelled when its client gives up, as it is with a real connection.
     const CANCELS_CALLS: bool = true;
 
-    /// [`Self::CONNECTS_FOR_EACH_CALL`] for this host, which may choose its driver at run time.
+    /// Returns whether a member sees each client call as coming from a separate connection. It overrides
+    /// [`Self::CONNECTS_FOR_EACH_CALL`] in a host that chooses its driver at run time.
     fn connects_for_each_call(&self) -> bool {
         Self::CONNECTS_FOR_EACH_CALL
     }
 
-    /// Whether members use the shipped listeners and HTTP clients. These need madsim's tasks and timers.
+    /// Returns whether members use the production listeners and HTTP clients, which need madsim's tasks and timers.
     fn has_wire(&self) -> bool {
         false
     }
 
-    /// The time.
+    /// Returns the current virtual time.
     fn now(&self) -> Micros;
 
-    /// Waits until a moment.
+    /// Returns a future that completes at the virtual time `at`.
     fn sleep_until(&self, at: Micros) -> impl Future<Output = ()> + Send + 'static;
 
-    /// Does something at a moment, whatever else is then paused or dead.
+    /// Schedules `act` to run at the virtual time `at`. It belongs to no member's process, so kills and pauses don't
+    /// affect it.
     fn at(&self, at: Micros, act: Box<dyn FnOnce() + Send>);
 
-    /// Starts a process at an address, where none runs.
+    /// Creates a simulated process at `address`, where no other process may be running.
     fn start(&self, address: Address) -> Process;
 
-    /// Starts a task in a process; one that has ended drops it.
+    /// Spawns `work` as a task of `process`. If that process has been killed, the task is dropped.
     fn spawn(&self, process: Process, work: Work);
 
-    /// Starts a task that has a thread of its own: it goes on while others of its process keep theirs busy.
+    /// Spawns `work` on a simulated thread of its own in `process`, so that it keeps running while the process's other
+    /// tasks occupy their shared thread.
     fn spawn_thread(&self, process: Process, work: Work) {
         self.spawn(process, work);
     }
 
-    /// Ends a process: its tasks are dropped where they are.
+    /// Kills `process`: its tasks are dropped at their current await points.
     fn kill(&self, process: Process);
 
-    /// Stops a process, which knows nothing of it, or lets it go on.
+    /// Pauses or resumes all tasks of `process`, without the process being notified, as SIGSTOP and SIGCONT do.
     fn pause(&self, process: Process, paused: bool);
 
-    /// A member's process serves clients from now on. Only a host with a network of its own needs to know.
+    /// Notifies the driver that a member's process has begun to serve clients. Only a driver with its own network needs
+    /// this; the default does nothing.
     fn serve<M: MemberApi>(&self, _process: Process, _address: Address, _api: Api<M>) {}
 
-    /// Has the member at an address answer a call, of whoever the client has proved to be. Dropping this is what a client
-    /// does that gives up.
+    /// Makes a unary call to the member at `address` with the credentials `proof`, and returns the reply. Dropping the
+    /// future simulates a client that gives up.
     fn call<M: MemberApi>(
         &self,
         process: Process,
@@ -133,7 +144,8 @@ pub trait Host: Clone + Send + Sync + 'static {
         proof: Option<Proof>,
     ) -> impl Future<Output = Result<Reply, Status>> + Send;
 
-    /// Has the member at an address renew leases on one stream. Gives its answers, up to the first error.
+    /// Renews `leases` on one keep-alive stream to the member at `address`. Returns the responses, up to the first
+    /// error.
     fn renew<M: MemberApi>(
         &self,
         process: Process,
@@ -143,7 +155,8 @@ pub trait Host: Clone + Send + Sync + 'static {
         proof: Option<Proof>,
     ) -> impl Future<Output = Result<Renewed, Status>> + Send;
 
-    /// Opens a stream of watches with the member at an address: what comes goes to `responses`, until the stream ends.
+    /// Opens a watch stream to the member at `address`, which sends `requests` and delivers the member's responses to
+    /// `responses` until the stream ends.
     fn watch<M: MemberApi>(
         &self,
         process: Process,
@@ -154,9 +167,9 @@ pub trait Host: Clone + Send + Sync + 'static {
         responses: mpsc::Sender<Result<pb::WatchResponse, Status>>,
     );
 
-    /// Sends a request to the member at an address, with the metadata and extensions of `envelope`. What comes back
-    /// goes to `parts`; dropping their receiver is what a client does that gives up. A host that does not implement this
-    /// resets the connection.
+    /// Sends the request `opening` to the member at `address`, with the metadata and extensions of `envelope`, and
+    /// delivers the responses to `parts`. Dropping their receiver simulates a client that gives up. The default
+    /// implementation resets the connection.
     fn open<M: MemberApi>(
         &self,
         _process: Process,
@@ -168,7 +181,7 @@ pub trait Host: Clone + Send + Sync + 'static {
     ) {
     }
 
-    /// Waits.
+    /// Returns a future that completes after `micros` microseconds of virtual time.
     fn sleep(&self, micros: Micros) -> impl Future<Output = ()> + Send + 'static {
         self.sleep_until(self.now() + micros)
     }

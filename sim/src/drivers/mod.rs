@@ -1,4 +1,5 @@
-//! What runs the tasks of a simulated cluster: one seam, [`host::Host`], and two drivers behind it.
+//! The drivers, which run the tasks of a simulated cluster on virtual time. The rest of the simulator uses the trait
+//! [`host::Host`], which the event-loop driver (`storm`) and the madsim driver (`whole`) implement.
 
 mod any_host;
 mod calls;

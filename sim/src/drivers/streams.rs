@@ -1,4 +1,5 @@
-//! Requests that are answered with a stream, and what comes back on it.
+//! The types with which simulated clients open a gRPC stream through `Host::open` and receive its responses, and the
+//! helpers with which both drivers forward those responses under flow control.
 
 use std::pin::pin;
 
@@ -10,26 +11,26 @@ use tonic::{Response, Status};
 use super::reach::Rpc;
 use crate::history::{Call, Reply};
 
-/// What a stream is opened with.
+/// The request with which a simulated client opens a response stream through `Host::open`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Opening {
-    /// A unary call, whose stream has one part.
+    /// A unary call, treated as a stream with a single response.
     Call(Call),
-    /// `KV.RangeStream`.
+    /// A `KV.RangeStream` request, which returns a range in chunks.
     RangeStream(pb::RangeRequest),
-    /// `Election.Observe`.
+    /// An `Election.Observe` request, which streams the election's leaders.
     Observe(electionpb::LeaderRequest),
-    /// `Maintenance.Snapshot`.
+    /// A `Maintenance.Snapshot` request, which streams a backup.
     Snapshot,
-    /// A stream of watches on which nothing is asked.
+    /// A watch stream on which the client sends no requests.
     IdleWatch,
-    /// A stream of renewals on which nothing is asked.
+    /// A lease keep-alive stream on which the client sends no requests.
     IdleKeepAlive,
 }
 
 impl Opening {
-    /// The name of its method.
+    /// Returns the name of the gRPC method that this request calls.
     pub(super) const fn name(&self) -> &'static str {
         match self {
             Self::Call(call) => call.name(),
@@ -42,19 +43,20 @@ impl Opening {
     }
 }
 
-/// What comes back.
+/// One item that a simulated client receives on a stream opened with `Host::open`: a response, or the end of the
+/// stream.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Part {
-    /// The answer to a unary call, a renewal, or a leader that is observed.
+    /// The response to a unary call, a lease keep-alive response, or a leader from `Election.Observe`.
     Reply(Reply),
-    /// Of a range.
+    /// One chunk of a `KV.RangeStream` response.
     Range(pb::RangeStreamResponse),
-    /// Of a backup.
+    /// One chunk of a backup from `Maintenance.Snapshot`.
     Snapshot(pb::SnapshotResponse),
-    /// Of a stream of watches.
+    /// A response on a watch stream.
     Watch(pb::WatchResponse),
-    /// The member has ended the stream without an error.
+    /// The member has closed the stream without an error.
     End,
 }
 
@@ -64,10 +66,12 @@ impl Part {
     }
 }
 
-/// Where parts go. If this is dropped before an end or an error, the connection was reset.
+/// The channel on which a client receives the responses of a stream. If the sender is dropped before [`Part::End`] or
+/// an error, the connection was reset.
 pub type Parts = mpsc::Sender<Result<Part, Status>>;
 
-/// Passes a stream on. As with flow control, a message is taken from the member only when the client has room for it.
+/// Forwards the responses of the `opened` stream to `parts`, converting each with `part`. As with flow control, it
+/// takes a message from the member only when the client has capacity for it.
 pub(super) async fn pump<T>(
     rpc: Rpc,
     opened: Result<Response<impl Stream<Item = Result<T, Status>>>, Status>,
@@ -89,7 +93,7 @@ pub(super) async fn pump<T>(
     }
 }
 
-/// Serves a stream until it is over or its client has gone.
+/// Runs `serving` until it completes, or until the client drops the receiver of `parts`.
 pub(super) async fn while_read(parts: &Parts, serving: impl Future<Output = ()>) {
     tokio::select! {
         biased;

@@ -1,4 +1,5 @@
-//! The fault atlas: who holds a good copy of what is committed, and so what may be lost.
+//! Limits which members the nemesis may damage or remove. A majority of the voters must keep intact data, under every
+//! configuration that any member may act on, so that no committed entry is lost.
 
 use super::Nemesis;
 use crate::{
@@ -8,14 +9,16 @@ use crate::{
 };
 
 impl<H: Host> Nemesis<H> {
-    /// Whether the others hold all that is committed, now and when this member has lost everything.
+    /// Returns whether `member` may lose all its data, because the other members would still form an intact majority
+    /// that holds every committed entry.
     pub(super) fn may_lose(&self, member: Address) -> bool {
         let is_spare = self.views_without(member).iter().all(|voters| self.do_without(member, voters));
         !Excuse::KeepMajority.applies(!is_spare)
     }
 
-    /// The sets of voters that the others act on, or will once they have replayed their logs. One that does not know yet
-    /// that a member is out goes on asking it for its vote.
+    /// Returns the voter sets that the intact members other than `member` use now, or will use after replaying their
+    /// logs. All of them matter, because a member that has not learned of a removal still asks the removed member for
+    /// its vote.
     fn views_without(&self, member: Address) -> Vec<Vec<Address>> {
         let (world, mut views) = (&self.world, vec![self.world.voters()]);
         for other in world.living().into_iter().filter(|other| *other != member && self.is_sound(*other)) {
@@ -25,9 +28,9 @@ impl<H: Host> Nemesis<H> {
         views
     }
 
-    /// Whether most of these voters are sound, and another one than this.
+    /// Returns whether a majority of `voters` is intact without counting `member`.
     fn do_without(&self, member: Address, voters: &[Address]) -> bool {
-        // Who may become a voter at any time takes part in a majority, and may not be there to make one.
+        // A learner that may be promoted at any time raises the quorum, but may not be able to contribute to it.
         let promoting = lock(&self.promoting).clone();
         let coming = |address: &Address| {
             !voters.contains(address) && self.world.id(*address).is_some_and(|id| promoting.contains(&id))
@@ -37,7 +40,8 @@ impl<H: Host> Nemesis<H> {
         voters.iter().filter(sound).count() * 2 > voters.len() + coming
     }
 
-    /// Whether those who vote then hold all that is committed, now and when this member is gone.
+    /// Returns whether `member` may be removed from the cluster, because a majority of the remaining voters is intact
+    /// and so holds every committed entry.
     pub(super) fn may_remove(&self, member: Address) -> bool {
         let is_spare = self.views_without(member).into_iter().all(|mut left| {
             left.retain(|voter| *voter != member);
@@ -46,7 +50,8 @@ impl<H: Host> Nemesis<H> {
         !Excuse::KeepMajority.applies(!is_spare)
     }
 
-    /// Whether a member is counted on: it has been admitted, runs on a sound disk, and nobody has asked for its removal.
+    /// Returns whether `member` counts toward an intact majority: it has been admitted, is running on an undamaged
+    /// disk, and nobody has requested its removal.
     fn is_sound(&self, member: Address) -> bool {
         let leaving = lock(&self.leaving).clone();
         self.world.runs(member)

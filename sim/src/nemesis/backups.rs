@@ -1,5 +1,5 @@
-//! Backups: taken from any member at any moment, restored into a new cluster, and compared with the state of that
-//! moment.
+//! The backup fault of the nemesis: it takes a backup from any member at any time, restores it into a separate cluster,
+//! and checks that the result is the original cluster's state at that time.
 
 use std::{path::Path, sync::atomic::Ordering::Relaxed};
 
@@ -26,10 +26,10 @@ use crate::{
     history::{Call, Op, Outcome, Reply},
 };
 
-/// Where the members of restored clusters are, one after the other.
+/// The addresses that are assigned, in rotation, to the members of clusters restored from backups.
 const RESTORED_AT: std::ops::Range<Address> = 200..250;
 
-/// How often a new cluster is asked for something, and how long after each other.
+/// The maximum number of attempts of a request to a restored cluster. They are `TRIED_EVERY` apart.
 const TRIES_MAX: usize = 40;
 const TRIED_EVERY: Micros = 250_000;
 
@@ -38,7 +38,8 @@ fn everything() -> pb::RangeRequest {
 }
 
 impl<H: Host> Nemesis<H> {
-    /// Takes a backup of a member and restores it. What the member had answered before is in it.
+    /// Takes a backup from `member`, sleeping `pause` after each chunk, restores it into a separate cluster, and checks
+    /// the result. The backup must contain everything that the member had shown to clients before.
     pub(super) async fn back_up(&self, member: Address, pause: Micros) {
         let world = &self.world;
         let Some(process) = world.process(member) else { return };
@@ -60,7 +61,7 @@ impl<H: Host> Nemesis<H> {
         if let Err(fault) = restore(&new, address, &file) {
             return world.fail(format!("backup/whole: it can't be restored: {fault}"));
         }
-        // The new cluster's own counts are dropped with it.
+        // Copy this count, because the restored cluster's counters are dropped with it.
         if new.probe.counts().contains_key("power lost in a restore") {
             world.probe.count("restore with each power loss");
         }
@@ -80,7 +81,7 @@ impl<H: Host> Nemesis<H> {
         let state = ask(&new, &client, address, range.clone()).await;
         let has_lost_keys =
             new.record(|history| history.applied.iter().any(|batch| batch.revision.is_some()));
-        // A deletion is taken even if the old cluster was full.
+        // A deletion is accepted even if the original cluster had exceeded its quota.
         let delete = pb::DeleteRangeRequest { key: "nothing".into(), ..Default::default() };
         let written = ask(&new, &client, address, delete).await;
         match (leases, state, written) {
@@ -91,7 +92,8 @@ impl<H: Host> Nemesis<H> {
                 world.probe.count("backup restored");
                 world.fail_if(backup::stale(&seen, &state));
                 world.fail_if(backup::leaseless(&leases, &state));
-                // To the oracles it is what the old cluster showed when the backup began.
+                // Present the restored state to the oracles as a read of the original cluster, made while the backup
+                // was taken.
                 state.header = Some(pb::ResponseHeader {
                     revision: state.header.take().unwrap_or_default().revision,
                     member_id: Op::NOBODY.into(),
@@ -112,15 +114,16 @@ impl<H: Host> Nemesis<H> {
         new.end();
     }
 
-    /// Reads a backup piece by piece; none if the member does not give all of it.
+    /// Downloads a backup from `member` chunk by chunk, sleeping `pause` after each. Returns `None` if the download
+    /// fails or is incomplete, or if `process` has been replaced.
     async fn save(&self, member: Address, process: Process, pause: Micros) -> Option<Vec<u8>> {
         let world = &self.world;
         let handle = world.handle(member)?;
-        // One that has just started may not know yet that what it had shown is committed.
+        // A restarted member may not know yet that what it had shown is committed.
         if world.process(member)? != process {
             return None;
         }
-        // Only its endpoint knows what it has shown through a relay target.
+        // Go through the gRPC endpoint: only that knows what the member has shown through a relay target.
         if world.net.has_relayed(member, 0) {
             let file = fetch_backup(&self.operator, member, pause).await;
             return file.filter(|_| world.process(member) == Some(process));
@@ -137,7 +140,8 @@ impl<H: Host> Nemesis<H> {
     }
 }
 
-/// As with etcd, a restore keeps the alarms of its backup, and the operator disarms them.
+/// Disarms the CORRUPT alarms of a restored member, as an operator would. As in etcd, a restore keeps the alarms of its
+/// backup.
 async fn disarm_corrupt<H: Host>(world: &World<H>, client: &Client<H>, member: Address) {
     let kept = world.copy_of_tables(member).and_then(|tables| Alarms::load(&tables).ok());
     for alarm in kept.map(|alarms| alarms.get(AlarmKind::Corrupt)).unwrap_or_default() {
@@ -145,7 +149,8 @@ async fn disarm_corrupt<H: Host>(world: &World<H>, client: &Client<H>, member: A
     }
 }
 
-/// Asks the only member of a new cluster until it answers.
+/// Retries `call` on `member`, the only member of a restored cluster, until it succeeds. Returns `None` after
+/// `TRIES_MAX` attempts.
 async fn ask<H: Host>(
     world: &World<H>,
     client: &Client<H>,
@@ -162,7 +167,7 @@ async fn ask<H: Host>(
     None
 }
 
-/// Restores the file of a backup as the only member of a new cluster.
+/// Restores the backup `file` at `address`, as the only member of the cluster `new`.
 fn restore<H: Host>(new: &World<H>, address: Address, file: &[u8]) -> Result<(), Fault> {
     let (disk, path) = (MemDisk::new(), "/backup");
     let write = || -> std::io::Result<_> {

@@ -1,5 +1,5 @@
-//! Damage that no start sees, and that the scrubber has to find: in the log or the tables of a member that runs. And tables
-//! without a state hash, as etcd leaves them.
+//! Injects damage that a start does not detect, and that consistency checks and the scrubber must find: corruption in
+//! the WAL or backend of a running member. It also removes a backend's state hash, as if etcd had written that backend.
 
 use std::time::Duration;
 
@@ -13,10 +13,11 @@ use crate::{
 };
 
 impl<H: Host> Nemesis<H> {
-    /// Carries out `Fault::Rot`. The upper bits of its offset choose what rots, and when.
+    /// Injects `Fault::Rot` into `member`. The upper bits of `offset` choose between bit rot while the member is down,
+    /// corruption while it runs, and the loss of its state hash.
     pub(super) async fn rot(&self, member: Address, (file, offset, mask): (u64, u64, u8), down: Micros) {
         let (world, options) = (&self.world, self.world.integrity());
-        // With the default pause between checks, the repair would fall into the liveness phase.
+        // With the default interval between consistency checks, the repair would fall into the liveness phase.
         let is_checked = options.repair && options.check_interval != Duration::ZERO;
         let damage = rot::rot(file, offset, mask);
         let flaw = match (offset >> 16) % 8 {

@@ -1,4 +1,5 @@
-//! A member serves its clients' requests, but its responses are lost. The tutorial builds this fault.
+//! The fault in which a member serves its clients' requests, but its responses are lost. The tutorial in
+//! `docs/simulator.md` uses it to show how to add a fault.
 
 use super::Nemesis;
 use crate::{
@@ -8,7 +9,7 @@ use crate::{
 };
 
 impl<H: Host> Nemesis<H> {
-    /// Cuts the link from a drawn member to the clients, at a drawn time and for up to two seconds.
+    /// Schedules a cut of the link from a random member to the clients, at a random time and for up to two seconds.
     pub(super) fn plan_lost_responses(&self, plan: &Plan) {
         let (nemesis, rng) = (self.clone(), Rng::of(plan.seed, "lost responses"));
         self.spawn(async move {

@@ -1,8 +1,10 @@
-//! Carries out a plan's faults. Each is a task of its own that begins, waits, and heals what it broke.
+//! The nemesis, which injects the faults of a plan into the simulated cluster and acts as its operators. Each fault is
+//! a task that breaks something, waits, and then heals it.
 //!
-//! **Fault atlas.** A fault that may cost what a member promised (rot, a wiped disk) is carried out only while the
-//! rest of the cluster holds every committed byte: such members repair themselves, are replaced, or stay down, and are always fewer than
-//! half of the voters. Where a disk may rot is in `nemesis/rot`. All other faults may come together as the plan has them.
+//! **Limits on damage.** A fault that can destroy a member's durable data (bit rot, a wiped disk) is injected only
+//! while the rest of the cluster holds all committed data. Damaged members repair themselves, are replaced, or stay
+//! down, and are always fewer than half of the voters. `nemesis/rot` defines which parts of a disk may be damaged. All
+//! other faults may overlap as the plan schedules them.
 
 mod atlas;
 mod backups;
@@ -44,41 +46,42 @@ use crate::{
     plan::{Extra, Fault, Moment, Plan, Who, link::Link},
 };
 
-/// How long after the last fault operators go on with what they have begun.
+/// How long after the end of the fault phase simulated operators keep working on a change that they have begun.
 pub const OPERATOR_MAX: Micros = 7_000_000;
 
-/// How long an operator waits for an answer.
+/// The timeout for each call that a simulated operator makes.
 const PATIENCE: Micros = 3_000_000;
 
-/// Carries out faults.
+/// Injects the faults of a plan into a simulated cluster, and performs operator actions such as membership changes.
 #[derive(Clone)]
 pub struct Nemesis<H: Host> {
     world: World<H>,
     operator: Client<H>,
     rng: Rng,
-    /// No fault goes on beyond this.
+    /// The end of the fault phase. No fault lasts beyond this time.
     calm_from: Micros,
-    /// The members that somebody is adding, replacing or removing: operators do one such thing at a time, or at least
-    /// not two with the same member.
+    /// The members that an operator is currently adding, replacing or removing. Two changes of one member never
+    /// overlap, and some runs allow only one change at a time.
     changing: Arc<Mutex<BTreeSet<Address>>>,
-    /// Whom somebody has asked to be removed: they may be out at any time.
+    /// The members whose removal an operator has requested. It may take effect at any time.
     leaving: Arc<Mutex<BTreeSet<NodeId>>>,
-    /// Learners whose promotion was asked for, and may be done at any time.
+    /// The learners whose promotion an operator has requested. It may take effect at any time.
     promoting: Arc<Mutex<BTreeSet<NodeId>>>,
-    /// The follower that was picked last, and when: faults that come together mean the same one.
+    /// When a follower was last picked as a fault's target, and which one, so that simultaneous faults hit the same
+    /// follower.
     picked: Arc<Mutex<(Micros, Address)>>,
-    /// Where the moment came that was waited for.
+    /// For a fault that waited for a trigger event, the member in which that event occurred.
     struck: Option<Address>,
-    /// The member that a fault hit last.
+    /// The address of the member that a fault hit most recently.
     last_hit: Arc<AtomicU32>,
-    /// How many backups have been restored.
+    /// The number of backups that have been restored in this run.
     restored: Arc<AtomicU32>,
-    /// How many faults and operators have yet to finish.
+    /// The number of fault and operator tasks that have not finished yet.
     under_way: Arc<AtomicU32>,
 }
 
 impl<H: Host> Nemesis<H> {
-    /// For one run.
+    /// Creates the nemesis for one run of `plan`. It injects nothing until [`Self::unleash`] is called.
     pub fn new(world: World<H>, plan: &Plan) -> Self {
         let operator = Client::new(world.clone(), Op::OPERATOR, PATIENCE).as_root();
         let rng = Rng::of(plan.seed, "nemesis");
@@ -98,7 +101,7 @@ impl<H: Host> Nemesis<H> {
         }
     }
 
-    /// Sets all faults of a plan to go.
+    /// Schedules all faults of `plan`, and those of the run's scenario options, as background tasks.
     pub fn unleash(&self, plan: &Plan) {
         if self.world.has(Extra::Aftershocks) {
             self.world.begin_aftershocks(Rng::of(plan.seed, "aftershocks"), plan.calm_from);
@@ -136,7 +139,8 @@ impl<H: Host> Nemesis<H> {
         self.world.host.spawn(Process::WORLD, Box::pin(counted));
     }
 
-    /// Whether all faults are over. Operators finish what they have begun, also in the liveness phase.
+    /// Returns whether all faults and operator actions have finished. Operators may still be busy in the liveness
+    /// phase.
     pub(crate) fn is_done(&self) -> bool {
         self.under_way.load(Relaxed) == 0
     }
@@ -149,7 +153,7 @@ impl<H: Host> Nemesis<H> {
             Who::Struck => Some(self.struck.unwrap_or(self.last_hit.load(Relaxed)))
                 .filter(|address| living.contains(address)),
             Who::Leader => leader.or_else(|| living.first().copied()),
-            // Addresses are given in turn.
+            // Addresses are assigned in ascending order.
             Who::Newest => living.last().copied(),
             Who::Follower => {
                 let followers: Vec<Address> = living.into_iter().filter(|a| Some(*a) != leader).collect();
@@ -174,7 +178,7 @@ impl<H: Host> Nemesis<H> {
         self.world.probe.event(|| Event::Fault { member, text: format!("{fault:?}") });
     }
 
-    /// What a member is when a fault hits it, for the coverage report.
+    /// Returns the state of `member` for the coverage report, such as "leader" or "down". Address 0 gives "all".
     fn state_of(&self, member: Address) -> &'static str {
         match self.world.handle(member) {
             _ if member == 0 => "all",
@@ -190,7 +194,7 @@ impl<H: Host> Nemesis<H> {
         self.world.probe.event(|| Event::Fault { member, text: format!("end of {}", fault.name()) });
     }
 
-    /// For faults within faults.
+    /// Returns a boxed future that injects `fault`. Boxing allows the recursion when one fault contains another.
     fn boxed(self, fault: Fault) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         Box::pin(async move { self.carry_out(fault).await })
     }
@@ -207,7 +211,7 @@ impl<H: Host> Nemesis<H> {
         }
     }
 
-    /// Faults that are not one member's.
+    /// Injects a fault that does not target one existing member, such as a partition or the crash of all members.
     async fn of_none(&self, fault: &Fault) {
         match fault {
             Fault::CrashAll { power, down } => self.crash_all(fault, *power, *down).await,
@@ -241,12 +245,12 @@ impl<H: Host> Nemesis<H> {
         }
     }
 
-    /// Faults of one member.
+    /// Injects a fault that targets `member`, and returns when the fault has ended.
     async fn of_one(&self, fault: &Fault, member: Address) {
         let world = &self.world;
         match fault {
             Fault::Crash { power, down, .. } => {
-                // In the middle of a write, if there is one.
+                // Lose power in the middle of a disk write, if there is one.
                 if *power && self.rng.chance(400_000) {
                     if let Some(disk) = world.disk(member) {
                         disk.crash_at(disk.operations() + self.rng.below(3));
@@ -255,7 +259,7 @@ impl<H: Host> Nemesis<H> {
                 }
                 world.crash(member, if *power { End::Power } else { End::Kill });
                 self.wait(*down).await;
-                // Another operator must not put a new member in its place meanwhile (seed 151).
+                // Another operator must not replace the member meanwhile.
                 self.alone(member, self.start_without_disk(member)).await;
                 world.start(member);
             }
@@ -312,7 +316,8 @@ impl<H: Host> Nemesis<H> {
         }
     }
 
-    /// Faults of one member's disk.
+    /// Injects a fault into the disk of `member`. A fault that could destroy data is skipped unless the other members
+    /// hold that data.
     async fn of_disk(&self, fault: &Fault, member: Address) {
         let world = &self.world;
         let (Some(disk), Some(pace)) = (world.disk(member), world.pace(member)) else { return };
@@ -330,7 +335,7 @@ impl<H: Host> Nemesis<H> {
                 pace.set_sync(world.knobs.sync);
             }
             Fault::DiskError { operation, errno, down, .. } if self.may_lose(member) => {
-                // It may stop, but what it has promised is on the disk: only what failed is not.
+                // The member may exit, but all that it has acknowledged is on the disk; only the failed write is not.
                 let sound = !world.excused().contains(&member);
                 world.excuse_from_starting(member);
                 world.set_faulty_disk(member, true);
@@ -340,13 +345,13 @@ impl<H: Host> Nemesis<H> {
                     disk.fail_at(disk.operations() + operation, *errno);
                 }
                 self.wait(*down).await;
-                // What the system keeps of a write that failed goes with the power.
+                // A power loss discards what the page cache keeps of the failed write.
                 world.crash(member, End::Power);
                 disk.heal();
                 pace.set_full(false);
                 world.set_faulty_disk(member, false);
                 if sound {
-                    // What failed was never promised: from here on it has no excuse.
+                    // The failed write was never acknowledged, so the member is intact and must not exit again.
                     world.forgive(member);
                 }
                 world.start(member);
@@ -360,7 +365,7 @@ impl<H: Host> Nemesis<H> {
             Fault::LoseTables { down, .. } => {
                 self.damage(member, rot::lose_tables(world.clone(), member), *down).await
             }
-            // Whoever has no copy of what it promised elsewhere keeps its disk.
+            // Skip the fault if the other members can't do without this member's data.
             Fault::DiskError { .. } => {}
             other => unreachable!("{other:?} is not of a disk"),
         }
@@ -396,7 +401,7 @@ impl<H: Host> Nemesis<H> {
     fn isolate(&self, member: Address, inbound: bool, outbound: bool, cut: bool) {
         let others = self.world.addresses().into_iter().filter(|other| *other != member);
         for other in others.chain([CLIENTS]) {
-            // A member that peers can't hear may well serve clients.
+            // A member that is cut off from its peers often remains reachable for clients.
             if other == CLIENTS && !(inbound && outbound && self.rng.chance(500_000)) && cut {
                 continue;
             }
@@ -409,7 +414,8 @@ impl<H: Host> Nemesis<H> {
         }
     }
 
-    /// Changes the links that lead to a member, or away from it.
+    /// Applies `change` to the links from all other members to `member` if `inbound` is set, and to the reverse links
+    /// if `outbound` is set.
     fn set_links(&self, member: Address, (inbound, outbound): (bool, bool), change: impl Fn(&mut Link)) {
         for other in self.world.addresses().into_iter().filter(|other| *other != member) {
             if inbound {
@@ -428,7 +434,8 @@ impl<H: Host> Nemesis<H> {
         self.set_links(member, ways, to(self.world.net.usual()));
     }
 
-    /// Carries out a fault right behind a moment, if one comes before the liveness phase.
+    /// Waits for the trigger event `on`, ignoring the first `skip` occurrences, and injects the fault `what` after a
+    /// further `after` microseconds. Does nothing if the fault phase ends first.
     async fn wait_for(&self, on: Moment, skip: u64, after: Micros, what: Fault) {
         let coming = self.world.moments.next(on, skip);
         let come = tokio::select! {
@@ -463,7 +470,8 @@ impl<H: Host> Nemesis<H> {
         self.mended(0, fault);
     }
 
-    /// The leader with others, fewer than half of all; nobody while there is no leader.
+    /// Picks one side of a partition: the leader and a random set of other members, as long as they stay a minority.
+    /// Empty if there is no leader.
     fn minority_of_the_leader(&self) -> Vec<Address> {
         let Some(leader) = self.world.leader() else { return Vec::new() };
         let mut side = vec![leader];
@@ -475,7 +483,8 @@ impl<H: Host> Nemesis<H> {
         side
     }
 
-    /// Whoever leads is asked to hand over to the one that led before. Nobody waits for the answer.
+    /// Asks the current leader to transfer leadership back to `led`, the previous leader, without waiting for the
+    /// response.
     fn give_back(&self, led: Option<Address>) {
         let (Some(leader), Some(led)) = (self.world.leader(), led) else { return };
         let Some(NodeId(target_id)) = self.world.id(led).filter(|_| led != leader) else { return };
@@ -496,14 +505,14 @@ impl<H: Host> Nemesis<H> {
         };
         set(worse);
         self.wait(span).await;
-        // In the liveness phase, which has just come, they are better.
+        // Read the default again: if the liveness phase has begun meanwhile, it is better than before.
         set(self.world.net.usual());
         self.mended(0, fault);
     }
 
     async fn move_leader(&self, fault: &Fault, to: Address) {
         let Some(leader) = self.world.leader() else { return };
-        // Not to itself.
+        // Don't ask the leader to transfer leadership to itself.
         let others: Vec<Address> = self.world.living().into_iter().filter(|other| *other != leader).collect();
         let to = if to == leader && !others.is_empty() { *self.rng.pick(&others) } else { to };
         if let Some(NodeId(target_id)) = self.world.id(to) {

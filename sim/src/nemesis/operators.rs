@@ -1,4 +1,5 @@
-//! What operators do: members join, are replaced, updated and removed.
+//! The membership changes that the nemesis performs as a simulated operator: adding, promoting, replacing, updating and
+//! removing members through the cluster API, with retries. It also starts members whose disk is missing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,27 +24,28 @@ use crate::{
     plan::{Fault, Moment},
 };
 
-/// How often a change of the members is tried.
+/// The maximum number of attempts of one membership change request.
 const TRIES_MAX: usize = 12;
 
-/// How often a new member is started until it has joined.
+/// The maximum number of attempts, a second apart, to start an added member until it has joined.
 const JOIN_TRIES_MAX: usize = 40;
 
-/// How large a cluster grows.
+/// The number of members beyond which operators don't grow a cluster.
 const MEMBERS_MAX: usize = 7;
 
-/// Refusals after which an operator tries again.
+/// Substrings of the error messages after which an operator retries a membership change.
 const RETRIED: [&str; 6] = [
     "unhealthy",
     "not enough started members",
     "too many",
     "in sync with leader",
-    // It has logged in anew meanwhile.
+    // The operator's client has logged in again meanwhile.
     "user name is empty",
     "invalid auth token",
 ];
 
-/// Refusals that tell how things are, whoever made them so.
+/// Substrings of the error messages that settle the outcome of a membership change, even if an earlier attempt had an
+/// unknown outcome.
 const TELLING: [&str; 2] = ["already exist", "not found"];
 
 impl<H: Host> Nemesis<H> {
@@ -51,7 +53,8 @@ impl<H: Host> Nemesis<H> {
         lock(&self.changing)
     }
 
-    /// Changes a member, unless somebody else does.
+    /// Runs `change`, an operator's action on `member`, unless another one is in progress for that member. With
+    /// `one_operator`, a change of any member blocks it. A blocked change is skipped.
     pub(super) async fn alone(&self, member: Address, change: impl Future<Output = ()>) {
         {
             let mut changing = self.changing();
@@ -63,20 +66,21 @@ impl<H: Host> Nemesis<H> {
         self.changing().remove(&member);
     }
 
-    /// Sets a member's peer URLs to what they are.
+    /// Sends a `MemberUpdate` that sets the peer URLs of `member` to its current URL.
     pub(super) async fn update(&self, member: Address) {
         if let Some(NodeId(id)) = self.world.id(member) {
             self.ask(pb::MemberUpdateRequest { id, peer_ur_ls: vec![self.world.peer_url(member)] }).await;
         }
     }
 
-    /// A member that is counted on, or any if just now there is none.
+    /// Returns the address of a random member that is expected to serve, or address 1 if there is none.
     pub(super) fn anybody(&self) -> Address {
         let living = self.world.living();
         if living.is_empty() { 1 } else { *self.rng.pick(&living) }
     }
 
-    /// Asks members until one says something certain, and gives what it says.
+    /// Sends the membership change `call` to members, with retries, and returns its definite outcome. Returns `None` if
+    /// the attempts or the time run out, or if an earlier attempt may have taken effect.
     async fn ask(&self, call: impl Into<Call>) -> Option<Outcome> {
         let call = call.into();
         let mut open = false;
@@ -84,12 +88,12 @@ impl<H: Host> Nemesis<H> {
             if self.world.host.now() > self.calm_from + OPERATOR_MAX {
                 break;
             }
-            // Anybody can pass it on.
+            // Any member can forward the request to the leader.
             let leader = self.world.leader().filter(|_| self.rng.chance(750_000));
             let member = leader.unwrap_or_else(|| self.anybody());
             let outcome = self.operator.call(member, call.clone()).await;
             let refused = |texts: &[&str]| matches!(&outcome, Outcome::Refused { message, .. } if texts.iter().any(|text| message.contains(text)));
-            // In another second, the new member gets another id.
+            // The added member's id depends on the time, so a retry in another second avoids a removed id.
             let has_removed_id = matches!(call, Call::MemberAdd(_)) && refused(&["not found"]);
             if outcome.is_unknown() {
                 open = true;
@@ -102,7 +106,7 @@ impl<H: Host> Nemesis<H> {
         None
     }
 
-    /// Takes a member out of the cluster; true if it is certain that it is out.
+    /// Requests the removal of the member `id` from the cluster. Returns `true` only if it is certainly removed.
     async fn remove(&self, member: Address, id: NodeId) -> bool {
         let leaving = || lock(&self.leaving);
         leaving().insert(id);
@@ -114,7 +118,8 @@ impl<H: Host> Nemesis<H> {
         }
     }
 
-    /// Adds a member at an address and starts it there, on an empty disk, until it has joined.
+    /// Adds a member at `address` to the cluster, and starts it there on an empty disk, repeatedly, until it has
+    /// joined. Returns its id, or `None` on failure.
     async fn add(&self, address: Address, learner: bool) -> Option<NodeId> {
         let url = peer_url(address);
         let added =
@@ -122,7 +127,7 @@ impl<H: Host> Nemesis<H> {
         if matches!(&added, Some(Outcome::Refused { message, .. }) if !message.contains("already exist")) {
             return None;
         }
-        // Nobody may be there to ask for more, where the new member is needed for a quorum.
+        // Keep the member list from the response: if the quorum needs the added member, nobody may respond later.
         let told = match added {
             Some(Outcome::Ok(Reply::MemberAdd(reply))) => {
                 Some((reply.header.map_or(0, |header| header.member_id), reply.members))
@@ -133,9 +138,9 @@ impl<H: Host> Nemesis<H> {
             if self.world.host.now() > self.calm_from + 2 * OPERATOR_MAX {
                 break;
             }
-            // As it is now: a change that was not answered may have been made later.
+            // Fetch the current list: a change that got no response may have taken effect since.
             let (mut teller, mut members) = self.members().await;
-            // It may have come up meanwhile, whoever started it: then its disk holds promises.
+            // The member may have come up meanwhile, started by another task. Then its disk must not be wiped.
             if let Some(id) = self.world.id(address) {
                 return Some(id);
             }
@@ -144,8 +149,8 @@ impl<H: Host> Nemesis<H> {
             }
             let joining = members.iter().find(|m| m.peer_ur_ls.contains(&url)).map(|m| NodeId(m.id));
             if let (Some(id), false) = (joining, self.world.runs(address)) {
-                // It asks the others in the order of their names, and believes the first. One that is behind, and stays
-                // so until there is a quorum, must not be the first for ever.
+                // A joining member queries its peers in the order of their names, and trusts the first response. Vary
+                // the order, so that a peer which lags until there is a quorum is not always first.
                 let own = |m: &pb::Member| match m.id {
                     own if own == id.0 => name(address),
                     first if first == teller && turn % 2 == 1 => format!("a{first:x}"),
@@ -160,12 +165,13 @@ impl<H: Host> Nemesis<H> {
         None
     }
 
-    /// The members as they are if the one at `address` was added, and if those were that never started, or not.
+    /// Guesses the member list for when no member reports it, assuming that the member at `address` was added. With
+    /// `all`, it includes the members that have never started.
     fn assumed(&self, address: Address, all: bool) -> Vec<pb::Member> {
         let others = self.world.living().into_iter();
         let others = others.filter(|other| *other != address && (all || self.world.id(*other).is_some()));
         let member = |at: Address| pb::Member {
-            // Any number does for one that nobody knows.
+            // Any number will do for a member whose id is unknown.
             id: self.world.id(at).map_or(at.into(), |id| id.0),
             peer_ur_ls: vec![self.world.peer_url(at)],
             ..Default::default()
@@ -173,10 +179,11 @@ impl<H: Host> Nemesis<H> {
         others.chain([address]).map(member).collect()
     }
 
-    /// The members as anybody who answers knows them, and who that is.
+    /// Requests the member list from the leader, or else from any member. Returns the responder's id and the list, or 0
+    /// and an empty list on failure.
     async fn members(&self) -> (u64, Vec<pb::Member>) {
         let member = self.world.leader().unwrap_or_else(|| self.anybody());
-        // One that does not know its cluster yet has not opened its client port.
+        // A member that does not know its cluster yet has not opened its client port.
         if self.world.handle(member).is_some_and(|handle| handle.members().is_empty()) {
             return (0, Vec::new());
         }
@@ -188,14 +195,15 @@ impl<H: Host> Nemesis<H> {
         }
     }
 
-    /// At times an operator starts a founder again whose disk is not there. It must not take part: it would vote as if
-    /// it had promised nothing. Then the disk comes back.
+    /// Sometimes starts a stopped initial member with an empty disk, as if its volume were not mounted, and afterwards
+    /// restores the disk. Fails the run if the member rejoins, since it would have forgotten its votes and acknowledged
+    /// entries.
     pub(super) async fn start_without_disk(&self, member: Address) {
         let known = self.world.id(member).is_some_and(|id| self.is_known_to_all(id));
         let up = self.world.excused().contains(&member) || self.world.runs(member);
-        // One that was alone at first founds another cluster: its flags name nobody who could know.
+        // A member that began alone would bootstrap another cluster: its flags name no peer that could object.
         let asks = self.world.is_told_of_others(member);
-        // Two that have lost their disks at once may be most of the cluster: then nobody is left who knows.
+        // Two members without disks at once may be a majority, and then nobody is left to object.
         let first = !self.world.lacks_a_disk();
         if up
             || Excuse::UnknownToPeers.applies(!known || !asks)
@@ -204,7 +212,7 @@ impl<H: Host> Nemesis<H> {
         {
             return;
         }
-        // Nobody could tell that from a new cluster whose other members come later.
+        // This could not be distinguished from a fresh cluster whose other members start later.
         if self.world.could_found_anew(member) {
             return Excuse::UnknownToPeers.count();
         }
@@ -225,7 +233,7 @@ impl<H: Host> Nemesis<H> {
         self.world.take_back(member);
     }
 
-    /// Whether a member has founded the cluster, and all who serve know that it has started.
+    /// Returns whether at least one member is serving, and all serving members list the member `id` as started.
     pub(super) fn is_known_to_all(&self, id: NodeId) -> bool {
         let lists =
             self.world.living().into_iter().filter_map(|other| self.world.handle(other)).map(|h| h.members());
@@ -236,7 +244,7 @@ impl<H: Host> Nemesis<H> {
 
     async fn promote(&self, member: Address, id: NodeId) {
         if self.world.excused().contains(&member) {
-            // Its disk is damaged, which may not have shown yet.
+            // The learner's disk is damaged, which may not have shown yet.
             return Excuse::AlreadyDamaged.count();
         }
         self.world.moments.come(Moment::Asked, member);
@@ -256,13 +264,14 @@ impl<H: Host> Nemesis<H> {
         self.world.crash(member, End::Power);
         self.world.give_up(member);
         if !self.remove(member, id).await {
-            // It may be out or not: as it is, it can come back and find out.
+            // The removal may or may not have happened. The member still has its disk, so it can restart and find out.
             self.world.take_back(member);
             self.world.start(member);
             return;
         }
         self.wait(down).await;
-        // The end of another fault may have started it again. Whoever starts here from now on is not who was removed.
+        // The end of another fault may have restarted the removed member. From here on, this address belongs to its
+        // replacement.
         self.world.crash(member, End::Kill);
         self.world.wipe(member, BTreeMap::new());
         self.world.give_up(member);
@@ -290,7 +299,8 @@ impl<H: Host> Nemesis<H> {
     }
 
     pub(super) async fn leave(&self, member: Address, linger: Micros) {
-        // Until the others know that it is out they count on it. If they can't do without it, it has to stop by itself.
+        // The others count on the member until they learn of its removal. If they can't do without it, it must exit by
+        // itself.
         let spare = self.may_lose(member);
         if let Some(id) = self.world.id(member)
             && self.world.living().len() > 1

@@ -1,20 +1,21 @@
-//! Disks that do not give back what was written: a byte rots, or a sector was written to the wrong place.
+//! Injects silent disk corruption into members: bit rot, misdirected sector writes, and the loss of the backend.
 //!
-//! The atlas says where that may be. Damage that can't be told from what a crash leaves would cost what a member has
-//! promised, and no algorithm can help that: so it comes only where a member can see it, or can do without, and only
-//! while the others hold all that is committed ([`Nemesis::may_lose`]).
+//! Damage that can't be distinguished from the effects of a crash would cost a member data that it has acknowledged,
+//! and no algorithm can prevent that. So damage is injected only where a member can detect it or does not need the
+//! data, and only while the other members hold all committed entries ([`Nemesis::may_lose`]).
 //!
 //! ```text
 //! segments before the last   the last segment                                        snapshot bodies from peers
 //! ████████████████████████   ████████████████▏newest batches▕ zeros, preallocated   █████████
-//! told from a crash          told from one   ▏can't be told ▕ nothing is lost       has a checksum
+//! detectable                 detectable      ▏like a crash  ▕ nothing is lost       has a checksum
 //! ```
 //!
-//! What the newest write vouches for is the disk's own knowledge ([`kontiki::storage::MemDisk::vouched`]), not the log's.
+//! The end of the detectable part comes from the simulated disk's own record of what was durable before the newest
+//! write ([`kontiki::storage::MemDisk::vouched`]), not from the WAL's contents.
 //!
-//! A member that finds damage has to repair itself, and to be back without an operator. In the runs where repairs are off, it
-//! has to say where the damage is and not to go on; its operator then removes it, empties its disk and adds it again. One that
-//! starts has lost nothing: its promises bind it.
+//! A member that detects damage must repair itself and return without an operator. In runs where self-repair is off, it
+//! must report where the damage is and exit; its operator then removes it, wipes its disk and adds it again. A member
+//! that starts successfully must have lost nothing, so its durability guarantees still apply.
 
 use std::{
     ops::Range,
@@ -31,29 +32,33 @@ use crate::{
     drivers::host::Host,
 };
 
-/// How often it is looked whether a member has come up.
+/// The interval of polling whether a damaged member has repaired itself or has exited.
 const LOOK_EVERY: Micros = 50_000;
 
-/// How long after the last fault a damaged member has to be back.
+/// How long after the end of the fault phase a damaged member must be serving again.
 const REPAIRED_WITHIN: Micros = 22_000_000;
 
-/// What a member says that the others can't repair, or must not: etcd's database may be newer than all that they have.
+/// Substrings of the exit messages of a member that its peers can't repair, or must not: a database left by a takeover
+/// from etcd may be newer than all their data.
 const BEYOND_REPAIR: [&str; 3] =
     ["It cannot be repaired", "before it could repair itself", "a takeover has left that database"];
 
-/// How often its operator tries to replace a member that stays down.
+/// The interval at which an operator tries to replace a damaged member that stays down.
 const REPLACE_EVERY: Micros = 1_000_000;
 
-/// How far beyond a log's last byte that is not zero its last record may reach: its checksum and its padding.
+/// How many bytes the last record of a WAL may extend beyond its last non-zero byte, since its checksum and padding can
+/// be zeros.
 const TRAILING_ZEROS_MAX: u64 = 16;
 
-/// What a member that finds damage says is wrong: one of these.
+/// The exit message of a member that detects damage must state the problem with one of these substrings.
 const WRONG: [&str; 2] = ["corrupt", "the backend in"];
 
-/// It also says where, and what is to be done.
+/// The exit message of a member that detects damage must contain both of these substrings: the damaged path, and the
+/// remedy.
 const CLEAR: [&str; 2] = ["/data/member/", "add it again"];
 
-/// What it says of a disk that fails besides, or lost its power.
+/// Substrings of exit messages that stem from other injected faults than corruption, such as disk errors and power
+/// losses.
 const OTHER_FAULTS: [&str; 5] = [
     "os error",
     "no storage space",
@@ -62,7 +67,8 @@ const OTHER_FAULTS: [&str; 5] = [
     "could not retrieve cluster information",
 ];
 
-/// A member whose disk was damaged says so, and what is to be done, unless something else was wrong besides.
+/// Returns a violation unless `words`, the exit message of a damaged member, names the damage, its location and the
+/// remedy, or stems from another injected fault.
 fn unclear(member: Address, words: &str) -> Option<String> {
     let clear =
         WRONG.iter().any(|part| words.contains(part)) && CLEAR.iter().all(|part| words.contains(part));
@@ -71,20 +77,20 @@ fn unclear(member: Address, words: &str) -> Option<String> {
         .then(|| format!("member {member}'s disk was damaged, and all that it says is: {words}"))
 }
 
-/// What of a disk is damaged.
+/// The part of a member's stored data that a corruption fault damages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Part {
-    /// Records of the log, in front of a later one that was written when they were durable.
+    /// WAL records that are followed by a record written after they were durable, so that damage to them is detectable.
     Log,
-    /// What is reserved for the log behind its end.
+    /// The preallocated space after the end of the WAL.
     Free,
-    /// The description of a snapshot, for etcd's tools.
+    /// A `.snap` file, which holds a snapshot's metadata for etcd's tools.
     Description,
-    /// A snapshot's body, as a peer has sent it.
+    /// The body of a snapshot that was received from a peer.
     Body,
-    /// The saved index, which the tables have all of.
+    /// The saved key index, which can be rebuilt from the backend.
     Index,
-    /// All tables. A start makes them anew if the log has all that they had.
+    /// The whole backend. A start rebuilds it if the WAL still has all the entries that it reflected.
     Tables,
 }
 
@@ -100,7 +106,7 @@ impl Part {
         }
     }
 
-    /// Whether a member can do without it.
+    /// Returns whether a member may need this part of its data, so that damage to it can force a repair.
     const fn is_needed(self) -> bool {
         match self {
             Self::Log | Self::Body | Self::Tables => true,
@@ -109,14 +115,15 @@ impl Part {
     }
 }
 
-/// Where damage may be.
+/// A byte range of a file on a member's disk in which corruption may be injected.
 pub(super) struct Place {
     path: PathBuf,
     bytes: Range<u64>,
     part: Part,
 }
 
-/// All places of a disk whose power is off.
+/// Returns the byte ranges in `files` that may be corrupted: those where a member can detect damage, or does not need
+/// the data.
 fn atlas(disk: &MemDisk, files: &[PathBuf]) -> Vec<Place> {
     let is = |path: &Path, ending: &str| path.to_string_lossy().ends_with(ending);
     let len = |path: &Path| disk.contents(path).map_or(0, |bytes| bytes.len() as u64);
@@ -148,25 +155,27 @@ fn atlas(disk: &MemDisk, files: &[PathBuf]) -> Vec<Place> {
 }
 
 impl Place {
-    /// The sectors that are whole in it.
+    /// Returns the numbers of the sectors that lie entirely within this byte range.
     fn sectors(&self) -> Range<u64> {
         self.bytes.start.div_ceil(SECTOR)..self.bytes.end / SECTOR
     }
 }
 
-/// A disk does not give back what was written. What part of it; none if there is nothing that may be damaged.
+/// A function that corrupts a disk within the allowed byte ranges. It returns the part that it damaged, or `None` if it
+/// damaged nothing.
 pub(super) type Damage = Box<dyn FnOnce(&MemDisk, &[Place]) -> Option<Part> + Send>;
 
-/// What may be damaged of the log's last segment.
+/// Returns the last range of WAL records that may be corrupted, which is normally in the newest segment.
 fn tail(places: &[Place]) -> Option<&Place> {
     places.iter().rfind(|place| place.part == Part::Log)
 }
 
-/// A byte rots.
+/// Returns a fault that flips the bits `mask` in one byte of a disk. `file` selects the byte range, and `offset` the
+/// byte within it.
 pub(super) fn rot(file: u64, offset: u64, mask: u8) -> Damage {
     Box::new(move |disk, places| {
         let any = || places.get((file / 2).checked_rem(places.len() as u64)? as usize);
-        // What each start reads, as often as all else.
+        // Half of the time, hit the last WAL segment, which every start reads.
         let place = if file.is_multiple_of(2) { tail(places).or_else(any)? } else { any()? };
         let at = place.bytes.start + offset % (place.bytes.end - place.bytes.start);
         disk.rot(&place.path, at, mask.max(1)).ok()?;
@@ -174,7 +183,8 @@ pub(super) fn rot(file: u64, offset: u64, mask: u8) -> Damage {
     })
 }
 
-/// A sector of the log was written over another one.
+/// Returns a fault that overwrites one sector of the WAL with another, as a misdirected write would. `from` and `to`
+/// select the sectors.
 pub(super) fn misdirect(from: u64, to: u64) -> Damage {
     Box::new(move |disk, places| {
         let log = places.iter().filter(|place| place.part == Part::Log);
@@ -194,10 +204,11 @@ pub(super) fn misdirect(from: u64, to: u64) -> Damage {
     })
 }
 
-/// An operator moves the tables away, as the error for damaged ones says.
+/// Returns a fault that removes the backend of `member`, as an operator does when the error for a corrupt backend
+/// advises it.
 pub(super) fn lose_tables<H: Host>(world: World<H>, member: Address) -> Damage {
     Box::new(move |_, _| {
-        // One that has never been up has none.
+        // A member that has never started has no backend.
         world.id(member)?;
         world.lose_tables(member);
         Some(Part::Tables)
@@ -205,13 +216,14 @@ pub(super) fn lose_tables<H: Host>(world: World<H>, member: Address) -> Damage {
 }
 
 impl<H: Host> Nemesis<H> {
-    /// A disk is damaged while its member is down.
+    /// Powers `member` off, applies `damage` to its disk, restarts it after `down` microseconds, and supervises its
+    /// recovery. Skipped if the member is already damaged, or the cluster can't do without its data.
     pub(super) async fn damage(&self, member: Address, damage: Damage, down: Micros) {
         let world = &self.world;
         if Excuse::AlreadyDamaged.applies(world.excused().contains(&member)) || !self.may_lose(member) {
             return;
         }
-        // Of what was not synced nothing is left that a later loss of power could take back.
+        // Lose power first, so that no unsynced data remains which a later power loss could revert.
         world.crash(member, End::Power);
         let is_needed = self.hit(member, damage);
         if is_needed {
@@ -224,15 +236,16 @@ impl<H: Host> Nemesis<H> {
         }
     }
 
-    /// Damages a member's disk now. Returns whether that has hit something that the member may need.
+    /// Applies `damage` to the disk of `member` now. Returns whether it hit data that the member may need.
     pub(super) fn hit(&self, member: Address, damage: Damage) -> bool {
         let world = &self.world;
         let part = world.disk(member).and_then(|disk| damage(&disk, &atlas(&disk, &world.files(member))));
         part.inspect(|part| world.probe.count(part.name())).is_some_and(Part::is_needed)
     }
 
-    /// Waits until a member that was damaged has repaired itself, or has refused to start; it is replaced then. One that starts
-    /// may not have read what is damaged, and do so another time. From some time on it is counted on in any case.
+    /// Supervises a damaged member: waits until it has repaired itself, or replaces it if it can't be repaired. A
+    /// member that starts normally may detect the damage only later, so the wait continues until a deadline, after
+    /// which it is expected to serve.
     pub(super) async fn see_to(&self, member: Address) {
         let world = &self.world;
         let (repairs, until) = (world.integrity().repair, self.calm_from + OPERATOR_MAX);
@@ -245,7 +258,8 @@ impl<H: Host> Nemesis<H> {
             match world.last_words(member).filter(|_| !world.runs(member)) {
                 Some(words) if has_given_up(&words) => break words,
                 Some(words) if !OTHER_FAULTS.iter().any(|part| words.contains(part)) => {
-                    // With two voters left, the other one is no majority. A founder that was never admitted asks nobody.
+                    // With two voters, the other one is no majority. An initial member that was never admitted requests
+                    // no repair.
                     if Excuse::ExitUnrepaired.applies(world.voters().len() < 3 || world.is_unadmitted(member))
                     {
                         break words;
@@ -286,7 +300,7 @@ mod tests {
     fn who_finds_damage_says_where_and_what_is_to_be_done() {
         let said = "/data/member/wal/0.wal is corrupt at byte 9: remove the member and add it again";
         assert_eq!(unclear(1, said), None);
-        // It may have died of something else.
+        // The member may have exited because of another fault.
         assert_eq!(unclear(1, "os error 28"), None);
         assert_eq!(unclear(1, "flush the backend: no storage space"), None);
         for less in ["/data/member/wal/0.wal is corrupt", "something is corrupt: add it again", "no"] {

@@ -1,10 +1,11 @@
-//! Takeovers: a member's directory is made what etcd would have left, and is taken over again, with crashes and disk errors
-//! at any step. The member then starts in its cluster, where all other oracles judge it.
+//! Tests the takeover of a data directory from etcd. The nemesis converts a stopped member's directory into what etcd
+//! would have left, and takes it over again, with crashes and disk errors at any step. The member then restarts in its
+//! cluster, where all other oracles check it.
 //!
 //! | rule | demands |
 //! |---|---|
-//! | `takeover/export` | what `utl export` makes of the member gives the same member when it is taken over |
-//! | `takeover/kept` | a takeover that fails changes nothing of etcd's; one that succeeds is durable, leaves a whole `etcd.old`, and keeps state, vote and log |
+//! | `takeover/export` | taking over the output of `utl export` gives the same member again |
+//! | `takeover/kept` | a failed takeover changes none of etcd's files; a successful one is durable, leaves a complete `etcd.old`, and keeps the state, the vote and the log |
 
 use std::{io, path::Path};
 
@@ -36,24 +37,24 @@ use crate::{
     plan::{Extra, Plan},
 };
 
-/// How often a takeover is interrupted at most.
+/// The maximum number of times that one takeover from etcd is interrupted before it may complete.
 const INTERRUPTIONS_MAX: u64 = 4;
 
-/// What etcd's directory does not have.
+/// The entries of a member's directory that only Kontiki creates, and that etcd's directory does not have.
 const OWN: [&str; 3] = ["kontiki", "kontiki-index", "kontiki-wal-end"];
 
-/// Where etcd's files are kept.
+/// The name of the directory in which a takeover preserves etcd's original files.
 const OLD: &str = "etcd.old";
 
 impl<H: Host> Nemesis<H> {
-    /// Sets the takeovers of a run to go.
+    /// Schedules one to three takeovers from etcd, each of a random member at a random time in the fault phase.
     pub(super) fn plan_takeovers(&self, plan: &Plan) {
         let rng = Rng::of(plan.seed, "takeovers");
         for _ in 0..rng.between(1, 3) {
             let (at, down) =
                 (rng.between(plan.calm_from / 4, plan.calm_from), rng.log_between(1_000, 500_000));
             let nemesis = Self { rng: Rng::of(rng.bits(), "takeover"), ..self.clone() };
-            // Only etcd's snapshot files have the v2 keys.
+            // etcd keeps the v2 keys only in its snapshot files, so a run with v2 clients takes over only an export.
             let in_place = !v2::are_in(&self.world, plan.seed);
             let work = async move {
                 nemesis.world.until(at).await;
@@ -69,7 +70,8 @@ impl<H: Host> Nemesis<H> {
         }
     }
 
-    /// Ends a member and takes it over, from its export and `in_place`. Returns whether it is to be started.
+    /// Crashes `member` and checks a takeover of its export; with `in_place`, also converts its own directory to etcd's
+    /// and takes that over. Returns whether the caller must restart the member.
     fn take_over(&self, member: Address, in_place: bool) -> bool {
         let world = &self.world;
         if world.handle(member).is_none()
@@ -84,7 +86,7 @@ impl<H: Host> Nemesis<H> {
         };
         disk.heal();
         if in_place {
-            // What a kill has left in the system's cache is on the disk by now, unless a failed sync has dropped it.
+            // What a kill left in the page cache has been written back by now, unless a failed sync dropped it.
             disk.crash(|choices| choices - 1);
         }
         let judged =
@@ -102,7 +104,8 @@ impl<H: Host> Nemesis<H> {
         };
         world.probe.count("takeover of an export");
         stopped.export_and_take_back().unwrap_or_else(|fault| judged("export", fault));
-        // The database that stands for etcd's has no lease checkpoints, and a member must not lose any that the log gave it.
+        // The database written for etcd has no lease checkpoints, and a member must not lose any that it got from the
+        // log.
         let checkpointed = |leases: Book| leases.iter().any(|(_, lease)| lease.remaining > 0);
         if !Excuse::NoTakeover.applies(!in_place || Book::load(&stopped.tables).is_ok_and(checkpointed)) {
             world.probe.count("takeover");
@@ -120,7 +123,7 @@ impl<H: Host> Nemesis<H> {
     }
 }
 
-/// A member that is down.
+/// The disk, backend and WAL of a stopped member, which are the input of a takeover and the reference for its result.
 struct Stopped {
     disk: MemDisk,
     paths: Paths,
@@ -133,9 +136,10 @@ fn failed(error: io::Error) -> Fault {
     Fault::io("the simulated disk", error)
 }
 
-/// One takeover, into `tables`. The simulated disk has no links, so the databases are copied.
+/// Attempts one takeover of etcd's data directory at `paths`, importing into `tables`. The simulated disk has no hard
+/// links, so etcd's databases are copied.
 fn attempt(disk: &MemDisk, paths: &Paths, tables: &MemBackend) -> Result<(), Fault> {
-    // So the copy has this name, and not that of a second takeover.
+    // Remove an earlier copy, so that this one is named `etcd.old` and not as a second takeover's would be.
     remove(disk, &paths.data, OLD).and_then(|()| disk.sync_dir(&paths.data)).map_err(failed)?;
     let takeover = Takeover::begin(disk.clone(), paths.clone())?;
     let open = |dir: &Path| disk.create_dir_all(dir).map(|()| tables.clone()).map_err(failed);
@@ -143,7 +147,8 @@ fn attempt(disk: &MemDisk, paths: &Paths, tables: &MemBackend) -> Result<(), Fau
     takeover.finish(staged).map(drop)
 }
 
-/// A takeover without an interruption. It has to be durable, and to leave nothing of etcd's databases but a placeholder.
+/// Runs a takeover without interruption. Checks that it is durable, and that only a placeholder remains of etcd's
+/// databases.
 fn complete(disk: &MemDisk, paths: &Paths, tables: &MemBackend) -> Result<(), Fault> {
     attempt(disk, paths, tables)?;
     let durable = durable(disk);
@@ -154,7 +159,7 @@ fn complete(disk: &MemDisk, paths: &Paths, tables: &MemBackend) -> Result<(), Fa
     demand(is_placeholder, || "the placeholder is not all that is left of etcd's databases".into())
 }
 
-/// What is left of a disk if the power goes now, and nothing survives that need not.
+/// Returns a copy of `disk` as it would be after a power loss that discards everything unsynced.
 fn durable(disk: &MemDisk) -> MemDisk {
     let disk = disk.fork();
     disk.crash(|_| 0);
@@ -162,7 +167,8 @@ fn durable(disk: &MemDisk) -> MemDisk {
 }
 
 impl Stopped {
-    /// None if its tables have yet to get to its last snapshot, that snapshot's file is damaged, or it was removed.
+    /// Reads the state of a stopped member. Returns `None` if it can't be converted for etcd: its backend is behind its
+    /// last snapshot or has applied nothing, that snapshot's file is damaged, or the member was removed.
     fn read(disk: MemDisk, tables: MemBackend) -> Result<Option<Self>, Fault> {
         let paths = Paths::new(DATA.as_ref(), None);
         let (log, contents) = (wal::read(&disk, &paths.wal, None)?, Contents::of(&tables)?);
@@ -175,7 +181,8 @@ impl Stopped {
         Ok(fits.then_some(Self { disk, paths, tables, contents, log }))
     }
 
-    /// Exports a copy of the member and takes that over. The export may begin its log anew, and change lease checkpoints.
+    /// Exports a copy of the member to etcd's format, takes the export over, and checks that the state, the vote and
+    /// the unapplied entries are preserved. The export may start a fresh log, and change lease checkpoints.
     fn export_and_take_back(&self) -> Result<(), Fault> {
         let (disk, to, tables) = (self.disk.fork(), Paths::new("/export".as_ref(), None), MemBackend::new());
         interchange::hand_over(&disk, &self.paths, &to, &self.tables)?;
@@ -195,8 +202,9 @@ impl Stopped {
         )
     }
 
-    /// Makes the directory etcd's, and takes it over until that succeeds. Returns the new tables. If it `enumerates`, copies of the
-    /// disk first lose power at each operation.
+    /// Converts the member's directory to etcd's format, repeats the takeover with random interruptions until it
+    /// succeeds, and returns the resulting backend. With `enumerates`, it first tries a power loss at each disk
+    /// operation, on copies of the disk.
     fn take_over(
         &self,
         rng: &Rng,
@@ -211,7 +219,7 @@ impl Stopped {
         let trial = disk.fork();
         attempt(&trial, paths, &MemBackend::new())?;
         let operations = trial.operations() - disk.operations();
-        // Takes `disk` over, with so many `interruptions` first, and judges what each attempt leaves.
+        // Takes `disk` over after up to `interruptions` interrupted attempts, and checks what each attempt leaves.
         let finish = |disk: &MemDisk,
                       interruptions: u64,
                       interrupt: &dyn Fn(&MemBackend) -> Result<(), Fault>| {
@@ -248,7 +256,7 @@ impl Stopped {
         }
         finish(disk, rng.below(INTERRUPTIONS_MAX + 1), &|tables| {
             count("takeover interrupted");
-            // The last steps are few, and decide.
+            // Favour the last steps, which are few and decisive.
             let operation = if rng.chance(500_000) {
                 rng.below(operations)
             } else {
@@ -258,14 +266,15 @@ impl Stopped {
         })
     }
 
-    /// A takeover meets a fault in one of its operations.
+    /// Attempts a takeover that hits a disk error or a crash at its disk operation number `operation`, and then makes
+    /// the disk usable again.
     fn interrupt(&self, rng: &Rng, operation: u64, tables: &MemBackend) -> Result<(), Fault> {
         let Self { disk, paths, .. } = self;
         match rng.chance(300_000) {
             true => disk.fail_at(disk.operations() + operation, *rng.pick(&[EIO, ENOSPC])),
             false => disk.crash_at(disk.operations() + operation),
         }
-        // What it says is judged by what it leaves.
+        // Ignore the result: the attempt is checked by what it leaves on the disk.
         let _ = attempt(disk, paths, tables);
         disk.heal();
         disk.revive();
@@ -275,11 +284,12 @@ impl Stopped {
         if Takeover::is_due(disk, paths) {
             return Ok(());
         }
-        // The member's start would. Until then the operator has to take over again after a power loss.
+        // Sync as the member's start would. Until then, a power loss would require another takeover.
         disk.sync_dir(&paths.member).map_err(failed)
     }
 
-    /// Puts a database in the place of Kontiki's own files, and returns the databases that the directory has then.
+    /// Replaces Kontiki's own files with a database in etcd's format, and returns the name and contents of each
+    /// database file that the directory then has.
     fn leave_as_etcd(
         &self,
         rng: &Rng,
@@ -310,7 +320,7 @@ impl Stopped {
         } else {
             write("db", tables)?;
         }
-        // All of this is durable.
+        // Make all of these changes durable.
         disk.crash(|choices| choices - 1);
         databases_in(disk, paths)
     }
@@ -322,7 +332,7 @@ impl Stopped {
     }
 }
 
-/// Removes a file or a directory, if it is there.
+/// Removes the file or directory `name` in `dir`, if it exists.
 fn remove(disk: &MemDisk, dir: &Path, name: &str) -> io::Result<()> {
     let path = dir.join(name);
     if !disk.exists(&path)? {
@@ -331,7 +341,7 @@ fn remove(disk: &MemDisk, dir: &Path, name: &str) -> io::Result<()> {
     disk.remove_dir_all(&path).or_else(|_| disk.remove_file(&path))
 }
 
-/// The names and bytes of etcd's databases.
+/// Returns the name and contents of each of etcd's database files in the snapshot directory.
 fn databases_in(disk: &MemDisk, paths: &Paths) -> Result<Vec<(String, Vec<u8>)>, Fault> {
     let names = disk.list(&paths.snap).map_err(failed)?.into_iter();
     let read =

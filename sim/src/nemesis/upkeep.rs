@@ -1,5 +1,5 @@
-//! What operators do to keep a cluster going: they move members, start them with other flags, and make room where the
-//! store is full.
+//! The routine maintenance that the nemesis performs as a simulated operator: moving a member to another peer URL,
+//! restarting it with other flags, and freeing space after a NOSPACE alarm.
 
 use kontiki::{server::api::MemberApi as _, state::AlarmKind, types::NodeId, wire::etcdserverpb as pb};
 
@@ -13,22 +13,23 @@ use crate::{
     plan::{Extra, Flags},
 };
 
-/// How often operators look whether there is room.
+/// The minimum interval at which an operator checks for NOSPACE alarms.
 const LOOKED_EVERY: Micros = 1_000_000;
 
-/// How long they wait for a member to stop before they kill it.
+/// The longest time that an operator waits for a member's graceful shutdown before killing it.
 const STOP_MAX: Micros = 5_000_000;
 
-/// How long they give a member to start.
+/// How long an operator waits after restarting a member before restarting the next one.
 const START_MAX: Micros = 1_000_000;
 
 impl<H: Host> Nemesis<H> {
-    /// Some operators kill a member in the middle of its shutdown.
+    /// Returns how long to wait for a graceful shutdown before killing the member. With `Extra::VariedFaults` it is
+    /// random, so that some members are killed while they shut down.
     fn stop_timeout(&self) -> Micros {
         if self.world.has(Extra::VariedFaults) { self.rng.log_between(1_000, STOP_MAX) } else { STOP_MAX }
     }
 
-    /// Stops a member and starts it with other flags.
+    /// Stops `member` gracefully, and restarts it with `flags` after `down` microseconds.
     pub(super) async fn change_flags(&self, member: Address, flags: Flags, down: Micros) {
         self.world.stop(member, self.stop_timeout()).await;
         self.wait(down).await;
@@ -36,12 +37,13 @@ impl<H: Host> Nemesis<H> {
         self.world.start(member);
     }
 
-    /// A member moves to another port: first the others are told, then it is started there.
+    /// Moves `member` to another peer port: updates its peer URL in the cluster, and then restarts it on that port
+    /// after `down` microseconds.
     pub(super) async fn move_away(&self, member: Address, down: Micros) {
         let Some(id) = self.world.id(member) else { return };
-        // Whoever still waits for a place in the cluster knows the others from its flags alone.
+        // A member that still awaits admission knows its peers only from its flags, and would miss the move.
         let waits = |other: &Address| self.world.id(*other).is_none() || self.world.waits(*other);
-        // A damaged one does not listen, so it would not learn of the move.
+        // A damaged member is not listening, so it would not learn of the move.
         if Excuse::AlreadyDamaged.applies(!self.world.excused().is_empty())
             || Excuse::UnknownToPeers
                 .applies(!self.is_known_to_all(id) || self.world.living().iter().any(waits))
@@ -55,17 +57,18 @@ impl<H: Host> Nemesis<H> {
             return;
         }
         self.world.stop(member, self.stop_timeout()).await;
-        // Without an answer the others may be told later, or never. It listens at both then.
+        // Without a response, the update may take effect later or never, so the member listens on both ports.
         self.world.listen(member, port, told.reply().is_some());
         self.wait(down).await;
         self.world.start(member);
         if told.reply().is_none() {
-            // A member that loses its id is known by its peer URLs, so the operator must not leave this open.
+            // A member that loses its id is identified by its peer URLs, so the operator must settle the update.
             self.update(member).await;
         }
     }
 
-    /// Looks after a store that may grow only so far, until the liveness phase; then it may grow as it wants to.
+    /// Frees space whenever the backend quota raises a NOSPACE alarm during the fault phase. Afterwards, restarts the
+    /// members without a quota and disarms the remaining alarms.
     pub(super) async fn keep_room(&self) {
         while self.world.host.now() < self.calm_from {
             self.wait(self.rng.between(LOOKED_EVERY, 4 * LOOKED_EVERY)).await;
@@ -74,7 +77,8 @@ impl<H: Host> Nemesis<H> {
             }
         }
         self.world.lift_quotas();
-        // An alarm from before may be committed only when there is a leader again. A member whose removal fails is back late.
+        // Repeat: an earlier alarm may commit only once there is a leader, and a member whose removal failed returns
+        // late.
         loop {
             self.restart_those_with_a_quota().await;
             self.disarm().await;
@@ -86,7 +90,7 @@ impl<H: Host> Nemesis<H> {
 
     async fn restart_those_with_a_quota(&self) {
         for member in self.world.living() {
-            // One that was lost for good meanwhile must stay so.
+            // A member that was permanently lost meanwhile must not be restarted.
             let handle = self.world.handle(member).filter(|_| self.world.living().contains(&member));
             if handle.is_some_and(|handle| handle.limits().quota_bytes_max < u64::MAX) {
                 self.world.crash(member, End::Kill);
@@ -96,7 +100,7 @@ impl<H: Host> Nemesis<H> {
         }
     }
 
-    /// The members who say that they are full, as far as anybody knows.
+    /// Returns the ids of the members for which any serving member reports a NOSPACE alarm.
     fn full(&self) -> Vec<NodeId> {
         let handles = self.world.living().into_iter().filter_map(|member| self.world.handle(member));
         let alarms = handles.flat_map(|handle| handle.status().alarms);
@@ -107,7 +111,8 @@ impl<H: Host> Nemesis<H> {
         full
     }
 
-    /// As etcd's documents have it: compact to now, defragment, disarm.
+    /// Recovers from a NOSPACE alarm as etcd's documentation describes: compacts to the current revision, defragments,
+    /// and disarms the alarm. Half of the time it also deletes all keys.
     async fn make_room(&self) {
         let member = self.anybody();
         if let Outcome::Ok(Reply::Status(status)) = self.operator.call(member, pb::StatusRequest {}).await {

@@ -1,6 +1,7 @@
-//! The store of the continuous backup. It may be slow, away or full, lose its answers, and damage what it stores or returns.
+//! The simulated object store to which members write their continuous backup. It can be slow, unreachable or full, lose
+//! responses, and corrupt the objects that it stores or returns.
 //!
-//! A call takes effect some time after it was made, also if its member has given up or died by then.
+//! A call takes effect some time after it was made, even if the calling member has given up or crashed by then.
 
 mod notes;
 
@@ -33,28 +34,30 @@ use crate::{
     drivers::host::Host,
 };
 
-/// What a call takes each way while the store is well, from and to.
+/// The minimum and maximum one-way latency of a call to a healthy object store, in microseconds.
 pub(crate) const USUAL: (Micros, Micros) = (200, 10_000);
 
-/// What is wrong with the store.
+/// A kind of failure of the simulated object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trouble {
     Slow,
-    /// Calls fail at once.
+    /// The store is unreachable: calls fail with "connection refused" and have no effect.
     Away,
-    /// Calls get no answer until it is over.
+    /// Calls hang until the outage ends.
     Silent,
-    /// Nothing can be added.
+    /// The store is full: every attempt to add an object fails.
     Full,
-    /// Some calls fail, before or after they have taken effect.
+    /// Some calls to the store fail at random, either before or after they have taken effect.
     Flaky,
-    /// Some objects are stored with a wrong byte, or cut short.
+    /// Some objects are stored with a flipped bit, or truncated.
     Damages,
-    /// Some are returned so, once.
+    /// Some reads return an object with a flipped bit, or truncated, at most once per object. The stored object stays
+    /// intact.
     Garbles,
 }
 
-/// Damage counts twice: few objects are written during one outage.
+/// The failures from which each outage is drawn. Corruption on write is listed twice, because few objects are written
+/// during one outage.
 const TROUBLES: [Trouble; 8] = {
     use Trouble::*;
     [Slow, Away, Silent, Full, Flaky, Damages, Damages, Garbles]
@@ -63,43 +66,45 @@ const TROUBLES: [Trouble; 8] = {
 struct Outage {
     trouble: Trouble,
     during: Range<Micros>,
-    /// The one member that it is for; None for all.
+    /// The only member that the outage affects, or `None` if it affects all members.
     member: Option<Address>,
 }
 
 #[derive(Default)]
 struct Faults {
     outages: Vec<Outage>,
-    /// How many bytes all objects may have together.
+    /// The limit on the total size of all stored objects, in bytes. `None` means no limit.
     capacity: Option<usize>,
 }
 
-/// The store of a run, as one cluster uses it. Clones share the objects.
+/// One cluster's handle to the simulated object store of the continuous backup. Clones share the objects.
 #[derive(Clone)]
 pub(crate) struct Bucket<H> {
     host: H,
     probe: Probe,
     rng: Rng,
-    /// The objects, without any fault.
+    /// The stored objects. Accessing them directly bypasses the injected delays and failures.
     pub objects: MemStore,
     pub options: ArchiveOptions,
-    /// Every third member has no archive, if this is one of them.
+    /// If set, members whose address equals this one modulo 3 run without a continuous backup.
     without: Option<Address>,
     faults: Arc<Mutex<Faults>>,
     notes: Arc<Mutex<Notes>>,
-    /// The number of the cluster.
+    /// The number of the cluster that uses this handle, among the clusters that share the store. It indexes
+    /// `Notes::clusters`.
     pub cluster: usize,
 }
 
 impl<H: Host> Bucket<H> {
-    /// An empty store without faults.
+    /// Creates an empty object store without injected failures.
     pub fn new(host: H, probe: Probe, rng: Rng, options: ArchiveOptions) -> Self {
         let notes = Arc::new(Mutex::new(Notes { clusters: vec![Record::default()], ..Notes::default() }));
         let (objects, faults) = Default::default();
         Self { host, probe, rng, objects, options, without: None, faults, notes, cluster: 0 }
     }
 
-    /// A store for `members`, with outages that end by `calm_from`.
+    /// Creates an object store for a cluster of `members` members, with backup options and outages drawn from `seed`.
+    /// All outages end by `calm_from`, the end of the fault phase.
     pub fn draw(host: H, probe: Probe, seed: u64, members: u32, calm_from: Micros) -> Self {
         let rng = Rng::of(seed, "archive");
         let mut options = ArchiveOptions::default();
@@ -122,19 +127,21 @@ impl<H: Host> Bucket<H> {
         Self { without, faults, ..Self::new(host, probe, rng, options) }
     }
 
-    /// The same store for another cluster, whose history so far is `truth`.
+    /// Registers another cluster with this object store, and returns that cluster's handle. `truth` is the reference
+    /// record of the states that the cluster has gone through so far.
     pub fn for_cluster(&self, truth: Truth) -> Self {
         let clusters = &mut self.notes().clusters;
         clusters.push(Record { truth, ..Record::default() });
         Self { without: None, cluster: clusters.len() - 1, ..self.clone() }
     }
 
-    /// Reads or changes what is known of this cluster.
+    /// Calls `act` with the backup oracles' record of the cluster that owns this handle.
     pub fn record<T>(&self, act: impl FnOnce(&mut Record) -> T) -> T {
         act(&mut self.notes().clusters[self.cluster])
     }
 
-    /// `member` has a reason to lack the entries up to `index`; with None, all that are applied so far.
+    /// Records that `member` may legitimately lack the WAL entries up to `index`, so that the oracles tolerate the
+    /// resulting gap in the backup. `None` stands for the cluster's current applied index.
     pub fn excuse_log(&self, member: Address, index: Option<u64>) {
         self.record(|record| {
             let lost = record.lost.entry(member).or_default();
@@ -142,7 +149,7 @@ impl<H: Host> Bucket<H> {
         });
     }
 
-    /// All members of all clusters have `trouble` from now on, `until` then.
+    /// Starts an outage of the object store that affects all members of all clusters, and lasts until the time `until`.
     pub fn begin_outage(&self, trouble: Trouble, until: Micros) {
         lock(&self.faults).outages.push(Outage { trouble, during: self.host.now()..until, member: None });
     }
@@ -155,7 +162,7 @@ impl<H: Host> Bucket<H> {
         self.objects.objects().values().map(Bytes::len).sum()
     }
 
-    /// Deletes or damages a stored delta or snapshot.
+    /// Deletes the stored delta or snapshot `name` if `deletes` is set, and otherwise corrupts it.
     pub fn harm(&self, name: &str, deletes: bool) {
         let (mut notes, mut objects) = (self.notes(), self.objects.objects());
         notes.harmed.extend(timeline_of(name));
@@ -165,7 +172,7 @@ impl<H: Host> Bucket<H> {
         }
     }
 
-    /// Deletes all objects.
+    /// Deletes all objects in the store, to simulate the loss of the whole archive.
     pub fn vanish(&self) {
         let notes = &mut *self.notes();
         notes.harmed.extend(std::mem::take(&mut notes.owners).into_keys());
@@ -181,18 +188,19 @@ impl<H: Host> Bucket<H> {
         self.without.is_none_or(|without| without % 3 != member % 3)
     }
 
-    /// What the member at an address is started with.
+    /// Returns the archive to start `member` with, or `None` if that member runs without a continuous backup.
     pub fn archive(&self, member: Address) -> Option<Archive> {
         let store = Arc::new(Access { bucket: self.clone(), member });
         self.is_used_by(member).then(|| Archive::new(store, self.options))
     }
 
-    /// A member's tables have taken a batch that brings them to `index`.
+    /// Updates the cluster's reference record after a member's backend has written `batch` and reached the applied
+    /// index `index`.
     pub fn took(&self, tables: &MemBackend, batch: &Batch, index: u64) {
         self.record(|record| record.truth.take(tables, batch, index, self.host.now()));
     }
 
-    /// A wrong byte, or a missing end.
+    /// Returns a copy of `bytes` that has one bit flipped or is truncated.
     fn damage(&self, bytes: &Bytes) -> Bytes {
         let (mut bytes, at) = (bytes.to_vec(), self.rng.below(bytes.len() as u64) as usize);
         if self.rng.chance(300_000) {
@@ -204,14 +212,14 @@ impl<H: Host> Bucket<H> {
     }
 }
 
-/// The store as one member reaches it.
+/// One member's client for the simulated object store. It injects the latency and the outages that affect that member.
 #[derive(Clone)]
 struct Access<H> {
     bucket: Bucket<H>,
     member: Address,
 }
 
-/// The timeline in whose directory `name` is.
+/// Returns the timeline whose directory contains the object `name`.
 fn timeline_of(name: &str) -> Option<TimelineId> {
     name.split('/').next()?.parse().ok()
 }
@@ -221,7 +229,7 @@ fn at_once<T>(call: Call<'_, T>) -> io::Result<T> {
 }
 
 impl<H: Host> Access<H> {
-    /// When a trouble ends that this member has now.
+    /// If an outage of the kind `trouble` currently affects this member, returns the time at which it ends.
     fn has(&self, trouble: Trouble) -> Option<Micros> {
         let now = self.bucket.host.now();
         let hits = |outage: &&Outage| outage.member.is_none_or(|member| member == self.member);
@@ -237,7 +245,7 @@ impl<H: Host> Access<H> {
         self.has(trouble).is_some() && self.bucket.rng.chance(300_000)
     }
 
-    /// When something that sets out now arrives.
+    /// Draws the time at which a request or response that is sent now arrives, allowing for a slow or hanging store.
     fn arrival(&self) -> Micros {
         let Bucket { host, rng, .. } = &self.bucket;
         let usual = host.now() + rng.between(USUAL.0, USUAL.1);
@@ -273,7 +281,8 @@ impl<H: Host> Access<H> {
         done
     }
 
-    /// Notes that an object is about to be added or removed.
+    /// Traces that an object is about to be added or removed, and records a violation if its timeline belongs to
+    /// another cluster.
     fn change(&self, verb: &'static str, name: &str) {
         let (bucket, member, cluster) = (&self.bucket, self.member, self.bucket.cluster);
         bucket.probe.fold(name.as_bytes());
@@ -383,7 +392,8 @@ impl<H: Host> ArchiveStore for Access<H> {
     }
 }
 
-/// An upload. As with S3, it is sent in parts, whatever pieces it is given.
+/// A multipart upload in progress. As with S3, data is sent in parts of a fixed size, regardless of the size of the
+/// caller's writes.
 struct Parts<H> {
     access: Access<H>,
     name: String,

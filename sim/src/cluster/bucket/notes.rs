@@ -1,4 +1,5 @@
-//! What the oracles of the continuous backup know about the store, and about each cluster that writes to it.
+//! Bookkeeping for the oracles of the continuous backup. The simulated object store records here what happened to its
+//! objects and to each cluster that writes to it, and `run::archive` checks the backup against these records.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,53 +13,61 @@ use crate::{
     cluster::truth::Truth,
 };
 
-/// See the module.
+/// What the backup oracles know about the simulated object store: who wrote which objects, and which objects were
+/// damaged.
 #[derive(Default)]
 pub(crate) struct Notes {
-    /// By [`super::Bucket::cluster`].
+    /// The record of each cluster that uses the store, indexed by [`super::Bucket::cluster`].
     pub clusters: Vec<Record>,
-    /// The cluster that first wrote more than a claim to each timeline.
+    /// The number of the cluster that owns each timeline: the first one to write an object other than a claim marker
+    /// there.
     pub owners: BTreeMap<TimelineId, usize>,
-    /// The objects that are damaged.
+    /// The names of the stored objects that an injected fault has corrupted.
     pub damaged: BTreeSet<String>,
     pub(super) garbled: BTreeSet<String>,
-    /// A timeline for each time that a fault has damaged or deleted objects after their upload.
+    /// The timelines in which an injected fault corrupted or deleted objects after their upload. A timeline is listed
+    /// once per fault.
     pub harmed: Vec<TimelineId>,
-    /// How often a member has removed something.
+    /// The number of objects that members have deleted from the store.
     pub removals: u64,
-    /// Who wrote each delta, and whether it had seen any of its timeline before.
+    /// For each delta, by object name: the member that wrote it, and whether that member had listed or written a delta
+    /// of the same timeline before.
     pub writers: BTreeMap<String, (Address, bool)>,
-    /// Whether copies of one cluster run at once. A timeline then has no single owner.
+    /// Whether several copies of one cluster are running at the same time. A timeline then has no single owner.
     pub has_copies: bool,
     pub violations: Vec<String>,
 }
 
 impl Notes {
-    /// The record of the cluster that writes `timeline`.
+    /// Returns the record of the cluster that writes to `timeline`.
     pub fn owner(&self, timeline: TimelineId) -> &Record {
         &self.clusters[self.owners[&timeline]]
     }
 }
 
-/// What is known of one cluster.
+/// What the backup oracles know about one cluster: the states that it really went through, and the faults that can
+/// explain flaws in its backup.
 #[derive(Default)]
 pub(crate) struct Record {
     pub truth: Truth,
-    /// Up to which index each member has a reason to lack entries in its WAL.
+    /// For each member, the index up to which its WAL may legitimately lack entries, for example because it installed a
+    /// snapshot.
     pub lost: BTreeMap<Address, u64>,
     pub wrong_clocks: Vec<WrongClock>,
-    /// The timelines of which a member has listed or written a delta.
+    /// The pairs of a member and a timeline in which that member has listed or written a delta.
     pub(super) seen: BTreeSet<(Address, Option<TimelineId>)>,
 }
 
-/// A span in which members' wall clocks were off by up to so much.
+/// A period during which members' wall clocks were wrong, with the largest error in each direction.
 #[derive(Clone, Debug)]
 pub(crate) struct WrongClock {
     pub behind_ms: u64,
     pub ahead_ms: u64,
     pub during: Range<Micros>,
-    /// Whether the members were running when the clocks were set wrong, and had the time to record that.
+    /// Whether the members were running when their clocks were set wrong, and had time to record that jump in the
+    /// backup.
     pub start_is_seen: bool,
-    /// The same for when the clocks were set right.
+    /// Whether the members were running when their clocks were corrected, and had time to record that jump in the
+    /// backup.
     pub end_is_seen: bool,
 }

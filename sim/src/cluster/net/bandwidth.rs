@@ -1,4 +1,5 @@
-//! Finite bandwidth on the way into one member. Its connections take turns, as TCP's do.
+//! Limits the bandwidth of the traffic into one member, for checks of how it catches up over a slow link. Its
+//! connections share the bandwidth by taking turns, much as TCP connections do.
 
 use std::sync::Arc;
 
@@ -8,10 +9,11 @@ use crate::{
     drivers::host::{Host, Process},
 };
 
-/// A connection sends so much in one turn.
+/// The number of bytes that a connection sends on a bandwidth-limited link before other connections get a turn: one TCP
+/// segment.
 pub(super) const TURN_BYTES: usize = 1_460;
 
-/// The way into one machine.
+/// The bandwidth-limited link that all traffic into one machine shares.
 pub(super) struct Downlink {
     bytes_per_second: u64,
     busy_until: Micros,
@@ -22,7 +24,8 @@ impl Downlink {
         Self { bytes_per_second, busy_until: 0 }
     }
 
-    /// Queues so many bytes, and returns when they will have got through.
+    /// Queues `bytes` bytes behind the link's earlier traffic, and returns the time at which they will have been
+    /// transmitted.
     pub fn reserve(&mut self, now: Micros, bytes: usize) -> Micros {
         self.busy_until = self.busy_until.max(now) + bytes as u64 * 1_000_000 / self.bytes_per_second;
         self.busy_until
@@ -32,13 +35,13 @@ impl Downlink {
 pub(super) struct Narrow {
     into: Address,
     link: Downlink,
-    /// Appends have one connection, so they queue behind each other.
+    /// Makes Raft appends queue behind each other, because in production they share one connection.
     appends: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl<H: Host> Net<H> {
-    /// Limits what the member at `into` receives from its peers. On the event loop, the shipped transport's connections are
-    /// not limited.
+    /// Limits the bandwidth from its peers to the member at `into`. With the event-loop driver, connections of the
+    /// production peer transport are not limited.
     pub(crate) fn limit_bandwidth(&self, into: Address, bytes_per_second: u64) {
         self.lock().narrow =
             Some(Narrow { into, link: Downlink::new(bytes_per_second), appends: Arc::default() });
@@ -48,14 +51,16 @@ impl<H: Host> Net<H> {
         self.lock().narrow.as_ref().is_some_and(|narrow| narrow.into == to)
     }
 
-    /// Queues so many bytes for `to`, and returns when they will have got through. None if its bandwidth is not limited.
+    /// Queues `bytes` bytes on the link into `to`, and returns the time at which they will have been transmitted.
+    /// Returns `None` if that member's bandwidth is not limited.
     pub(super) fn reserve_narrow_link(&self, to: Address, bytes: usize) -> Option<Micros> {
         let mut inner = self.lock();
         let narrow = inner.narrow.as_mut().filter(|narrow| narrow.into == to)?;
         Some(narrow.link.reserve(self.host.now(), bytes))
     }
 
-    /// Waits until so many bytes of one connection have got through to `to`.
+    /// Waits until one connection has transmitted `bytes` bytes to `to`. Returns at once if that member's bandwidth is
+    /// not limited.
     pub(super) async fn transmit(&self, to: Address, bytes: usize) {
         for sent in (0..bytes).step_by(TURN_BYTES) {
             let Some(done) = self.reserve_narrow_link(to, (bytes - sent).min(TURN_BYTES)) else { return };
@@ -63,7 +68,7 @@ impl<H: Host> Net<H> {
         }
     }
 
-    /// Carries a message of Raft to a member whose bandwidth is limited.
+    /// Delivers a Raft message to a member whose bandwidth is limited, after the time that its transmission takes.
     pub(super) fn carry_narrowly(
         &self,
         from: Address,

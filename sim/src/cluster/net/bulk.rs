@@ -1,4 +1,5 @@
-//! Snapshots on their way: what raft is to know of them, with their bodies beside it.
+//! Snapshot transfers on the simulated network, in runs without the production peer transport. A transfer carries
+//! Raft's snapshot message together with the body, which is written to the receiver's disk.
 
 use std::sync::Arc;
 
@@ -15,13 +16,13 @@ use crate::{
     plan::Moment,
 };
 
-/// Bytes of a snapshot that travel in a microsecond.
+/// The speed of a snapshot transfer, in bytes per microsecond.
 const BYTES_PER_MICRO: u64 = 100;
 
-/// A body comes in pieces of so many bytes.
+/// The size of the chunks in which a received snapshot is written to disk, in bytes.
 const CHUNK_BYTES: usize = 16 << 10;
 
-/// A snapshot on its way.
+/// A snapshot in flight between two members: the Raft message and the snapshot's body.
 #[derive(Clone)]
 pub(super) struct Transfer {
     from: Address,
@@ -33,14 +34,15 @@ pub(super) struct Transfer {
 }
 
 impl Transfer {
-    /// How long it is on its way for its size alone.
+    /// Returns the time that transmitting the snapshot's body takes, without the link's latency.
     fn span(&self) -> Micros {
         self.body.len() as u64 / BYTES_PER_MICRO
     }
 }
 
 impl<H: Host> Net<H> {
-    /// Whether members make their snapshots as etcd does from now on. Whoever gets one converts it.
+    /// Sets whether members send snapshots in the format of etcd's database file from now on. The receiver converts
+    /// such a snapshot.
     pub(crate) fn send_etcd_snapshots(&self, on: bool) {
         self.lock().etcd_snapshots = on;
     }
@@ -55,7 +57,7 @@ impl<H: Host> Net<H> {
             let again = transfer.clone();
             self.echo(link, move |net| _ = net.take_snapshot(&again));
         }
-        // One whose sender takes it for lost comes again.
+        // A duplicate stands for a snapshot that its sender believed lost and sent again.
         if !lost && self.rng.chance(link.twice) {
             let (net, sent, again) = (self.clone(), self.host.now(), transfer.clone());
             let at = sent + self.delay(link) + transfer.span();
@@ -73,7 +75,8 @@ impl<H: Host> Net<H> {
         }
     }
 
-    /// It comes in, and its sender hears of that, or that it was lost.
+    /// Delivers a snapshot after `delay` plus its transmission time, unless it is lost, and reports success or failure
+    /// to the sender.
     pub(super) fn carry_bulk(&self, transfer: Transfer, delay: Micros) {
         let (net, sent) = (self.clone(), self.host.now());
         let at = sent + delay + transfer.span();
@@ -86,7 +89,7 @@ impl<H: Host> Net<H> {
             } else {
                 net.probe.lost(number)
             }
-            // The answer may get lost where the snapshot did not.
+            // The acknowledgement can be lost although the snapshot arrived.
             let back = net.link(to, from);
             let ok = taken && !back.cut && !net.rng.chance(back.loss);
             net.tell(from, PeerEvent::SnapshotSent { to: transfer.message.to, ok });
@@ -94,7 +97,8 @@ impl<H: Host> Net<H> {
         self.arrive(sent, at, Box::new(act));
     }
 
-    /// Puts a snapshot's body on the receiver's disk, durably, and tells it.
+    /// Writes a snapshot's body durably to the receiver's disk, and notifies the receiver. Returns `false` if the
+    /// receiver is not running or the write fails.
     fn take_snapshot(&self, transfer: &Transfer) -> bool {
         let Transfer { to, message, body, .. } = transfer;
         let place = {

@@ -1,4 +1,6 @@
-//! Questions to the leader, and the requests with which members check each other's data, and repair their own.
+//! Request-response calls between members on the simulated network: requests that only the leader serves, queries about
+//! membership, and the calls for consistency checks and self-repair. With the madsim driver, the production HTTP
+//! clients make these calls instead.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,11 +23,11 @@ use crate::{
     drivers::host::{Host, Process},
 };
 
-/// How long a question waits for its answer: the peers' own limit in production.
+/// How long a member waits for the response to a peer request. It equals the timeout in production.
 const ANSWER_MAX: Micros = 5_000_000;
 
 impl<H: Host> Net<H> {
-    /// The cluster as the first that answers among some members' URLs tells it.
+    /// Requests the cluster id and the member list from each of the peer URLs in turn, and returns the first response.
     pub async fn fetch_cluster(&self, from: Address, urls: Vec<String>) -> Option<(ClusterId, Vec<Member>)> {
         if let Some(dialer) = self.dialer(from) {
             return internals::fetch_cluster(&dialer, &urls).await;
@@ -43,7 +45,8 @@ impl<H: Host> Net<H> {
         None
     }
 
-    /// What `Runtime::call_member` does.
+    /// Implements `Runtime::call_member`: sends an encoded request about consistency checks or self-repair to the
+    /// member at `urls`, and returns its response.
     pub(crate) async fn call_member(
         &self,
         from: Address,
@@ -60,7 +63,8 @@ impl<H: Host> Net<H> {
         answer.ok_or_else(|| "no response".into())
     }
 
-    /// What `Runtime::fetch_absence` does. As in production, the peer's links answer.
+    /// Implements `Runtime::fetch_absence`: asks the member at `urls` whether `id` was removed from `cluster` or is
+    /// unknown there. As in production, the response comes from that member's transport state.
     pub(crate) async fn fetch_absence(
         &self,
         from: Address,
@@ -93,7 +97,8 @@ impl<H: Host> Net<H> {
         self.request(from, to, ANSWER_MAX, move |served| served.hash_kv(at)).await
     }
 
-    /// One request and its response. A request that its sender has given up on may still arrive.
+    /// Runs `ask` on the member at `to`, with network delays in both directions. Returns `None` if no response arrives
+    /// within `timeout`; the request may still be served after that.
     async fn request<T: Send + 'static>(
         &self,
         from: Address,
@@ -104,7 +109,7 @@ impl<H: Host> Net<H> {
         let (reply, answered) = oneshot::channel();
         let net = self.clone();
         let exchange = async move {
-            // A connection makes up for a lost packet, so only a cut link loses a request.
+            // A connection retransmits lost packets, so only a cut link loses a request.
             let there = net.link(from, to);
             net.travel(net.delay(there)).await;
             let found =

@@ -1,4 +1,5 @@
-//! What members learn of each other when they dial: that a process has ended, and leader priorities.
+//! Models what members learn when they dial each other: that a peer's process has exited, because its port refuses
+//! connections, and the leader priority of each peer.
 
 use kontiki::{runtime::PeerEvent, types::NodeId};
 
@@ -6,9 +7,10 @@ use super::Net;
 use crate::{base::units::Address, drivers::host::Host};
 
 impl<H: Host> Net<H> {
-    /// The process of a member has ended, and its machine has closed its connections.
+    /// Handles the exit of the member `id` on a machine that stays up: its connections are closed, and shortly
+    /// afterwards its peers find that `address` refuses connections.
     pub(super) fn refuse_at(&self, address: Address, id: NodeId) {
-        // The end of a stream, a new connection, and its refusal.
+        // Three trips: the end of the stream, the attempt to reconnect, and its refusal.
         let (net, noticed) = (self.clone(), self.host.now() + 3 * self.usual().delay.1);
         self.lock().refuses_from.insert(address, noticed);
         let report = move || {
@@ -17,13 +19,14 @@ impl<H: Host> Net<H> {
                 net.tell(peer, PeerEvent::Unreachable(id));
             }
         };
-        // The shipped transport finds out by itself.
+        // The production transport detects the refusal by itself.
         if self.transports.get().is_none() {
             self.host.at(noticed, Box::new(report));
         }
     }
 
-    /// Whether the peers of an address can notice that its process has ended.
+    /// Returns whether `address` refuses connections, so that peers can notice that its process has exited. It is
+    /// `false` if the machine vanished.
     pub(crate) fn refuses(&self, address: Address) -> bool {
         self.lock().refuses_from.contains_key(&address)
     }

@@ -1,13 +1,12 @@
-//! The simulated network: encoded messages, snapshots and questions between members, each link with faults of its
-//! own.
+//! The simulated network between members. It carries encoded Raft messages, snapshots and peer requests, over links that fail
+//! independently.
 //!
-//! A link is one direction between two addresses. What travels is what production sends: the encoded `raftpb`
-//! message, and a snapshot's body beside it. A link may be cut, lose, duplicate, delay and so reorder; what is on
-//! its way when a link is cut, or when its sender dies, still arrives or is lost with it. An *echo* is a copy that comes
-//! in long after, whatever became of the link and of both ends meanwhile: what raft has to bear, though no connection
-//! does it.
+//! A link is one direction between two addresses. It carries what production sends: the encoded `raftpb` message, and for a snapshot also
+//! its body. A link can be cut, and can lose, duplicate, delay and thereby reorder messages. When a link is cut or a sender dies, the
+//! messages in flight either all arrive or are all lost. An *echo* is a copy of a message that arrives much later, whatever has happened to
+//! the link and its ends meanwhile. No real connection does that, but Raft must tolerate it.
 //!
-//! In some runs, messages and snapshots go through the shipped transport instead, on connections over these links
+//! In some runs, messages and snapshots go through the production peer transport instead, on simulated connections over these links
 //! (`transport/`).
 
 mod bandwidth;
@@ -62,31 +61,31 @@ use crate::{
     plan::{Moment, link::Link},
 };
 
-/// What a member serves to its peers besides raft.
+/// The requests, other than Raft messages, that a member serves for its peers on the simulated network.
 pub trait Served: Send + Sync {
-    /// Answers what only a leader can.
+    /// Handles a peer's request that only the leader can serve, such as a lease renewal.
     fn answer(&self, question: Question) -> Answering;
-    /// Its cluster and who is in it.
+    /// Returns the id of the member's cluster and its member list.
     fn cluster(&self) -> (ClusterId, Vec<Member>);
-    /// Answers a call about checks or repairs.
+    /// Handles a peer's encoded request about consistency checks or self-repair. The default gives no response.
     fn call(&self, _request: Bytes) -> Coming<Bytes> {
         Box::pin(std::future::ready(None))
     }
-    /// Its `HashKV`, and the revision that it has compacted to.
+    /// Returns the member's `HashKV` checksum at the given revision, and its compact revision. The default gives no response.
     fn hash_kv(&self, _at: Revision) -> Coming<(u32, Revision)> {
         Box::pin(std::future::ready(None))
     }
 }
 
-/// A response on its way, if there is one.
+/// A future for a peer's response. It yields `None` if the peer does not respond.
 pub type Coming<T> = Pin<Box<dyn Future<Output = Option<T>> + Send>>;
 
-/// An answer on its way.
+/// A future for the leader's response to a peer request, or for the error with which the request is rejected.
 pub type Answering = Pin<Box<dyn Future<Output = Result<PeerAnswer, Refusal>> + Send>>;
 
 struct Endpoint {
     process: Process,
-    /// At which ports it listens.
+    /// The ports on which the member listens for its peers.
     ports: BTreeSet<u16>,
     id: NodeId,
     since: Micros,
@@ -100,7 +99,7 @@ struct Endpoint {
 }
 
 impl Endpoint {
-    /// A full inbox drops.
+    /// Puts `event` into the member's inbox, or drops it if the inbox is full.
     fn tell(&self, event: PeerEvent) {
         self.observer.iter().for_each(|observer| observer.comes(self.id, &event));
         let _ = self.inbox.try_send(event);
@@ -109,30 +108,30 @@ impl Endpoint {
 
 type Peers = Arc<Mutex<Known>>;
 
-/// Whom a member's links know.
+/// One member's view of its peers: where they listen, and which of them were removed.
 #[derive(Default)]
 struct Known {
-    /// Where its peers are.
+    /// The address and port of each peer, as far as this member knows.
     places: BTreeMap<NodeId, (Address, u16)>,
-    /// Who was removed, and is told so.
+    /// The members that were removed from the cluster. If one of them connects, it is rejected and learns of its removal.
     removed: BTreeSet<NodeId>,
 }
 
-/// Where a member is on the network, and which of its processes is there.
+/// A member's location on the simulated network, and the process that listens there.
 pub struct Place {
-    /// Its address.
+    /// The member's network address.
     pub address: Address,
-    /// The ports at which it listens.
+    /// The ports on which the member listens for its peers.
     pub ports: BTreeSet<u16>,
-    /// The process.
+    /// The member's current process.
     pub process: Process,
 }
 
-/// The network. Clones are the same one.
+/// A handle to the simulated network. Clones share the network.
 #[derive(Clone)]
 pub struct Net<H: Host>(Arc<Shared<H>>);
 
-/// Each message on its way holds it.
+/// The state that all clones of a [`Net`] share. It is behind one `Arc` because each message in flight holds a clone.
 #[doc(hidden)]
 pub struct Shared<H: Host> {
     host: H,
@@ -152,7 +151,7 @@ impl<H: Host> Deref for Net<H> {
     }
 }
 
-/// Hears of each message that a member sends.
+/// A callback that is invoked for each Raft message that a member sends.
 pub type OnMessage = Arc<dyn Fn(&Message) + Send + Sync>;
 
 #[derive(Default)]
@@ -160,35 +159,35 @@ struct Inner {
     endpoints: BTreeMap<Address, Endpoint>,
     links: BTreeMap<(Address, Address), Link>,
     usual: Link,
-    /// Since when a link that was cut is whole again.
+    /// For each link (from, to) that was cut, the time at which it was last restored.
     healed: BTreeMap<(Address, Address), Micros>,
-    /// What stays on its way: by link, the messages with their numbers.
+    /// The messages and snapshots that are withheld on each link (from, to) until the link releases them.
     held: BTreeMap<(Address, Address), Vec<Held>>,
-    /// When all links were healed: echoes of what was sent until then come no more, and what was late comes soon.
+    /// When all links were healed. Traffic sent before that has no more late duplicates, and any delayed part arrives promptly.
     calm_from: Option<Micros>,
-    /// What was sent until then on a link is lost: it was cut.
+    /// For each link (from, to), the time of the last cut that dropped traffic in flight. Anything sent until then is lost.
     lost: BTreeMap<(Address, Address), Micros>,
-    /// What was sent until then from an address is lost: its process ended.
+    /// For each address, the time of the last crash that dropped its traffic in flight. Anything sent from there until then is lost.
     died: BTreeMap<Address, Micros>,
-    /// Whether what is on its way now is lost with what ends now, and when that was drawn.
+    /// Whether the cuts and crashes at one instant drop their traffic in flight: the latest random decision, as (time, drops).
     drawn: (Micros, bool),
-    /// Who has another state than all others from which index on, by what is told of state hashes.
+    /// A member that is made to appear diverged, and the index above which state hashes in its heartbeats are falsified.
     apart: Option<(Address, u64)>,
-    /// Judges what members hand to their links, by what was put into their inboxes.
+    /// Checks the invariants of each message that a member sends, given the messages that were delivered to that member.
     observer: Option<Observer>,
-    /// Whether snapshots are sent as etcd's database.
+    /// Whether members send snapshots in the format of etcd's database file.
     etcd_snapshots: bool,
-    /// When the peers notice that the process at an address has ended. They never do if its machine has vanished.
+    /// When peers notice that the exited process at each address refuses connections. No entry if its whole machine vanished.
     refuses_from: BTreeMap<Address, Micros>,
     leader_priorities: BTreeMap<NodeId, i64>,
-    /// Until when the process at an address has had a relay target.
+    /// For each address, the time until which its member had a relay target. It is `Micros::MAX` while the member still has one.
     relayed_until: BTreeMap<Address, Micros>,
-    /// The address, if any, that receives only so many bytes a second from its peers.
+    /// The bandwidth limit on one member's incoming peer traffic, if there is such a limit.
     narrow: Option<bandwidth::Narrow>,
 }
 
 impl Inner {
-    /// Whether what was sent at a moment is lost by now.
+    /// Returns whether traffic that was sent on this link at the time `sent` has since been dropped by a cut or by its sender's crash.
     fn has_lost(&self, from: Address, to: Address, sent: Micros) -> bool {
         let ends = self.lost.get(&(from, to)).into_iter().chain(self.died.get(&from));
         ends.into_iter().any(|until| sent <= *until)
@@ -207,22 +206,22 @@ impl Inner {
     }
 }
 
-/// What stays on its way.
+/// Traffic that a link withholds until it is released.
 enum Held {
-    /// A message with its number.
+    /// A Raft message: its sequence number in the trace, and its encoded bytes.
     Message(u64, Vec<u8>),
-    /// A snapshot.
+    /// A snapshot transfer.
     Bulk(Transfer),
 }
 
-/// How often it is looked whether what is long on its way comes in sooner.
+/// How often traffic with a long delay checks whether the network has healed, which makes it arrive sooner.
 const LOOK_EVERY: Micros = 500_000;
 
-/// How often a member whose peer does not answer dials it.
+/// How often a member dials its peers, and so finds out whether one of them rejects it as removed.
 const DIAL_EVERY: Micros = 1_000_000;
 
 impl<H: Host> Net<H> {
-    /// A network without endpoints.
+    /// Creates a network with no members attached. `usual` is the default behaviour of every link.
     pub fn new(
         host: H,
         rng: Rng,
@@ -239,18 +238,18 @@ impl<H: Host> Net<H> {
         lock(&self.inner)
     }
 
-    /// Members that start from now on are observed.
+    /// Installs `observer`, which checks the peer messages of all members that start from now on.
     pub(crate) fn observe(&self, observer: Observer) {
         self.lock().observer = Some(observer);
     }
 
-    /// How the link from one address to another behaves now.
+    /// Returns the current behaviour of the link from one address to another.
     pub fn link(&self, from: Address, to: Address) -> Link {
         let inner = self.lock();
         inner.links.get(&(from, to)).copied().unwrap_or(inner.usual)
     }
 
-    /// Changes one link.
+    /// Applies `change` to the link from one address to another, and drops or releases its traffic in flight accordingly.
     pub fn set_link(&self, from: Address, to: Address, change: impl FnOnce(&mut Link)) {
         let now = self.host.now();
         let mut inner = self.lock();
@@ -273,7 +272,7 @@ impl<H: Host> Net<H> {
         self.resume_connections(from, to);
     }
 
-    /// Whether what ends now takes along what is on its way: one draw for all that ends at a moment.
+    /// Decides at random whether a cut or crash now drops the traffic in flight. All those at one instant share the decision.
     fn takes_along(&self, inner: &mut Inner) -> bool {
         let now = self.host.now();
         if inner.drawn.0 != now {
@@ -282,7 +281,7 @@ impl<H: Host> Net<H> {
         inner.drawn.1
     }
 
-    /// What was held on a link goes on, in any order.
+    /// Sends on the traffic that a link has withheld, with random delays that may reorder it.
     fn release(&self, from: Address, to: Address) {
         let held = self.lock().held.remove(&(from, to)).unwrap_or_default();
         let link = self.link(from, to);
@@ -306,15 +305,15 @@ impl<H: Host> Net<H> {
         self.arrive(sent, sent + delay, Box::new(arrive));
     }
 
-    /// When something comes in that was sent at one moment and was to come in at another. What was late is soon there
-    /// when the links are healed, as a connection sends again what did not get through.
+    /// Returns the arrival time of traffic that was sent at `sent` and scheduled to arrive at `at`. Once the network has healed, delayed
+    /// traffic arrives promptly, as it would when a connection retransmits.
     pub fn due(&self, sent: Micros, at: Micros) -> Micros {
         let inner = self.lock();
         let calm = inner.calm_from.filter(|calm| sent <= *calm);
         calm.map_or(at, |calm| at.min(calm + inner.usual.delay.1))
     }
 
-    /// Does something when what was sent at one moment, and is to come in at another, does so.
+    /// Runs `act` when traffic that was sent at `sent` arrives: at the time `at`, or earlier if the network heals first.
     fn arrive(&self, sent: Micros, at: Micros, act: Box<dyn FnOnce() + Send>) {
         let look = self.host.now() + LOOK_EVERY;
         if at <= look {
@@ -324,7 +323,7 @@ impl<H: Host> Net<H> {
         self.host.at(look, Box::new(move || net.arrive(sent, net.due(sent, at).max(look), act)));
     }
 
-    /// Waits while something is on its way that is sent now and takes so long.
+    /// Waits for the network delay `delay` of traffic that is sent now. The wait is cut short if the network heals.
     pub async fn travel(&self, delay: Micros) {
         let sent = self.host.now();
         let mut at = sent + delay;
@@ -334,7 +333,8 @@ impl<H: Host> Net<H> {
         }
     }
 
-    /// A copy of what was sent now comes in long after, if so drawn.
+    /// With the probability `link.echoes`, schedules `arrive` to deliver a duplicate of the current message much later. The duplicate is
+    /// dropped if the network heals first.
     fn echo(&self, link: Link, arrive: impl FnOnce(&Self) + Send + 'static) {
         if self.rng.chance(link.echoes) {
             let (net, sent) = (self.clone(), self.host.now());
@@ -348,12 +348,12 @@ impl<H: Host> Net<H> {
         }
     }
 
-    /// What links are like of which nobody has said anything else.
+    /// Returns the default behaviour of a link, which applies wherever no fault has changed it.
     pub fn usual(&self) -> Link {
         self.lock().usual
     }
 
-    /// Makes all links what they usually are, and that something else from now on.
+    /// Ends all network faults: resets every link to `usual`, which becomes the default, and releases all withheld traffic.
     pub fn heal(&self, usual: Link) {
         for (from, to) in self.mend(usual) {
             self.release(from, to);
@@ -361,7 +361,7 @@ impl<H: Host> Net<H> {
         self.heal_connections();
     }
 
-    /// Makes all links what they are to be; gives those on which something is held.
+    /// Resets every link to `usual`, and returns the links (from, to) that still have withheld traffic.
     fn mend(&self, usual: Link) -> Vec<(Address, Address)> {
         let now = self.host.now();
         let mut inner = self.lock();
@@ -374,7 +374,7 @@ impl<H: Host> Net<H> {
         inner.held.keys().copied().collect()
     }
 
-    /// A member's process has an address now; gives its links.
+    /// Attaches a member's process to the network, and returns the interface through which it reaches its peers.
     pub fn open(
         &self,
         Place { address, ports, process }: Place,
@@ -421,7 +421,7 @@ impl<H: Host> Net<H> {
         peers
     }
 
-    /// As a member's streams do: it dials its peers again and again, and one that has removed it says so.
+    /// Dials the member's peers periodically, as production's streams do, and notifies the member if a peer rejects it as removed.
     async fn dial(self, address: Address, id: NodeId, peers: Peers) {
         loop {
             self.host.sleep(DIAL_EVERY).await;
@@ -437,18 +437,18 @@ impl<H: Host> Net<H> {
         }
     }
 
-    /// Whether the member at an address tells `id`, should it dial, that it was removed.
+    /// Returns whether the member at `address` would reject a connection from `id` because `id` was removed from the cluster.
     pub fn turns_away(&self, address: Address, id: NodeId) -> bool {
         let theirs = self.lock().endpoints.get(&address).map(|endpoint| endpoint.peers.clone());
         theirs.is_some_and(|theirs| lock(&theirs).removed.contains(&id))
     }
 
-    /// Whether a port is one at which whoever is at an address listens, if somebody is.
+    /// Returns whether the member at `address` listens on `port`. Also returns `true` if no member is running there.
     fn listens(&self, address: Address, port: u16) -> bool {
         self.lock().endpoints.get(&address).is_none_or(|endpoint| endpoint.ports.contains(&port))
     }
 
-    /// Whether the member at one address knows where to dial the one at another.
+    /// Returns whether the member at `from` has a correct address and port for the member at `to`, and so can dial it.
     fn dialled(&self, from: Address, to: Address) -> bool {
         let peers = self.lock().endpoints.get(&from).map(|endpoint| endpoint.peers.clone());
         peers.is_some_and(|peers| {
@@ -457,14 +457,15 @@ impl<H: Host> Net<H> {
         })
     }
 
-    /// The member at an address serves its peers.
+    /// Registers `served` as the handler of peer requests for the member at `address`.
     pub fn serve(&self, address: Address, served: Arc<dyn Served>) {
         if let Some(endpoint) = self.lock().endpoints.get_mut(&address) {
             endpoint.served = Some(served);
         }
     }
 
-    /// Nobody is at an address any more.
+    /// Detaches the process at `address` from the network. At random, either its port refuses connections, or its machine vanishes and its
+    /// traffic in flight is lost.
     pub fn close(&self, address: Address) {
         let mut inner = self.lock();
         let endpoint = inner.endpoints.remove(&address);
@@ -486,23 +487,23 @@ impl<H: Host> Net<H> {
         if self.rng.chance(link.late) { usual * self.rng.between(2, 100) } else { usual }
     }
 
-    /// How long one thing is on its way over a link now; None if it never arrives.
+    /// Draws the delay of one message on the link from one address to another. Returns `None` if the message is lost.
     pub fn passage(&self, from: Address, to: Address) -> Option<Micros> {
         let link = self.link(from, to);
         (!link.cut && !self.rng.chance(link.loss)).then(|| self.delay(link))
     }
 
-    /// All hashes of states beyond an index say from now on that this member's is another than that of the others.
+    /// Makes `member` appear diverged, by falsifying the state hashes above the index `beyond` in heartbeats to and from it.
     pub fn set_apart(&self, member: Address, beyond: u64) {
         self.lock().apart = Some((member, beyond));
     }
 
-    /// A member that was set apart has stopped for a repair, so its hashes are told as they are again.
+    /// Stops falsifying state hashes for `member`, which has stopped to repair itself. Undoes [`Self::set_apart`].
     pub(crate) fn end_apart(&self, member: Address) {
         self.lock().apart.take_if(|(apart, _)| *apart == member);
     }
 
-    /// Tells those who watch that a member sends a message. Returns its number.
+    /// Reports an outgoing Raft message to the trace, the oracles and waiting faults. Returns its sequence number in the trace.
     fn announce(&self, from: Address, to: Address, message: &Message) -> u64 {
         let number = self.probe.sent(from, to, message);
         (self.on_message)(message);
@@ -517,20 +518,20 @@ impl<H: Host> Net<H> {
         number
     }
 
-    /// One message goes into a link.
+    /// Sends one Raft message over a link, which may lose, withhold, delay or duplicate it.
     fn send(&self, from: Address, to: Address, message: &Message, bytes: Vec<u8>) {
         let (link, number) = (self.link(from, to), self.announce(from, to, message));
-        // A connection never delivers twice. What raft promises to bear comes twice all the same; a proposal that did
-        // would be two.
+        // A real connection never delivers twice. Messages that Raft must tolerate twice are duplicated anyway, but not a proposal, which
+        // would be appended twice.
         let once = matches!(message.body, Body::Propose { .. });
         if !link.cut && !once && link.echoes > 0 {
-            // Also of what is lost: then it is a message that takes very long.
+            // A lost message can have an echo too, which then looks like a very long delay.
             let bytes = bytes.clone();
             self.echo(link, move |net| net.deliver(from, to, number, &bytes));
         }
         if link.cut || self.rng.chance(link.loss) {
             self.probe.lost(number);
-            // A link that is down is noticed, if not at once.
+            // The sender notices a cut link, though not always at the first message.
             if link.cut && self.rng.chance(500_000) {
                 self.tell(from, PeerEvent::Unreachable(message.to));
             }
@@ -560,7 +561,7 @@ impl<H: Host> Net<H> {
         let mut known = lock(&receiver.peers);
         if known.removed.contains(&message.from) {
             self.probe.lost(number);
-            // Who sent it may be gone, and another be at its address.
+            // The sender may have exited, and another member may have taken its address.
             if let Some(sender) = sender.filter(|sender| sender.id == message.from) {
                 sender.tell(PeerEvent::TurnedAwayBy(message.to));
             }
@@ -569,7 +570,7 @@ impl<H: Host> Net<H> {
         if message.to != receiver.id {
             return self.probe.lost(number);
         }
-        // As the peer port does by the sender's `X-PeerURLs`: one that is not known yet, or elsewhere, can be answered.
+        // Learn the address of an unknown or moved sender so that it can be answered, as the peer port does from `X-PeerURLs`.
         let port = || sender.and_then(|sender| sender.ports.last().copied()).unwrap_or(PEER_PORT);
         if known.places.get(&message.from).is_none_or(|(address, _)| *address != from) {
             known.places.insert(message.from, (from, port()));
@@ -578,7 +579,7 @@ impl<H: Host> Net<H> {
         receiver.tell(PeerEvent::Message(inner.as_told(from, to, message)));
     }
 
-    /// A message comes in at an address, whoever sent it.
+    /// Injects `message` directly into the inbox of the member at `to`, bypassing the links.
     pub fn bring(&self, to: Address, message: Message) {
         self.tell(to, PeerEvent::Message(message));
     }

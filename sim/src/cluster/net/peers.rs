@@ -1,4 +1,5 @@
-//! A member's end of the network.
+//! Implements the server's `PeerNet` trait on the simulated network. Depending on the run, a member's messages travel
+//! one by one over simulated links, or through the production peer transport.
 
 use std::{path::PathBuf, sync::MutexGuard};
 
@@ -22,7 +23,7 @@ use crate::{
     drivers::host::Host,
 };
 
-/// One member's links.
+/// One member's interface to its peers on the simulated network. It implements `PeerNet`.
 #[derive(Clone)]
 pub struct SimPeers<H: Host> {
     pub(super) net: Net<H>,
@@ -35,14 +36,14 @@ pub struct SimPeers<H: Host> {
     pub(super) carrier: Carrier<H>,
 }
 
-/// What carries a member's messages.
+/// The mechanism that carries a member's Raft messages in this run.
 #[derive(Clone)]
 pub(super) enum Carrier<H: Host> {
-    /// The simulated network, one message at a time.
+    /// The simulated network carries each message separately, without connections.
     Messages,
-    /// The shipped transport, on the event loop.
+    /// The production peer transport without HTTP, with the event-loop driver.
     Transport(Links<H>),
-    /// The shipped transport with its HTTP clients, on madsim.
+    /// The production peer transport with its HTTP clients, with the madsim driver.
     Http(HttpPeers),
 }
 
@@ -55,7 +56,8 @@ impl<H: Host> SimPeers<H> {
         if let Carrier::Http(http) = &self.carrier { Some(http) } else { None }
     }
 
-    /// Sends and accepts snapshots as table files, if the run uses the transport.
+    /// Makes the member send and accept snapshots as table files. Has no effect unless the run uses the production peer
+    /// transport.
     pub(in crate::cluster) fn use_table_files(&self, home: PathBuf) {
         match &self.carrier {
             Carrier::Messages => {}
@@ -64,13 +66,15 @@ impl<H: Host> SimPeers<H> {
         }
     }
 
-    /// Where a peer is, unless another port than the one known here is its own now.
+    /// Returns the address of the peer `id`, or `None` if the peer is unknown or no longer listens on the port that
+    /// this member knows.
     fn address(&self, id: NodeId) -> Option<Address> {
         let (address, port) = self.known().places.get(&id).copied()?;
         self.net.listens(address, port).then_some(address)
     }
 
-    /// Where messages to a peer go: to its address, or, if that is not known here yet, on the stream that it dialled.
+    /// Returns the address to which Raft messages for the peer `id` go. If this member's URL for the peer is outdated,
+    /// they still arrive over the stream that the peer has dialled.
     fn linked(&self, id: NodeId) -> Option<Address> {
         self.address(id).or_else(|| {
             let (address, _) = self.known().places.get(&id).copied()?;
@@ -238,12 +242,14 @@ impl<H: Host> PeerNet for SimPeers<H> {
         }
     }
 
-    /// Only a learner that asks a follower with a certificate needs this.
+    /// Asks the leader whether `learner` is ready to be promoted. Only the HTTP transport implements this, since it is
+    /// needed only when a client that authenticates by certificate requests the promotion on a follower.
     async fn check_promotion(&self, leader: NodeId, learner: NodeId) -> Option<Result<(), Refusal>> {
         self.http()?.check_promotion(leader, learner).await
     }
 
-    /// Only members that run etcd are asked.
+    /// Requests the server version of the peer `id`. Only the HTTP transport implements this, since only members that
+    /// run etcd get this request.
     async fn server_version(&self, id: NodeId) -> Option<String> {
         self.http()?.server_version(id).await
     }

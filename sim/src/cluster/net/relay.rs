@@ -1,7 +1,8 @@
-//! The links over which members relay their clients' calls on the event loop.
+//! The links over which a degraded member forwards its clients' calls to a relay target, with the event-loop driver.
 //!
-//! They behave as connections do. What is sent waits while its link is cut or held, and arrives if that ends soon enough. Otherwise
-//! the connection breaks. A caller that leaves resets its stream, which the other side learns over the same link.
+//! They behave like connections. Data waits while its link is cut or withholds traffic, and arrives if the link
+//! recovers soon enough. Otherwise the connection breaks. A caller that gives up resets its stream, and the reset
+//! travels over the same link.
 
 use std::{io, pin::pin, sync::Arc};
 
@@ -23,21 +24,21 @@ use crate::{
     drivers::host::{Host, Process},
 };
 
-/// Serves a request that another member has relayed.
+/// A member's handler for client requests that a degraded peer has forwarded to it.
 pub(crate) type ServeRelayed = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
-/// How often a connection sends again what has not got through.
+/// How often a relay connection retransmits data while its link is down.
 const RETRANSMIT_EVERY: Micros = 200_000;
 
-/// How many frames of a body wait for their reader.
+/// The flow-control window of a relayed body: the number of frames that can be buffered for its reader.
 const WINDOW_FRAMES: usize = 4;
 
-/// The links of the member at `from`.
+/// The relay connections over which the member at `from` forwards its clients' calls to peers.
 #[derive(Clone)]
 struct Links<H: Host> {
     net: Net<H>,
     from: Address,
-    /// A connection breaks if nothing gets through for so long.
+    /// A relay connection breaks if no data gets through for this many microseconds.
     breaks_after: Micros,
 }
 
@@ -48,24 +49,25 @@ struct Link<H: Host> {
 }
 
 impl<H: Host> Net<H> {
-    /// The links over which the member at `from` relays. As in production, a connection lasts two election timeouts without a pong.
+    /// Creates the links over which the member at `from` relays its clients' calls. As in production, a connection
+    /// breaks after two election timeouts (`election`) without a reply to its pings.
     pub(crate) fn relay_links(&self, from: Address, election: Micros) -> Box<dyn RelayLinks> {
         self.recording(from, Box::new(Links { net: self.clone(), from, breaks_after: 2 * election }))
     }
 
-    /// The same links, which also record when the member at `from` relays.
+    /// Wraps `links` so that the network records when the member at `from` has a relay target.
     pub(super) fn recording(&self, from: Address, links: Box<dyn RelayLinks>) -> Box<dyn RelayLinks> {
         Box::new(Recording { net: self.clone(), from, links })
     }
 
-    /// The member at an address accepts relayed requests.
+    /// Registers `serve` as the handler of relayed client requests for the member at `address`.
     pub(crate) fn accept_relayed(&self, address: Address, serve: ServeRelayed) {
         if let Some(endpoint) = self.lock().endpoints.get_mut(&address) {
             endpoint.serve_relayed = Some(serve);
         }
     }
 
-    /// Whether the member at an address has had a relay target at any time from `since` on.
+    /// Returns whether the member at `address` has had a relay target at any time since `since`.
     pub(crate) fn has_relayed(&self, address: Address, since: Micros) -> bool {
         self.lock().relayed_until.get(&address).is_some_and(|until| *until >= since)
     }
@@ -75,7 +77,7 @@ impl<H: Host> RelayLinks for Links<H> {
     fn to(&self, peer: NodeId) -> Option<Arc<dyn RelayLink>> {
         let peers = self.net.lock().endpoints.get(&self.from)?.peers.clone();
         let (to, _) = *lock(&peers).places.get(&peer)?;
-        // A relay key names one process, so another member at that address accepts nothing.
+        // A relay key identifies one process, so a different member at that address would reject every request.
         let is_other = self.net.lock().endpoints.get(&to).is_some_and(|endpoint| endpoint.id != peer);
         (!is_other).then(|| Arc::new(Link { links: self.clone(), to }) as _)
     }
@@ -128,7 +130,8 @@ impl<H: Host> RelayLink for Link<H> {
 }
 
 impl<H: Host> Link<H> {
-    /// Carries so many bytes. None if the connection breaks.
+    /// Waits until `bytes` bytes have travelled from `from` to `to`. Returns `None` if the link stays down for so long
+    /// that the connection breaks.
     async fn cross(&self, from: Address, to: Address, bytes: usize) -> Option<()> {
         let (net, began) = (&self.links.net, self.links.net.host.now());
         while net.link(from, to).cut || net.link(from, to).held {
@@ -145,7 +148,7 @@ impl<H: Host> Link<H> {
 
     async fn exchange(self, request: Request<Body>, mut reply: oneshot::Sender<io::Result<Response<Body>>>) {
         let (net, from, to) = (&self.links.net, self.links.from, self.to);
-        // Without the way back, no connection is opened and none stays open.
+        // A connection can't be opened or kept open unless the reverse link works too.
         let (Some(()), Some(())) = (self.cross(to, from, 0).await, self.cross(from, to, 0).await) else {
             return;
         };
@@ -172,7 +175,7 @@ impl<H: Host> Link<H> {
         }
     }
 
-    /// Ends when a ping finds the connection broken.
+    /// Pings the peer periodically, and returns when a ping finds that the connection is broken.
     async fn breaks(&self) {
         let (from, to) = (self.links.from, self.to);
         loop {
@@ -183,7 +186,8 @@ impl<H: Host> Link<H> {
         }
     }
 
-    /// The body as it arrives at `to`. It is read in the process at `from`, and fails if that ends first.
+    /// Streams `body` over the link, and returns the body that the receiver at `to` reads. The source is read in the
+    /// process at `from`, so the returned body fails if that process exits first.
     fn pipe(&self, from: Address, to: Address, mut body: Body) -> Body {
         let (link, (sender, receiver)) = (self.clone(), mpsc::channel(WINDOW_FRAMES));
         let pump = async move {

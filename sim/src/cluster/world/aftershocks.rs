@@ -1,10 +1,11 @@
-//! Aftershocks: a member fails again while it recovers, or right after it.
+//! Injects *aftershocks*: further failures of a member while it recovers, or right afterwards.
 //!
-//! Each start may be followed by one, and so may the start after that: a kill, then a power loss before the next sync, then a
-//! disk error. Where it strikes is counted at the seams, in operations of the disk, messages or answers. So it finds each step of
-//! a restart, a repair, a bootstrap or a join, and needs no list of them. A received snapshot and a checkpoint may begin a chain, too.
+//! Each start may be followed by an aftershock, and so may the resulting restart: for example a kill, then a power loss
+//! before the next fsync, then a disk error. The point of failure is chosen by counting the member's disk operations,
+//! messages or responses. That reaches every step of a restart, a repair, a bootstrap or a join without a list of those
+//! steps. A received snapshot or a checkpoint may also begin a chain.
 //!
-//! None of them destroys what is durable, so they overlap freely with all other faults.
+//! No aftershock destroys durable data, so they overlap freely with all other faults.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
@@ -21,60 +22,66 @@ use crate::{
     plan::Moment,
 };
 
-/// How many aftershocks a run has at most, from and to.
+/// The range from which a run draws its limit on the number of aftershocks (failures injected during a member's
+/// recovery).
 const SHOCKS_MAX: (u64, u64) = (4, 24);
 
-/// How long one waits for its point. Then it strikes anyway.
+/// How long a scheduled failure waits for the member to reach the chosen disk operation or output. After that it is
+/// injected anyway.
 const WAIT_MAX: Micros = 3_000_000;
 
-/// How often it is looked whether the disk has come to the operation: at first, and at last.
+/// The initial and the maximum interval of polling whether a disk has reached the operation at which a failure is
+/// scheduled.
 const LOOK_EVERY: (Micros, Micros) = (100, 10_000);
 
-/// How long the member is down then, from and to.
+/// The minimum and maximum time for which a member stays down after a failure injected during its recovery.
 const DOWN: (Micros, Micros) = (100, 200_000);
 
-/// Within so many operations of its disk one strikes: about those of a restart, of a bootstrap, and of a repair.
+/// The choices for how many disk operations ahead a failure may be scheduled. They roughly match the length of a
+/// restart (20), a bootstrap (40) and a repair (100).
 const OPERATIONS: [u64; 6] = [20, 20, 20, 40, 40, 100];
 
-/// Which aftershocks a run has.
+/// How a run injects aftershocks, the failures that hit a member during its recovery: at random, or as one planned
+/// power loss.
 #[derive(Clone)]
 pub(super) enum Aftershocks {
     Drawn(Drawn),
-    /// One power loss, unless the moment `until` comes first.
+    /// A single power loss at a planned disk operation. It is cancelled if the time `until` comes first.
     Planned {
         loss: Arc<PlannedLoss>,
         until: Micros,
     },
 }
 
-/// Aftershocks at random points.
+/// The parameters and remaining budget for failures that are injected at random points of members' recoveries.
 #[derive(Clone)]
 pub(super) struct Drawn {
     rng: Rng,
-    /// How often a start is followed by one, in a million.
+    /// The chance that a member's start is followed by another injected failure, in parts per million.
     chance: u32,
-    /// How often it takes all other members along, in a million.
+    /// The chance that an injected failure also crashes all other members, in parts per million.
     together: u32,
     left: u64,
-    /// All are over by then, and their members have been started.
+    /// The time by which all of these failures have been injected, and the crashed members have been restarted.
     until: Micros,
 }
 
-/// Where an aftershock strikes.
+/// The point in a member's recovery at which a further failure is injected.
 #[derive(Clone, Copy, Debug)]
 enum Point {
-    /// In the disk's operation after so many.
+    /// The member crashes during a disk operation, after this many operations have completed.
     Operation(u64),
-    /// That operation fails with this error instead, and the process ends a little later.
+    /// After this many disk operations, the next one fails with this `errno`, and the process is ended shortly
+    /// afterwards.
     Error(u64, i32),
-    /// Right behind the member's output after so many.
+    /// The member crashes right after it sends a message or response of this kind, once this many have been skipped.
     Output(u64, Output),
 }
 
-/// An aftershock that waits in a disk.
+/// A crash or error that is scheduled for a specific future operation of a member's disk.
 pub(super) struct Armed {
     pub operation: u64,
-    /// Set if it is a planned power loss.
+    /// The planned power loss that this failure implements, or `None` if it was drawn at random.
     pub planned: Option<Arc<PlannedLoss>>,
 }
 
@@ -83,7 +90,8 @@ impl Armed {
         disk.operations() > self.operation
     }
 
-    /// The process is gone. Unless the loss was planned, its end decides whether its machine lost the power.
+    /// Clears the scheduled failure from `disk` after the member's process has ended. Unless it was a planned power
+    /// loss, the disk is powered again, so that the way the process ended decides whether unsynced data is lost.
     pub fn disarm(self, disk: &MemDisk) {
         match &self.planned {
             _ if !self.has_struck(disk) => {}
@@ -95,7 +103,8 @@ impl Armed {
 }
 
 impl Drawn {
-    /// A point among the next `operations` of a disk, or one behind an output.
+    /// Draws a point of failure: one of the next `operations` disk operations, or right after one of the next messages
+    /// or responses.
     fn point(&self, operations: u64) -> Point {
         let rng = &self.rng;
         match rng.below(10) {
@@ -108,7 +117,8 @@ impl Drawn {
 }
 
 impl<H: Host> World<H> {
-    /// Members have aftershocks from now until a moment. In some runs so have those that have just been started.
+    /// Begins to inject failures into members' recoveries, until the time `until`. In some runs this includes the
+    /// members that have just been started.
     pub(crate) fn begin_aftershocks(&self, rng: Rng, until: Micros) {
         if let Some(loss) = self.planned_loss.clone() {
             self.lock().aftershocks = Some(Aftershocks::Planned { loss, until });
@@ -132,7 +142,7 @@ impl<H: Host> World<H> {
         }
     }
 
-    /// Follows some of the moments of a kind.
+    /// Waits for a few occurrences of the trigger event `moment`, and may schedule a failure of the member after each.
     async fn follow_moments(self, moment: Moment, rng: Rng, until: Micros) {
         for _ in 0..rng.between(1, 4) {
             let address = tokio::select! {
@@ -144,7 +154,8 @@ impl<H: Host> World<H> {
         }
     }
 
-    /// A member's process has just been started, and has done nothing yet.
+    /// May schedule a failure during the startup of the member at `address`. Call it when the process exists and has
+    /// not run yet.
     pub(super) fn follow_start(&self, address: Address) {
         let shocks = self.lock().aftershocks.clone();
         if let Some(Aftershocks::Planned { loss, until }) = shocks {
@@ -157,7 +168,8 @@ impl<H: Host> World<H> {
         );
     }
 
-    /// May set an aftershock to go, within so many `operations` of the member's disk.
+    /// At random, schedules a failure of the member at `address`. `operations` draws how many disk operations ahead it
+    /// may lie.
     fn follow(&self, address: Address, operations: impl FnOnce(&Rng) -> u64) {
         let mut state = self.lock();
         let state = &mut *state;
@@ -184,14 +196,15 @@ impl<H: Host> World<H> {
             .spawn(Process::WORLD, Box::pin(self.clone().strike(address, process, point, shocks.clone())));
     }
 
-    /// Whether a member's disk has come to the operation at which an aftershock strikes.
+    /// Returns whether the member's disk has reached the operation at which a crash or error was scheduled.
     pub(super) fn is_struck(&self, address: Address) -> bool {
         let struck =
             self.slot(address, |slot| slot.armed.as_ref().is_some_and(|armed| armed.has_struck(&slot.disk)));
         struck.unwrap_or(false)
     }
 
-    /// Ends a process at its point, unless it has ended before, and starts the next.
+    /// Crashes `process` when it reaches `point`, unless it has exited before, and restarts the member after a short
+    /// time. It may crash all other members too.
     async fn strike(self, address: Address, process: Process, point: Point, shocks: Drawn) {
         let Drawn { rng, together, until, .. } = shocks;
         tokio::select! {
@@ -216,7 +229,7 @@ impl<H: Host> World<H> {
             hit.extend(living.into_iter().filter(|other| *other != address && self.runs(*other)));
         }
         hit.iter().for_each(|member| self.crash(*member, end));
-        // Whoever ends a member meanwhile, or gives it up, says when it starts.
+        // If another fault crashes or abandons a member meanwhile, that fault decides when it restarts.
         let life = |member| self.slot(member, |slot| (!slot.given_up).then_some(slot.incarnation)).flatten();
         let lives: Vec<_> = hit.iter().map(|member| life(*member)).collect();
         self.until(until.min(self.host.now() + rng.log_between(DOWN.0, DOWN.1))).await;
@@ -227,19 +240,20 @@ impl<H: Host> World<H> {
         }
     }
 
-    /// Waits until a process has come to a point, or has ended.
+    /// Waits until `process` reaches `point`, where a failure is to be injected. At a disk operation, the wait also
+    /// ends if the process exits.
     async fn reach(&self, address: Address, process: Process, point: Point, rng: &Rng) {
         if let Point::Output(skip, output) = point {
             return drop(self.moments.next_output(address, output, skip).await);
         }
         self.wait_until_struck(address, process).await;
         if matches!(point, Point::Error(..)) {
-            // A member that goes on after the error has the time to promise something.
+            // Give a member that wrongly ignores the error time to acknowledge something.
             self.host.sleep(rng.log_between(DOWN.0, DOWN.1)).await;
         }
     }
 
-    /// Waits until a member's disk has come to the armed operation, or its process has ended.
+    /// Waits until the member's disk reaches the operation at which a failure is scheduled, or until `process` exits.
     pub(super) async fn wait_until_struck(&self, address: Address, process: Process) {
         let mut pause = LOOK_EVERY.0;
         while self.process(address) == Some(process) && !self.is_struck(address) {

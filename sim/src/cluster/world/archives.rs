@@ -1,4 +1,5 @@
-//! How members are connected to the store of the continuous backup, and what its oracles are told of them.
+//! Connects the members of a simulated cluster to the object store of the continuous backup, and tells the backup
+//! oracles when a member may legitimately lack log entries.
 
 use std::{path::Path, sync::Arc};
 
@@ -16,7 +17,7 @@ use crate::{
 };
 
 impl<H: Host> World<H> {
-    /// Whoever starts from now on backs up to `bucket`.
+    /// Makes all members that start from now on write their continuous backup to `bucket`.
     pub(crate) fn back_up_to(&self, bucket: Bucket<H>) {
         self.lock().bucket = Some(bucket);
     }
@@ -25,24 +26,27 @@ impl<H: Host> World<H> {
         self.lock().bucket.clone()
     }
 
-    /// Another cluster on the same host, with this world's trace. Its members' promises are not judged.
+    /// Creates another simulated cluster on the same driver, which shares this cluster's trace. The invariants of its
+    /// members are not checked.
     pub(crate) fn sibling(&self, knobs: ClusterSettings, seed: u64) -> Self {
         let world = self.with_same_checks(knobs, seed, None);
         world.observer.look_away();
         Self { probe: self.probe.clone(), ..world }
     }
 
-    /// Takes the failures other than broken promises.
+    /// Removes and returns the violations recorded so far, except those of the invariant checker (`Observer`).
     pub(crate) fn take_failures(&self) -> Vec<String> {
         std::mem::take(&mut self.lock().failures)
     }
 
-    /// What a serving member reports about its backup, and when that member started.
+    /// Returns the continuous-backup status of the member at `address`, and the time at which it began to serve. `None`
+    /// if it is not serving or has no backup.
     pub(crate) fn backup_status(&self, address: Address) -> Option<(Backup, Micros)> {
         self.slot(address, |slot| slot.backup.clone().filter(|_| slot.up.is_some())).flatten()
     }
 
-    /// A member has removed a file. If its WAL still has all the segments that its bounds allow, older ones are excused.
+    /// Handles the removal of a file by a member. If its WAL still has as many segments as its limits allow, the backup
+    /// oracles tolerate the loss of the older entries.
     pub(super) fn note_purge(&self, address: Address) {
         let is_tight =
             |bucket: &Bucket<H>| bucket.options.wal_bytes_max < ArchiveOptions::default().wal_bytes_max;
@@ -59,7 +63,8 @@ impl<H: Host> World<H> {
         }
     }
 
-    /// Gives the tables of a member that starts now their part in the backup.
+    /// Connects the backend of a starting member to the continuous backup and its oracles. Returns `backend` unchanged
+    /// if the run has no `bucket`.
     pub(super) fn archiving(
         bucket: Option<Bucket<H>>,
         address: Address,

@@ -1,4 +1,5 @@
-//! Compares all that a member derives from its backend with a fresh load: after its start and each snapshot, and at random times.
+//! Audits a member's in-memory state, such as its key index, leases and users, by comparing it with a fresh load of its
+//! backend. With `Extra::Audits`, this happens after each start and installed snapshot, and at random times.
 
 use kontiki::internals;
 
@@ -14,11 +15,13 @@ use crate::{
     plan::Extra,
 };
 
-/// The longest pause between two audits is this, and half of the run's time so far: tables grow, and faults end.
+/// The base of the longest pause between two audits of a member. Half of the elapsed run time is added, because
+/// backends grow and faults end.
 const PAUSE_MAX: Micros = 200_000;
 
 impl<H: Host> World<H> {
-    /// Audits the member at an address until its process ends.
+    /// Compares the in-memory state of the member at `address` with its backend at random intervals, until its process
+    /// exits. Does nothing without `Extra::Audits`.
     pub(super) fn keep_auditing(&self, address: Address) {
         let Some(process) = self.process(address).filter(|_| self.has(Extra::Audits)) else { return };
         let (world, rng) = (self.clone(), Rng::of(self.seed ^ self.host.now(), "audits"));
@@ -31,13 +34,14 @@ impl<H: Host> World<H> {
         self.host.spawn(process, Box::pin(audits));
     }
 
-    /// Audits the member at an address, once its apply worker has done its current work.
+    /// Schedules one comparison of the member's in-memory state with its backend, for when its apply worker has
+    /// finished its current job.
     pub(super) fn audit(&self, address: Address) {
         let running = self.process(address).zip(self.handle(address));
         let Some((process, handle)) = running.filter(|_| self.has(Extra::Audits)) else { return };
         let world = self.clone();
         let audit = async move {
-            // It fails only if the member stops.
+            // The audit returns an error only if the member is stopping.
             let _ = internals::audit(&handle, move |audit| {
                 world.probe.count("memory audited");
                 if let Some(Err(fault)) = atomically(|| world.copy_of_tables(address).map(audit)) {

@@ -1,4 +1,6 @@
-//! What is known of the members' disks: which are broken, and how members that could not go on with theirs put it.
+//! Operations on the disks and backends of simulated members: copying, wiping, swapping and restoring them, also into
+//! separate clusters. It also tracks which disks were damaged on purpose, so that the oracles tolerate those members'
+//! exits.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +28,7 @@ use crate::{
     plan::{ClusterSettings, Extra, USUAL_DISK, link::Link},
 };
 
-/// A member's disk while it is not there.
+/// A member's disk and backend while they are detached by [`World::unmount`]. [`World::mount`] puts them back.
 pub struct Unmounted {
     disk: MemDisk,
     tables: MemBackend,
@@ -34,8 +36,9 @@ pub struct Unmounted {
 }
 
 impl<H: Host> World<H> {
-    /// Another world on the same host, without members. Its network is its own, and it takes the same passwords.
-    /// Network and disks are fast there: with slow ones, a lease of one second ends before a client sees its keys.
+    /// Creates a separate simulated cluster without members, on the same driver. It has its own network, and accepts
+    /// the same passwords. Its network and disks are fast, because otherwise a one-second lease could expire before a
+    /// client sees its keys.
     #[must_use]
     pub fn beside(&self) -> Self {
         let knobs = ClusterSettings {
@@ -47,14 +50,14 @@ impl<H: Host> World<H> {
             keeper: USUAL_DISK,
             ..(*self.knobs).clone()
         };
-        // Its members must not draw the request ids that their logs have already.
+        // Use another generator, so that its members don't draw request ids that are already in their logs.
         let rng = Rng::of(self.seed ^ self.host.now(), "beside");
         let (hasher, planned_loss) = (self.hasher.clone(), self.planned_loss.clone());
         Self { hasher, planned_loss, rng, ..self.with_same_checks(knobs, self.seed, None) }
     }
 
-    /// Another world on the same host, with this one's trace, whose `members` use the shipped transport. Their promises
-    /// are not judged.
+    /// Creates a separate simulated cluster of `members` members that use the production peer transport. It shares this
+    /// cluster's driver and trace, and its members' invariants are not checked.
     pub(crate) fn unobserved(&self, members: u32) -> Self {
         let calm = (*self.beside().knobs).clone();
         let knobs =
@@ -64,7 +67,8 @@ impl<H: Host> World<H> {
         Self { probe: self.probe.clone(), ..world }
     }
 
-    /// Another world on the same host, with `extra`, and with audits, table files and enumerated power losses if this world has them.
+    /// Creates a separate simulated cluster on the same driver, with the scenario option `extra`. It inherits this
+    /// cluster's options for audits, table files and enumerated power losses.
     pub(super) fn with_same_checks(&self, knobs: ClusterSettings, seed: u64, extra: Option<Extra>) -> Self {
         let kept = [Extra::Audits, Extra::TableFiles, Extra::EveryPowerLoss]
             .into_iter()
@@ -72,12 +76,12 @@ impl<H: Host> World<H> {
         Self::with_extras(self.host.clone(), knobs, seed, kept.chain(extra).collect(), false)
     }
 
-    /// A member may exit, although its disk is sound.
+    /// Lets the member at `address` exit without failing the run, although its disk is intact.
     pub(crate) fn allow_exits(&self, address: Address) {
         self.slot(address, |slot| slot.excused = true);
     }
 
-    /// Whether members of one cluster id may have different histories from now on.
+    /// Sets whether the oracles tolerate that members with the same cluster id have diverging histories.
     pub(crate) fn allow_fork(&self, allowed: bool) {
         self.lock().may_fork = allowed;
     }
@@ -86,18 +90,19 @@ impl<H: Host> World<H> {
         self.lock().may_fork
     }
 
-    /// Gives a member that is down an empty disk. Its flags stay.
+    /// Replaces the disk and backend of a stopped member with empty ones. The member keeps its flags.
     pub(crate) fn lose_disk(&self, address: Address) {
         self.slot(address, |slot| (slot.disk, slot.tables, slot.health) = Default::default());
     }
 
-    /// A member that was made elsewhere, of a cluster of its own.
+    /// Adds a stopped member at `address` with an existing disk and backend. Its `--initial-cluster` lists only itself.
     pub fn add_member(&self, address: Address, disk: MemDisk, tables: MemBackend) {
         self.add_slot(address, BTreeMap::from([(name(address), vec![peer_url(address)])]), false);
         self.slot(address, |slot| (slot.disk, slot.tables) = (disk, tables));
     }
 
-    /// Does what `snapshot restore` does, for a cluster at the addresses `members`.
+    /// Creates the member at `address` from `backup`, as `snapshot restore` does, for a cluster with the addresses
+    /// `members`. `bump` is added to the revision.
     pub(crate) fn restore_member(
         &self,
         address: Address,
@@ -123,19 +128,20 @@ impl<H: Host> World<H> {
         Ok(())
     }
 
-    /// A copy of a member's tables.
+    /// Returns a copy of the backend of the member at `address`, to be used as a backup.
     pub(crate) fn backup(&self, address: Address) -> Option<MemBackend> {
         self.slot(address, |slot| slot.tables.crash(usize::MAX))
     }
 
-    /// Puts a copy of a member at `address` of another world, as it would be found if its process ended now.
+    /// Copies the disk and backend of `member` to `address` in the cluster `to`, in the state that they would have if
+    /// the process were ended now by `end`.
     pub(crate) fn copy_member(&self, member: Address, end: End, to: &Self, address: Address) {
         let copy = |slot: &mut Slot<H>| (slot.disk.fork(), slot.tables.clone(), slot.health.clone());
         let Some((disk, tables, mut health)) = self.slot(member, copy) else { return };
         disk.heal();
         match end == End::Power || disk.is_off() {
             true => disk.crash(|choices| to.rng.below(choices)),
-            // What a kill leaves in the system's cache is written back: the copy is judged by what it has now.
+            // After a kill, treat the page cache as written back: the oracles take what the copy holds now as durable.
             false => disk.crash(|choices| choices - 1),
         }
         to.add_member(address, disk, tables.crash(to.rng.below(tables.unflushed() as u64 + 1) as usize));
@@ -143,12 +149,13 @@ impl<H: Host> World<H> {
         to.slot(address, |slot| slot.health = health);
     }
 
-    /// Whether a member's disk says that it has never taken part in its cluster.
+    /// Returns whether the member's disk still has its bootstrap marker, which means that it has never taken part in
+    /// its cluster.
     pub(crate) fn is_unadmitted(&self, address: Address) -> bool {
         self.disk(address).is_some_and(|disk| recovery::has_bootstrap_marker(&disk))
     }
 
-    /// Whether a member takes part in its cluster or has done so, and no fault has damaged its data.
+    /// Returns whether the member at `address` has taken part in its cluster, and no fault has damaged its data.
     pub(crate) fn has_sound_data(&self, address: Address) -> bool {
         let sound = |slot: &mut Slot<H>| {
             let founds = recovery::has_bootstrap_marker(&slot.disk);
@@ -158,27 +165,30 @@ impl<H: Host> World<H> {
         self.slot(address, sound).unwrap_or(false)
     }
 
-    /// A copy of a member's tables, with all that it has applied.
+    /// Returns a copy of the member's backend with everything that it has applied, flushed or not.
     pub(crate) fn copy_of_tables(&self, address: Address) -> Option<MemBackend> {
         self.slot(address, |slot| slot.tables.crash(usize::MAX))
     }
 
-    /// Gives a member that is down other tables.
+    /// Replaces the backend of the stopped member at `address` with `tables`.
     pub(crate) fn set_tables(&self, address: Address, tables: MemBackend) {
         self.slot(address, |slot| slot.tables = tables);
     }
 
-    /// Its disk is broken from now on: what becomes of it is no fault of the member.
+    /// Tells the oracles that the member's disk is damaged, possibly undetectably. The member may exit, fail to start,
+    /// or lose votes and entries that it had acknowledged.
     pub fn excuse(&self, address: Address) {
         self.slot(address, |slot| (slot.excused, slot.forgets, slot.health.damaged) = (true, true, true));
     }
 
-    /// Its disk is broken, such that it can tell: it may stop and refuse to start, but not go on as if it were whole.
+    /// Tells the oracles that the member's disk is damaged in a detectable way. The member may exit or fail to start,
+    /// but must not continue as if its data were intact.
     pub fn excuse_from_starting(&self, address: Address) {
         self.slot(address, |slot| (slot.excused, slot.health.damaged) = (true, true));
     }
 
-    /// Wipes the disk of a member that is down; whoever starts there next is a new member.
+    /// Wipes the disk of a stopped member. The next process at `address` joins as a different member, with `cluster` as
+    /// its `--initial-cluster`.
     pub fn wipe(&self, address: Address, cluster: BTreeMap<String, Vec<String>>) {
         self.slot(address, |slot| {
             slot.disk = MemDisk::new();
@@ -197,34 +207,37 @@ impl<H: Host> World<H> {
         });
     }
 
-    /// Takes the tables away from a member that is down.
+    /// Replaces the backend of a stopped member with an empty one. Its WAL and other files stay.
     pub fn lose_tables(&self, address: Address) {
         self.set_tables(address, MemBackend::new());
     }
 
-    /// Its disk turned out to be whole.
+    /// Stops tolerating exits of the member at `address`, because its disk turned out to be intact.
     pub fn forgive(&self, address: Address) {
         self.slot(address, |slot| slot.excused = false);
     }
 
-    /// Why its last process ended by itself, if that was the last thing that became of it.
+    /// Returns the reason for which the member's last process exited by itself. `None` if it did not, or if the member
+    /// has been started again.
     pub fn last_words(&self, address: Address) -> Option<String> {
         self.slot(address, |slot| slot.last_words.clone()).flatten()
     }
 
-    /// Whether the member at an address has founded a cluster and waits until the others let it take part.
+    /// Returns whether the member at `address` is an initial member that has bootstrapped, and still waits for the
+    /// others to admit it.
     pub fn waits(&self, address: Address) -> bool {
         let up = self.slot(address, |slot| slot.up.clone().filter(|_| !slot.existing)).flatten();
         up.is_some_and(|handle| handle.members_known().iter().all(|m| !m.has_published()))
     }
 
-    /// Whether the flags of the member at an address name others, whom it can ask.
+    /// Returns whether the member's `--initial-cluster` lists other members, which it can query when it starts.
     pub fn is_told_of_others(&self, address: Address) -> bool {
         self.slot(address, |slot| slot.cluster.len() > 1).unwrap_or(false)
     }
 
-    /// Whether `member` would be a majority with founders that may never have heard from a leader: their tables know of
-    /// nobody who has started.
+    /// Returns whether `member`, started on an empty disk, could bootstrap the cluster a second time. That needs a
+    /// majority together with initial members that may never have heard from a leader, because their backends list no
+    /// member as started.
     pub fn could_found_anew(&self, member: Address) -> bool {
         let knows = |roster: Roster| roster.members().any(|member| member.has_published());
         let state = self.lock();
@@ -233,17 +246,18 @@ impl<H: Host> World<H> {
         unaware >= self.knobs.members as usize / 2
     }
 
-    /// Whether some member runs without its disk now.
+    /// Returns whether any member currently has an empty disk in place of its own, after [`Self::unmount`].
     pub fn lacks_a_disk(&self) -> bool {
         self.lock().slots.values().any(|slot| slot.unmounted)
     }
 
-    /// Whether the member at `address` has an empty disk in place of its own, by [`Self::unmount`].
+    /// Returns whether the member at `address` has an empty disk in place of its own, after [`Self::unmount`].
     pub(crate) fn is_unmounted(&self, address: Address) -> bool {
         self.slot(address, |slot| slot.unmounted) == Some(true)
     }
 
-    /// Takes the disk away from a member that is down, and puts an empty one there.
+    /// Replaces the disk and backend of a stopped member with empty ones, and returns the originals for
+    /// [`Self::mount`].
     pub fn unmount(&self, address: Address) -> Option<Unmounted> {
         self.slot(address, |slot| {
             slot.unmounted = true;
@@ -253,7 +267,7 @@ impl<H: Host> World<H> {
         })
     }
 
-    /// Puts a disk back where it was.
+    /// Gives the member at `address` back the disk and backend that [`Self::unmount`] took from it.
     pub fn mount(&self, address: Address, kept: Unmounted) {
         let Unmounted { disk, tables, excused } = kept;
         self.slot(address, |slot| {
@@ -262,13 +276,14 @@ impl<H: Host> World<H> {
         });
     }
 
-    /// The members whose disks are, or were, broken.
+    /// Returns the addresses of the members whose exits the oracles tolerate, usually because a fault was injected into
+    /// their disks.
     pub fn excused(&self) -> Vec<Address> {
         let state = self.lock();
         state.slots.iter().filter(|(_, slot)| slot.excused).map(|(address, _)| *address).collect()
     }
 
-    /// Files of the log, of snapshots and of the index at an address.
+    /// Returns the paths of the member's WAL segments, snapshot files and saved key index.
     pub fn files(&self, address: Address) -> Vec<PathBuf> {
         let Some(disk) = self.disk(address) else { return Vec::new() };
         let member = Path::new(DATA).join("member");

@@ -1,4 +1,6 @@
-//! A member's gRPC services, with its relay if the run has one.
+//! Sets up the gRPC services of a simulated member: behind the production listeners with the madsim driver, and
+//! otherwise as a router that clients call directly. With `Extra::Relay`, a degraded member can also forward calls to a
+//! peer.
 
 use std::sync::Arc;
 
@@ -13,7 +15,7 @@ use crate::{
 };
 
 impl<H: Host> World<H> {
-    /// Creates the services of a member that has just started.
+    /// Creates the gRPC services of a member that has just started.
     pub(super) fn open_endpoint(&self, address: Address, handle: &SimHandle<H>) -> Serving<SimRuntime<H>> {
         let on_wire = self.net.serve_ports(address, handle, self.has(Extra::Relay));
         on_wire.unwrap_or_else(|| Serving::without_listeners(self.open_router(address, handle)))

@@ -1,4 +1,5 @@
-//! How members' processes end: by themselves, as they are asked to, or from outside.
+//! Ends the processes of simulated members by a graceful shutdown, a kill or a power loss, and discards what a real
+//! crash could lose. When a member exits by itself, it fails the run unless an injected fault explains the exit.
 
 use kontiki::{server::Running, types::NodeId};
 
@@ -11,27 +12,28 @@ use crate::{
     history,
 };
 
-/// How often somebody looks whether a member has stopped.
+/// The interval of polling whether a member's process has exited.
 const LOOKED_EVERY: Micros = 10_000;
 
-/// Why a newcomer may fail to start: the members have changed since it was told of them, or too few answer. Its operator
-/// tries again.
+/// The errors with which a joining member may legitimately fail to start: the member list has changed since it was
+/// configured, or too few members respond. Its operator then retries.
 const NOT_ADMITTED: [&str; 2] = ["error validating peerURLs", "cannot fetch cluster info"];
 
-/// How long a member may go on after a flush of its tables has failed.
+/// How long a member may keep running after a flush of its backend has failed.
 const STOPS_WITHIN: Micros = 200_000;
 
-/// How a process ends.
+/// The way in which the simulator crashes a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The process alone: what it wrote is there.
+    /// Only the process is killed. Everything that it wrote to files survives, synced or not.
     Kill,
-    /// Its machine: what was not synced is lost in part.
+    /// The machine loses power. A random part of the unsynced writes is lost.
     Power,
 }
 
 impl<H: Host> World<H> {
-    /// Has a member stop as a signal does. One that takes too long is killed.
+    /// Shuts down the member at `address` gracefully, as a signal would, and kills it if it is still running after
+    /// `patience` microseconds.
     pub async fn stop(&self, address: Address, patience: Micros) {
         let asks = self.slot(address, |slot| slot.stop.take()).flatten();
         let asked = asks.is_some_and(|asks| asks.send(()).is_ok());
@@ -42,8 +44,8 @@ impl<H: Host> World<H> {
         self.crash(address, End::Kill);
     }
 
-    /// What the server does when it is asked to stop: a leader hands over, what is on its way to the disk gets there, and
-    /// the next start is made quick.
+    /// Performs the server's graceful shutdown: transfers leadership, completes pending disk writes, and prepares for a
+    /// quick restart.
     pub(super) async fn stop_cleanly(
         &self,
         address: Address,
@@ -59,18 +61,20 @@ impl<H: Host> World<H> {
         self.clear(address, Some(End::Kill));
     }
 
-    /// A process ended by itself.
+    /// Handles a member's process that exited by itself with the reason `why`. Fails the run unless an injected fault
+    /// or a membership change explains the exit.
     pub(super) fn ended(&self, address: Address, why: String) {
         if self.is_struck(address) {
-            // The aftershock says how it ends.
+            // The scheduled failure that caused this exit ends the process itself.
             return;
         }
         self.note_loss(address, &why);
-        // A member that lags still lists a removed one at the URL of its successor, which is refused then, as with etcd.
+        // A lagging member may still list a removed member at its replacement's URL. The replacement is then rejected,
+        // as in etcd.
         let mistaken = self.names_a_removed_one(&why, "has already been bootstrapped");
         let removed = ["has been removed from the cluster", "was removed from the cluster before"];
         let removed = removed.iter().any(|what| self.names_a_removed_one(&why, what));
-        // It keeps committed entries that its leader has lost.
+        // The member has committed entries that its leader has lost.
         let forks = ["the raft logs of the two members have diverged", "its peers: it has applied index"];
         let has_forked = self.may_fork() && forks.iter().any(|fork| why.contains(fork));
         let excuse = |slot: &mut Slot<H>| {
@@ -102,19 +106,20 @@ impl<H: Host> World<H> {
         self.clear(address, None);
     }
 
-    /// Whether `why` says `what` of a member whose removal was asked for.
+    /// Returns whether the exit reason `why` contains "member ID `what`" for a member whose removal was requested.
     fn names_a_removed_one(&self, why: &str, what: &str) -> bool {
         let names = |id| why.contains(&format!("member {} {what}", NodeId(id)));
         self.record(|history| check::members::asked_to_leave(history).any(names))
     }
 
-    /// A flush of a member's tables has failed. It has to stop: nobody knows what its disk holds now.
+    /// Fails the run unless the member exits soon after a failed flush of its backend. It must exit because the
+    /// contents of its disk are then unknown.
     pub(super) fn demand_stop(&self, address: Address) {
         self.probe.count("flush failed");
         let (Some(process), Some(id)) = (self.process(address), self.id(address)) else { return };
         let world = self.clone();
         let outlive = async move {
-            // In steps, and in its own process: time does not count while that stands still.
+            // Sleep in steps, within the member's process, so that time during which it is paused does not count.
             for _ in 0..STOPS_WITHIN / LOOKED_EVERY {
                 world.host.sleep(LOOKED_EVERY).await;
             }
@@ -129,7 +134,7 @@ impl<H: Host> World<H> {
         self.host.spawn(process, Box::pin(outlive));
     }
 
-    /// Ends the process at an address, from outside.
+    /// Crashes the member at `address` by a kill or a power loss, as `end` selects.
     pub fn crash(&self, address: Address, end: End) {
         if self.runs(address) {
             self.probe.event(|| Event::Crash { member: address, how: format!("{end:?}") });
@@ -138,7 +143,8 @@ impl<H: Host> World<H> {
         self.clear(address, Some(end));
     }
 
-    /// What is left of a member's process goes; its disk and tables forget what they may.
+    /// Tears down the member's process, and discards a random part of what its backend has not flushed. After a power
+    /// loss, unsynced disk writes may be lost too. `end` is `None` if the process exited by itself.
     pub(super) fn clear(&self, address: Address, end: Option<End>) {
         let at = self.time();
         let process = self.slot(address, |slot| {
@@ -159,7 +165,7 @@ impl<H: Host> World<H> {
             if let Some(armed) = slot.armed.take() {
                 armed.disarm(&slot.disk);
             }
-            // A process that dies alone leaves its writes to the system; without one the power decides.
+            // Unsynced writes survive the death of a process, but not a power loss.
             if end == Some(End::Power) || slot.disk.is_off() {
                 slot.disk.crash(|choices| rng.below(choices));
             } else if process.is_some() {
@@ -174,7 +180,8 @@ impl<H: Host> World<H> {
         });
     }
 
-    /// Ends all processes, and with them what they hold of each other.
+    /// Kills all members and removes them at the end of a run, which breaks the reference cycles between their tasks
+    /// and the cluster.
     pub fn end(&self) {
         for address in self.addresses() {
             self.slot(address, |slot| slot.excused = true);

@@ -1,4 +1,5 @@
-//! What a member is started with, and where it listens.
+//! Builds the options with which a simulated member starts, from the run's settings. Operators in the nemesis use it to
+//! change a member's flags and peer ports for its next start.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -15,17 +16,18 @@ use crate::{
 };
 
 impl<H: Host> World<H> {
-    /// The port at which the member at an address is to be found.
+    /// Returns the port in the advertised peer URL of the member at `address`.
     pub fn port(&self, address: Address) -> u16 {
         self.slot(address, |slot| slot.ports.last().copied()).flatten().unwrap_or(PEER_PORT)
     }
 
-    /// The peer URL of the member at an address.
+    /// Returns the advertised peer URL of the member at `address`.
     pub fn peer_url(&self, address: Address) -> String {
         peer_url_at(address, self.port(address))
     }
 
-    /// Whoever starts at an address listens at a port from now on: at that one alone if nobody can ever be told of another.
+    /// Makes the member at `address` listen for peers on `port` from its next start on. Its previous port is closed if
+    /// `alone` is set and it had only one; otherwise peers may still be told to use an earlier port.
     pub fn listen(&self, address: Address, port: u16, alone: bool) {
         self.slot(address, |slot| {
             if alone && slot.ports.len() == 1 {
@@ -35,22 +37,22 @@ impl<H: Host> World<H> {
         });
     }
 
-    /// Whoever starts at an address has these flags from now on.
+    /// Sets the flags that the member at `address` gets from its next start on.
     pub fn set_flags(&self, address: Address, flags: Flags) {
         self.slot(address, |slot| slot.flags = Some(flags));
     }
 
-    /// Whether whoever starts at an address has `--force-new-cluster` from now on.
+    /// Sets whether the member at `address` gets `--force-new-cluster` from its next start on.
     pub(crate) fn set_forced(&self, address: Address, forced: bool) {
         self.slot(address, |slot| slot.forced = forced);
     }
 
-    /// Whoever starts from now on may grow as large as it wants to.
+    /// Removes the backend size quota for all members that start from now on.
     pub fn lift_quotas(&self) {
         self.lock().roomy = true;
     }
 
-    /// What the last process at an address was started with.
+    /// Returns the options with which the member at `address` was last started.
     pub fn started_with(&self, address: Address) -> Option<MemberOptions> {
         self.slot(address, |slot| slot.started_with.clone()).flatten()
     }

@@ -1,4 +1,5 @@
-//! Notes the rows that members write in the run's [`Ledger`].
+//! Records every row that members write to their backends in the run's [`Ledger`]. The ledger oracle checks responses
+//! against these rows, which also show the effects of calls that got no response.
 
 use std::sync::Arc;
 
@@ -12,11 +13,12 @@ use crate::{
 };
 
 impl<H: Host> World<H> {
-    /// What hears of the batches of the member at an address.
+    /// Returns the callback that records the backend writes of `member` in the run's ledger of rows.
     pub(super) fn on_rows(&self, member: Address) -> Wrote {
         let (ledger, host, net) = (self.ledger.clone(), self.host.clone(), self.net.clone());
         Arc::new(move |indices, writes| {
-            // etcd's database has no checkpoints of leases. Beside a real etcd, members clear them.
+            // etcd's database format has no lease checkpoints, so stop using it. In a cluster with a real etcd, members
+            // clear them.
             if writes.iter().any(is_checkpoint) {
                 net.send_etcd_snapshots(false);
             }
@@ -24,7 +26,8 @@ impl<H: Host> World<H> {
         })
     }
 
-    /// The ledger so far, for the oracles.
+    /// Returns a copy of the record of all rows that members have written so far, with the password behind each hash,
+    /// for the oracles.
     pub(crate) fn ledger(&self) -> Ledger {
         let mut ledger = lock(&self.ledger).clone();
         lock(&self.hasher.0).iter().for_each(|(hash, password)| ledger.hashed(hash, password));

@@ -1,4 +1,5 @@
-//! Members that stay lost when all other faults have ended.
+//! Takes members out permanently, so that they stay unavailable after all other faults have ended. The liveness phase
+//! then checks that the remaining majority serves without them.
 
 use super::{End, World};
 use crate::{
@@ -7,16 +8,16 @@ use crate::{
     drivers::host::Host,
 };
 
-/// How a member is lost for good. Clients never reach it again.
+/// The way in which a member becomes permanently unavailable. In every case, clients can't reach it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Loss {
     PoweredOff,
     Partitioned,
     Paused,
     DiskStalled,
-    /// Its peers hear it, but it hears nobody.
+    /// The member's messages reach its peers, but it receives none.
     OnlySends,
-    /// It hears its peers, but nobody hears it.
+    /// The member receives its peers' messages, but its own are lost.
     OnlyReceives,
 }
 
@@ -32,8 +33,8 @@ impl Loss {
 }
 
 impl<H: Host> World<H> {
-    /// Loses a member for good, in the way with the number `how`: powered off, partitioned, paused, with a stalled disk, only
-    /// sending, or only receiving.
+    /// Makes the member at `address` permanently unavailable. `how` selects the way, counting from 0: powered off,
+    /// partitioned, paused, with a stalled disk, able only to send, or able only to receive.
     pub fn lose(&self, address: Address, how: u64) {
         self.lose_by(address, Loss::ALL.get(how as usize).copied().unwrap_or(Loss::DiskStalled));
     }

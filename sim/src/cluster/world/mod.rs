@@ -1,8 +1,8 @@
-//! The simulated world: members with their disks, tables and clocks, the network between them, and what they do to
-//! be observed.
+//! The simulated cluster, [`World`]: members with their disks, backends and clocks, the network between them, and the recording of what
+//! they do. The nemesis, the clients and the checks all act through it.
 //!
-//! A member is a slot at an address. Its disk, tables and clock outlive its processes; each process is one
-//! incarnation of the shipped server, started by `Running::start` on the seams of [`super::seams`].
+//! Each member has a slot at one address. Its disk, backend and clock persist across restarts. Each process is one run of the production
+//! server, started by `Running::start` on the runtime in [`super::seams`].
 
 mod aftershocks;
 mod archives;
@@ -73,36 +73,36 @@ use crate::{
     plan::{ClusterSettings, Extra, Flags, Moment},
 };
 
-/// A running member, as the world holds it.
+/// The server's `Handle` to a running member, instantiated for the simulated runtime.
 pub type SimHandle<H> = Handle<SimRuntime<H>>;
 
-/// The data directory of each member.
+/// The path of the data directory on each member's simulated disk.
 pub const DATA: &str = "/data";
 
-/// The world. Clones are the same one.
+/// A simulated cluster: its members, their network, and the recorded history of the run. Clones share all state.
 #[derive(Clone)]
 pub struct World<H: Host> {
-    /// What runs the tasks.
+    /// The driver that runs the cluster's tasks and provides virtual time.
     pub host: H,
-    /// The network.
+    /// The simulated network between members and clients.
     pub net: Net<H>,
-    /// What faults wait for.
+    /// The trigger events in members, such as votes and snapshots, that faults can wait for.
     pub moments: Moments,
-    /// What is seen.
+    /// The recorder of the run's trace, event counts and determinism hash.
     pub probe: Probe,
-    /// Draws that the world makes.
+    /// The generator for the cluster's own random choices, such as clock drift and what a crash loses.
     pub rng: Rng,
-    /// The cluster's knobs.
+    /// The cluster's settings from the run's plan.
     pub knobs: Arc<ClusterSettings>,
-    /// Judges the promises of members.
+    /// Checks the members' invariants at each message, response and disk operation.
     pub(crate) observer: Observer,
-    /// What was seen of each process of a gRPC proxy.
+    /// The oracle state of each gRPC proxy process that the run has started.
     pub(crate) proxies: Arc<Mutex<Vec<Arc<Mutex<check::proxy::Observer>>>>>,
-    /// Set in the runs that enumerate power losses. It takes the place of the aftershocks.
+    /// In runs that enumerate power losses, the one power loss to inject. It replaces the random faults during recovery.
     pub(crate) planned_loss: Option<Arc<PlannedLoss>>,
-    /// Once this is set, no thread of a member is preempted any more.
+    /// Once this is set, the members' worker threads are no longer preempted.
     pub(crate) stops_ended: Arc<OnceLock<()>>,
-    /// Has no permits. It is closed when the clients that stall for good have to leave.
+    /// A signal that tells permanently stalled clients to close their streams: the semaphore has no permits, and gets closed.
     leaving: Arc<Semaphore>,
     seed: u64,
     extras: Arc<BTreeSet<Extra>>,
@@ -114,15 +114,15 @@ pub struct World<H: Host> {
 struct State<H: Host> {
     slots: BTreeMap<Address, Slot<H>>,
     history: History,
-    /// What should never be, found while the run goes.
+    /// The violations that were detected during the run, as opposed to those found in the history afterwards.
     failures: Vec<String>,
-    /// To which revisions members have compacted.
+    /// The revisions at which any member has begun a compaction.
     compacted: BTreeSet<i64>,
-    /// Whether members that start now may grow as large as they want to.
+    /// Whether members that start from now on have no backend size quota.
     roomy: bool,
     may_fork: bool,
     has_had_flaw: bool,
-    /// The store of the continuous backup, if there is one.
+    /// The object store of the continuous backup, if the run has one.
     bucket: Option<Bucket<H>>,
     aftershocks: Option<aftershocks::Aftershocks>,
 }
@@ -132,56 +132,56 @@ struct Slot<H: Host> {
     tables: MemBackend,
     clock: SimClock<H>,
     pace: Pace,
-    /// `--initial-cluster`, and whether the cluster is there already.
+    /// The member's `--initial-cluster`, as peer URLs by name. `existing` is `--initial-cluster-state=existing`.
     cluster: BTreeMap<String, Vec<String>>,
     existing: bool,
-    /// The ports at which it listens for its peers; the last one is where it is to be found.
+    /// The ports on which the member listens for its peers. The highest is the one in its advertised peer URL.
     ports: BTreeSet<u16>,
-    /// Flags of its own.
+    /// Flags that override the cluster-wide ones for this member.
     flags: Option<Flags>,
     started_with: Option<MemberOptions>,
-    /// Known after the first start.
+    /// The member's id. `None` until its first start has completed.
     id: Option<NodeId>,
-    /// How often the member of this id was started.
+    /// The number of earlier processes of this member, which identifies its current process. Reset when the disk is wiped.
     incarnation: u32,
     process: Option<Process>,
     up: Option<SimHandle<H>>,
-    /// Its services.
+    /// The member's gRPC services, while it is serving.
     api: Option<Api<SimHandle<H>>>,
-    /// The backup of its last process, and when that began to serve.
+    /// The continuous-backup status of the member's latest process, and the time at which that process began to serve.
     backup: Option<(internals::Backup, Micros)>,
-    /// A fault of its disk was injected: it may stop by itself, and refuse to start.
+    /// Whether the member may exit or fail to start without failing the run, usually because of an injected disk fault.
     excused: bool,
-    /// It may start without what it had promised.
+    /// Whether an injected disk fault may have made the member lose votes or entries that it had acknowledged.
     forgets: bool,
-    /// Its disk is not there: an empty one is in its place.
+    /// Whether the member's disk is temporarily replaced by an empty one.
     unmounted: bool,
-    /// Out of the cluster, or beyond repair.
+    /// Whether the member is no longer expected to serve, because it was removed or is beyond repair.
     given_up: bool,
-    /// Asks its process to stop.
+    /// Asks the member's process to shut down gracefully. `None` once that has been requested.
     stop: Option<oneshot::Sender<()>>,
-    /// Why its last process ended by itself, if it did.
+    /// The reason for which the member's last process exited by itself, if it did.
     last_words: Option<String>,
     health: repairs::Health,
-    /// The aftershock that waits in its disk.
+    /// The crash or error that is scheduled for a future operation of the member's disk, if any.
     armed: Option<aftershocks::Armed>,
-    /// `--force-new-cluster`.
+    /// Whether the member starts with `--force-new-cluster`.
     forced: bool,
 }
 
-/// How a member's name is made from its address.
+/// Returns the name of the member at `address`, such as `m1`.
 pub fn name(address: Address) -> String {
     format!("m{address}")
 }
 
-/// What a member's process tells of itself; holds no lock of the world while the member's code runs.
+/// Starts and inspects members. No lock of the `World` is held while a member's code runs.
 impl<H: Host> World<H> {
-    /// A world with `knobs.members` slots, none of which is up.
+    /// Creates a simulated cluster of `knobs.members` members, none of which has been started yet.
     pub fn new(host: H, knobs: ClusterSettings, seed: u64, keep_trace: bool) -> Self {
         Self::with_extras(host, knobs, seed, BTreeSet::new(), keep_trace)
     }
 
-    /// Likewise, for a run with extras.
+    /// Creates a simulated cluster of members that have not been started yet, with the scenario options `extras`.
     pub(crate) fn with_extras(
         host: H,
         knobs: ClusterSettings,
@@ -252,7 +252,7 @@ impl<H: Host> World<H> {
         world
     }
 
-    /// Whether the run has an extra.
+    /// Returns whether the scenario option `extra` is enabled in this run.
     pub(crate) fn has(&self, extra: Extra) -> bool {
         self.extras.contains(&extra)
     }
@@ -265,7 +265,7 @@ impl<H: Host> World<H> {
         self.lock().slots.get_mut(&address).map(act)
     }
 
-    /// Makes a place for a member that starts with this `--initial-cluster`, on an empty disk.
+    /// Adds a stopped member with an empty disk at `address`. `cluster` is its `--initial-cluster`, and with `existing` it joins.
     pub fn add_slot(&self, address: Address, cluster: BTreeMap<String, Vec<String>>, existing: bool) {
         let drift = self.knobs.drift_ppm;
         let rate = TRUE_RATE - drift / 2 + self.rng.below(drift + 1);
@@ -298,24 +298,24 @@ impl<H: Host> World<H> {
         self.lock().slots.insert(address, slot);
     }
 
-    /// The addresses at which a member is or was.
+    /// Returns the addresses of all members, including those that are down or were removed.
     pub fn addresses(&self) -> Vec<Address> {
         self.lock().slots.keys().copied().collect()
     }
 
-    /// Some address at which a member is or was; none when the run has ended and there is nobody left to ask.
+    /// Returns the address of a random member, which may be down or removed. Returns `None` after the run has ended.
     pub fn anywhere(&self, rng: &Rng) -> Option<Address> {
         let addresses = self.addresses();
         (!addresses.is_empty()).then(|| *rng.pick(&addresses))
     }
 
-    /// The addresses whose members are part of the cluster.
+    /// Returns the addresses of the members that are still expected to serve, whether or not they are running now.
     pub fn living(&self) -> Vec<Address> {
         let state = self.lock();
         state.slots.iter().filter(|(_, slot)| !slot.given_up).map(|(address, _)| *address).collect()
     }
 
-    /// The addresses of the members that vote, as the leader knows them, or any other.
+    /// Returns the addresses of the voters according to the leader, or to any serving member if there is no leader.
     pub fn voters(&self) -> Vec<Address> {
         let knows = self
             .leader()
@@ -323,12 +323,12 @@ impl<H: Host> World<H> {
         knows.map(|address| self.voters_known_to(address)).unwrap_or_default()
     }
 
-    /// The addresses of the members that vote, as the one at an address knows them; none if it does not serve.
+    /// Returns the addresses of the voters according to the member at `address`; empty if that member is not serving.
     pub fn voters_known_to(&self, address: Address) -> Vec<Address> {
         Self::voters_among(self.handle(address).map(|handle| handle.members()))
     }
 
-    /// The same, once it has applied the log that it has started with.
+    /// Returns the addresses of the voters that the member at `address` will know once it has applied the log it started with.
     pub(crate) fn voters_after_replay(&self, address: Address) -> Vec<Address> {
         Self::voters_among(self.handle(address).map(|handle| handle.members_known()))
     }
@@ -338,22 +338,22 @@ impl<H: Host> World<H> {
         voters.filter_map(|member| member.peer_urls.iter().find_map(|url| address_of(url))).collect()
     }
 
-    /// An address where nobody has been.
+    /// Returns an address that no member has used yet.
     pub fn free_address(&self) -> Address {
         self.lock().slots.keys().next_back().map_or(1, |last| last + 1)
     }
 
-    /// The member at an address, if it serves.
+    /// Returns the server handle of the member at `address`, or `None` if that member is not serving.
     pub fn handle(&self, address: Address) -> Option<SimHandle<H>> {
         self.slot(address, |slot| slot.up.clone()).flatten()
     }
 
-    /// Whether the member at an address serves, and takes itself for a learner.
+    /// Returns whether the member at `address` is serving and considers itself a learner.
     pub fn learns(&self, address: Address) -> bool {
         self.handle(address).is_some_and(|handle| handle.is_learner())
     }
 
-    /// Its services. A server opens its client port only when the member takes part.
+    /// Returns the process and gRPC services of the member at `address`, or `None` unless it is serving with its own disk.
     pub fn api(&self, address: Address) -> Option<(Process, Api<SimHandle<H>>)> {
         self.slot(address, |slot| {
             let api = slot.api.as_ref().filter(|_| slot.up.is_some() && !slot.unmounted)?;
@@ -361,17 +361,17 @@ impl<H: Host> World<H> {
         })?
     }
 
-    /// Whether a process runs at an address, serving or not.
+    /// Returns whether the member at `address` has a process, even one that is not serving yet.
     pub fn runs(&self, address: Address) -> bool {
         self.slot(address, |slot| slot.process.is_some()).unwrap_or(false)
     }
 
-    /// The id of the member at an address, once it has been up.
+    /// Returns the id of the member at `address`, or `None` if it has never completed a start.
     pub fn id(&self, address: Address) -> Option<NodeId> {
         self.slot(address, |slot| slot.id).flatten()
     }
 
-    /// The address of the member that leads, as far as members believe: the one of the newest term.
+    /// Returns the address of the member that believes it is the leader. If several do, the one with the highest term wins.
     pub fn leader(&self) -> Option<Address> {
         let ups: Vec<_> = {
             let state = self.lock();
@@ -382,73 +382,73 @@ impl<H: Host> World<H> {
         leads.max_by_key(|(_, handle)| handle.header().term).map(|(address, _)| *address)
     }
 
-    /// The disk at an address.
+    /// Returns the simulated disk of the member at `address`.
     pub fn disk(&self, address: Address) -> Option<MemDisk> {
         self.slot(address, |slot| slot.disk.clone())
     }
 
-    /// The clock at an address.
+    /// Returns the simulated clock of the member at `address`.
     pub fn clock(&self, address: Address) -> Option<SimClock<H>> {
         self.slot(address, |slot| slot.clock.clone())
     }
 
-    /// The disk's speed at an address.
+    /// Returns the disk and worker latencies of the member at `address`, through which faults slow it down.
     pub fn pace(&self, address: Address) -> Option<Pace> {
         self.slot(address, |slot| slot.pace.clone())
     }
 
-    /// The process at an address.
+    /// Returns the current process of the member at `address`, or `None` if the member is down.
     pub fn process(&self, address: Address) -> Option<Process> {
         self.slot(address, |slot| slot.process).flatten()
     }
 
-    /// It is not counted on any more.
+    /// Marks the member at `address` as no longer expected to serve, which excludes it from [`Self::living`].
     pub fn give_up(&self, address: Address) {
         self.slot(address, |slot| slot.given_up = true);
     }
 
-    /// The term that the member at an address is in, if it serves.
+    /// Returns the current Raft term of the member at `address`, or `None` if that member is not serving.
     pub fn term(&self, address: Address) -> Option<u64> {
         self.handle(address).map(|handle| handle.header().term.0)
     }
 
-    /// It is counted on again.
+    /// Marks the member at `address` as expected to serve again. Undoes [`Self::give_up`].
     pub fn take_back(&self, address: Address) {
         self.slot(address, |slot| slot.given_up = false);
     }
 
-    /// Notes what should never be.
+    /// Records a violation with the message `what`, which makes the run fail.
     pub fn fail(&self, what: String) {
         self.probe.event(|| Event::Fault { member: 0, text: format!("FAILURE: {what}") });
         self.lock().failures.push(what);
     }
 
-    /// Notes what should never be, if there is something.
+    /// Records the violation `wrong`, if there is one, which makes the run fail.
     pub fn fail_if(&self, wrong: Option<String>) {
         wrong.into_iter().for_each(|wrong| self.fail(wrong));
     }
 
-    /// What should never be and was.
+    /// Returns the violations that have been detected during the run so far, starting with any broken invariant.
     pub fn failures(&self) -> Vec<String> {
         self.observer.broken().into_iter().chain(self.lock().failures.clone()).collect()
     }
 
-    /// Writes into the history.
+    /// Calls `write` with the run's recorded history, which the oracles check, to read or extend it.
     pub fn record<T>(&self, write: impl FnOnce(&mut History) -> T) -> T {
         write(&mut self.lock().history)
     }
 
-    /// The history so far; it is empty afterwards.
+    /// Removes and returns the run's recorded history, leaving an empty one.
     pub fn take_history(&self) -> History {
         std::mem::take(&mut self.lock().history)
     }
 
-    /// The time, as histories have it.
+    /// Returns the current virtual time as a timestamp for the recorded history.
     pub fn time(&self) -> history::Micros {
         history::Micros(self.host.now())
     }
 
-    /// Starts the member at an address, unless it runs. What becomes of it shows later.
+    /// Starts a process for the member at `address`, unless it has one. The member boots in the background, and may fail to.
     pub fn start(&self, address: Address) {
         let bits = self.seed ^ self.rng.bits();
         let ClusterSettings { stops: (chance, span_max), read, .. } = *self.knobs;
@@ -500,7 +500,7 @@ impl<H: Host> World<H> {
         }
     }
 
-    /// A member's life: it boots, serves, and may end by itself.
+    /// The main task of a member's process: boots the server, lets it serve, and handles its shutdown or exit.
     async fn live(self, address: Address, runtime: SimRuntime<H>, options: MemberOptions) {
         let settings = runtime.settings(options);
         let mut running = match internals::start(runtime, settings).await {
@@ -554,7 +554,7 @@ impl<H: Host> World<H> {
         }
     }
 
-    /// Shows whom a member takes for the leader.
+    /// Reports each change of leader that the member sees to the trace, and to the faults that wait for an election.
     async fn watch_leader(&self, address: Address, handle: SimHandle<H>) {
         let mut leader = handle.leader().clone();
         loop {
@@ -575,7 +575,7 @@ impl<H: Host> World<H> {
         }
     }
 
-    /// Tells the clients that stall for good to close their streams, so that members can release what these hold.
+    /// Tells the permanently stalled clients to close their streams, so that members can release those streams' resources.
     pub(crate) fn let_clients_leave(&self) {
         self.leaving.close();
     }
@@ -584,12 +584,12 @@ impl<H: Host> World<H> {
         self.leaving.is_closed()
     }
 
-    /// Waits for [`Self::let_clients_leave`].
+    /// Waits until [`Self::let_clients_leave`] tells the permanently stalled clients to close their streams.
     pub(crate) async fn until_clients_leave(&self) {
         drop(self.leaving.acquire().await);
     }
 
-    /// Moves on when a time has come.
+    /// Sleeps until the virtual time `at`.
     pub async fn until(&self, at: Micros) {
         self.host.sleep_until(at).await;
     }

@@ -1,4 +1,5 @@
-//! What is noted of members in the history: whom they count, what their tables took, what they found at a start.
+//! Records facts about members in the run's history for the oracles: their Raft configurations, the batches and
+//! snapshots that they apply, their compactions, and the log that they recover at each start.
 
 use std::sync::{Arc, Mutex};
 
@@ -18,7 +19,7 @@ use crate::{
 };
 
 impl<H: Host> World<H> {
-    /// Whoever founds a cluster has its members from the command line.
+    /// At the first start of an initial member, records the Raft configuration that it took from `--initial-cluster`.
     pub(super) fn note_founders(&self, address: Address, handle: &SimHandle<H>) {
         let founds = self.slot(address, |slot| slot.incarnation == 0 && !slot.existing).unwrap_or(false);
         if founds {
@@ -30,7 +31,8 @@ impl<H: Host> World<H> {
         }
     }
 
-    /// Shows each batch of a member's tables.
+    /// Returns the callback that reports each change of a member's backend to the history, the trace, the invariant
+    /// checks and waiting faults.
     pub(super) fn on_batch(&self, address: Address, incarnation: u32) -> OnBatch {
         let world = self.clone();
         Arc::new(move |change| {
@@ -53,7 +55,7 @@ impl<H: Host> World<H> {
                 }
             }
             world.probe.applied(address, index, term, hash.unwrap_or(0));
-            // Nothing is applied before a start is over.
+            // A member has no id until its first start completes, and applies nothing before that.
             let Some(NodeId(node)) = world.id(address) else { return };
             let at = world.time();
             if let Some(revision) = compacted {
@@ -79,7 +81,8 @@ impl<H: Host> World<H> {
         })
     }
 
-    /// A member has replaced its backend by a snapshot. What a start or a repair installs is in its `Boot`.
+    /// Records that a member has replaced its backend with a snapshot. A snapshot installed during a start or a repair
+    /// is recorded in that start's `Boot` instead.
     fn note_install(&self, address: Address, incarnation: u32) {
         let Some(NodeId(node)) = self.id(address) else { return };
         self.observer.installed(node);
@@ -95,8 +98,9 @@ impl<H: Host> World<H> {
         self.record(|history| history.applied.push(applied));
     }
 
-    /// Members have compacted, maybe by themselves: whether a client's request did it shows in its answer. One that lags
-    /// may do alone what others did in one batch with a later one.
+    /// Records a compaction at `revision`. With automatic compaction on, it enters the history as a member's own
+    /// operation; if a client requested it, that client's response shows so. A lagging member may report a compaction
+    /// that others applied in one batch with a later one.
     fn note_compaction(&self, revision: i64) {
         let mut state = self.lock();
         if state.compacted.insert(revision) && self.knobs.retention_ms > 0 {
@@ -107,19 +111,22 @@ impl<H: Host> World<H> {
         }
     }
 
-    /// The newest revision to which any member has begun to compact; -1 before the first, as stores have it.
+    /// Returns the highest revision at which any member has begun a compaction, or -1 if there has been none, as in the
+    /// store.
     pub fn compacted(&self) -> i64 {
         self.lock().compacted.last().copied().unwrap_or(-1)
     }
 
-    /// A configuration, from its row in a member's tables.
+    /// Decodes a Raft configuration from a backend's `confState` row. Fails the run and returns `None` if the row is
+    /// malformed.
     pub(super) fn configuration(&self, address: Address, row: &[u8]) -> Option<Configuration> {
         let blind =
             |error: &_| self.fail(format!("oracle/blind: the configuration of member {address}: {error}"));
         serde_json::from_slice(row).inspect_err(blind).ok()
     }
 
-    /// A log that was unreadable at the start is noted now: the member has replaced it by a checkpoint, and its promises stand.
+    /// Records the log of a damaged member after its start, if the log was unreadable before the start. The member has
+    /// replaced it with a checkpoint, and its durability guarantees still apply.
     pub(super) fn note_boot_after_damage(&self, address: Address, id: NodeId) {
         let Some((true, incarnation)) = self.slot(address, |slot| (slot.health.damaged, slot.incarnation))
         else {
@@ -133,7 +140,8 @@ impl<H: Host> World<H> {
         }
     }
 
-    /// Notes what the log of a member that starts now recovers, read from a copy of its disk.
+    /// Records in the history which log a starting member will recover, read from a copy of its disk. Fails the run if
+    /// an undamaged member's WAL is missing or unreadable.
     pub(super) fn note_recovered_log(&self, address: Address) {
         if self.has_unnoted_repair(address) {
             // This start makes the repair durable, and `note_repair` then records its log.
@@ -147,7 +155,7 @@ impl<H: Host> World<H> {
         if disk.is_off() {
             return Excuse::RecoveryPowerOff.count();
         }
-        // Faults that are announced are for the member's own start.
+        // Scheduled disk faults are meant for the member's own start, not for this copy.
         disk.heal();
         disk.disown();
         let had_log = is_sound && self.id(address).is_some() && !holds_no_promise(&disk);
@@ -166,7 +174,8 @@ impl<H: Host> World<H> {
     }
 }
 
-/// A member campaigns: it must know by whom to count.
+/// If `message` is a vote request, checks that its sender has applied all membership changes that it knows are
+/// committed. Otherwise it would count votes by an outdated configuration.
 pub(super) fn look_at_campaign<H: Host>(state: &Mutex<State<H>>, message: &MessageFact) {
     if !matches!(message.fact, Fact::Vote { .. }) {
         return;

@@ -1,7 +1,7 @@
-//! Records messages and starts so that their times tell their order.
+//! Appends Raft messages and member starts to the run's history, with timestamps that preserve their order.
 //!
-//! A member can send, be killed, start and send again in one microsecond. The oracles put a start after the messages
-//! of its time, so a message that follows it is recorded a microsecond later.
+//! A member can send, be killed, restart and send again within one microsecond. The oracles order a start after all
+//! messages with the same timestamp, so a message that follows a start is recorded a microsecond later.
 
 use crate::history::{Boot, History, MessageFact, Micros};
 

@@ -1,4 +1,5 @@
-//! What a member serves to its peers, besides Raft.
+//! Connects the simulated network's peer requests, other than Raft messages, to a running member. It implements the
+//! `Served` trait by calling the member's `Handle`.
 
 use bytes::Bytes;
 use kontiki::{

@@ -1,4 +1,5 @@
-//! One power loss at a given disk operation of a restarted member. `run/power_losses.rs` tries each operation in turn.
+//! Injects a single power loss at a chosen disk operation of a restarted member. `run/power_losses.rs` repeats a run
+//! with each operation in turn.
 
 use std::sync::{
     Arc,
@@ -12,12 +13,13 @@ use crate::{
     drivers::host::{Host, Process},
 };
 
-/// Where the power is lost, and whether the run has come that far. The worlds of one run share it.
+/// The restart and disk operation at which a run injects its one power loss, and whether the run got that far. All
+/// simulated clusters of the run share it.
 #[derive(Debug, Default)]
 pub(crate) struct PlannedLoss {
-    /// Which of the run's restarts is hit, counted from 0.
+    /// The index of the restart that gets the power loss, among all restarts in the run, counted from 0.
     pub restart: u32,
-    /// In which disk operation of that process, counted from 0.
+    /// The index of the restarted process's disk operation during which the power is lost, counted from 0.
     pub operation: u64,
     restarts: AtomicU32,
     pub(super) has_struck: AtomicBool,
@@ -28,19 +30,20 @@ impl PlannedLoss {
         Arc::new(Self { restart, operation, ..Self::default() })
     }
 
-    /// Whether the run had the restart.
+    /// Returns whether the run reached the restart for which the power loss is planned.
     pub fn was_armed(&self) -> bool {
         self.restarts.load(Relaxed) > self.restart
     }
 
-    /// Whether the restarted process came to the operation.
+    /// Returns whether the restarted process reached the planned disk operation, and so lost power.
     pub fn has_struck(&self) -> bool {
         self.has_struck.load(Relaxed)
     }
 }
 
 impl<H: Host> World<H> {
-    /// A member's process has just been started. If it is the planned one, its disk will lose power, unless the faults end first.
+    /// Counts a member's restart. If it is the one that `loss` names, schedules the power loss on its disk, which is
+    /// cancelled at the time `until`.
     pub(super) fn arm_planned_loss(&self, address: Address, loss: &Arc<PlannedLoss>, until: Micros) {
         let armed = self.slot(address, |slot| {
             let is_restart = self.host.now() < until && (slot.id.is_some() || slot.existing || slot.forced);

@@ -1,4 +1,5 @@
-//! Tries power losses on copies of members' disks. The run itself goes on untouched.
+//! Checks crash recovery by simulating power losses on copies of members' disks, at starts, syncs and other file
+//! operations. The run itself continues unaffected. It also interrupts a restore at each of its disk operations.
 
 use kontiki::{
     error::Fault,
@@ -16,18 +17,18 @@ use crate::{
     plan::Extra,
 };
 
-/// A power loss is tried at about so many occasions of each kind, and then ever more seldom: a recovery costs as much as
-/// some hundred messages.
+/// The number of disk events of each kind at which a power loss is always simulated. Later ones are sampled with
+/// falling probability, because one recovery costs as much as a few hundred messages.
 const TRIED_AT_FIRST: u64 = 2;
 
-/// When a power loss may be tried.
+/// An event on a member's disk at which a power loss may be simulated on a copy of that disk.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Occasion {
     Start,
     Removal,
     Rename,
     Truncation,
-    /// A file with so many unsynced sectors is about to be synced.
+    /// A file with this many unsynced sectors is about to be synced.
     Sync(usize),
 }
 
@@ -41,7 +42,8 @@ impl Occasion {
         }
     }
 
-    /// Each kind is sampled by itself, so a rare one is tried about as often as a frequent one.
+    /// Returns the name of the counter for this kind of disk event. Each kind is sampled separately, so a rare kind
+    /// gets about as many simulated power losses as a frequent one.
     const fn kind(self) -> &'static str {
         match self {
             Self::Start => "moment for a power loss: start",
@@ -54,7 +56,8 @@ impl Occasion {
     }
 }
 
-/// The first of the entries that a power loss has left, and that differs from what was written to `disk`.
+/// Returns the index of the first entry in `left`, the log that survived a power loss, that differs from the entry
+/// written to the intact `disk` with the same index and term.
 fn altered(left: &[Entry], disk: &MemDisk, tables: &MemBackend) -> Option<u64> {
     disk.disown();
     let written = read_as_a_start(disk, &Paths::new(DATA.as_ref(), None), tables).ok()?.entries;
@@ -66,8 +69,9 @@ fn altered(left: &[Entry], disk: &MemDisk, tables: &MemBackend) -> Option<u64> {
 }
 
 impl<H: Host> World<H> {
-    /// A start could read what a power loss now would leave. It would find all that is durable by the WAL's records, and
-    /// nothing that was not written.
+    /// On a sample of calls, simulates a power loss on a copy of the member's disk. Fails the run unless a restart
+    /// could read the copy, would find everything that the WAL has made durable, and would find no entry that was never
+    /// written.
     pub(super) fn try_power_loss(&self, address: Address, node: u64, occasion: Occasion) {
         if self.has(Extra::Dense) {
             return Excuse::PowerLossUntried.count();
@@ -85,7 +89,7 @@ impl<H: Host> World<H> {
         self.probe.count("power loss tried");
         let whole = matches!(occasion, Occasion::Sync(_)).then(|| disk.fork());
         let loses_all = whole.is_none() && rng.chance(500_000);
-        // With a loss in every second sector, hardly a long write would keep both of its ends.
+        // Use a lower loss rate too: if every second sector is lost, a long write hardly ever keeps both of its ends.
         let loses = *rng.pick(&[1_000_000, 300_000]);
         let outcome = |choices| if rng.chance(loses) { rng.below(choices) } else { choices - 1 };
         disk.crash(|choices| if loses_all { 0 } else { outcome(choices) });
@@ -116,8 +120,9 @@ impl<H: Host> World<H> {
         self.fail(format!("disk/power-loss: if member {address} lost its power at {}, {wrong}", self.time()));
     }
 
-    /// Repeats the `restore` that has made `disk` and `tables`, with a power loss at each operation and one after the last. Either
-    /// the data directory is whole then, or a second restore makes it so. A restore that has succeeded needs no second one.
+    /// Repeats the `restore` that produced `disk` and `tables`, with a power loss in each disk operation and after the
+    /// last. Fails the run unless the data directory is then complete, or a second restore completes it. A restore that
+    /// reported success must not need a second one.
     pub(super) fn lose_power_in_restores(
         &self,
         disk: &MemDisk,

@@ -1,4 +1,6 @@
-//! Connects members to the observer of promises.
+//! Connects each started member to the `Observer`, which checks its invariants. From then on the member's disk
+//! operations and client requests are reported to the observer, and disk operations also trigger simulated power losses
+//! on copies.
 
 use kontiki::{
     runtime::Clock as _,
@@ -23,7 +25,7 @@ use crate::{
 };
 
 impl<H: Host> World<H> {
-    /// A member's start is over: its promises are judged from now on.
+    /// Begins to check the invariants of a member that has completed its start, and hooks into its disk operations.
     pub(super) fn observe(&self, address: Address, handle: &SimHandle<H>) {
         let found = self.slot(address, |slot| {
             let founds = slot.id.is_none() && !slot.existing;
@@ -83,7 +85,8 @@ impl<H: Host> World<H> {
         self.try_power_loss(address, node, Occasion::Start);
     }
 
-    /// A client's request comes to the member at an address. Its response goes to `Observer::response`.
+    /// Tells the invariant checker that a client's request has reached the member at `address`. Pass the result to
+    /// `Observer::response` with the response.
     pub(crate) fn note_request(&self, address: Address, call: &Call) -> Option<Request> {
         self.observer.request(self.id(address)?.0, call)
     }

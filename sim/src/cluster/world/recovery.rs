@@ -1,4 +1,5 @@
-//! What a start would find on a member's disk.
+//! Inspects a member's disk from outside: which log a start would recover, and whether a bootstrap or a self-repair is
+//! in progress. The simulated cluster records the results for the oracles.
 
 use std::path::Path;
 
@@ -19,12 +20,14 @@ use crate::{
 
 const REPAIR_MARKER: &str = "member/repairing.json";
 
-/// Whether a repair has begun on this disk. Its files hold no promise then.
+/// Returns whether a self-repair is in progress on this disk. Until it ends, the disk need not hold the member's votes
+/// and acknowledged entries.
 pub(super) fn is_under_repair(disk: &MemDisk) -> bool {
     disk.exists(&Path::new(DATA).join(REPAIR_MARKER)).unwrap_or(false)
 }
 
-/// A member ignores `--force-new-cluster` if it had that flag when it stopped for its data. Its log says to do this.
+/// Deletes the repair marker if it records `--force-new-cluster`, as the member's log message tells an operator to. A
+/// member that had this flag when it stopped for damaged data ignores the flag until then.
 pub(crate) fn allow_second_force(disk: &MemDisk) {
     let marker = Path::new(DATA).join(REPAIR_MARKER);
     let text = disk.contents(&marker).unwrap_or_default();
@@ -33,24 +36,27 @@ pub(crate) fn allow_second_force(disk: &MemDisk) {
     }
 }
 
-/// Whether the disk is that of a founder that waits, or of a member under repair.
+/// Returns whether the disk is exempt from durability guarantees, because its member is an initial member that awaits
+/// admission or is repairing itself.
 pub(super) fn holds_no_promise(disk: &MemDisk) -> bool {
     has_bootstrap_marker(disk) || is_under_repair(disk)
 }
 
-/// Whether the disk is that of a founder that the others have not admitted yet. One without power may be.
+/// Returns whether the disk belongs to an initial member that the others have not admitted yet. Also `true` if the disk
+/// can't be read, as when it has no power.
 pub(super) fn has_bootstrap_marker(disk: &MemDisk) -> bool {
     disk.exists(&Paths::new(DATA.as_ref(), None).founding).unwrap_or(true)
 }
 
-/// What a start would recover from a disk; none if it has no log that holds a promise.
+/// Returns the hard state and log that a start would recover from `disk`. Returns `None` if there is no WAL, or if a
+/// bootstrap or a self-repair is in progress.
 pub(super) fn recover(disk: MemDisk, tables: &MemBackend, segment_bytes: u64) -> Result<Option<Boot>, Fault> {
     let paths = Paths::new(DATA.as_ref(), None);
     if holds_no_promise(&disk) || !wal::exists(&disk, &paths.wal)? {
         return Ok(None);
     }
     let applied = applied_index(tables);
-    // What lies before a snapshot that the tables have is not read, and may be damaged.
+    // The WAL before a snapshot that the backend has applied is not read, and may be damaged.
     let snapshots = snapshot_file::list_snapshots(&disk, &paths.snap)?;
     let from = snapshots.iter().map(|snapshot| snapshot.index).find(|Index(index)| *index <= applied);
     let options = WalOptions { segment_bytes, from: from.unwrap_or_default(), ..WalOptions::default() };

@@ -1,4 +1,6 @@
-//! Checks and repairs: how members are set up for them, what is wrong with each member's data, and what a repair has left.
+//! Supports consistency checks and self-repair in the simulated cluster. It draws the members' integrity options,
+//! tracks the damage injected into each member, and checks that only damaged members repair themselves and that a
+//! repair leaves a safe log.
 
 use std::{path::Path, time::Duration};
 
@@ -23,24 +25,26 @@ use crate::{
     drivers::host::Host,
 };
 
-/// The rows with a state hash.
+/// The keys of the rows in the `Meta` table that can hold the state hash.
 const HASH_ROWS: [&[u8]; 2] = [b"kontiki_state_hash", b"kontiki_restarted_hash"];
 
-/// What is known of one member's data.
+/// The simulator's record of the damage injected into one member's data, and of that member's self-repairs.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Health {
     pub flawed: Flawed,
-    /// Whether its disk has had a fault since its last repair. No other member may repair itself.
+    /// Whether a fault has hit the member's disk since its last repair. Only such a member may repair itself.
     pub damaged: bool,
     has_faulty_disk: bool,
     repairs: u64,
-    /// Whether the member has said that it lacks entries which it had acknowledged.
+    /// Whether the member has exited with the report that it lacks entries which it had acknowledged.
     noticed_loss: bool,
-    /// Whether it must be repaired for that before it takes part again.
+    /// Whether the member has lost acknowledged entries, and must repair itself before it takes part in the cluster
+    /// again.
     owes_repair: bool,
 }
 
-/// How many repairs a member has finished, by its own ledger.
+/// Returns the number of completed self-repairs in the member's `repairs.json`. Returns `None` if there is no such
+/// file, or a repair is in progress.
 fn finished(disk: &MemDisk) -> Option<u64> {
     let ledger = disk.contents(&Path::new(DATA).join("member/repairs.json")).ok()?;
     let ledger: serde_json::Value = serde_json::from_slice(&ledger).ok()?;
@@ -48,7 +52,8 @@ fn finished(disk: &MemDisk) -> Option<u64> {
 }
 
 impl<H: Host> World<H> {
-    /// How all members check their data. It is drawn from the seed, and is not part of the plan.
+    /// Returns the options for consistency checks, scrubbing and self-repair that all members use. They are drawn from
+    /// the seed, and are not part of the plan.
     pub(crate) fn integrity(&self) -> IntegrityOptions {
         let (rng, mut options) = (Rng::of(self.seed, "integrity"), IntegrityOptions::default());
         options.repair = rng.chance(850_000);
@@ -65,7 +70,8 @@ impl<H: Host> World<H> {
         options
     }
 
-    /// As the binary does, which replaces its process.
+    /// Restarts a member that has stopped to repair itself, as the real binary does by replacing its process. Fails the
+    /// run if the member's data was not damaged.
     pub(super) fn restart_for_repair(&self, address: Address, why: String) {
         if self.slot(address, |slot| slot.health.damaged) == Some(false) {
             self.fail(format!("repair/needless: member {address} has sound data, and stops: {why}"));
@@ -78,16 +84,19 @@ impl<H: Host> World<H> {
         self.start(address);
     }
 
-    /// Whether the member was killed just before the end of its repair was durable.
+    /// Returns whether the member's disk shows a finished repair that is not recorded yet, because the member was
+    /// killed just before its completion became durable.
     pub(super) fn has_unnoted_repair(&self, address: Address) -> bool {
         self.slot(address, |slot| finished(&slot.disk) > Some(slot.health.repairs)) == Some(true)
     }
 
-    /// Notes what a repair has left, if the member has finished one since the last call.
+    /// If the member has durably finished a self-repair since the last call, checks that the repair was needed and left
+    /// a safe log, and records that log in the history.
     pub(super) fn note_repair(&self, address: Address) {
         let repaired = self.slot(address, |slot| {
             let repairs = finished(&slot.disk).filter(|repairs| *repairs > slot.health.repairs)?;
-            // After a kill the marker may be gone, and come back with a power loss.
+            // After a kill, the removal of the repair marker may be unsynced, so a power loss would bring the marker
+            // back.
             let durable = slot.disk.fork();
             durable.crash(|_| 0);
             slot.health.repairs = (!is_under_repair(&durable)).then_some(repairs)?;
@@ -122,7 +131,8 @@ impl<H: Host> World<H> {
         self.record(|history| order::push_boot(history, boot));
     }
 
-    /// A member has stopped, and has said `why`.
+    /// Inspects the reason `why` with which a member has exited. If it reports lost acknowledged entries, records that,
+    /// and whether the member must repair itself.
     pub(super) fn note_loss(&self, address: Address, why: &str) {
         if why.contains("had acknowledged index") {
             let voters = self.voters();
@@ -135,12 +145,12 @@ impl<H: Host> World<H> {
         }
     }
 
-    /// Whether the member has noticed lost entries since the last call.
+    /// Returns whether the member has reported lost acknowledged entries since the last call, and clears that flag.
     pub(crate) fn take_noticed_loss(&self, address: Address) -> bool {
         self.slot(address, |slot| std::mem::take(&mut slot.health.noticed_loss)) == Some(true)
     }
 
-    /// Whether the member's disk has had a fault since its last repair.
+    /// Returns whether a fault has hit the member's disk since its last repair.
     pub(crate) fn is_damaged(&self, address: Address) -> bool {
         self.slot(address, |slot| slot.health.damaged) == Some(true)
     }
@@ -149,7 +159,8 @@ impl<H: Host> World<H> {
         self.slot(address, |slot| slot.health.owes_repair) == Some(true)
     }
 
-    /// Whether the member at an address waits for a repair, and its WAL does not say whose it is.
+    /// Returns whether the member at `address` is running but not serving, as while it awaits a repair, and its WAL no
+    /// longer yields its member id.
     pub(crate) fn has_lost_its_id(&self, address: Address) -> bool {
         let wal = Path::new(DATA).join("member/wal");
         self.runs(address)
@@ -157,12 +168,13 @@ impl<H: Host> World<H> {
             && self.disk(address).is_some_and(|disk| internals::wal_identity(&disk.fork(), &wal).is_none())
     }
 
-    /// How often the member at an address has repaired itself.
+    /// Returns the number of times that the member at `address` has repaired itself.
     pub(crate) fn repairs(&self, address: Address) -> u64 {
         self.slot(address, |slot| slot.health.repairs).unwrap_or(0)
     }
 
-    /// Whether its disk fails on purpose now. A repair does not end that excuse.
+    /// Sets whether the member's disk currently fails on purpose. While it does, the member's exits are tolerated even
+    /// after a repair.
     pub(crate) fn set_faulty_disk(&self, address: Address, faulty: bool) {
         self.slot(address, |slot| slot.health.has_faulty_disk = faulty);
     }
@@ -172,19 +184,22 @@ impl<H: Host> World<H> {
         self.lock().has_had_flaw |= flaw.is_some();
     }
 
-    /// Whether a flaw was ever injected. Without one, no member has a reason to raise CORRUPT.
+    /// Returns whether corruption was ever injected into a backend in this run. If not, no member has a reason to raise
+    /// a CORRUPT alarm.
     pub(crate) fn has_had_flaw(&self) -> bool {
         self.lock().has_had_flaw
     }
 
-    /// Leaves the tables of a member that is down as a takeover of etcd's does: without a state hash.
+    /// Deletes the state hash from the backend of a stopped member, which is the state after taking over a data
+    /// directory from etcd.
     pub(crate) fn lose_state_hash(&self, address: Address) {
         let mut batch = Batch::default();
         HASH_ROWS.into_iter().for_each(|row| batch.delete(Table::Meta, row));
         self.slot(address, |slot| slot.tables.write(batch).and_then(|()| slot.tables.flush()));
     }
 
-    /// What is wrong with a member's tables that checks should have put right.
+    /// Describes a problem in the member's backend that consistency checks and self-repair should have prevented or
+    /// fixed: a wrong row or a missing state hash. Returns `None` if there is none.
     pub(crate) fn unchecked(&self, address: Address, has_peers: bool) -> Option<String> {
         let (tables, flaw) =
             self.slot(address, |slot| (slot.tables.crash(usize::MAX), slot.health.flawed.get()))?;

@@ -1,4 +1,5 @@
-//! Tokens and passwords at the price of a simulation: nobody attacks them here.
+//! Cheap, insecure replacements for JWT signatures and bcrypt, which simulated members use to save CPU time. No
+//! simulated client tries to forge a token or crack a hash.
 
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
@@ -7,7 +8,8 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::base::lock::lock;
 
-/// Tokens that last so long, and say whose they are and of which authorization revision. Nobody forges them here.
+/// Replaces JWT with unsigned plain-text tokens that hold the user, the auth revision and the expiry time. The field is
+/// the tokens' TTL. No simulated client forges them.
 #[derive(Debug)]
 pub(super) struct PlainSigner(pub Duration);
 
@@ -23,8 +25,9 @@ impl TokenSigner for PlainSigner {
     }
 }
 
-/// Stands in for bcrypt, which would take a tenth of a dense world's time, and tells the oracles the password of each hash that it
-/// makes. Its hashes are as long as bcrypt's. Those that clients send are real, and are compared by bcrypt.
+/// A fast password hasher that replaces bcrypt, which would take a tenth of a dense run's CPU time. It remembers the
+/// password of each hash for the oracles, and its hashes are as long as bcrypt's. Hashes that clients send are real,
+/// and are verified with bcrypt.
 #[derive(Debug, Default)]
 pub(super) struct Remembering(pub Mutex<BTreeMap<String, String>>);
 
@@ -34,7 +37,7 @@ fn quick_hash(password: &str, salt: u64) -> String {
     format!("{PREFIX}{salt:016x}{:032x}", xxh3_128_with_seed(password.as_bytes(), salt))
 }
 
-/// The salt of a hash, unless it is bcrypt's.
+/// Extracts the salt from a hash made by `quick_hash`. Returns `None` for any other hash, such as bcrypt's.
 fn salt_of(hash: &[u8]) -> Option<u64> {
     u64::from_str_radix(str::from_utf8(hash).ok()?.strip_prefix(PREFIX)?.get(..16)?, 16).ok()
 }

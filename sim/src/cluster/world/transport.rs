@@ -1,4 +1,5 @@
-//! Whether members talk through the shipped peer transport.
+//! Switches a simulated cluster to the production peer transport if the run has `Extra::Transport`, and turns the
+//! transport oracle's violations into failures of the run.
 
 use super::World;
 use crate::{
@@ -19,7 +20,8 @@ impl<H: Host> World<H> {
             let excused = Option::is_some_and(member, |member| {
                 state.slots.get(&member).is_none_or(|slot| slot.excused)
             });
-            // One wrong step puts the ledger out of step.
+            // Report only the first violation: after it, the transport oracle's state no longer matches the
+            // transport's.
             if !Excuse::StagedSnapshot.applies(excused)
                 && !state.failures.iter().any(|known| known.starts_with("transport/"))
             {

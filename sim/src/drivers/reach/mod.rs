@@ -1,7 +1,8 @@
-//! Which methods, request fields and enum values the clients send to each interface, and what becomes of them.
+//! Measures API coverage for `run --reach`: which methods, request fields and enum values the simulated clients send to
+//! each interface, and whether those requests are served or rejected.
 //!
-//! The drivers report each request that they carry. Nothing is counted before [`enable`], and from then on all runs of
-//! the process count together. No run reads the tally, so it changes none.
+//! The drivers report each request that they carry. Nothing is counted before [`enable`], and from then on all runs in
+//! the process share one tally. No run reads the tally, so it does not affect determinism.
 
 mod others;
 mod schema;
@@ -27,7 +28,7 @@ struct Tally {
     reached: Mutex<BTreeMap<Item, Level>>,
 }
 
-/// How far the most successful request with an item came.
+/// The best outcome of any request that contained a given API method, field or value, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 enum Level {
     Unsent,
@@ -36,7 +37,7 @@ enum Level {
     Served,
 }
 
-/// Counts from now on.
+/// Turns on the measurement of API coverage for all later requests in this process.
 pub(crate) fn enable() {
     TALLY.get_or_init(|| {
         let schema = Schema::new();
@@ -59,11 +60,13 @@ fn raise(items: impl IntoIterator<Item = (Item, Level)>) {
     }
 }
 
-/// One call or stream of a method. Clones are the same one.
+/// Tracks the API coverage of one gRPC call or stream: what it has sent, and whether that was served. Clones share the
+/// state.
 #[derive(Clone)]
 pub(crate) struct Rpc {
     method: &'static str,
-    /// What was sent since the last response; none while nothing is counted.
+    /// The methods, fields and values that were sent since the last response. `None` if API coverage is not being
+    /// measured.
     unanswered: Option<Arc<Mutex<Vec<Item>>>>,
 }
 
@@ -72,14 +75,15 @@ impl Rpc {
         Self { method, unanswered: is_enabled().then(Arc::default) }
     }
 
-    /// A call whose only request is sent now.
+    /// Starts to track the API coverage of a call to `method`, and counts its single `request` as sent.
     pub fn with(method: &'static str, request: &impl prost::Message) -> Self {
         let rpc = Self::of(method);
         rpc.sent(request);
         rpc
     }
 
-    /// The requests of a stream, each counted when it is taken.
+    /// Wraps the request stream `requests`, so that each request counts as sent, for API coverage, when it is taken
+    /// from the stream.
     pub fn sending<S: Stream<Item: prost::Message>>(
         &self,
         requests: S,
@@ -88,21 +92,22 @@ impl Rpc {
         requests.inspect(move |request| rpc.sent(request))
     }
 
-    /// A call with these options is sent now.
+    /// Starts to track the API coverage of a call that has no protobuf description, and counts its `options` as sent.
     pub fn with_options(options: impl FnOnce() -> Options) -> Self {
         let rpc = Self::of("");
         rpc.add(|_| options().sent().collect());
         rpc
     }
 
-    /// The call or stream sends an encoded request to the proxy.
+    /// Counts the encoded `request` of `method` as sent to the gRPC proxy, for API coverage.
     pub fn sent_to_proxy(&self, method: &str, request: impl FnOnce() -> Vec<u8>) {
         self.add(|schema| {
             schema.items_of(method, &request()).into_iter().filter_map(others::proxied).collect()
         });
     }
 
-    /// Like [`Self::sending`], for a stream to the proxy.
+    /// Wraps the request stream `requests`, so that each request counts as sent to the gRPC proxy when it is taken from
+    /// the stream.
     pub fn sending_to_proxy<S: Stream<Item: prost::Message>>(
         &self,
         requests: S,
@@ -131,7 +136,8 @@ impl Rpc {
         }
     }
 
-    /// The requests so far were served, or else refused.
+    /// Counts everything that was sent since the last response as served if `is_served` is set, and otherwise as
+    /// rejected.
     pub fn ended(&self, is_served: bool) {
         let Some(unanswered) = &self.unanswered else { return };
         let level = if is_served { Level::Served } else { Level::Refused };
@@ -139,22 +145,23 @@ impl Rpc {
     }
 }
 
-/// All that can be sent, and how far each has come.
+/// The API coverage report: every method, field, value and option that clients can send, with the best outcome that it
+/// has had.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Report(Vec<(Item, Level)>);
 
 impl Report {
-    /// None unless requests are counted.
+    /// Returns the API coverage so far, or `None` if it is not being measured.
     pub fn now() -> Option<Self> {
         Some(Self(lock(&TALLY.get()?.reached).clone().into_iter().collect()))
     }
 
-    /// Adds what another process has reached to the tally of this one.
+    /// Merges this report, which another process has produced, into the API coverage of the current process.
     pub fn merge(self) {
         raise(self.0);
     }
 
-    /// Of each kind, how many were sent, and how many there are.
+    /// Returns (label, number sent, number that exist) for each kind of item, such as methods and fields.
     fn totals(&self) -> [(&'static str, usize, usize); 7] {
         [
             ("methods", Kind::Method),

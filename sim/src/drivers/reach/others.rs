@@ -1,4 +1,5 @@
-//! What clients can send beside the messages of `proto/` to a member, and what one request does send.
+//! API coverage for what the descriptors of `proto/` don't describe: v2 options, gRPC metadata, quota changes, and
+//! requests through the proxy. It lists all such options, and finds those that a given request uses.
 
 use kontiki::{
     server::api::CommonName,
@@ -7,18 +8,22 @@ use kontiki::{
 
 use super::schema::{Item, Kind};
 
-/// The metadata that handlers read. No type lists these keys. The proxy passes the first three on.
+/// The gRPC metadata keys that the server's handlers read, listed here because no type enumerates them. The proxy
+/// forwards the first three.
 const METADATA: [&str; 5] =
     ["token", "authorization", "hasleader", "client-api-version", "grpcgateway-accept"];
 
-/// The services that the proxy does not only forward. It lacks `RangeStream`.
+/// The name prefixes of the services that the gRPC proxy implements itself instead of just forwarding. Its KV service
+/// lacks `RangeStream`.
 const PROXIED: [&str; 3] = ["KV.", "Lease.", "Watch."];
 
-/// The options of a request by name, and whether each is set.
+/// The options that a request can have, for API coverage: their kind, and each option's name with whether the request
+/// sets it.
 pub(crate) struct Options(Kind, Vec<(String, bool)>);
 
 impl Options {
-    /// The type is non-exhaustive, so its fields come from its derived `Debug`. A new field is demanded at once.
+    /// Lists the options of a v2 request. `Request` is non-exhaustive, so the fields are read from its derived `Debug`
+    /// output, and an added field automatically needs coverage.
     pub fn of_v2(request: &Request) -> Self {
         let method = if request.wait { "v2 Watch".into() } else { format!("v2 {:?}", request.method) };
         let (sent, unset) = (format!("{request:?}"), format!("{:?}", Request::default()));
@@ -77,14 +82,15 @@ impl Options {
     }
 }
 
-/// An item of `proto/` in a request to the proxy. None if the proxy does not serve its method.
+/// Converts a method, field or value of the gRPC API into its coverage item for the proxy. Returns `None` if the proxy
+/// does not implement the method itself.
 pub(super) fn proxied(Item { name, .. }: Item) -> Option<Item> {
     let is_served =
         PROXIED.iter().any(|service| name.starts_with(service)) && !name.starts_with("KV.RangeStream");
     is_served.then(|| Item { name: format!("proxy {name}"), kind: Kind::Proxy })
 }
 
-/// All options.
+/// Returns the coverage items for all v2 options, metadata keys and quota options that clients can send.
 pub(super) fn items() -> impl Iterator<Item = Item> {
     let (mut watch, envelope) = (Request::default(), tonic::Request::new(()));
     watch.wait = true;

@@ -1,4 +1,5 @@
-//! What a client can send, and what one request does send, by the descriptors of `proto/`.
+//! API coverage for gRPC, derived from the descriptors of `proto/`. It lists all methods, fields and enum values that a
+//! client can send, and finds those that an encoded request contains.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ use prost_types::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Packages that no simulated client can use, and why.
+/// The protobuf packages that API coverage leaves out because no simulated client can use them, each with the reason.
 pub(super) const LEFT_OUT: [(&str, &str); 4] = [
     ("kontikipb", "the services of the console and `ctl top` are not in the simulator's build"),
     ("raftpb", "messages between members, without a service"),
@@ -20,34 +21,36 @@ pub(super) const LEFT_OUT: [(&str, &str); 4] = [
     ("walpb", "records on disk, without a service"),
 ];
 
-/// What an [`Item`] is.
+/// The category of an [`Item`] in the API coverage report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Kind {
     Method,
-    /// A field counts as sent if it is on the wire: a scalar with its default value is not.
+    /// A field of a request message. It counts as sent only if it is encoded, which a scalar with its default value is
+    /// not.
     Field,
-    /// A value of an enum, in one field.
+    /// One value of an enum in a particular request field.
     Value,
-    /// A method, field or value in a request to the proxy.
+    /// A method, field, enum value or metadata key in a request to the gRPC proxy.
     Proxy,
-    /// A method of the v2 API, or an option with one method.
+    /// A method of the v2 API, or one of its options in combination with one method.
     V2,
     Metadata,
     Quota,
 }
 
-/// Something that a client can send. A message that several methods take counts for each of them.
+/// One unit of API coverage: a method, field, enum value or option that a client can send. A message type that several
+/// methods accept has separate items for each method.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Item {
-    /// Such as `KV.Txn`, `KV.Txn Compare.result` or `KV.Txn Compare.result=LESS`.
+    /// The item's name in the report, such as `KV.Txn`, `KV.Txn Compare.result` or `KV.Txn Compare.result=LESS`.
     pub name: String,
     pub kind: Kind,
 }
 
-/// The services of etcd's API, and the messages and enums by their full names.
+/// The protobuf descriptors of etcd's API: its methods, and its messages and enums by their fully qualified names.
 #[derive(Debug, Default)]
 pub(super) struct Schema {
-    /// Each method, with the name of its service.
+    /// The descriptor of each gRPC method, with the name of its service.
     methods: Vec<(String, MethodDescriptorProto)>,
     messages: BTreeMap<String, DescriptorProto>,
     enums: BTreeMap<String, EnumDescriptorProto>,
@@ -76,7 +79,7 @@ impl Schema {
         }
     }
 
-    /// All that can be sent.
+    /// Returns all methods, request fields and enum values that a client can send.
     pub fn items(&self) -> BTreeSet<Item> {
         let mut items = BTreeSet::new();
         for (service, method) in &self.methods {
@@ -89,7 +92,7 @@ impl Schema {
 
     fn possible(&self, method: &str, message: &DescriptorProto, items: &mut BTreeSet<Item>) {
         for field in &message.field {
-            // A transaction holds transactions.
+            // Stop at a field that is already listed, because transactions nest recursively.
             if !items.insert(field_item(method, message, field)) {
                 continue;
             }
@@ -101,7 +104,8 @@ impl Schema {
         }
     }
 
-    /// What an encoded request of a method holds. Rust's spelling of the method's name will do.
+    /// Returns the method, fields and enum values that an encoded `request` contains. The case of `method` is ignored,
+    /// so Rust's spelling of the name works too.
     pub fn items_of(&self, method: &str, request: &[u8]) -> BTreeSet<Item> {
         let found = self.methods.iter().find(|(_, known)| known.name().eq_ignore_ascii_case(method));
         let (service, method) = found.expect("clients call the methods of proto/");
@@ -112,7 +116,8 @@ impl Schema {
         items
     }
 
-    /// None if the bytes are not such a message.
+    /// Adds the fields and enum values in `bytes`, an encoded `message`, to `items`. Returns `None` if the bytes are
+    /// not a valid message of that type.
     fn present(
         &self,
         method: &str,
@@ -146,7 +151,8 @@ impl Schema {
         Some(())
     }
 
-    /// None if the field is no enum, or has no such value.
+    /// Returns the coverage item for the enum value `number` in `field`. Returns `None` if the field is not an enum, or
+    /// has no such value.
     fn value_item(
         &self,
         method: &str,

@@ -1,16 +1,19 @@
-//! A deterministic executor: one thread, virtual time, tasks in an order drawn from the seed.
+//! The deterministic executor of the event-loop driver. It runs all tasks on one thread, on virtual time, in an order
+//! drawn from the seed.
 //!
 //! ```text
-//!   wakers ─▶ ready ─▶ poll one, drawn or in turn ─┐     no task ready: the next timer's moment is now
+//!   wakers ─▶ ready ─▶ poll one, drawn or in turn ─┐     no task ready: time jumps to the next timer
 //!     ▲                                            │
-//!     └───────── timers (moment, number) ◀─────────┘
+//!     └───────── timers (time, number) ◀───────────┘
 //! ```
 //!
 //! Invariants:
-//! - what runs next depends on the seed and on what ran before, on nothing else;
-//! - time moves only when no task is ready;
-//! - a task of a process that was killed is never polled again, one of a paused process not before it goes on;
-//! - a process has one thread for all tasks that have none of their own: what one of them takes, the others wait.
+//! - what runs next depends only on the seed and on what ran before;
+//! - time advances only when no task is ready;
+//! - a task of a killed process is never polled again, and a task of a paused process is not polled until the process
+//!   resumes;
+//! - all tasks of a process that have no thread of their own share one simulated thread, so they wait while one of them
+//!   spends time.
 
 use std::{
     cmp::Reverse,
@@ -49,60 +52,62 @@ use crate::{
 
 type TaskNumber = u64;
 
-/// When a timer goes off, and its number.
+/// A timer's deadline, and a sequence number that orders timers with the same deadline.
 type TimerKey = (Micros, u64);
 
-/// In which order tasks that are ready run.
+/// The order in which the executor polls the tasks that are ready.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// In rounds: all that got ready in one run in the next, by number.
+    /// In rounds: the tasks that became ready during one round run in the next, in the order in which they were
+    /// spawned.
     Turn,
-    /// As the seed has it.
+    /// In rounds, with the tasks of each round in a random order drawn from the seed.
     Drawn,
 }
 
-/// The executor. Clones are the same one.
+/// A deterministic single-threaded executor with virtual time. Clones share the tasks and timers.
 #[derive(Clone)]
 pub struct Executor(Arc<Shared>);
 
 struct Shared {
-    /// Beside the core: it is asked for more often than anything else.
+    /// The current virtual time. It is kept outside the `core` mutex because it is read more often than anything else.
     now: AtomicU64,
     core: Mutex<Core>,
     ready: Ready,
 }
 
-/// Tasks that somebody woke, in order.
+/// The queue of tasks that have been woken, in the order of their wake-ups.
 type Ready = Arc<Mutex<Vec<Arc<Task>>>>;
 
 struct Core {
-    /// Those that are not done, to end them by.
+    /// All unfinished tasks, kept so that they can be dropped when their process is killed.
     tasks: BTreeMap<TaskNumber, Arc<Task>>,
     next_task: TaskNumber,
-    /// Sorted, the next one last. Most are set for soon and go off or are dropped soon, so few others have to move.
+    /// The pending timers, sorted with the earliest last. Most timers have a near deadline, so inserting or removing
+    /// one shifts few others.
     timers: Vec<(TimerKey, Timer)>,
     next_timer: u64,
     next_process: u32,
     ended: BTreeSet<Process>,
     paused: BTreeMap<Process, Vec<Arc<Task>>>,
-    /// Processes whose common thread works, with the tasks that wait for it.
+    /// The processes whose shared thread is busy with simulated work, each with the tasks that wait for that thread.
     busy: BTreeMap<Process, Vec<Arc<Task>>>,
     polls: u64,
 }
 
 impl Core {
-    /// Where a timer is, or else where it belongs.
+    /// Returns `Ok` with the position of the timer `key` in `timers`, or `Err` with the position at which to insert it.
     fn find_timer(&self, key: TimerKey) -> Result<usize, usize> {
         self.timers.binary_search_by(|(other, _)| key.cmp(other))
     }
 }
 
-/// A task, and what wakes it.
+/// A spawned future with its scheduling state. It also serves as its own waker.
 struct Task {
     number: TaskNumber,
     process: Process,
     own_thread: bool,
-    /// None while it is polled, and when it is over.
+    /// The task's future. `None` while it is being polled, and after the task has finished or was killed.
     work: Mutex<Option<Work>>,
     queued: AtomicBool,
     killed: AtomicBool,
@@ -136,7 +141,7 @@ impl Default for Executor {
 }
 
 impl Executor {
-    /// An executor at time 0.
+    /// Creates an executor without tasks, at virtual time 0.
     pub fn new() -> Self {
         let core = Core {
             tasks: BTreeMap::new(),
@@ -156,12 +161,13 @@ impl Executor {
         lock(&self.0.core)
     }
 
-    /// How many times a task has been polled.
+    /// Returns the total number of task polls so far.
     pub fn polls(&self) -> u64 {
         self.core().polls
     }
 
-    /// Runs until `main` is done, and gives what it gave. None if nothing is left that could wake it.
+    /// Runs tasks until `main` completes, and returns its output. Returns `None` on a deadlock, when no task is ready
+    /// and no timer is pending.
     pub fn run<T: Send + 'static>(
         &self,
         rng: &Rng,
@@ -177,7 +183,8 @@ impl Executor {
             }
             if turn.is_empty() {
                 std::mem::swap(&mut turn, &mut *lock(&self.0.ready));
-                // In which order tokio's watch channels wake depends on randomness of their own. Taken from the end.
+                // Sort, because tokio's watch channels wake tasks in a random order of their own. Tasks are popped from
+                // the end.
                 turn.sort_unstable_by_key(|task| Reverse(task.number));
             }
             match (turn.is_empty(), order) {
@@ -199,7 +206,8 @@ impl Executor {
         }
     }
 
-    /// Likewise, but of the tasks that are ready the one with the highest priority runs.
+    /// Runs tasks until `main` completes, always polling the ready task with the highest random priority. Returns the
+    /// output of `main`, or `None` on a deadlock.
     pub(crate) fn run_by_priority<T: Send + 'static>(
         &self,
         rng: &Rng,
@@ -220,7 +228,7 @@ impl Executor {
         }
     }
 
-    /// Gives the place at which the result of `main` will be.
+    /// Spawns `main`, and returns the slot in which its output will be stored.
     fn start_main<T: Send + 'static>(
         &self,
         main: impl Future<Output = T> + Send + 'static,
@@ -231,7 +239,8 @@ impl Executor {
         done
     }
 
-    /// Ends everything: tasks may hold each other, and the executor.
+    /// Drops all tasks and timers. This breaks reference cycles, since tasks may hold references to each other and to
+    /// the executor.
     pub fn clear(&self) {
         let (tasks, timers) = {
             let mut core = self.core();
@@ -241,11 +250,12 @@ impl Executor {
         };
         drop(tasks.into_values().map(|task| task.end()).collect::<Vec<_>>());
         timers.into_iter().rev().for_each(drop);
-        // What ended has woken others.
+        // The dropped tasks may have woken others.
         drop(std::mem::take(&mut *lock(&self.0.ready)));
     }
 
-    /// Goes to the next moment at which something happens; false if there is none. `due` is an empty buffer.
+    /// Advances virtual time to the next deadline, and fires all timers that are due. Returns `false` if no timer is
+    /// pending. `due` is an empty scratch buffer.
     fn advance(&self, due: &mut Vec<Timer>) -> bool {
         {
             let mut core = self.core();
@@ -285,7 +295,7 @@ impl Executor {
         task.queued.store(false, Relaxed);
         let waker = Waker::from(task.clone());
         match work.as_mut().poll(&mut Context::from_waker(&waker)) {
-            // It may have been killed by what it did.
+            // The task may have killed its own process during this poll.
             Poll::Pending if !task.killed.load(Relaxed) => *lock(&task.work) = Some(work),
             Poll::Pending => {}
             Poll::Ready(()) => drop(self.core().tasks.remove(&task.number)),
@@ -296,7 +306,8 @@ impl Executor {
         }
     }
 
-    /// The common thread of a process works for so long.
+    /// Marks the shared thread of `process` as busy for `span` microseconds, during which the tasks on that thread are
+    /// not polled.
     fn keep_busy(&self, process: Process, span: Micros) {
         self.core().busy.insert(process, Vec::new());
         let executor = self.clone();
@@ -339,7 +350,8 @@ impl Executor {
 }
 
 impl Task {
-    /// It is never polled again; what it was is handed out, for destructors may spawn and wake.
+    /// Marks the task as killed, and returns its future. The caller must drop the future after releasing the executor's
+    /// lock, because destructors may spawn and wake tasks.
     fn end(&self) -> Option<Work> {
         self.killed.store(true, Relaxed);
         lock(&self.work).take()
@@ -403,7 +415,7 @@ impl Host for Executor {
         }
     }
 
-    // Handlers are called where they are.
+    // The handlers are called directly, as tasks of the member's process.
     fn call<M: MemberApi>(
         &self,
         process: Process,
@@ -466,7 +478,7 @@ impl Future for Sleep {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         if self.executor.now() >= self.at {
-            // All timers up to now have gone off.
+            // All timers up to now have fired and been removed.
             self.timer = None;
             return Poll::Ready(());
         }

@@ -1,8 +1,9 @@
-//! The fast driver: the shipped server on an event loop of our own, in one thread, on virtual time.
+//! The event-loop driver, which is the fast one: it runs the production server on the simulator's own executor, in one
+//! thread, on virtual time.
 //!
-//! `server::start` boots unchanged: its driver, its workers and its handlers are tasks of the [`Executor`], its seams
-//! are [`crate::cluster::seams`]. Between a client and a handler there is no gRPC, between members no HTTP; all else that
-//! decides or stores is what ships.
+//! `server::start` boots unchanged. The server's main loop, workers and handlers are tasks of the [`Executor`], and its
+//! I/O goes through [`crate::cluster::seams`]. There is no gRPC transport between a client and a handler, and no HTTP
+//! between members; all other code that decides or stores anything is production code.
 
 mod executor;
 mod priorities;

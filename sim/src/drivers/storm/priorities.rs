@@ -1,27 +1,30 @@
-//! Which ready task runs next, by priorities that seldom change (PCT: Burckhardt et al., ASPLOS 2010).
+//! Chooses the executor's next task by random priorities that seldom change (PCT: Burckhardt et al., ASPLOS 2010).
 //!
-//! A uniform draw lets every ready task run soon, so a long chain of steps hardly ever finishes before one step of another
-//! task. Under priorities it does so in every second run.
+//! A uniform draw lets every ready task run soon, so a long chain of steps hardly ever finishes before a single step of
+//! another task. With priorities, that happens in every second run.
 
 use std::collections::BTreeMap;
 
 use crate::base::rng::{Rng, mix};
 
-/// The tasks that are ready, known by their numbers.
+/// A queue of ready tasks, identified by their numbers, which yields them in the order of randomly assigned priorities.
 pub(super) struct Priorities<T> {
     rng: Rng,
-    /// Decides all tasks' priorities, until it is drawn anew.
+    /// The random value that is hashed with a task's number to give its priority. Redrawing it reshuffles all
+    /// priorities.
     salt: u64,
-    /// At how many in a million steps the task that runs falls below all others.
+    /// The chance at each step, in parts per million, that the task which runs is demoted below all others.
     changes: u32,
-    /// Those that fell, and when: the last one is the lowest.
+    /// The demoted tasks by number, each with the step at which it was demoted. The most recently demoted has the
+    /// lowest priority.
     fallen: BTreeMap<u64, u64>,
     steps: u64,
     last: Option<u64>,
     ready: Vec<(u64, T)>,
 }
 
-/// After so many falls all priorities are drawn anew: a run is far longer than the programs that PCT was made for.
+/// Once this many tasks have been demoted, all priorities are redrawn, because a run is far longer than the programs
+/// that PCT was designed for.
 const FALLS_MAX: usize = 16;
 
 impl<T> Priorities<T> {
@@ -30,7 +33,8 @@ impl<T> Priorities<T> {
         Self { rng, salt, changes, fallen: BTreeMap::new(), steps: 0, last: None, ready: Vec::new() }
     }
 
-    /// A task is ready. If it has just run, it has woken itself to let others go first.
+    /// Adds a ready task. If it is the task that has just run, it woke itself in order to yield, and is demoted below
+    /// all others.
     pub fn add(&mut self, number: u64, task: T) {
         if self.last == Some(number) {
             self.fallen.insert(number, self.steps);
@@ -38,7 +42,7 @@ impl<T> Priorities<T> {
         self.ready.push((number, task));
     }
 
-    /// Takes the task that runs next.
+    /// Removes and returns the ready task with the highest priority.
     pub fn next(&mut self) -> Option<T> {
         let rank = |number: u64| (self.fallen.get(&number), mix(self.salt ^ number));
         let first = (0..self.ready.len()).min_by_key(|at| rank(self.ready[*at].0));
@@ -67,7 +71,7 @@ mod tests {
         let overtakes = |seed: &u64| {
             let mut ready = Priorities::new(Rng::of(*seed, "order"));
             (0..2).for_each(|task| ready.add(task, task));
-            // Tasks 1 and 2 wake each other. A uniform draw would leave task 0 waiting in one run of a million.
+            // Tasks 1 and 2 wake each other. A uniform draw would leave task 0 waiting in only one run in a million.
             (0..20).all(|_| {
                 ready.next().filter(|task| *task != 0).inspect(|task| ready.add(3 - task, 3 - task)).is_some()
             })

@@ -1,4 +1,5 @@
-//! madsim as a host: a node for each address.
+//! Implements the `Host` trait on madsim. Each member's address is one madsim node, which is restarted for each
+//! process, and the clients and faults run on a node of their own.
 
 use std::{
     collections::BTreeMap,
@@ -32,12 +33,12 @@ use crate::{
     history::{Call, Reply},
 };
 
-/// Runs `main` on a runtime of its own, in this thread.
+/// Runs `main` to completion on the current thread, in a fresh madsim runtime that is seeded with `seed`.
 pub fn run<T>(seed: u64, main: impl Future<Output = T>) -> T {
     Runtime::with_seed_and_config(seed, Config::default()).block_on(main)
 }
 
-/// madsim's runtime. Clones are the same one.
+/// The madsim driver: a `Host` that runs each simulated process on a madsim node. Clones share the nodes.
 #[derive(Clone)]
 pub struct MadsimHost {
     inner: Arc<Mutex<Inner>>,
@@ -45,9 +46,9 @@ pub struct MadsimHost {
 
 struct Inner {
     world: NodeHandle,
-    /// Each address has one node, which is restarted for each process.
+    /// The madsim node of each address. A node is restarted for each process at its address.
     nodes: BTreeMap<Address, NodeHandle>,
-    /// Where the processes are that have not ended.
+    /// The address of each process that has not been killed.
     processes: BTreeMap<Process, Address>,
     next: u32,
 }
@@ -63,7 +64,7 @@ impl Default for MadsimHost {
 }
 
 impl MadsimHost {
-    /// In the runtime that this is called in.
+    /// Creates the driver, with a madsim node for the clients. It must be called inside a madsim runtime.
     pub fn new() -> Self {
         let inner = Inner {
             world: node("clients", [10, 0, 1, 1]),
@@ -132,7 +133,7 @@ impl Host for MadsimHost {
         inner.next += 1;
         let known = inner.nodes.get(&address).map(NodeHandle::id);
         let fresh = match known {
-            // A handle from before the restart spawns onto what was killed.
+            // Get a fresh handle: one from before the restart would spawn tasks on the killed node.
             Some(id) => {
                 Handle::current().kill(id);
                 Handle::current().restart(id);

@@ -1,4 +1,5 @@
-//! Requests and responses over a connection: what hyper and the peer port's router do in production.
+//! HTTP requests and responses between members over simulated connections, with the event-loop driver. It replaces
+//! hyper and the peer port's router for the production peer transport, and reports the traffic to the transport oracle.
 
 use std::{
     future::{pending, poll_fn},
@@ -23,25 +24,26 @@ use super::{
 };
 use crate::{base::units::place_of, drivers::host::Host};
 
-/// At this port of each address, a member gets its requests as if they came from another cluster.
+/// A port at every address on which the member receives requests with a wrong cluster id, as if they came from another
+/// cluster.
 pub(super) const FOREIGN_PORT: u16 = 2;
 
-/// How long a write of the peer port may wait.
+/// How long the peer port may be blocked while writing a response before it closes the connection.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const CLUSTER: &str = "x-etcd-cluster-id";
 
-/// A connection that a member has opened.
+/// The client side of a simulated HTTP connection that a member's transport has opened to a peer.
 pub(crate) struct Client<H: Host> {
     site: Arc<Site<H>>,
     socket: Socket<H>,
-    /// Who has accepted it.
+    /// The id of the member that accepted the connection.
     server: NodeId,
     write_timeout: Duration,
     carries_stream: bool,
 }
 
-/// The kind of stream that a path asks for.
+/// Returns the kind of Raft stream that a request path opens, or `None` if the path is not that of a stream.
 fn stream_kind(path: &str) -> Option<StreamKind> {
     match path.strip_prefix("/raft/stream/")?.split_once('/')?.0 {
         "message" => Some(StreamKind::Message),
@@ -63,7 +65,7 @@ impl<H: Host> Client<H> {
         Ok(Self { site: site.clone(), socket, server: server.id, write_timeout, carries_stream: false })
     }
 
-    /// The body of a response that is a stream.
+    /// Returns the response body of a Raft stream, and reports each read from it to the transport oracle.
     fn stream(&mut self, kind: StreamKind) -> Body {
         let (site, number) = (self.site.clone(), self.socket.number);
         self.carries_stream = true;
@@ -88,13 +90,14 @@ impl<H: Host> transport::Connection for Client<H> {
     async fn send(&mut self, request: Request<Body>) -> io::Result<Response<Body>> {
         let (head, body) = request.into_parts();
         let uri = head.uri.clone();
-        // Transfers are few and short, so the faults of a link seldom hit one.
+        // Snapshot transfers are few and short, so link faults seldom hit one. Make their connections more likely to
+        // break.
         if matches!(uri.path(), "/raft/snapshot" | "/kontiki/snapshot/offer")
             && self.site.net.rng.chance(400_000)
         {
             self.socket.set_fragile();
         }
-        // A server may answer, and close, before it has read the body.
+        // A server may respond, and close, before it has read the body.
         let writing = async {
             write(&self.site, &self.socket, Head::Request(head), body, self.write_timeout).await?;
             pending().await
@@ -119,7 +122,7 @@ impl<H: Host> transport::Connection for Client<H> {
 impl<H: Host> Drop for Client<H> {
     fn drop(&mut self) {
         let site = &self.site;
-        // The connections of a process that has ended are closed already.
+        // The connections of a process that has exited are closed already.
         if site.is_alive() {
             self.socket.close();
             if self.carries_stream {
@@ -130,7 +133,7 @@ impl<H: Host> Drop for Client<H> {
     }
 }
 
-/// Waits for the next head, and skips what is left of the body before it.
+/// Waits for the head of the next HTTP request or response, discarding any unread part of the previous body.
 async fn read_head<H: Host>(socket: &Socket<H>) -> io::Result<Head> {
     let take = |packet: &mut Packet| packet.head.take().or_else(|| std::mem::take(packet).head);
     loop {
@@ -154,7 +157,7 @@ fn read_body<H: Host>(socket: Socket<H>) -> impl Stream<Item = io::Result<Bytes>
     })
 }
 
-/// Writes a request or a response.
+/// Writes an HTTP request or response to `socket`. A streamed body fails if it is blocked for `timeout`.
 async fn write<H: Host>(
     site: &Site<H>,
     socket: &Socket<H>,
@@ -167,7 +170,8 @@ async fn write<H: Host>(
     Ok(())
 }
 
-/// Takes each chunk of the body only when there is room.
+/// Writes an HTTP head and a streamed body. It polls for each chunk only when the connection's window has capacity, and
+/// fails if that takes longer than `timeout`.
 async fn write_chunks<H: Host>(
     site: &Site<H>,
     socket: &Socket<H>,
@@ -196,7 +200,8 @@ async fn write_chunks<H: Host>(
     }
 }
 
-/// Serves the requests of one connection. A handler is dropped when the connection ends.
+/// Serves the peer requests on one accepted connection. A running handler is dropped when the connection closes. With
+/// `foreign`, each request gets a wrong cluster id.
 async fn serve<H: Host>(links: Links<H>, socket: Socket<H>, client: Arc<Site<H>>, foreign: bool) {
     let site = links.site();
     while let Ok(Head::Request(mut request)) = read_head(&socket).await {
@@ -248,7 +253,8 @@ async fn route<H: Host>(
     Ok((StatusCode::NO_CONTENT, Body::default()))
 }
 
-/// What is wrong with the status of a response. A client stops for good if it hears that it was removed.
+/// Returns a violation if the peer port responded with a wrong status: it must reject other clusters, removed members
+/// and misdirected requests, and must not report any other client as removed, since that client would exit for good.
 fn misjudged<H: Host>(
     site: &Site<H>,
     client: &Site<H>,
@@ -271,7 +277,7 @@ fn misjudged<H: Host>(
     Some(format!("transport/{rule}: {} of member {} is answered with {status}", request.uri, client.address))
 }
 
-/// Writes a response that is a stream to a peer.
+/// Writes the response that carries a Raft stream to the peer `to`, and reports each write to the transport oracle.
 async fn write_stream<H: Host>(
     site: &Site<H>,
     socket: &Socket<H>,

@@ -1,15 +1,16 @@
-//! Runs the shipped peer transport over simulated connections, in the runs that have `Extra::Transport`.
+//! Runs the production peer transport over simulated connections, in the runs that have `Extra::Transport`. The
+//! transport oracle (`Ledger`) follows each message from its sender to its receiver.
 //!
 //! ```text
 //!   member ─▶ Links ─▶ kontiki's Transport ─▶ Site ─▶ exchange ─▶ tcp ─▶ the links and their faults
 //!               │                              │         │
-//!               └──────────── ledger ◀─────────┴─────────┘     patrol: what takes time to judge
+//!               └──────────── ledger ◀─────────┴─────────┘     patrol: periodic liveness checks
 //! ```
 //!
-//! Each process draws its own limits, and extra URLs of its peers that lead nowhere. Questions to the leader and calls
-//! about repairs do not use the transport.
+//! Each process draws its own queue limits, and additional peer URLs that lead nowhere or to another cluster. Requests
+//! to the leader and calls for self-repair bypass the transport.
 //!
-//! On madsim, `wire` takes the place of all that lies between a member and `tcp`.
+//! With the madsim driver, `wire` replaces everything between a member and `tcp`.
 
 mod exchange;
 mod patrol;
@@ -52,13 +53,15 @@ use crate::{
     },
 };
 
-/// Nobody listens at this port.
+/// A port on which no member listens. Peer URLs with this port test how the transport handles refused connections.
 const CLOSED_PORT: u16 = 1;
 
-/// Fails the run with a violation. If it names a member, a fault of that member's disk excuses it.
+/// A callback that fails the run with the given violation. If a member is given too, the violation is tolerated when a
+/// fault was injected into that member's disk.
 pub(crate) type OnViolation = Box<dyn Fn(String, Option<Address>) + Send + Sync>;
 
-/// What the network keeps in such a run.
+/// The network's state in a run that uses the production peer transport: each process's transport, the open
+/// connections, and the transport oracles.
 pub(super) struct Transports<H: Host> {
     rng: Rng,
     election: Micros,
@@ -71,16 +74,18 @@ pub(super) struct Transports<H: Host> {
     wire: Mutex<wire::Wire>,
 }
 
-/// The transport of one process.
+/// The production peer transport of one member process, wrapped so that the transport oracle sees what the member gives
+/// it.
 #[derive(Clone)]
 pub(super) struct Links<H: Host> {
     transport: Arc<Transport<Surroundings<H>>>,
-    /// The ports of each peer's URLs; None is the true one.
+    /// The ports of the URLs that the transport is given for each peer, in order. `None` stands for the peer's real
+    /// URLs; the others are deliberately wrong.
     ports: &'static [Option<u16>],
 }
 
 impl<H: Host> Net<H> {
-    /// All members that start from now on use the shipped transport.
+    /// Makes all members that start from now on use the production peer transport. `election` is the election timeout.
     pub(crate) fn use_transport(&self, rng: Rng, election: Micros, on_violation: OnViolation) {
         self.transports.get_or_init(|| Transports {
             rng,
@@ -107,7 +112,8 @@ impl<H: Host> Net<H> {
         lock(&self.shared().links).get(&address).cloned()
     }
 
-    /// Whether both streams of one member to another are up at both ends. Always in a run without the transport.
+    /// Returns whether both Raft streams from the member at `from` to the member at `to` are established. Always `true`
+    /// in a run without the production peer transport.
     pub(crate) fn has_streams(&self, from: Address, to: Address) -> bool {
         if let Some(reader) = self.http_peers(to) {
             let writer = self.lock().endpoints.get(&from).map(|end| end.id);
@@ -121,7 +127,8 @@ impl<H: Host> Net<H> {
         })
     }
 
-    /// Whether a full queue of the process at an address has dropped its last attempt to propose a value.
+    /// Returns whether the latest proposal that contains `value` was dropped by a full send queue in the transport of
+    /// the member at `address`.
     pub(crate) fn has_dropped(&self, address: Address, value: &[u8]) -> bool {
         let has_value = |payload: &Payload| match payload {
             Payload::Command(command) => command.windows(value.len()).any(|part| part == value),
@@ -135,7 +142,8 @@ impl<H: Host> Net<H> {
         self.lock().calm_from.is_some()
     }
 
-    /// Ends the transport at an address, if it has one.
+    /// Shuts down the peer transport at `address`, if there is one, and closes its connections. If the machine has
+    /// `vanished`, they may stay half open.
     pub(super) fn close_links(&self, address: Address, vanished: bool) {
         if let Some(links) = self.transports.get().and_then(|all| lock(&all.links).remove(&address)) {
             links.site().alive.store(false, Relaxed);
@@ -146,7 +154,8 @@ impl<H: Host> Net<H> {
     }
 }
 
-/// Small limits, in half of the cases each.
+/// Draws the limits of a transport's queues and writes. Each is small with a probability of one half, and otherwise the
+/// default.
 fn draw_limits(rng: &Rng) -> Limits {
     let usual = Limits::default();
     let draw =
@@ -161,7 +170,8 @@ fn draw_limits(rng: &Rng) -> Limits {
 }
 
 impl<H: Host> Links<H> {
-    /// Starts the transport of a process. None in a run without it.
+    /// Starts the production peer transport for a member process. Returns `None` if the run does not use that
+    /// transport.
     pub fn open(
         peers: &SimPeers<H>,
         process: Process,
@@ -299,8 +309,9 @@ impl<H: Host> Links<H> {
     }
 }
 
-/// Puts a queue before a member's inbox, to see what really comes out of the transport. A `narrow` one has room for so
-/// many events, and is slow now and then, so that the transport finds it full.
+/// Inserts a queue between the transport and the member's inbox, so that the oracles see each event that the transport
+/// emits, and returns the queue's sender. With `narrow`, the queue holds only that many events and sometimes stalls, so
+/// that the transport finds it full.
 fn forward<H: Host>(
     site: &Arc<Site<H>>,
     inbox: mpsc::Sender<PeerEvent>,

@@ -1,4 +1,5 @@
-//! The interface of `wire/` in a build without madsim, in which no run has the wire.
+//! Stubs that replace the `wire` module, which runs the production HTTP stack over simulated TCP, in builds without
+//! madsim. No run of such a build uses that stack, so the methods do nothing or return `None`.
 
 use std::{path::PathBuf, sync::Arc};
 

@@ -1,4 +1,5 @@
-//! Judges once a second what takes time: links come back and stay, transfers end, and nothing is left of those that failed.
+//! Liveness checks of the production peer transport, run once a second in each member process. After the faults,
+//! streams must reconnect and stay up, and snapshot transfers must finish. Failed transfers must leave no files behind.
 
 use std::path::Path;
 
@@ -19,16 +20,19 @@ use crate::{
 
 const ROUND: Micros = 1_000_000;
 
-/// A process that is later than this for its round has stood still.
+/// If a periodic transport check starts more than this much late, the member's process is assumed to have been paused.
 const LATE: Micros = ROUND / 2;
 
-/// How long a link may take to come back: the silence that ends a stream, and a few attempts to dial.
+/// How long a peer link may take to recover after the faults: the silence that times out a stream, plus a few attempts
+/// to dial.
 const BACK_WITHIN: Micros = 10_000_000;
 
-/// Two streams are dialled ten times a second each, on a clock that may run fast.
+/// The limit on failed stream connections to one peer per second. Each of two streams is dialled ten times a second, by
+/// a clock that may run fast.
 const FAILURES_A_ROUND_MAX: u64 = 2 * 25;
 
-/// Runs in the member's own process.
+/// Checks the liveness of a member's peer transport once a second, forever. It runs as a task of the member's process,
+/// so it is paused and killed with the member.
 pub(super) async fn run<H: Host>(links: Links<H>) {
     let site = links.site();
     let host = &site.net.host;
@@ -57,13 +61,13 @@ pub(super) async fn run<H: Host>(links: Links<H>) {
     }
 }
 
-/// A body that has not got its final name.
+/// Returns the name of a received snapshot in `dir` that still has its temporary name, if there is one.
 fn staged_body<H: Host>(site: &Site<H>, dir: &Path) -> Option<String> {
     let is_staged = |name: &String| {
         name.split_once('.')
             .is_some_and(|(start, rest)| start.starts_with("tmp") && Paths::received_index(rest).is_some())
     };
-    // On a copy, so that no fault that waits for an operation of the disk hits this one.
+    // List a copy of the disk, so that this check does not trigger a fault that waits for a disk operation.
     let disk = site.disk.fork();
     disk.heal();
     disk.list(dir).ok()?.into_iter().find(is_staged)
@@ -105,7 +109,8 @@ fn judge_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
         .then(|| format!("transport/snapshot: a transfer to {id} does not end"))
 }
 
-/// A peer's transport, and since when nothing keeps a member from it. None if something does.
+/// Returns the transport of the peer `id`, and the time since which nothing has prevented `site` from connecting to it.
+/// Returns `None` during the fault phase, or if something still prevents that.
 fn undisturbed<H: Host>(site: &Site<H>, id: NodeId) -> Option<(Links<H>, Micros)> {
     let (net, now) = (&site.net, site.net.host.now());
     let mut since = net.lock().calm_from?;
@@ -117,7 +122,7 @@ fn undisturbed<H: Host>(site: &Site<H>, id: NodeId) -> Option<(Links<H>, Micros)
     }
     for (one, other) in [(site, peer), (peer, site)] {
         let notes = one.notes();
-        // Between clocks that differ much, heartbeats come too late.
+        // If the clocks drift far apart, heartbeats arrive too late.
         let millis = one.clock.at(now + ROUND).0 - one.clock.at(now).0;
         let good = net.link(one.address, other.address) == net.usual() && (900..=1100).contains(&millis);
         if !good || notes.turned_away || now > notes.ran.1 + ROUND + LATE {

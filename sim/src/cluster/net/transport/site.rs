@@ -1,4 +1,5 @@
-//! The surroundings of one process's transport, which pass what they see on to the oracle.
+//! Implements the `Environment` trait of the production peer transport for one simulated process: its clock, tasks,
+//! disk and connections. It also passes each step of a message through the transport on to the transport oracle.
 
 use std::{
     any::type_name_of_val,
@@ -43,7 +44,8 @@ use crate::{
     plan::Moment,
 };
 
-/// One process of a member.
+/// The simulated environment of one member process's peer transport, with the state that the transport checks keep
+/// about that process.
 pub(crate) struct Site<H: Host> {
     pub(super) net: Net<H>,
     pub(super) address: Address,
@@ -53,34 +55,37 @@ pub(crate) struct Site<H: Host> {
     pub(super) clock: SimClock<H>,
     pub(super) disk: MemDisk,
     pub(super) snap_dir: PathBuf,
-    /// How many of the bytes that it writes on a connection may be unread, while the faults last.
+    /// The flow-control window during the fault phase: how many bytes that this process wrote to a connection may be
+    /// unread.
     pub(super) window: usize,
     port: u16,
     known: Peers,
-    /// What is dropped with a process that has ended says nothing.
+    /// Whether the process is still running. After it has exited, the side effects of dropping its tasks are not
+    /// checked.
     pub(super) alive: AtomicBool,
-    /// The stream that is being asked for its next chunk.
+    /// The connection number of the outgoing Raft stream that is currently being polled for its next chunk.
     pub(super) polled_stream: AtomicU64,
     notes: Mutex<Notes>,
 }
 
-/// What the patrol needs to know of a process.
+/// Observations about one process's peer transport, for the periodic checks in `patrol`.
 #[derive(Default)]
 pub(super) struct Notes {
-    /// Its peers' URLs, and since when it knows them.
+    /// For each peer, its URLs and the time at which this process was given them.
     pub peers: BTreeMap<NodeId, (Vec<String>, Micros)>,
-    /// When it began to read each stream.
+    /// For each incoming Raft stream, by connection number, the time at which this process began to read it.
     pub streams: BTreeMap<u64, Micros>,
-    /// How often its streams from each peer have failed since the last round.
+    /// For each peer, the number of failures of its incoming streams since the last periodic check.
     pub failures: BTreeMap<NodeId, u64>,
     pub turned_away: bool,
-    /// The proposals in the message that it has offered last.
+    /// The proposals in the message that was last offered to the transport's send queues.
     offered: Vec<Payload>,
-    /// The proposals that a full queue has dropped, and that it has not offered again.
+    /// The proposals that a full send queue has dropped, and that the member has not sent again since.
     pub dropped: Vec<Payload>,
-    /// From when to when it has run without a pause.
+    /// The start and end of the latest period during which the process ran without being paused.
     pub ran: (Micros, Micros),
-    /// How many of its tasks that work on files run, and whether one has ended since the last round.
+    /// The number of the transport's blocking file tasks that are running. `touched_files` records that one has
+    /// finished since the last check for leftover files.
     pub file_tasks: u32,
     pub touched_files: bool,
 }
@@ -119,7 +124,7 @@ impl<H: Host> Site<H> {
         }
     }
 
-    /// Starts a task that may be held at its awaits.
+    /// Spawns `task` in the member's process. Pauses may be injected at its await points.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.net.host.spawn(self.process, holds::task(&self.net.host, type_name_of_val(&task), task));
     }
@@ -142,13 +147,15 @@ impl<H: Host> Site<H> {
         }
     }
 
-    /// Takes a step in the ledger, which gets the number of this process.
+    /// Calls `step` with the transport oracle and this process's number. If it reports a violation, fails the run and
+    /// returns `None`.
     pub(super) fn judge<T>(&self, step: impl FnOnce(&mut Ledger, u32) -> Judged<T>) -> Option<T> {
         let judged = step(&mut self.ledger(), self.process.0);
         judged.map_err(|wrong| self.fail_if(Some(wrong))).ok()
     }
 
-    /// These messages will never arrive. One for an unknown member has no number.
+    /// Records in the trace that the messages with these numbers are lost. It skips 0, which stands for a message to an
+    /// unknown member.
     pub(super) fn lose(&self, numbers: Vec<u64>) {
         numbers.into_iter().filter(|number| *number > 0).for_each(|number| self.net.probe.lost(number));
     }
@@ -161,7 +168,8 @@ impl<H: Host> Site<H> {
         lock(&self.known).removed.contains(&id)
     }
 
-    /// A request shows where its sender is.
+    /// Learns the address of a peer from its request, unless the peer is already known, was removed, or belongs to
+    /// another cluster.
     pub(super) fn note_sender(&self, sender: &Self) {
         if !self.has_removed(sender.id) && sender.cluster == self.cluster {
             lock(&self.known).places.entry(sender.id).or_insert((sender.address, sender.port));
@@ -193,7 +201,8 @@ impl<H: Host> Site<H> {
         self.fail_if(judged.err());
     }
 
-    /// The member is told of a snapshot: its body is on the disk, and would be after a power loss.
+    /// Checks a snapshot that the transport reports as received: its `body` must equal what was sent, and must survive
+    /// a power loss.
     fn snapshot_arrived(&self, message: &Message, body: &Path) -> Judged {
         let index = |message: &Message| match &message.body {
             Body::Snapshot(snapshot) if message.to == self.id => Some(snapshot.meta.last.index),
@@ -233,7 +242,7 @@ impl<H: Host> Site<H> {
     }
 }
 
-/// A [`Site`], as the transport sees it.
+/// A wrapper of [`Site`] that implements the peer transport's `Environment` trait.
 pub(crate) struct Surroundings<H: Host>(pub(super) Arc<Site<H>>);
 
 impl<H: Host> Environment for Surroundings<H> {

@@ -1,13 +1,14 @@
-//! Connections over the simulated links. They deliver in order and never twice, so a link's faults show in other ways:
+//! Simulated TCP connections over the network's links, which the production peer transport and the madsim driver use.
+//! They deliver in order and never twice, so a link's faults show in other ways:
 //!
 //! | the link | a connection over it |
 //! |---|---|
-//! | loses or delays a packet | hangs until that packet is there |
-//! | is cut or held | hangs until the link is back; a new one is not answered |
-//! | is cut, or bad in any way | may break: both ends learn of it, or neither does (half open) |
+//! | loses or delays a packet | stalls until that packet arrives |
+//! | is cut or withholds traffic | stalls until the link recovers; an attempt to connect gets no response |
+//! | is cut, or faulty in any way | may break: both ends see a reset, or neither does (half open) |
 //!
-//! A process that ends closes its connections, unless its machine vanishes with it. TCP's keepalive ends a connection that
-//! is half open. A writer waits while a window of bytes is unread.
+//! A process that exits closes its connections, unless its machine vanishes with it. TCP keepalive resets a half-open
+//! connection. A writer blocks while a full window of bytes is unread.
 
 #[cfg(madsim)]
 pub(super) mod stream;
@@ -31,50 +32,52 @@ use crate::{
     drivers::host::Host,
 };
 
-/// When a lost packet is sent again.
+/// The delay after which a lost packet is retransmitted.
 const RETRANSMIT_AFTER: Micros = 200_000;
 
-/// When an unanswered request for a connection is sent again.
+/// The interval at which an unanswered connection request (SYN) is retransmitted.
 const SYN_EVERY: Micros = 1_000_000;
 
-/// When TCP's keepalive probes a silent connection; the server sets this.
+/// The idle time after which TCP keepalive probes a connection, as the server configures it.
 const KEEPALIVE_AFTER: Micros = 30_000_000;
 
-/// The window of a good network, in bytes.
+/// The flow-control window of a connection on a healthy network, in bytes.
 pub(super) const WINDOW_MAX: usize = 4 << 20;
 
-/// The head of a request or a response. Heads travel as values, bodies as bytes.
+/// The head of an HTTP request or response. The simulated connection carries heads as values, and only bodies as bytes.
 pub(super) enum Head {
     Request(http::request::Parts),
     Response(http::response::Parts),
 }
 
-/// A part of a request or a response.
+/// A unit of data on a simulated connection: an optional HTTP head, followed by bytes of a body.
 #[derive(Default)]
 pub(super) struct Packet {
     pub head: Option<Box<Head>>,
     pub data: Bytes,
-    /// Whether the body ends with it.
+    /// Whether this packet is the last one of its HTTP body.
     pub last: bool,
 }
 
-/// One end of a connection, and what comes to it.
+/// The state of one end of a simulated connection, including its receive queue.
 #[derive(Default)]
 struct End {
     address: Address,
-    /// In order, each with whether it has travelled its way. None is the other end's close.
+    /// The unread packets sent to this end, in order, as (has arrived, packet). A packet of `None` means that the other
+    /// end closed.
     incoming: VecDeque<(bool, Option<Packet>)>,
-    /// How many were read before those, and how many of those can be read.
+    /// The number of packets already read and removed from `incoming`. `readable` counts the packets at its front that
+    /// can be read next.
     read: usize,
     readable: usize,
     unread_bytes: usize,
-    /// The send buffer of a byte stream: the segments that wait for bandwidth. None is this end's close.
+    /// The send buffer of a byte stream: the segments that wait for bandwidth. `None` marks where this end closed.
     unsent: VecDeque<Option<Bytes>>,
     waker: Option<Waker>,
-    /// Whether it waits for room at the other end.
+    /// Whether the writer at this end is waiting for the other end to read and so free up the window.
     blocked: bool,
     closed: bool,
-    /// Whether it knows that nothing more will come.
+    /// Whether this end has seen a close or a reset, and so knows that no more data will arrive.
     over: bool,
 }
 
@@ -91,19 +94,23 @@ impl End {
 
 #[derive(Default)]
 struct Connection {
-    /// The client's and the server's.
+    /// The client's end of the connection at index 0, and the server's at index 1.
     ends: [End; 2],
     half_open: bool,
-    /// Whether it has met a cut link since it last delivered.
+    /// Whether a cut link has blocked the connection since its last delivery. Each such stall has only one chance to
+    /// break it.
     stalled: bool,
-    /// Whether its client has to notice silence by itself.
+    /// Whether the client must detect a dead connection by its own timeout. TCP keepalive then resets only the server's
+    /// end.
     watched: bool,
-    /// At how many more packets in a million it breaks than others on its link.
+    /// An additional chance that the connection breaks at each packet, in parts per million, on top of its link's
+    /// faults.
     fragility: u32,
 }
 
 impl Connection {
-    /// What TCP's keepalive does: resets a connection that is half open. A watched client is not told.
+    /// Simulates a TCP keepalive probe, which resets a half-open connection. The client's end is not reset if `watched`
+    /// is set.
     fn probe(&mut self) {
         if self.half_open {
             self.ends[usize::from(self.watched)..].iter_mut().for_each(End::reset);
@@ -111,29 +118,30 @@ impl Connection {
     }
 }
 
-/// All connections.
+/// The registry of all open simulated TCP connections in a run.
 #[derive(Default)]
 pub(super) struct Connections {
     opened: u64,
     open: BTreeMap<u64, Arc<Mutex<Connection>>>,
-    /// When the link from one address to another last changed.
+    /// For each link (from, to), the time at which its behaviour last changed.
     pub changed: BTreeMap<(Address, Address), Micros>,
-    /// Whether the last process at an address has vanished with its machine.
+    /// For each address, whether its last process vanished together with its machine, without closing its connections.
     vanished: BTreeMap<Address, bool>,
 }
 
-/// One end of a connection. Only one task uses it.
+/// A handle to one end of a simulated TCP connection. Only one task may use it, because each end stores a single waker.
 #[derive(Clone)]
 pub(super) struct Socket<H: Host> {
     net: Net<H>,
     connection: Arc<Mutex<Connection>>,
-    /// The connection's number.
+    /// The connection's unique number within the run, the same at both ends.
     pub number: u64,
     side: usize,
 }
 
 impl<H: Host> Net<H> {
-    /// Waits until a request for a connection has been answered, which may be never.
+    /// Waits for the TCP handshake from `from` to `to`. It retries for as long as a link is down or the target machine
+    /// is gone, possibly forever.
     pub(super) async fn handshake(&self, from: Address, to: Address) {
         loop {
             let links = [self.link(from, to), self.link(to, from)];
@@ -157,7 +165,7 @@ impl<H: Host> Net<H> {
         [0, 1].map(|side| Socket { net: self.clone(), connection: connection.clone(), number, side })
     }
 
-    /// The ends at the addresses that `which` accepts.
+    /// Returns a socket for each end of an open connection whose address satisfies `which`.
     fn sockets(&self, which: impl Fn(Address) -> bool) -> Vec<Socket<H>> {
         let mut found = Vec::new();
         for (&number, connection) in &self.connections().open {
@@ -168,7 +176,8 @@ impl<H: Host> Net<H> {
         found
     }
 
-    /// A link has changed: what hangs on it may go on.
+    /// Handles a change of the link from `from` to `to`: delivers the packets that were stalled on it, if it lets them
+    /// through.
     pub(in crate::cluster::net) fn resume_connections(&self, from: Address, to: Address) {
         if self.transports.get().is_some() {
             self.connections().changed.insert((from, to), self.host.now());
@@ -176,7 +185,8 @@ impl<H: Host> Net<H> {
         }
     }
 
-    /// All links are healed. The time to recover counts from now, so the keepalive comes at once.
+    /// Resumes all connections after the network has healed. Half-open ones get their keepalive probe at once, because
+    /// the time allowed for recovery starts now.
     pub(in crate::cluster::net) fn heal_connections(&self) {
         for socket in self.transports.get().map(|_| self.sockets(|_| true)).unwrap_or_default() {
             socket.advance(None);
@@ -184,7 +194,8 @@ impl<H: Host> Net<H> {
         }
     }
 
-    /// The process at an address has ended.
+    /// Closes all connections of the process at `address`, which has exited. If its machine has `vanished` during the
+    /// fault phase, they stay half open for the peers.
     pub(super) fn close_connections(&self, address: Address, vanished: bool) {
         self.connections().vanished.insert(address, vanished);
         for socket in self.sockets(|at| at == address) {
@@ -203,17 +214,18 @@ impl<H: Host> Socket<H> {
         Self { side: 1 - self.side, ..self.clone() }
     }
 
-    /// Its client notices silence by itself.
+    /// Marks the connection as one whose client must detect silence by its own timeout, without help from TCP
+    /// keepalive.
     pub fn set_watched(&self) {
         lock(&self.connection).watched = true;
     }
 
-    /// It is likely to break soon, also on a good link.
+    /// Makes the connection likely to break within a few packets, even on a healthy link.
     pub fn set_fragile(&self) {
         lock(&self.connection).fragility = self.net.rng.log_between(30_000, 400_000) as u32;
     }
 
-    /// Closes this end. The other learns of it after all that was written.
+    /// Closes this end of the connection. The other end sees the close after all data written before it.
     pub fn close(&self) {
         let mut connection = lock(&self.connection);
         let closed = std::mem::replace(&mut connection.ends[self.side].closed, true);
@@ -226,7 +238,7 @@ impl<H: Host> Socket<H> {
         }
     }
 
-    /// Tells the other end that nothing follows what has been written.
+    /// Shuts down writing: the other end sees the end of the stream after all data written so far.
     fn finish_writing(&self) {
         let mut connection = lock(&self.connection);
         let unsent = &mut connection.ends[self.side].unsent;
@@ -237,7 +249,8 @@ impl<H: Host> Socket<H> {
         self.put(None);
     }
 
-    /// Writes a packet, whether there is room or not. Now and then it arrives in two parts.
+    /// Sends `packet` without waiting for capacity in the window. Occasionally the packet is split and arrives in two
+    /// parts.
     pub fn write(&self, mut packet: Packet) {
         let rng = &self.net.rng;
         if packet.data.len() > 1 && rng.chance(30_000) {
@@ -254,7 +267,7 @@ impl<H: Host> Socket<H> {
         if net.rng.chance((link.loss + link.late + link.twice + link.echoes) / 64 + connection.fragility) {
             self.interrupt(&mut connection);
         }
-        // A machine that is back does not know the connection.
+        // A machine that has rebooted does not know the connection, and resets it.
         if connection.half_open
             && connection.ends[1 - self.side].closed
             && !link.cut
@@ -272,7 +285,7 @@ impl<H: Host> Socket<H> {
         net.arrive(sent, sent + delay, Box::new(move || receiver.advance(Some(sequence))));
     }
 
-    /// Breaks a connection, unless the faults have ended.
+    /// Breaks the connection: either resets both ends, or leaves it half open. Does nothing after the fault phase.
     fn interrupt(&self, connection: &mut Connection) {
         if self.net.is_calm() || connection.half_open {
             return;
@@ -292,7 +305,8 @@ impl<H: Host> Socket<H> {
         host.at(host.now() + KEEPALIVE_AFTER, Box::new(move || lock(&connection).probe()));
     }
 
-    /// Makes readable what has travelled its way, if the link lets it in. `travelled` is one more such packet.
+    /// Makes the packets that have arrived at this end readable, in order, unless the link is cut or withholds traffic.
+    /// `travelled` is the sequence number of a packet that has just arrived, if any.
     fn advance(&self, travelled: Option<usize>) {
         let connection = &mut *lock(&self.connection);
         let from = connection.ends[1 - self.side].address;
@@ -323,7 +337,8 @@ impl<H: Host> Socket<H> {
         end.wake();
     }
 
-    /// Lets `take` have what it wants of the next packet. The packet is gone once nothing is left of it.
+    /// Polls for the next readable packet, and lets `take` remove any part of it. The packet leaves the queue once it
+    /// is empty.
     pub fn poll_read<T>(
         &self,
         context: &Context<'_>,
@@ -352,7 +367,7 @@ impl<H: Host> Socket<H> {
         Poll::Ready(Ok(taken))
     }
 
-    /// Waits until less than `window` bytes are unread at the other end.
+    /// Waits until fewer than `window` bytes are unread at the other end. Fails if the connection is closed or reset.
     pub async fn room(&self, window: usize) -> io::Result<()> {
         poll_fn(|context| {
             let connection = &mut *lock(&self.connection);
@@ -371,7 +386,7 @@ impl<H: Host> Socket<H> {
         .await
     }
 
-    /// Waits until this end knows that the connection is over.
+    /// Waits until this end sees that the connection was closed or reset.
     pub async fn over(&self) {
         poll_fn(|context| {
             let end = &mut lock(&self.connection).ends[self.side];

@@ -1,7 +1,8 @@
-//! A connection as a stream of bytes, for the shipped listeners and HTTP clients.
+//! Exposes a simulated connection as an `AsyncRead` and `AsyncWrite` byte stream, for the production listeners and HTTP
+//! clients under the madsim driver.
 //!
-//! A write goes to the send buffer. Its segments leave one by one, and all connections into a machine take turns at that machine's
-//! bandwidth. A writer waits while a window of bytes is unsent or unread.
+//! A write goes to the send buffer. Its segments leave one by one, and all connections into a machine share that
+//! machine's bandwidth in turns. A writer blocks while a full window of bytes is unsent or unread.
 
 use std::{
     fmt, io,
@@ -24,13 +25,13 @@ use crate::{
     drivers::host::Host,
 };
 
-/// madsim has no shorter timer, so a segment that is due within this time leaves at once.
+/// The resolution of madsim's timers. A segment that is due to be sent within this time is sent at once.
 const TIMER_MIN: Micros = 1_000;
 
-/// One end of a connection. Dropping it closes it.
+/// One end of a simulated TCP connection, as a byte stream. Dropping it closes the connection.
 pub(in super::super) struct TcpStream<H: Host> {
     socket: Socket<H>,
-    /// The window in bytes while the faults last.
+    /// The flow-control window of this end's writes during the fault phase, in bytes.
     window: usize,
     /// The common name in the certificate of the other end.
     common_name: Option<String>,
@@ -50,8 +51,8 @@ impl<H: Host> Socket<H> {
         lock(&self.connection).ends[1 - self.side].address
     }
 
-    /// Sends segments until the send buffer is empty. A segment stays in the buffer until it has left, so this is in progress
-    /// whenever the buffer has one.
+    /// Transmits the segments in the send buffer, at the pace of the receiver's bandwidth, until the buffer is empty. A
+    /// segment stays in the buffer until it has been sent, so a non-empty buffer means that draining is in progress.
     fn drain_send_buffer(&self) {
         let next = || lock(&self.connection).ends[self.side].unsent.front().cloned();
         while let Some(segment) = next() {
@@ -77,7 +78,7 @@ impl<H: Host> Socket<H> {
         }
     }
 
-    /// Discards the bytes that were written and have not reached the other end.
+    /// Discards the bytes that this end has written and that have not reached the other end, as an abortive close does.
     fn discard_undelivered(&self) {
         let connection = &mut *lock(&self.connection);
         connection.ends[self.side].unsent.clear();
@@ -89,7 +90,7 @@ impl<H: Host> Socket<H> {
         }
     }
 
-    /// Whether the other end has finished writing, and all its bytes have been read.
+    /// Returns whether the other end has finished writing, and all its bytes have been read.
     fn is_at_end(&self) -> bool {
         let end = &lock(&self.connection).ends[self.side];
         end.readable > 0 && matches!(end.incoming.front(), Some((_, None)))
@@ -124,7 +125,8 @@ impl<H: Host> AsyncWrite for TcpStream<H> {
         let (unread, is_broken) = (receiver.unread_bytes, receiver.closed || connection.half_open);
         let end = &mut connection.ends[*side];
         let room = window.saturating_sub(unread + end.unsent.iter().flatten().map(Bytes::len).sum::<usize>());
-        // As in TCP, a write that follows the other end's close may succeed, so a reader can still get what came before.
+        // As in TCP, a write may succeed after the other end has closed, so the caller can still read what arrived
+        // before the close.
         if end.closed || end.over && is_broken && room == 0 {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }

@@ -1,7 +1,7 @@
-//! The HTTP/2 connections of the simulated clients to one process of a member.
+//! The HTTP/2 connections over which simulated clients call one member process, with the madsim driver.
 //!
-//! Clients with the same certificate share one connection for unary calls, and one for streams. Some streams get a connection of
-//! their own with a small window, which a slow reader soon fills.
+//! Clients with the same certificate share one connection for unary calls, and one for streams. Some streams get a
+//! connection of their own with a small window, which a slow reader soon fills.
 
 use std::{
     collections::BTreeMap,
@@ -29,24 +29,26 @@ use crate::{
     drivers::host::{Host, Process, connection_reset},
 };
 
-/// The methods whose clients may read slowly.
+/// The path suffixes of the streaming gRPC methods, whose clients may read slowly.
 const STREAMS: [&str; 4] = ["/Watch", "/RangeStream", "/Observe", "/Snapshot"];
 
-/// No run has enough unread responses to fill a connection with this window.
+/// The HTTP/2 window of a connection that several streams share. No run has enough unread responses to fill it.
 const LARGE_WINDOW_BYTES: u32 = 1 << 30;
 
-/// A shared connection, which is opened again after it has ended.
+/// A slot for an HTTP/2 connection that clients share. The connection is opened on first use, and reopened after it
+/// closes.
 type Channel = Arc<tokio::sync::Mutex<Option<Http2Connection>>>;
 
 struct Channels<H: Host> {
     net: Net<H>,
     member: Address,
     process: Process,
-    /// By the certificate's common name, and by whether the connection is for streams.
+    /// The shared connections, keyed by the common name in the client's certificate and by whether the connection is
+    /// for streams.
     shared: Mutex<BTreeMap<(Option<String>, bool), Channel>>,
 }
 
-/// The services of a member's process, reached through its client port.
+/// Returns a gRPC client for the services of one member process, which connects to the member's client port.
 pub(super) fn api<H: Host, M>(net: Net<H>, member: Address, process: Process) -> Api<M> {
     let channels = Arc::new(Channels { net, member, process, shared: Mutex::default() });
     remote_api(move |request| channels.clone().send(request))
@@ -81,7 +83,8 @@ impl<H: Host> Channels<H> {
         kept.clone()
     }
 
-    /// None if the process refuses, or has ended: the oracles judge a response by the process that the call was meant for.
+    /// Opens an HTTP/2 connection to the member. Returns `None` if that fails or the member has restarted, because the
+    /// oracles attribute each response to the process that the call was meant for.
     async fn open(&self, name: Option<String>, window_bytes: u32) -> Option<Http2Connection> {
         let (dialer, url) = (self.net.dialer_with_certificate(CLIENTS, name), Url::parse(&self.url()).ok()?);
         let connection = Http2Connection::open(&dialer, &url, window_bytes).await.ok()?;

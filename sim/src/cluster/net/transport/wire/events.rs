@@ -1,4 +1,5 @@
-//! Shows the trace and the oracles what goes into the shipped peer links, and what comes out of them.
+//! Reports the messages that enter and leave the production HTTP peer transport to the trace and the oracles, with the
+//! madsim driver. Arrivals are matched to sent messages by their contents.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,17 +17,20 @@ use crate::{
     plan::Moment,
 };
 
-/// The trace counts a message as lost once so many later ones are in flight between the same members.
+/// The trace counts a message as lost once this many later messages are in flight from the same sender to the same
+/// receiver.
 const IN_FLIGHT_MAX: usize = 256;
 
-/// The messages that have not arrived, with their numbers in the trace, by sender and receiver.
+/// The Raft messages that were sent and have not arrived, each with its number in the trace, keyed by (sender,
+/// receiver).
 pub(super) type InFlight = BTreeMap<(NodeId, NodeId), VecDeque<(u64, Message)>>;
 
 impl<H: Host> Net<H> {
-    /// Records a message that a member gives to its shipped peer links. Returns the message that these are to send.
+    /// Records a Raft message that a member passes to the production HTTP transport. Returns the message to send, whose
+    /// state hash may have been falsified to simulate divergence.
     pub(crate) fn announce_on_wire(&self, sender: &SimPeers<H>, message: Message) -> Message {
         let known = lock(&sender.peers).places.get(&message.to).map(|(address, _)| *address);
-        // The links also reach a member that has dialled them, and is not in the member list yet.
+        // The transport also reaches a member that has dialled it and is not in the member list yet.
         let running = || {
             self.lock().endpoints.iter().find(|(_, end)| end.id == message.to).map(|(address, _)| *address)
         };
@@ -41,7 +45,8 @@ impl<H: Host> Net<H> {
         message
     }
 
-    /// Of several messages in flight that match, the last is taken for the one that has arrived.
+    /// Records in the trace that a message from `from` has arrived at `receiver`. If several messages in flight satisfy
+    /// `matches`, the newest is assumed to be the one.
     fn record_arrival(&self, receiver: &SimPeers<H>, from: NodeId, matches: impl Fn(&Message) -> bool) {
         let mut wire = self.wire();
         let queue = wire.in_flight.entry((from, receiver.id)).or_default();
@@ -53,7 +58,7 @@ impl<H: Host> Net<H> {
     }
 }
 
-/// Passes the events of a member's peer links on to its inbox.
+/// Forwards the events of a member's HTTP peer transport to its inbox, and reports each to the trace and the oracles.
 pub(super) async fn forward<H: Host>(
     member: SimPeers<H>,
     mut events: mpsc::Receiver<PeerEvent>,

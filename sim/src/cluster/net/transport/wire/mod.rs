@@ -1,10 +1,10 @@
-//! The network of the madsim driver: the shipped listeners, HTTP clients and peer links, over simulated TCP.
+//! The network of the madsim driver: the production listeners, HTTP clients and peer transport, over simulated TCP.
 //!
 //! ```text
 //!   client ── HTTP/2 ──▶ client port ─▶ member ── HTTP/1.1, and HTTP/2 for the relay ──▶ peer port ─▶ member
 //! ```
 //!
-//! The methods that return an `Option` return None in a run on the event loop.
+//! The methods that return an `Option` return `None` in a run with the event-loop driver.
 
 mod clients;
 mod events;
@@ -48,10 +48,12 @@ use crate::{
 
 const CLIENT_PORT: u16 = 2379;
 
-/// On a fast link a connection sends so much in one turn, to save events.
+/// The segment size in bytes on links without a narrow bandwidth limit. It is large, to reduce the number of simulated
+/// events.
 const FAST_SEGMENT_BYTES: usize = 32 << 10;
 
-/// The state of the wire that is not in its connections.
+/// The state of the madsim driver's network apart from its connections: each process's networking stack, the open
+/// ports, bandwidth, and the Raft messages in flight.
 #[derive(Default)]
 pub(super) struct Wire {
     processes: BTreeMap<Address, Networking>,
@@ -70,12 +72,13 @@ impl<H: Host> Net<H> {
         lock(&self.transports.get()?.wire).processes.get(&address).cloned()
     }
 
-    /// The shipped peer links of the process at an address.
+    /// Returns the production HTTP peer transport of the process at `address`, if it has one.
     pub(super) fn http_peers(&self, address: Address) -> Option<HttpPeers> {
         Some(self.networking(address)?.peers)
     }
 
-    /// Opens the connections of the machine at `from`.
+    /// Returns a connector that opens simulated TCP connections from the machine at `from`, or `None` with the
+    /// event-loop driver.
     pub(crate) fn dialer(&self, from: Address) -> Option<Arc<Tls>> {
         self.host.has_wire().then(|| self.dialer_with_certificate(from, None))
     }
@@ -108,12 +111,14 @@ impl<H: Host> Net<H> {
         Listener::new(accepted)
     }
 
-    /// How many bytes a connection to `to` sends in one turn.
+    /// Returns the segment size for connections to `to`: the number of bytes that one of them sends before the others
+    /// get a turn.
     pub(super) fn segment_bytes(&self, to: Address) -> usize {
         if self.is_narrow(to) { TURN_BYTES } else { FAST_SEGMENT_BYTES }
     }
 
-    /// Queues so many bytes for the machine at `to`, and returns when they will have been transmitted.
+    /// Queues `bytes` bytes on the link into the machine at `to`, and returns the time at which they will have been
+    /// transmitted.
     pub(super) fn reserve_bandwidth(&self, to: Address, bytes: usize) -> Micros {
         self.reserve_narrow_link(to, bytes).unwrap_or_else(|| {
             let drawn = || Downlink::new(self.rng.log_between(1 << 20, 1 << 30));
@@ -121,7 +126,7 @@ impl<H: Host> Net<H> {
         })
     }
 
-    /// Starts the shipped peer links of a process.
+    /// Starts the production HTTP peer transport for a member process. Returns `None` with the event-loop driver.
     pub(crate) fn open_http_peers(
         &self,
         peers: &SimPeers<H>,
@@ -139,7 +144,8 @@ impl<H: Host> Net<H> {
         Some(networking.peers)
     }
 
-    /// Has the calling process, which is at `address`, send and accept snapshots as table files.
+    /// Makes the member at `address` send and accept snapshots as table files. It must be called from that member's
+    /// process.
     pub(crate) fn use_http_table_files(&self, address: Address, home: PathBuf) {
         let Some(networking) = self.networking(address) else { return };
         networking.use_table_files(home, table_files::link, table_files::check);
@@ -151,7 +157,8 @@ impl<H: Host> Net<H> {
         });
     }
 
-    /// Opens the client port and the peer port of the calling process, which is at `address`.
+    /// Opens the client port and the peer port of the member at `address`. It must be called from that member's
+    /// process, and returns `None` with the event-loop driver.
     pub(crate) fn serve_ports<R: Runtime>(
         &self,
         address: Address,
@@ -168,7 +175,8 @@ impl<H: Host> Net<H> {
         Some(Serving { api: clients::api(self.clone(), address, process), stop })
     }
 
-    /// Closes the ports of a process that has ended. Returns whether it was on the wire.
+    /// Closes the ports of the process at `address`, which has exited. Returns whether that process used the production
+    /// HTTP stack.
     pub(super) fn close_ports(&self, address: Address) -> bool {
         if !self.host.has_wire() {
             return false;
