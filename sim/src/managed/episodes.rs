@@ -1,4 +1,5 @@
-//! What the operator does, and what goes wrong meanwhile.
+//! Carries out the episodes of a managed-membership plan. It plays the operator who installs, scales and restarts the
+//! StatefulSet, injects faults meanwhile, and checks after each episode that the members have converged to the pods.
 
 use std::collections::BTreeSet;
 
@@ -20,21 +21,24 @@ use crate::{
     drivers::host::{Host, Process},
 };
 
-/// How long faults go on in an episode. A member that no list has is removed if it is unreachable for much longer.
+/// How long faults are injected in an episode. It is short because the manager removes a member that is on no pod's
+/// member list once that member has been unreachable for much longer.
 const FAULTS_FOR: Micros = 8 * SECOND;
 
-/// The longest pause of writes without faults: a rolling update restarts members, and a leader may be among them.
+/// The longest allowed gap between acknowledged writes in an episode without faults. It leaves time for a rolling
+/// update to restart the leader.
 const GAP_MAX: Micros = 15 * SECOND;
 
 struct Operator {
     pods: Pods,
     client: Client,
     rng: Rng,
-    /// Whether the present episode has faults.
+    /// Whether faults are injected in the current episode.
     faulty: bool,
 }
 
-/// Goes through the episodes of the plan.
+/// Starts the kubelet and a writing client, and performs the plan's episodes in order. After each episode it checks
+/// convergence, member identity and write availability. Stops at the first violation.
 pub(super) async fn run(pods: Pods, plan: Plan) {
     let client = Client::new(pods.clone());
     pods.host.spawn(Process::WORLD, Box::pin(pods.clone().kubelet()));
@@ -44,7 +48,7 @@ pub(super) async fn run(pods: Pods, plan: Plan) {
         if pods.has_failed() {
             return;
         }
-        // How many draws an episode takes depends on the server, so each has a stream of its own.
+        // The number of random draws in an episode depends on the server, so each episode has its own stream.
         let rng = Rng::of(plan.seed, &format!("managed episode {number}"));
         let mut operator =
             Operator { pods: pods.clone(), client: client.clone(), rng, faulty: episode.faults };
@@ -67,7 +71,7 @@ pub(super) async fn run(pods: Pods, plan: Plan) {
 }
 
 impl Operator {
-    /// Acts on a set of so many `replicas`. Returns the pods that have lost their volumes.
+    /// Performs `action` on a StatefulSet that currently has `replicas` pods. Returns the pods that lost their volumes.
     async fn perform(&mut self, action: &Action, replicas: u32) -> BTreeSet<Address> {
         match action {
             Action::Install { replicas, early } => self.install(*replicas, *early).await,
@@ -97,7 +101,7 @@ impl Operator {
         self.rng.between(1, replicas.into()) as Address
     }
 
-    /// Kills pods and cuts links for a while, if the episode has faults. Then all works again.
+    /// If the episode has faults, kills pods and cuts links for `FAULTS_FOR`. Then heals the network and all disks.
     async fn faults(&self, replicas: u32) {
         let (pods, rng) = (&self.pods, &self.rng);
         let until = pods.host.now() + if self.faulty { FAULTS_FOR } else { 0 };
@@ -139,7 +143,8 @@ impl Operator {
         }
     }
 
-    /// A rolling update of pods 1 to `replicas` to a list of `listed`, from the last to the first.
+    /// Performs a rolling update of pods 1 to `replicas`, last pod first, so that each has a member list of `listed`
+    /// members.
     async fn roll(&self, replicas: u32, listed: u32) {
         for pod in (1..=replicas).rev().filter(|pod| self.pods.listed(*pod) != Some(listed)) {
             self.pods.delete(pod).await;
@@ -148,7 +153,8 @@ impl Operator {
         }
     }
 
-    /// Gives up after a while: a pod that is off its list stays unready once it has been removed.
+    /// Waits until `pod` serves clients, for at most 30 s. The limit is needed because a pod that is not on its own
+    /// member list stays unready once it has been removed from the cluster.
     async fn until_serving(&self, pod: Address) {
         let until = self.pods.host.now() + 30 * SECOND;
         while self.pods.serving(pod).is_none() && self.pods.host.now() < until {
@@ -164,7 +170,8 @@ impl Operator {
         self.faults(replicas).await;
     }
 
-    /// Returns the pod that lost its volume meanwhile, if one did.
+    /// Scales the StatefulSet up from `from` to `to` pods; `rolls` and `forces` are as in `Action::Grow`. Returns the
+    /// pod that lost its volume meanwhile, if any.
     async fn grow(&self, from: u32, to: u32, rolls: bool, forces: bool) -> BTreeSet<Address> {
         self.begin("grow", format!("{from} to {to}"));
         for pod in from + 1..=to {
@@ -192,7 +199,9 @@ impl Operator {
         loses.then_some(victim).into_iter().collect()
     }
 
-    /// Those of `pods` that have data get the request to force, and must wait until the operator cancels it. So do faults and updates.
+    /// Mistakenly requests a forced new cluster on each of `pods` that has data, and waits until these requests are
+    /// gone. Such a pod must not start until the operator cancels the request. The episode's faults and updates begin
+    /// only afterwards.
     async fn force_in_error(&self, pods: impl IntoIterator<Item = Address>) {
         let old: Vec<Address> = pods.into_iter().filter(|pod| self.pods.has_file(*pod, "member")).collect();
         for pod in &old {
@@ -200,7 +209,7 @@ impl Operator {
             Excuse::UnreachedPeers.count();
             self.pods.force_new_cluster(*pod).expect("the disk works between episodes");
         }
-        // One whose data were moved aside keeps the request until it has joined.
+        // A pod whose data were moved aside keeps the request until it has joined.
         let until = self.pods.host.now() + 120 * SECOND;
         while let Some(pod) =
             old.iter().find(|pod| [FORCE, FORCING].iter().any(|name| self.pods.has_file(**pod, name)))
@@ -216,7 +225,7 @@ impl Operator {
         }
     }
 
-    /// Cuts off the next learner as soon as it is added, for so long that the others remove it.
+    /// Isolates the next learner as soon as it is added, for long enough that the other members remove it.
     async fn isolate_a_learner(&self, replicas: u32) {
         let (pods, until) = (&self.pods, self.pods.host.now() + 6 * SECOND);
         while pods.host.now() < until {
@@ -276,7 +285,8 @@ impl Operator {
     }
 
     async fn lose_minority(&mut self, replicas: u32, lost: BTreeSet<Address>) -> BTreeSet<Address> {
-        // If an outdated list has none but these, only a call from the others keeps them from bootstrapping.
+        // If all pods on an outdated member list lose their volumes, only a request from another member stops them from
+        // bootstrapping.
         let all_lost =
             |pod: &Address| (1..=self.pods.listed(*pod).unwrap_or(0)).all(|other| lost.contains(&other));
         if lost.iter().any(all_lost) {
@@ -290,11 +300,12 @@ impl Operator {
         lost
     }
 
-    /// Loses all volumes but one. The pods must wait and say so, until the operator forces a new cluster.
+    /// Wipes the volumes of all pods except `survivor`, and returns the wiped pods. All pods must wait and report the
+    /// remedy, until the operator forces a new cluster on `survivor`.
     async fn lose_quorum(&self, replicas: u32, survivor: Address) -> BTreeSet<Address> {
         self.begin("lose all volumes but one", format!("at m{survivor}"));
         self.roll(replicas, replicas).await;
-        // No majority is left to vouch for the last writes, so the survivor gets all of them first.
+        // Only the survivor's data will remain, so let it catch up with all acknowledged writes first.
         self.client.pause(true);
         self.pods.host.sleep(2 * SECOND).await;
         self.client.converge(replicas).await;

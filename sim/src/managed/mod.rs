@@ -1,19 +1,20 @@
-//! Simulates managed membership: the pods of a StatefulSet, each the shipped server under the shipped manager.
+//! Simulates managed membership (`kontiki managed`): each pod of a Kubernetes StatefulSet runs the production server
+//! under the production membership manager.
 //!
-//! A [`Plan`] is an installation and some episodes. In each the operator scales the set, or volumes are lost, mostly while pods
-//! are killed and the network is partitioned. Nobody ever changes the members by hand. These runs have random streams of
-//! their own.
+//! A [`Plan`] is an installation followed by a few episodes. In each episode the operator scales or restarts the
+//! StatefulSet, or volumes are lost, usually while pods are killed and the network is partitioned. The operator never
+//! changes the membership by hand. These runs use their own random streams and oracles:
 //!
 //! | oracle | fails if |
 //! |---|---|
 //! | `one-cluster` | pods serve under two cluster ids |
-//! | `not-empty` | a write is acknowledged at a revision that an earlier one had |
+//! | `not-empty` | a write is acknowledged at a revision that an earlier write had |
 //! | `durable` | a pod lacks an acknowledged write after an episode |
-//! | `available` | writes stop for long in an episode without faults |
-//! | `identity` | a member that kept its volume and its place in the set was replaced |
+//! | `available` | writes stall for too long in an episode without faults |
+//! | `identity` | a member was replaced although its pod kept its volume and stayed in the StatefulSet |
 //! | `converges` | the voters are not exactly the pods, some time after the faults have ended |
 //! | `exits` | a pod stops with an error although its disk works |
-//! | `derived` | what a pod holds in memory differs from a fresh load of its backend |
+//! | `derived` | a pod's in-memory state differs from a fresh load of its backend |
 
 mod episodes;
 mod oracles;
@@ -33,25 +34,25 @@ use crate::{
     },
 };
 
-/// The result of one run.
+/// The result of one simulated run of managed membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// What the oracles found.
+    /// The violations that the oracles found. Empty if the run passed.
     pub violations: Vec<String>,
-    /// What the operator, the faults and the pods did, a line each.
+    /// The run's log: one line for each action of the operator, fault, and event of a pod.
     pub log: Vec<String>,
-    /// What happened how often.
+    /// How often each counted event happened, by the event's name.
     pub counts: BTreeMap<&'static str, u64>,
-    /// The hash of all messages.
+    /// A hash over the run's events, such as its peer messages, for checking that a seed repeats exactly.
     pub hash: u64,
 }
 
-/// Runs one seed.
+/// Draws the managed-membership plan for `seed`, and runs it.
 pub fn run(seed: u64) -> Outcome {
     run_plan(&Plan::drawn(seed))
 }
 
-/// Runs one plan.
+/// Runs a managed-membership plan on the event loop. A panic or a deadlock counts as a violation.
 pub fn run_plan(plan: &Plan) -> Outcome {
     let (seed, executor) = (plan.seed, Executor::new());
     let pods = Pods::new(AnyHost::EventLoop(executor.clone()), seed);

@@ -1,4 +1,5 @@
-//! A client that writes all the time, and the checks after an episode.
+//! The client and the checks of a managed-membership run. The client writes throughout the run. After each episode it
+//! checks that the voters are exactly the pods, and that each pod has all acknowledged writes.
 
 use std::{
     collections::BTreeSet,
@@ -22,13 +23,14 @@ use crate::{
     history::{Call, Reply},
 };
 
-/// The most pods that a run has.
+/// The maximum number of pods in a run.
 pub(super) const PODS_MAX: Address = 7;
 
-/// How long the members may take to become the pods, once the faults have ended.
+/// How long the cluster's membership may take to match the set of pods, once an episode's faults have ended.
 const CONVERGES_WITHIN: Micros = 90 * SECOND;
 
-/// What the client has seen. Clones are the same one.
+/// A client that writes to the pods and remembers which writes were acknowledged, in order to check the cluster. Clones
+/// share that record.
 #[derive(Clone)]
 pub(super) struct Client {
     pods: Pods,
@@ -58,7 +60,8 @@ impl Client {
         }
     }
 
-    /// Writes new keys, one after the other, for ever.
+    /// Puts one new key after another on random serving pods, and never returns. Reports a violation if the
+    /// acknowledged revisions do not increase.
     pub async fn write(self, rng: Rng) {
         for number in 0_u64.. {
             self.pods.host.sleep(rng.between(SECOND / 10, SECOND / 2)).await;
@@ -89,14 +92,16 @@ impl Client {
         lock(&self.seen).paused = paused;
     }
 
-    /// The longest time without an acknowledged write since the last call.
+    /// Returns the longest time without an acknowledged write since the previous call of this method, and resets the
+    /// measurement.
     pub fn take_longest_gap(&self) -> Micros {
         let (mut seen, now) = (lock(&self.seen), self.pods.host.now());
         let open = now - std::mem::replace(&mut seen.last_write, now);
         std::mem::take(&mut seen.longest_gap).max(open)
     }
 
-    /// Whether pods 1 to `replicas` serve, and each of them knows exactly these as the members, all voters.
+    /// Whether pods 1 to `replicas` all serve clients, and each lists exactly these pods as the members, all of them
+    /// voters.
     fn has_converged(&self, replicas: u32) -> bool {
         let id = |pod| self.pods.serving(pod).map(|handle| (handle.header().member, Some(pod), false));
         let Some(wanted) = (1..=replicas).map(id).collect::<Option<BTreeSet<_>>>() else { return false };
@@ -109,7 +114,8 @@ impl Client {
         })
     }
 
-    /// Whether each pod answers a linearizable read. It must have all acknowledged writes.
+    /// Returns whether each of the pods 1 to `replicas` responds to a linearizable read. Reports a violation if a
+    /// response lacks an acknowledged write.
     async fn all_read(&self, replicas: u32) -> bool {
         for pod in 1..=replicas {
             let mut missing = lock(&self.seen).acknowledged.clone();
@@ -133,7 +139,8 @@ impl Client {
         true
     }
 
-    /// Waits until the members are the pods, and all have the data. Returns their ids.
+    /// Waits until the members are exactly the pods 1 to `replicas` and each serves reads, and returns the member ids
+    /// in pod order. After `CONVERGES_WITHIN` it reports a violation and returns no ids.
     pub async fn converge(&self, replicas: u32) -> Vec<NodeId> {
         let until = self.pods.host.now() + CONVERGES_WITHIN;
         while !(self.has_converged(replicas) && self.all_read(replicas).await && self.has_converged(replicas))

@@ -1,4 +1,5 @@
-//! What the operator does in a run, decided before it begins. So a plan means the same whatever the server does.
+//! The plan of a managed-membership run: the operator's actions, as serializable data. They are drawn before the run
+//! begins, so a saved plan keeps its meaning when the server's behaviour changes. `episodes` carries them out.
 
 use std::collections::BTreeSet;
 
@@ -7,59 +8,62 @@ use serde::{Deserialize, Serialize};
 use super::oracles::PODS_MAX;
 use crate::base::{rng::Rng, units::Address};
 
-/// How many episodes follow the installation in a drawn plan.
+/// How many episodes follow the installation in a plan that is drawn from a seed.
 const EPISODES: u32 = 5;
 
-/// A run of managed membership.
+/// The plan of a simulated run of managed membership: a seed, and the operator's actions on the StatefulSet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
-    /// Decides the timing, the network and the faults.
+    /// The seed from which the run draws its timing, network behaviour and faults.
     pub seed: u64,
     episodes: Vec<Episode>,
 }
 
-/// One action of the operator, after which the members must converge to the pods.
+/// One action of the operator, after which the cluster's members must converge to the set of pods.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Episode {
     pub action: Action,
-    /// Whether pods are killed and links are cut meanwhile.
+    /// Whether pods are killed and network links are cut during the episode.
     pub faults: bool,
 }
 
-/// What happens to the set.
+/// What happens to the StatefulSet in one episode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(super) enum Action {
-    /// Creates the pods. The first `early` ones are from before the operator changed their mind, and list only themselves.
+    /// Creates `replicas` pods. The first `early` pods date from before the operator raised the replica count, so their
+    /// member lists name only those `early` pods.
     Install {
         replicas: u32,
         early: u32,
     },
-    /// Adds pods. Without a rolling update, the old pods keep their outdated lists.
+    /// Scales up to `to` pods. If `rolls` is false there is no rolling update, and the old pods keep their outdated
+    /// member lists.
     Grow {
         to: u32,
         rolls: bool,
-        /// Whether the operator forces a new cluster at the old volumes that come back.
+        /// Whether the operator mistakenly forces a new cluster on those added pods that still have a volume from an
+        /// earlier episode.
         #[serde(default)]
         forces: bool,
     },
-    /// Deletes pods, and updates the lists of the others.
+    /// Scales down to `to` pods, and gives the remaining pods the shorter member list by a rolling update.
     Shrink {
         to: u32,
     },
     RestartAll,
-    /// A minority of the pods lose their volumes.
+    /// The given pods, a minority, lose their volumes.
     LoseVolumes(BTreeSet<Address>),
-    /// All other pods lose their volumes, and the operator forces a new cluster at this one.
+    /// All pods except the given one lose their volumes, and the operator forces a new cluster on the survivor.
     LoseAllBut(Address),
-    /// This pod is down for a while, and starts with an outdated request to force a new cluster.
+    /// The given pod is killed, and restarts with a stale request to force a new cluster.
     ForceInError(Address),
 }
 
 impl Plan {
-    /// What a seed means.
+    /// Draws the plan for `seed`: an installation, followed by random episodes.
     pub fn drawn(seed: u64) -> Self {
         let (rng, force_rng) = (Rng::of(seed, "managed plan"), Rng::of(seed, "managed plan: force"));
         let any = |replicas: u32| rng.between(1, replicas.into()) as Address;
@@ -95,7 +99,7 @@ impl Plan {
 }
 
 impl Action {
-    /// The number of pods after this action, in a set that had `replicas`.
+    /// Returns the number of pods after this action, given that there were `replicas` before it.
     pub fn replicas_after(&self, replicas: u32) -> u32 {
         match *self {
             Self::Install { replicas: to, .. } | Self::Grow { to, .. } | Self::Shrink { to } => to,

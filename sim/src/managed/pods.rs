@@ -1,4 +1,6 @@
-//! The pods with their volumes, and the kubelet that restarts them.
+//! The simulated StatefulSet of a managed-membership run: the pods with their volumes, and a kubelet that restarts
+//! them. Each pod runs the production server and membership manager on a simulated disk and network. `episodes`
+//! creates, kills and deletes the pods.
 
 use std::{
     collections::BTreeMap,
@@ -54,19 +56,20 @@ use crate::{
 
 pub(super) const SECOND: Micros = 1_000_000;
 
-/// The file that holds a pod after a request to force.
+/// The marker file in a pod's data directory that blocks normal starts from a request to force a new cluster until that
+/// request is done or canceled.
 pub(super) const FORCING: &str = "member/kontiki-forcing";
 
-/// The file with which the operator forces a new cluster.
+/// The file that the operator creates in a pod's data directory to force a new cluster.
 pub(super) const FORCE: &str = "force-new-cluster";
 
-/// How long a pod may take to stop before it is killed; Kubernetes' default.
+/// How long a deleted pod may take to shut down before it is killed. This is Kubernetes' default.
 const TERMINATION_GRACE: Micros = 30 * SECOND;
 
 pub(super) type Handle = SimHandle<AnyHost>;
 type PodManager = Arc<Manager<SimRuntime<AnyHost>, Probes>>;
 
-/// The StatefulSet. Clones are the same one.
+/// The simulated StatefulSet: its pods, their network, and the run's log and violations. Clones share all state.
 #[derive(Clone)]
 pub(super) struct Pods {
     pub host: AnyHost,
@@ -89,24 +92,25 @@ struct State {
 struct Pod {
     disk: MemDisk,
     tables: MemBackend,
-    /// How many members its list has; None if the pod does not exist.
+    /// The number of members on the pod's configured member list, or `None` if the pod does not exist.
     listed: Option<u32>,
-    /// When the kubelet starts it, if it does not run.
+    /// The earliest time at which the kubelet starts the pod, if it is not running.
     starts_at: Micros,
     process: Option<Process>,
     manager: Option<PodManager>,
-    /// Whether the manager has no data, and waits to bootstrap or join a cluster.
+    /// Whether the pod has no data, and its manager is waiting to bootstrap or join a cluster.
     awaits_cluster: bool,
-    /// Set while it serves clients.
+    /// The handle of the pod's server, while that server serves clients.
     serving: Option<Handle>,
     signal: Option<oneshot::Sender<()>>,
 }
 
-/// Probes over the simulated network.
+/// The manager's `Transport` in the simulator: it sends the probes of the pod `from` to other pods over the simulated
+/// network.
 struct Probes {
     pods: Pods,
     from: Address,
-    /// How long this process may take to resolve a peer's name and to connect.
+    /// The upper bound of the random delay before each probe, which stands for name resolution and connecting.
     connect_max: Micros,
 }
 
@@ -182,14 +186,15 @@ impl Pods {
         !self.state().violations.is_empty()
     }
 
-    /// Creates a pod whose list has `listed` members. It starts after `delay`.
+    /// Creates a pod whose member list names the pods 1 to `listed`. The kubelet starts it after `delay`.
     pub fn create(&self, address: Address, listed: u32, delay: Micros) {
         self.log(format!("m{address} is created with a list of {listed}"));
         let starts_at = self.host.now() + delay;
         self.with(address, |pod| (pod.listed, pod.starts_at) = (Some(listed), starts_at));
     }
 
-    /// Deletes a pod, and waits until it has stopped. Its volume stays.
+    /// Deletes a pod: signals it to shut down, waits for at most `TERMINATION_GRACE`, and then kills it. The pod's
+    /// volume is kept.
     pub async fn delete(&self, address: Address) {
         self.log(format!("m{address} is deleted"));
         let signal = self.with(address, |pod| {
@@ -204,7 +209,8 @@ impl Pods {
         self.kill(address, End::Kill, 0);
     }
 
-    /// Ends a pod's process. The kubelet starts another after `delay`.
+    /// Kills a pod's process, with or without a power loss as `end` says. If the pod still exists, the kubelet restarts
+    /// it after `delay`.
     pub fn kill(&self, address: Address, end: End, delay: Micros) {
         let starts_at = self.host.now() + delay;
         let (process, _held) = self.with(address, |pod| {
@@ -223,19 +229,21 @@ impl Pods {
         });
     }
 
-    /// Gives a pod an empty volume.
+    /// Kills a pod and replaces its volume with an empty one. The kubelet restarts the pod after `delay`.
     pub fn lose_volume(&self, address: Address, delay: Micros) {
         self.log(format!("m{address} loses its volume"));
         self.kill(address, End::Kill, delay);
         self.with(address, |pod| (pod.disk, pod.tables) = (MemDisk::new(), MemBackend::new()));
     }
 
-    /// Runs `utl force-new-cluster` in a pod. Returns the member's response, or None if the pod has ended or does not respond.
+    /// Runs `utl force-new-cluster` in a pod, with `--cancel` if `cancels` is true. Returns the member's response, or
+    /// `None` if there is none within 30 s.
     pub async fn run_force_command(&self, address: Address, cancels: bool) -> Option<Result<(), String>> {
         self.log(format!("the operator runs force-new-cluster at m{address}, with --cancel={cancels}"));
         let mut command = None;
         for _ in 0..300 {
-            // The simulated disk drops all locks when the member starts over.
+            // The simulated disk drops all file locks when the member restarts, so the command may have to be sent
+            // again.
             match command.as_ref().map(internals::ForceCommand::response) {
                 Some(Ok(Some(response))) => return Some(response),
                 Some(Ok(None)) => {}
@@ -251,14 +259,14 @@ impl Pods {
         None
     }
 
-    /// Creates the file `force-new-cluster`.
+    /// Creates the file `force-new-cluster` in a pod's data directory, as an operator does to force a new cluster.
     pub fn force_new_cluster(&self, address: Address) -> io::Result<()> {
         self.log(format!("the operator forces a new cluster at m{address}"));
         let (disk, data) = (self.disk(address), Path::new(DATA));
         disk.open(&data.join(FORCE), OpenMode::Create).and_then(|_| disk.sync_dir(data))
     }
 
-    /// Whether a pod's data directory has this entry.
+    /// Whether a pod's data directory contains a file or directory at the relative path `name`.
     pub fn has_file(&self, address: Address, name: &str) -> bool {
         self.disk(address).exists(&Path::new(DATA).join(name)).expect("the disk works between episodes")
     }
@@ -283,7 +291,7 @@ impl Pods {
         self.with(address, |pod| pod.manager.clone())?.waiting_for()
     }
 
-    /// Starts each pod that exists and does not run, for ever.
+    /// Acts as the kubelet: keeps starting each pod that exists but is not running. Never returns.
     pub async fn kubelet(self) {
         loop {
             let addresses: Vec<Address> = self.state().pods.keys().copied().collect();
@@ -307,8 +315,9 @@ impl Pods {
         }
     }
 
-    /// Notes the serving members as callers of the pod at `address`, if it waits without data. In production their peer transports
-    /// dial a missing member ten times a second, and the waiting process learns their URLs from those requests.
+    /// If the pod at `address` is waiting without data, reports to its manager each serving member that would dial it.
+    /// In production the peer transport dials a missing member ten times a second, and the waiting process learns the
+    /// members' URLs from those requests.
     fn dial_from_members(&self, address: Address) {
         let Some(manager) = self.with(address, |pod| pod.manager.clone().filter(|_| pod.awaits_cluster))
         else {
@@ -358,7 +367,8 @@ impl Pods {
         }
     }
 
-    /// One run of a pod's process, as `kontiki managed` goes through it.
+    /// Runs a pod's process from start to exit, with the same steps as `kontiki managed`. Reports a violation if it
+    /// exits with a fatal error although its disk works.
     async fn container(self, address: Address, process: Process, listed: u32) {
         let options = self.options(address, listed);
         let connect_max = *self.rng.pick(&[1_000, 1_000, 1_000, 50_000, 3 * SECOND]);
@@ -381,7 +391,8 @@ impl Pods {
         self.kill(address, End::Kill, if matches!(again, Ok(true)) { 0 } else { SECOND });
     }
 
-    /// Returns why the server stopped; None after a signal.
+    /// Restarts, bootstraps or joins as the manager decides, and serves until the server stops. Returns the reason for
+    /// the stop, or `Ok(None)` after a shutdown signal. An error means that the start failed.
     async fn serve(
         &self,
         address: Address,
@@ -394,7 +405,7 @@ impl Pods {
         let start = match start {
             Some(start) => start,
             None => {
-                // In production the tables are in the data directory.
+                // In production the backend is in the data directory, so a pod without data has no backend either.
                 self.with(address, |pod| pod.tables = MemBackend::new());
                 self.with(address, |pod| pod.awaits_cluster = true);
                 let start = manager.wait_for_cluster().await;
@@ -417,7 +428,7 @@ impl Pods {
             }
         };
         self.probe.count(what);
-        // A real start takes a while, and answers no probe.
+        // A real start takes a while, during which the pod responds to no probe.
         self.host.sleep(self.rng.log_between(1_000, SECOND)).await;
         let runtime = self.runtime(address, process);
         let settings = runtime.settings(MemberOptions { existing, ..options });
@@ -449,7 +460,7 @@ impl Pods {
         let rng = Rng::of(self.rng.bits(), "audits");
         loop {
             let pods = self.clone();
-            // It fails only if the member stops.
+            // The audit fails only if the member stops.
             let _ = internals::audit(&handle, move |audit| {
                 pods.probe.count("memory audited");
                 let copy = || pods.with(address, |pod| pod.tables.crash(usize::MAX));
@@ -475,7 +486,7 @@ impl Pods {
         self.with(address, |pod| pod.serving = Some(handle));
     }
 
-    /// Ends all processes.
+    /// Kills all pods, and returns the run's violations, log and counts.
     pub fn end(&self) -> Outcome {
         let addresses: Vec<Address> = self.state().pods.keys().copied().collect();
         addresses.into_iter().for_each(|address| self.kill(address, End::Kill, 0));

@@ -1,59 +1,61 @@
-//! Faults, and what operators do: each with its name, how long it lasts, and whom it hits.
+//! The faults and operator actions that a plan can contain, with their targets, triggers and durations. They are plain
+//! data: `swarm` draws them, and the `nemesis` module injects them during a run.
 
 use serde::{Deserialize, Serialize};
 
 use super::link::Link;
 use crate::base::units::{Address, Micros};
 
-/// Which member: by place, or by what it is when the fault begins.
+/// The member that a fault targets, given by address or by its role at the time when the fault begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Who {
-    /// At this address.
+    /// The member at this address.
     At(Address),
-    /// The leader, or any.
+    /// The current leader, or the first member if there is no leader.
     Leader,
-    /// One that does not lead.
+    /// A random member that is not the leader.
     Follower,
-    /// The one at which the moment came that was waited for; without one, the one that a fault hit last.
+    /// Inside a [`Fault::Trap`], the member at which the trigger fired. Otherwise, the member that the most recent
+    /// fault hit.
     Struck,
-    /// The one that joined last.
+    /// The member that joined last.
     Newest,
 }
 
-/// Something that happens to a member, as it can be seen from outside: where two steps have to be one, what comes right
-/// behind the first tells whether they are.
+/// An event at a member that can trigger a [`Fault::Trap`]. Where two steps of a member must be atomic, a fault right
+/// after the first step shows whether they are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Moment {
-    /// It asks for votes.
+    /// A member sends a vote request (not a pre-vote).
     Campaigns,
-    /// It gives its vote.
+    /// A member grants a vote (not a pre-vote).
     Votes,
-    /// It takes itself for the leader.
+    /// A member becomes the leader, in its own view.
     Leads,
-    /// It tells another to take over.
+    /// A leader sends `TimeoutNow` to transfer its leadership.
     HandsOver,
-    /// It has applied a change of the members.
+    /// A member has applied a membership change.
     Changes,
-    /// So has the leader.
+    /// The leader has applied a membership change.
     LeaderChanges,
-    /// It sends a snapshot.
+    /// A member sends a snapshot.
     SendsSnapshot,
-    /// A snapshot has come in.
+    /// A member has received a snapshot.
     GetsSnapshot,
-    /// Its tables were replaced by a snapshot.
+    /// A member has replaced its backend with a snapshot.
     Installs,
-    /// Its tables were flushed.
+    /// A member has flushed its backend.
     Flushes,
-    /// It has removed old revisions.
+    /// A member has removed compacted revisions from its backend.
     Compacts,
-    /// An operator asks that it be promoted or removed.
+    /// An operator requests that a member be promoted or removed.
     Asked,
 }
 
 impl Moment {
-    /// All of them.
+    /// All variants of [`Moment`].
     pub const ALL: [Self; 12] = [
         Self::Campaigns,
         Self::Votes,
@@ -70,38 +72,41 @@ impl Moment {
     ];
 }
 
-/// A fault. Each ends by itself, so that any can be left out of a plan.
+/// A fault or an operator's action that a plan injects. Each one ends by itself, so any of them can be removed from a
+/// plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "fault", rename_all = "snake_case")]
 #[allow(missing_docs)]
 pub enum Fault {
-    /// A process dies and comes back; with its machine, what was not synced is lost in part.
+    /// A member's process is killed, and restarts after `down`. With `power`, its machine loses power too, and some
+    /// unsynced writes are lost.
     Crash { who: Who, power: bool, down: Micros },
-    /// The power goes in one of the disk's next operations.
+    /// A member loses power during a disk operation, `operation` operations from now. It restarts after `down`.
     CrashInDisk { who: Who, operation: u64, down: Micros },
-    /// A process dies time after time, `up` after each start. Its wall clock shows the same at each start, as on a machine
-    /// without a battery.
+    /// A member is killed and restarted `rounds` times, and runs for `up` each time. Its wall clock shows the same time
+    /// at each start, as on a machine without a clock battery.
     CrashLoop { who: Who, rounds: u8, up: Micros },
-    /// All members crash at once.
+    /// All members crash at once, and restart after `down`. With `power`, their machines lose power too.
     CrashAll { power: bool, down: Micros },
-    /// A process stands still and knows nothing of it.
+    /// A member's process is frozen for `span`, as by `SIGSTOP`.
     Pause { who: Who, span: Micros },
-    /// A member can't be reached, can't reach others, or both.
+    /// A member's inbound links, outbound links, or both are cut for `span`.
     Isolate { who: Who, inbound: bool, outbound: bool, span: Micros },
-    /// The members fall into two parts: those of `side`, by address, and the others.
+    /// For `span`, the network is partitioned between the members at the addresses in `side` and all other members.
     Split { side: Vec<Address>, span: Micros },
-    /// Whoever leads is cut off, in a minority, time after time: each leader has entries that the next does not know.
-    /// Or leadership goes back to whoever had it, to be cut off anew.
+    /// In each of `rounds` rounds, the current leader is partitioned into a minority for `span`, so that each leader
+    /// has entries that the next one lacks. With `back`, leadership is transferred back to the same member after each
+    /// round.
     Seesaw {
         rounds: u8,
         span: Micros,
         #[serde(default)]
         back: bool,
     },
-    /// One link is cut, in one direction.
+    /// The network link from `from` to `to` is cut for `span`, in that direction only.
     CutLink { from: Address, to: Address, span: Micros },
-    /// What a member sends or is sent stays on its way, also snapshots (`bulk`), and comes in when this ends, in any
-    /// order, within `spread`.
+    /// A member's inbound or outbound peer messages are held back for `span`; with `bulk`, so are snapshots. Afterwards
+    /// they are delivered in random order, over a period of `spread`.
     Hold {
         who: Who,
         inbound: bool,
@@ -112,49 +117,57 @@ pub enum Fault {
         #[serde(default)]
         spread: Micros,
     },
-    /// All links behave like this.
+    /// For `span`, all network links have the loss, delay and duplication of `link`.
     Weather { link: Link, span: Micros },
-    /// The links of one member behave like this.
+    /// For `span`, a member's inbound or outbound peer links have the loss, delay and duplication of `link`.
     Lag { who: Who, inbound: bool, outbound: bool, link: Link, span: Micros },
-    /// A disk answers nothing.
+    /// A member's disk completes no writes for `span`.
     Stall { who: Who, span: Micros },
-    /// One of the disk's next operations fails.
+    /// A member's disk fails with `errno`, `operation` operations from now, or its next backend flush finds the disk
+    /// full. The member is restarted after `down`.
     DiskError { who: Who, operation: u64, errno: i32, down: Micros },
-    /// A disk is slow.
+    /// For `span`, a member's synced writes take between `sync.0` and `sync.1`.
     SlowDisk { who: Who, sync: (Micros, Micros), span: Micros },
-    /// A byte of the log or a snapshot file rots while the member is down, where that may be.
+    /// Corrupts a member's data. `file` and `offset` choose a byte of its WAL or snapshot files where damage is
+    /// allowed, and the bits `mask` are flipped there while the member is down. Some values of `offset` select other
+    /// damage instead, such as a wrong backend row.
     Rot { who: Who, file: u64, offset: u64, mask: u8, down: Micros },
-    /// A sector of the log turns out to have been written over another one; the member is down meanwhile.
+    /// While a member is down, one sector of its WAL is overwritten with another, as by a misdirected write.
     Misdirect { who: Who, from: u64, to: u64, down: Micros },
-    /// A member's tables are moved away while it is down. Its log stays.
+    /// A member's backend is removed while the member is down. Its WAL is kept.
     LoseTables { who: Who, down: Micros },
-    /// A clock runs at another rate.
+    /// For `span`, a member's clock runs at `rate` millionths of the true speed.
     ClockRate { who: Who, rate: u64, span: Micros },
-    /// A wall clock jumps.
+    /// A member's wall clock jumps by `by_ms` milliseconds, backwards if that is negative.
     WallJump { who: Who, by_ms: i64 },
-    /// Leadership is handed over.
+    /// An operator transfers leadership to the member at address `to`.
     MoveLeader { to: Address },
-    /// A member is taken out of the cluster, its disk is wiped, and it joins again: as a learner that is promoted, or
-    /// as a voter at once.
+    /// An operator removes a member, wipes its disk, and adds it again after `down`. With `learner`, it joins as a
+    /// learner and is then promoted; otherwise it joins as a voter.
     Replace { who: Who, learner: bool, down: Micros },
-    /// A member joins at a new address, as a learner that is promoted or as a voter.
+    /// An operator adds a member at a new address, as a learner or as a voter. With `promote`, the learner is then
+    /// promoted.
     Join { learner: bool, promote: bool },
-    /// A member is taken out for good. Its process may go on for so long, until it hears of it.
+    /// An operator removes a member permanently. Its process may keep running for `linger`, unless it learns of its
+    /// removal first.
     Leave {
         who: Who,
         #[serde(default)]
         linger: Micros,
     },
-    /// A member's peer URLs are set to what they are.
+    /// An operator sends a `MemberUpdate` that sets a member's peer URLs to their current values.
     Update { who: Who },
-    /// A member moves to another peer URL: the cluster is told of it, and then the member is started there.
+    /// An operator moves a member to another peer URL: first sends the `MemberUpdate`, and then restarts the member on
+    /// that URL.
     Move { who: Who, down: Micros },
-    /// A member is stopped, and starts with other flags.
+    /// A member is stopped, and restarts after `down` with the given `flags`.
     Flags { who: Who, down: Micros, flags: Flags },
-    /// A backup is taken, with a pause after each piece, and restored into a new cluster.
+    /// An operator downloads a backup from a member, waiting for `pause` after each chunk, and restores it into a new
+    /// cluster.
     Backup { who: Who, pause: Micros },
-    /// No fault, but what makes one felt: clients press on at a member and elsewhere, and wait for nothing.
-    /// Some look at that member for what others were told to be written elsewhere; or they renew a lease above all.
+    /// A burst of requests that exposes the effects of other faults. For `span`, clients send requests about `pause`
+    /// apart to the member `who` and to others, without waiting for responses. With `looks`, they read at `who` what
+    /// other members have just acknowledged. With `leases`, they mostly renew a lease.
     Rush {
         who: Who,
         pause: Micros,
@@ -164,11 +177,12 @@ pub enum Fault {
         #[serde(default)]
         leases: bool,
     },
-    /// A fault that comes right behind the next moment of a kind, but for the first `skip`.
+    /// Injects the fault `what` when an event of the kind `on` happens at any member, with a delay of `after`. The
+    /// first `skip` such events are ignored.
     Trap { on: Moment, skip: u64, after: Micros, what: Box<Fault> },
 }
 
-/// What a member may be started with that the others are not.
+/// The server settings that may differ between members. [`Fault::Flags`] restarts a member with new values for them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct Flags {
@@ -181,7 +195,8 @@ pub struct Flags {
     pub watch_queue_max: usize,
 }
 
-/// Borrows the field `who` of a fault, mutably if the fault is borrowed so.
+/// Evaluates to a reference to the `who` field of a fault, or to `None` if it has no such field. The reference is
+/// mutable if `$fault` is a mutable reference.
 macro_rules! target {
     ($fault:expr) => {
         match $fault {
@@ -220,7 +235,7 @@ macro_rules! target {
 }
 
 impl Fault {
-    /// Its name, for reports.
+    /// Returns the name of this kind of fault, as shown in reports and event counts.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Crash { power: false, .. } => "kill",
@@ -258,7 +273,7 @@ impl Fault {
         }
     }
 
-    /// How long it lasts; 0 for what is done at once.
+    /// Returns how long the fault lasts, or 0 if it has no duration of its own.
     pub const fn span(&self) -> Micros {
         match self {
             Self::Crash { down, .. }
@@ -295,17 +310,18 @@ impl Fault {
         }
     }
 
-    /// The fault that a trap carries out, or else this fault.
+    /// Returns the fault that a [`Fault::Trap`] injects when triggered, or `self` if it is not a trap.
     pub(crate) fn sprung(&self) -> &Self {
         if let Self::Trap { what, .. } = self { what.sprung() } else { self }
     }
 
-    /// The one member that it hits; none if it is not one member's.
+    /// Returns the member that the fault targets, or `None` if it does not target a single member.
     pub const fn who(&self) -> Option<Who> {
         target!(self).copied()
     }
 
-    /// The same fault or trap for another member. None if the fault is not one member's.
+    /// Returns a copy of this fault that targets `who`; for a trap, the inner fault is retargeted. Returns `None` if
+    /// the fault does not target a single member.
     pub(crate) fn aimed_at(&self, who: Who) -> Option<Self> {
         let mut aimed = self.clone();
         match &mut aimed {

@@ -1,35 +1,38 @@
-//! How a link between two members behaves.
+//! The parameters of a simulated network link: loss, delay, duplication and reordering. A plan has a [`Link`] for
+//! normal operation and others for its network faults, and `cluster::net` applies them to each message.
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::units::Micros;
 
-/// How a link behaves.
+/// How a simulated network link treats the messages that are sent over it in one direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
-    /// Nothing gets in.
+    /// Whether the link is cut, so that all messages sent over it are dropped.
     pub cut: bool,
-    /// What gets in stays there until it is let go on.
+    /// Whether the link holds messages back. They are delivered when this is cleared.
     #[serde(default)]
     pub held: bool,
-    /// So do snapshots.
+    /// Whether snapshots are held back too while `held` is set.
     #[serde(default)]
     pub bulk: bool,
-    /// Within what time it comes in then, in any order.
+    /// The upper bound of the random extra delay with which held messages are delivered once they are released. It
+    /// reorders them.
     #[serde(default)]
     pub spread: Micros,
-    /// Messages lost, in a million.
+    /// The chance in a million that a message is lost.
     pub loss: u32,
-    /// Messages that come twice, in a million.
+    /// The chance in a million that a message is delivered twice.
     pub twice: u32,
-    /// The shortest and the longest time on the way.
+    /// The minimum and maximum latency of a message.
     pub delay: (Micros, Micros),
-    /// Messages that take up to a hundred times as long, in a million.
+    /// The chance in a million that a message takes 2 to 100 times its normal latency.
     pub late: u32,
-    /// Messages with an echo, in a million.
+    /// The chance in a million that a message has an echo: a duplicate that arrives much later, after `echo_after`.
     #[serde(default)]
     pub echoes: u32,
-    /// How long after its message an echo comes in, from and to.
+    /// The minimum and maximum delay between the sending of a message and the arrival of its late duplicate (see
+    /// `echoes`).
     #[serde(default)]
     pub echo_after: (Micros, Micros),
 }

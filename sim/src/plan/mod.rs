@@ -1,7 +1,8 @@
-//! A run as data: the cluster, its knobs, the faults and what the clients do, all drawn from the seed beforehand.
+//! Plans: a simulated run as serializable data. A plan has the cluster's settings, the faults and the steps of each
+//! client. `swarm` draws it from a seed before the run begins, and `run` executes it.
 //!
-//! What only the run can know (who leads, what revision a client has seen) is named, not drawn: so a plan from which
-//! steps were cut still means something, which is what `shrink` lives on.
+//! Values that are known only at run time are symbolic, such as "the leader" or "three revisions before the newest one
+//! seen". So a plan stays valid when faults or steps are removed from it, which `shrink` relies on.
 
 mod fault;
 pub mod link;
@@ -20,25 +21,25 @@ pub use self::scenario::{Extra, Scenario};
 pub(crate) use self::workload::clients;
 use crate::base::units::{Address, Micros};
 
-/// A whole run.
+/// The description of one simulated run: the cluster's settings, the faults, and the steps of each client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// Where all draws during the run come from.
+    /// The seed of all random choices that are made during the run.
     pub seed: u64,
-    /// The cluster and its knobs.
+    /// The cluster's size and settings.
     pub knobs: ClusterSettings,
-    /// Faults, by time.
+    /// The faults to inject, sorted by start time.
     pub faults: Vec<Timed<Fault>>,
-    /// What each client does, one step after the other.
+    /// For each client, the steps that it performs in order.
     pub clients: Vec<Vec<Step>>,
-    /// When the faults end.
+    /// The virtual time at which the fault phase ends and the liveness phase begins.
     pub calm_from: Micros,
 }
 
 impl Plan {
-    /// Whether members come or go.
+    /// Whether the plan has a fault that may add or remove a member.
     pub fn changes_members(&self) -> bool {
-        // Whoever's disk is damaged is replaced.
+        // A member whose disk is damaged may be replaced.
         let changes = |fault: &Fault| {
             matches!(
                 fault,
@@ -54,18 +55,19 @@ impl Plan {
     }
 }
 
-/// What a log write takes on a usual disk, from and to.
+/// The minimum and maximum duration of a synced WAL write on a normal disk.
 pub const USUAL_DISK: (Micros, Micros) = (500, 2_000);
 
 /// The old name of [`ClusterSettings`].
 #[deprecated = "use `ClusterSettings`"]
 pub type Knobs = ClusterSettings;
 
-/// The cluster's size, its members' flags, and the speed of its links and disks. [`Extra::Knobs`] varies constants of the server instead.
+/// The settings of a simulated cluster: its size, its members' flags, and the speed of its links and disks. The
+/// server's internal constants are varied by [`Extra::Knobs`] instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct ClusterSettings {
-    /// Members at the start.
+    /// The number of members at the start of the run.
     pub members: u32,
     pub tick_ms: u64,
     pub election_ticks: u64,
@@ -79,76 +81,85 @@ pub struct ClusterSettings {
     pub compaction_batch: usize,
     pub compaction_pause_ms: u64,
     pub watch_progress_ms: u64,
-    /// How many responses of a stream may wait in a member before its watches fall behind.
+    /// How many responses may be queued in a member for one watch stream. Beyond that, the stream's watches fall behind
+    /// and catch up from the backend.
     pub watch_queue_max: usize,
-    /// The smallest gRPC message that a watch response is split at, less etcd's overhead.
+    /// The members' `--max-request-bytes`. As in etcd, this size plus a fixed overhead is also the size at which watch
+    /// responses are split into fragments.
     pub request_bytes_max: usize,
     pub lease_ttl_min: i64,
-    /// How often the log is told how long leases still last.
+    /// The interval between lease checkpoints, the log entries that record the remaining TTLs of leases, in
+    /// milliseconds.
     pub lease_checkpoint_ms: u64,
-    /// Whether clients are users, some of them, and change what those may do.
+    /// Whether the run uses authentication: some clients log in as users, and clients change users, roles and
+    /// permissions.
     pub auth: bool,
-    /// Whether tokens name their user and revision themselves, so that no member need remember them.
+    /// Whether auth tokens carry their user and auth revision, as JWTs do. Otherwise they are simple tokens, which
+    /// members have to store.
     pub signed_tokens: bool,
-    /// How long a token lasts, in seconds; 0 for longer than any run.
+    /// The TTL of an auth token, in seconds. 0 means an hour, which is longer than a run.
     #[serde(default)]
     pub token_ttl: u64,
-    /// So many clients, the first ones, show certificates with their users' names and never log in.
+    /// The number of clients, counted from the first, that authenticate with a certificate naming their user and never
+    /// log in.
     #[serde(default)]
     pub certified: u32,
-    /// What a log write takes, from and to.
+    /// The minimum and maximum duration of a synced WAL write.
     pub sync: (Micros, Micros),
-    /// How links usually are.
+    /// How the network links behave while no fault affects them.
     pub link: Link,
-    /// Whether tasks run in a drawn order.
+    /// Whether the executor runs ready tasks in random order, instead of first in, first out.
     pub drawn_order: bool,
-    /// How far apart the members' clocks run, in parts per million.
+    /// The largest difference between the rates of two members' clocks, in parts per million.
     pub drift_ppm: u64,
-    /// What a job of the keeper (flushes, snapshots) takes, from and to.
+    /// The minimum and maximum duration of a job of the maintenance worker, such as a backend flush or a snapshot.
     pub keeper: (Micros, Micros),
-    /// How far applying lags behind raft, and telling watches behind that, from and to.
+    /// The minimum and maximum delay with which a member applies committed entries, and again with which it notifies
+    /// watches of applied entries.
     pub lag: (Micros, Micros),
-    /// How long a client waits for an answer.
+    /// How long a client waits for a response before it gives up.
     pub patience: Micros,
-    /// Whether operators wait for each other's changes of the members.
+    /// Whether the simulated operators make only one membership change at a time. If so, a change is skipped while
+    /// another is in progress.
     pub one_operator: bool,
-    /// At how many in a million of the places where they may be, members' threads are overtaken, and for how long at most.
+    /// How members' threads are preempted: the chance in a million at each preemption point, and the maximum duration
+    /// of a preemption.
     #[serde(default)]
     pub stops: (u32, Micros),
-    /// What it takes to read a row of the tables.
+    /// The virtual time that reading one backend row takes.
     #[serde(default)]
     pub read: Micros,
-    /// How much history is kept without anybody asking, in milliseconds; 0 for all.
+    /// The retention period of automatic compaction, in milliseconds. 0 disables automatic compaction.
     #[serde(default)]
     pub retention_ms: u64,
-    /// How large the store may grow; 0 for as large as it wants to. Operators make room when it is full.
+    /// The backend quota in bytes, or 0 for no limit. Simulated operators free space when the backend is full.
     #[serde(default)]
     pub quota_bytes: u64,
-    /// Whether a member advertises another client URL at every second start.
+    /// Whether each member alternates between two advertised client URLs from one start to the next.
     #[serde(default)]
     pub two_client_urls: bool,
-    /// What no flag of a server sets.
+    /// The server's internal limits, which no command-line flag sets.
     #[serde(default)]
     pub tuning: Tuning,
 }
 
 impl ClusterSettings {
-    /// The shortest election timeout.
+    /// Returns the minimum election timeout: `election_ticks` times the tick interval.
     pub(crate) const fn election(&self) -> Micros {
         self.tick_ms * self.election_ticks * 1_000
     }
 
-    /// By when a cluster without faults has its first leader.
+    /// Returns the time, from the start of the run, by which a cluster without faults has elected its first leader.
     pub(crate) const fn first_leader_by(&self) -> Micros {
         2 * self.election()
     }
 
-    /// How long a token lasts.
+    /// Returns the TTL of an auth token: `token_ttl` seconds, or an hour if that is 0.
     pub const fn token_life(&self) -> Duration {
         Duration::from_secs(if self.token_ttl == 0 { 3_600 } else { self.token_ttl })
     }
 
-    /// The flags of a member that has none of its own.
+    /// Returns the flags with which a member starts, unless a [`Fault::Flags`] has given it others.
     pub const fn flags(&self) -> Flags {
         Flags {
             snapshot_entries: self.snapshot_entries,
@@ -162,97 +173,101 @@ impl ClusterSettings {
     }
 }
 
-/// Something at a moment.
+/// An event of a plan, such as a fault, with the time at which it begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timed<T> {
-    /// When.
+    /// The virtual time at which the event begins, counted from the start of the run.
     pub at: Micros,
-    /// What.
+    /// The event that is scheduled, such as a fault.
     #[serde(flatten)]
     pub what: T,
 }
 
-/// What a client does next.
+/// One step of a simulated client: a delay, and then an action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
-    /// How long it waits before.
+    /// How long the client waits before it performs the action.
     pub wait: Micros,
-    /// What it does.
+    /// The action that the client performs.
     #[serde(flatten)]
     pub action: Action,
 }
 
-/// Keys: a small universe, so that clients meet.
+/// A key range of a planned request. Keys are numbered, and there are few of them, so that clients' requests conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Span {
-    /// One key.
+    /// The single key with this number.
     Key(u8),
-    /// From the first key to before the second.
+    /// The keys from the first number up to, but not including, the second.
     Between(u8, u8),
-    /// From a key on.
+    /// All keys from the key with this number on.
     From(u8),
-    /// Everything.
+    /// The whole keyspace.
     All,
 }
 
-/// A revision, as a client can name one.
+/// A revision in a planned request. It may be relative to the newest revision that the client has seen, and is resolved
+/// when the request is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Rev {
-    /// None: 0.
+    /// Revision 0, which stands for the current revision.
     Now,
-    /// So far behind the newest that this client has seen.
+    /// This many revisions before the newest revision that the client has seen, but at least revision 1.
     Back(i64),
-    /// So far beyond it.
+    /// This many revisions after the newest revision that the client has seen.
     Ahead(i64),
-    /// This one.
+    /// The given absolute revision.
     Exactly(i64),
 }
 
-/// A range request.
+/// The parameters of a planned `Range` request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct RangeStep {
     pub span: Span,
     pub rev: Rev,
     pub limit: i64,
-    /// etcd's sort order and target.
+    /// The request's `sort_order` and `sort_target`, as the numbers of etcd's protobuf enums.
     pub sort: (i32, i32),
     pub serializable: bool,
     pub keys_only: bool,
     pub count_only: bool,
-    /// Bounds: min and max mod revision, min and max create revision.
+    /// The request's revision filters, in this order: minimum and maximum mod revision, minimum and maximum create
+    /// revision.
     pub bounds: [Option<Rev>; 4],
 }
 
-/// A put request.
+/// The parameters of a planned `Put` request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct PutStep {
     pub key: u8,
-    /// Bytes of the value.
+    /// The size of the value, in bytes.
     pub size: u32,
-    /// On one of the run's leases.
+    /// The lease to attach the key to, as the number of one of the lease slots that the run's clients share. `None` for
+    /// no lease.
     pub lease: Option<u8>,
     pub prev_kv: bool,
     pub ignore_value: bool,
     pub ignore_lease: bool,
 }
 
-/// A comparison.
+/// A comparison in a planned transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct CompareStep {
     pub span: Span,
-    /// etcd's result and target.
+    /// The comparison's operator, as the number of etcd's `CompareResult`. The field `target` is the number of etcd's
+    /// `CompareTarget`.
     pub result: i32,
     pub target: i32,
     pub number: i64,
     pub rev: Rev,
 }
 
-/// An operation of a transaction.
+/// An operation in a branch of a planned transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs)]
@@ -263,7 +278,7 @@ pub enum OpStep {
     Txn(TxnStep),
 }
 
-/// A transaction.
+/// The comparisons and the two branches of a planned `Txn` request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct TxnStep {
@@ -272,11 +287,11 @@ pub struct TxnStep {
     pub failure: Vec<OpStep>,
 }
 
-/// A watch.
+/// The parameters of one planned watch on a watch stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct WatchStep {
-    /// How long after the one before it on its stream.
+    /// How long after the stream's previous watch this watch is requested.
     pub wait: Micros,
     pub span: Span,
     pub rev: Rev,
@@ -284,68 +299,72 @@ pub struct WatchStep {
     pub progress: bool,
     pub fragment: bool,
     pub filters: Vec<i32>,
-    /// The id that it asks for; 0 leaves it to the member.
+    /// The watch id that the client requests. With 0, the member assigns an id.
     pub id: i64,
-    /// How long after it was made it is canceled, if it is.
+    /// How long after its creation the client cancels the watch. `None` means never.
     pub cancel: Option<Micros>,
-    /// Whether it begins anew, at what is left, when a compaction has ended it.
+    /// Whether the client creates the watch again, at the compaction revision, if the member cancels it because of a
+    /// compaction.
     pub again: bool,
 }
 
-/// A stream of watches.
+/// A planned watch stream: its watches, and how the client reads it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct StreamStep {
     pub watches: Vec<WatchStep>,
-    /// How long it is kept, whatever happens to its member; none for to the end of the run.
+    /// How long the client keeps the watches, resuming them whenever the stream breaks. `None` means until the end of
+    /// the run.
     pub span_micros: Option<Micros>,
-    /// How long its client takes for each response, until the liveness phase.
+    /// How long the client pauses after each watch response during the fault phase, to simulate a slow reader.
     pub slow: Micros,
-    /// How often it asks for its progress; 0 for never.
+    /// The interval between the client's progress requests on the stream. 0 means that it sends none.
     pub ask_progress: Micros,
 }
 
-/// A turn at a lock or an election.
+/// A planned use of the Lock or Election service: the client grants a lease, acquires the lock or wins the election,
+/// and holds it for a while.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct TurnStep {
     pub election: bool,
     pub name: u8,
     pub ttl: i64,
-    /// Whether its lease is renewed as long as it waits and holds.
+    /// Whether the client keeps its lease alive while it waits for and holds the lock or leadership.
     pub renew: bool,
     pub hold: Micros,
-    /// Whether a leader says something anew.
+    /// Whether the client, once elected, proclaims a new value. Ignored for a lock.
     pub proclaim: bool,
-    /// Whether it gives the turn back.
+    /// Whether the client unlocks or resigns at the end.
     pub leave: bool,
-    /// Whether it gives the lease back.
+    /// Whether the client revokes its lease at the end.
     pub revoke: bool,
 }
 
-/// Leases that live for a while.
+/// A planned group of lease sessions: the client grants `count` leases, attaches a key to each, renews them for a
+/// while, and then revokes them or lets them expire.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct SessionsStep {
     pub count: u8,
     pub ttl: i64,
-    /// The first one's key; those of the others follow.
+    /// The number of the key that is attached to the first lease. The other leases get the following keys.
     pub key: u8,
-    /// Whether each is renewed as soon as it is granted.
+    /// Whether the client renews each lease right after it is granted.
     pub renew_first: bool,
     pub renewals: u8,
-    /// How much of the TTL passes between renewals.
+    /// The interval between renewals, as a percentage of the leases' TTL.
     pub renew_percent: u8,
-    /// Whether they are renewed on one stream.
+    /// Whether all leases are renewed on one keep-alive stream, instead of by separate calls.
     #[serde(default)]
     pub together: bool,
-    /// Whether they are renewed once more when they have just ended, and their revocation may be on its way.
+    /// Whether the client renews the leases again just as they expire, so that the renewals race with their revocation.
     #[serde(default)]
     pub late: bool,
     pub revoke: bool,
 }
 
-/// Something about users and roles. User 0 and role 0 are root.
+/// A planned request to the Auth service. Users and roles are numbered; user 0 and role 0 are `root`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs)]
@@ -359,7 +378,7 @@ pub enum AuthStep {
     UserDelete {
         user: u8,
     },
-    /// Another password.
+    /// Changes the user's password.
     Password {
         user: u8,
     },
@@ -381,7 +400,7 @@ pub enum AuthStep {
     RoleDelete {
         role: u8,
     },
-    /// Grants a role keys: 0 to read, 1 to write, 2 for both.
+    /// Grants a role a permission on the keys in `span`. `access` is 0 for read, 1 for write, and 2 for both.
     Permit {
         role: u8,
         span: Span,
@@ -397,7 +416,7 @@ pub enum AuthStep {
     RoleList,
 }
 
-/// What a client does.
+/// The action of one step of a simulated client. Most variants send the etcd request of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case")]
 #[allow(missing_docs)]
@@ -409,7 +428,7 @@ pub enum Action {
         prev_kv: bool,
     },
     Txn(TxnStep),
-    /// A put within so many transactions, each within the next.
+    /// Puts `key` inside `depth` nested transactions.
     Nest {
         key: u8,
         depth: u8,
@@ -417,7 +436,7 @@ pub enum Action {
     Compact {
         rev: Rev,
         physical: bool,
-        /// Whether all members are asked for their hash right behind it.
+        /// Whether the client requests `HashKV` from every member right after the compaction.
         hash: bool,
     },
     Grant {
@@ -430,7 +449,7 @@ pub enum Action {
     KeepAlive {
         lease: u8,
     },
-    /// Several renewals on one stream.
+    /// Renews several leases on one keep-alive stream.
     KeepAlives {
         leases: Vec<u8>,
     },
@@ -439,37 +458,38 @@ pub enum Action {
         keys: bool,
     },
     Leases,
-    /// Goes on beside what follows.
+    /// Opens a watch stream, which runs in the background while the client takes its next steps.
     Watch(StreamStep),
-    /// Takes a lock as the client library does, holds it, and gives it back.
+    /// Acquires a lock with the recipe of etcd's client library, holds it for `hold`, and releases it.
     Lock {
         name: u8,
         ttl: i64,
         hold: Micros,
     },
-    /// Waits for a lock or an election by the members' own services.
+    /// Acquires a lock or campaigns in an election through the server's Lock or Election service, and holds it for a
+    /// while.
     Turn(TurnStep),
-    /// Asks who leads an election.
+    /// Requests the current leader of the election with the number `name`.
     Leader {
         name: u8,
     },
-    /// Goes on beside what follows.
+    /// Grants and renews a group of leases in the background, while the client takes its next steps.
     Sessions(SessionsStep),
     HashKv {
         rev: Rev,
     },
-    /// Asks each member for the hash at one revision.
+    /// Requests `HashKV` at the same revision from every member.
     HashAll {
         rev: Rev,
     },
     Auth(AuthStep),
-    /// Is another user from now on, or nobody.
+    /// Makes the client send its later requests as `user`, or without credentials if that is `None`.
     Become {
         user: Option<u8>,
     },
     Defragment,
     Status,
-    /// Talks to another member from now on.
+    /// Makes the client send its later requests to the member at address `to`.
     Move {
         to: Address,
     },

@@ -1,4 +1,6 @@
-//! A plan with the extras of its run: all that a file needs to replay it.
+//! Scenarios: a plan together with its scenario options ([`Extra`]), which switch on further workloads, faults and
+//! checks. A scenario is all that a file must contain to replay a run. This module also has the chances with which a
+//! seed draws each option.
 
 use std::collections::BTreeSet;
 
@@ -7,91 +9,103 @@ use serde::{Deserialize, Serialize};
 use super::Plan;
 use crate::base::rng::Rng;
 
-/// Something that a run has or has not. Its details are drawn from the plan's seed, by a generator of its own.
+/// A scenario option: a workload, fault, setting or check that a simulated run has in addition to its plan. Each option
+/// draws its details from the plan's seed, with a random generator of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Extra {
-    /// The run ends as soon as the cluster has come to rest.
+    /// The run ends as soon as the cluster has settled after the faults, instead of waiting through the whole liveness
+    /// phase.
     EarlyEnd,
-    /// Members' tasks and threads are held wherever they let go of state.
+    /// Random pauses are injected into members' tasks and threads, at await points and around locks.
     Holds,
-    /// Tasks that are ready run by priority.
+    /// The executor runs ready tasks by random priorities that seldom change (PCT scheduling).
     Priorities,
-    /// Clients also send the rarer methods and fields, and requests that must be refused.
+    /// A client also sends the less common methods and fields of the API, and requests that must be rejected.
     WholeApi,
-    /// Clients reuse ids, repeat old requests, and use what they no longer hold.
+    /// Clients misbehave: they reuse lease and watch ids, repeat old requests, and use tokens and locks that they no
+    /// longer hold.
     Rude,
-    /// Faults follow a member's start closely.
+    /// A kill, power loss or disk error may closely follow a member's start, a received snapshot or a checkpoint.
     Aftershocks,
-    /// Members' directories are taken over from etcd.
+    /// A member's data directory is converted to etcd's format, and the member must take it over as in a migration from
+    /// etcd.
     Takeovers,
-    /// Leaders send their snapshots as etcd's database.
+    /// Leaders send their snapshots in the format of etcd's database file.
     EtcdSnapshots,
-    /// A copy of a member is started with `--force-new-cluster`.
+    /// A copy of a member's data is started with `--force-new-cluster`.
     ForceNewCluster,
-    /// Members talk through the shipped peer transport.
+    /// Members communicate through the production peer transport, instead of by single simulated messages.
     Transport,
-    /// Clients go through the gRPC proxy.
+    /// The run has one or two gRPC proxies, with clients of their own.
     Proxy,
-    /// Nodes have little room for entries, proposals and reads.
+    /// Members have small limits on their buffered entries, proposals and reads.
     SmallLimits,
-    /// Faults beyond the cluster's tolerance take the place of the plan's faults and clients.
+    /// The plan's faults and clients are replaced by a disaster: faults beyond what the cluster can tolerate.
     Disaster,
-    /// At the end, the disks of some members or all become slow and stay so.
+    /// At the end of the run, the disks of some or all members become slow and stay slow.
     SlowDisks,
-    /// Clients abandon calls, and repeat them on other members.
+    /// Clients abandon calls, and retry them on other members.
     Retries,
-    /// The life of an archive, with several clusters, takes the place of the plan's faults and clients.
+    /// The plan's faults and clients are replaced by a backup scenario, in which several clusters back up to and
+    /// restore from one archive.
     ArchiveLife,
-    /// Quotas by prefix are set, changed and removed, and a client writes until it meets them.
+    /// Key-prefix quotas are set, changed and removed, and a client writes until it reaches them.
     Quotas,
-    /// Clients send credentials in every form, and every option of the v2 API and of the proxy's methods.
+    /// Clients send credentials in every accepted form, and use every request option of the v2 API and of the gRPC
+    /// proxy's methods.
     EveryOption,
-    /// What was revoked, canceled, expired or compacted is tried again later, on every member.
+    /// A client retries old requests on every member, with tokens, permissions, leases and revisions that have since
+    /// been revoked, expired or compacted.
     Revisits,
-    /// Faults draw the details that a plan does not name, such as which row is wrong.
+    /// Faults randomize details that the plan does not specify, such as which backend row is corrupted.
     VariedFaults,
-    /// Constants of the shipped code and the memory budget have drawn values.
+    /// The server's internal constants (`Knob`s) and its memory budget get random values.
     Knobs,
-    /// What members hold in memory is compared with a fresh load of their backends.
+    /// Each member's in-memory state is repeatedly compared with a fresh load of its backend.
     Audits,
-    /// Snapshots travel as the backend's files, if members talk through the shipped transport.
+    /// Snapshots are sent as the backend's table files. Has an effect only together with [`Extra::Transport`].
     TableFiles,
-    /// The seed's run of managed membership takes the place of the plan.
+    /// The plan is ignored, and its seed is run as a simulation of managed membership instead.
     Managed,
-    /// A disaster's writes also overwrite and delete, and all values and revisions are judged.
+    /// In a run with [`Extra::Disaster`], the client also overwrites and deletes keys, and all served values and
+    /// revisions are checked.
     Overwrites,
-    /// A degraded member relays its clients' calls, as it does by default.
+    /// A degraded member relays its clients' requests to a peer, as it does by default in production.
     Relay,
-    /// At the end, the leader's backend is damaged while followers lag.
+    /// At the end of the run, the leader's backend is damaged while followers lag.
     DamagedLeader,
-    /// Clients move money between accounts, and no read may show a part of a transfer.
+    /// Clients move money between accounts in transactions, and no read may show half of a transfer.
     Bank,
     /// For a while, a member serves its clients' requests, but its responses are lost.
     LostResponses,
-    /// At the end, an operator asks for changes that would endanger the cluster.
+    /// At the end of the run, an operator requests changes of the membership or the leader that would endanger the
+    /// cluster and must be rejected.
     UnsafeRequests,
-    /// The run is repeated with a power loss at each disk operation of each restarted member. Takeovers and restores lose
-    /// power at each of their operations, too.
+    /// The run is repeated once for each disk operation of each restarted member, with a power loss in that operation.
+    /// Takeovers from etcd and restores are tested with a power loss in each of their operations, too.
     EveryPowerLoss,
-    /// The run exercises one part of the server. It tries no power losses on copies, and ends without the costly scripted checks.
+    /// Keeps a short, focused run cheap: it does not test power losses on copies of the members' disks, and ends
+    /// without the expensive scripted checks.
     Dense,
-    /// A run that ends early has clients of the v2 API.
+    /// Adds clients of the v2 API to a run with [`Extra::EarlyEnd`].
     V2,
-    /// At the end of a run that ends early, members come to differ.
+    /// At the end of a run with [`Extra::EarlyEnd`], a member's state is made to diverge from the others', which the
+    /// cluster must detect.
     Divergence,
-    /// At the end of a run that ends early, an operator replaces the leader.
+    /// At the end of a run with [`Extra::EarlyEnd`], an operator adds a learner, promotes it, and removes the leader.
     RoutineRequests,
 }
 
-/// Options that a seed may draw, each with its chance in a million. The others name a kind of run, or belong to one.
+/// A table of scenario options that a seed may draw, each with its chance in a million. Options that are in no such
+/// table select a kind of run, or are set only by one.
 type Options = &'static [(Extra, u32)];
 
-/// How tasks are interleaved.
+/// The scenario options that change how tasks are interleaved, with their chances in a million.
 const SCHEDULERS: Options = &[(Extra::Holds, 500_000), (Extra::Priorities, 400_000)];
 
-/// How members are configured, and how closely they are audited.
+/// The scenario options that change how members are configured and audited, with their chances in a million.
 const CONFIGURATIONS: Options = &[
     (Extra::EtcdSnapshots, 200_000),
     (Extra::Transport, 500_000),
@@ -102,7 +116,8 @@ const CONFIGURATIONS: Options = &[
     (Extra::Relay, 750_000),
 ];
 
-/// What clients and operators do beyond the plan's steps.
+/// The scenario options that add activity of clients and operators to the plan's steps, with their chances in a
+/// million.
 const WORKLOADS: Options = &[
     (Extra::WholeApi, 400_000),
     (Extra::Rude, 500_000),
@@ -117,7 +132,8 @@ const WORKLOADS: Options = &[
     (Extra::Bank, 50_000),
 ];
 
-/// What goes wrong beyond the plan's faults. A plan without faults gets none of these.
+/// The scenario options that add faults to those of the plan, with their chances in a million. A plan without faults
+/// gets none of them.
 const FAULTS: Options = &[
     (Extra::Aftershocks, 400_000),
     (Extra::Takeovers, 150_000),
@@ -127,37 +143,40 @@ const FAULTS: Options = &[
 ];
 
 impl Extra {
-    /// All options that a seed may draw, each with its chance in a million.
+    /// Returns all scenario options that a seed may draw, each with its chance in a million.
     pub(crate) fn shares() -> Vec<(Self, u32)> {
         [SCHEDULERS, CONFIGURATIONS, WORKLOADS, FAULTS].concat()
     }
 
-    /// The extras of a seed.
+    /// Draws the scenario options for `seed`. Each option has its own random generator, so adding one does not affect
+    /// the others.
     pub(crate) fn drawn(seed: u64) -> BTreeSet<Self> {
         let drawn = |(extra, share): &(Self, u32)| Rng::of(seed, &format!("extra {extra:?}")).chance(*share);
         Self::shares().into_iter().filter(drawn).map(|(extra, _)| extra).collect()
     }
 }
 
-/// A plan and its extras. A file that names none has none, so a pinned plan keeps its meaning when others are added.
+/// A plan together with its scenario options: all that is needed to replay a run. A file gets only the options that it
+/// names, so a pinned plan keeps its meaning when options are added to the simulator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Scenario {
-    /// What the run has beyond its plan.
+    /// The scenario options that are enabled in the run.
     #[serde(default)]
     pub extras: BTreeSet<Extra>,
-    /// The cluster, its faults and its clients.
+    /// The cluster's settings, the faults and the clients' steps.
     #[serde(flatten)]
     pub plan: Plan,
 }
 
 impl Scenario {
-    /// A plan with these extras.
+    /// Creates a scenario from `plan` with exactly the given scenario options.
     pub fn new(plan: Plan, extras: impl IntoIterator<Item = Extra>) -> Self {
         Self { extras: extras.into_iter().collect(), plan }
     }
 
-    /// A plan with the extras of its seed. One without faults gets none that is a fault.
+    /// Creates a scenario from `plan`, with the scenario options that its seed draws. A plan without faults gets no
+    /// option that injects faults.
     pub fn drawn(plan: Plan) -> Self {
         let mut extras = Extra::drawn(plan.seed);
         extras.retain(|extra| !plan.faults.is_empty() || FAULTS.iter().all(|(fault, _)| fault != extra));

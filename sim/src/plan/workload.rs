@@ -1,4 +1,5 @@
-//! Draws a run's workload: a profile, and from it the steps of each client.
+//! Draws the client workload of a plan: first a profile (how many keys, which kinds of requests), and from that the
+//! steps of each client. The generators in `swarm` call this, and `clients::worker` performs the steps.
 
 use super::{
     Action, AuthStep, ClusterSettings, CompareStep, OpStep, PutStep, RangeStep, Rev, SessionsStep, Span,
@@ -12,19 +13,21 @@ use crate::base::{
 const MS: Micros = 1_000;
 const SECOND: Micros = 1_000_000;
 
-/// How many keys the clients of a tiny or dense world share at most.
+/// The maximum number of keys that the clients of a tiny or dense scenario share.
 const CROWDED_KEYS_MAX: u8 = 3;
 
-/// A run's workload profile.
+/// The parameters from which the steps of a run's clients are drawn, such as the number of keys and the mix of
+/// requests.
 #[derive(Clone)]
 struct Profile {
     keys: u8,
-    /// Of these keys the first, which users may touch; 0 where their permissions are drawn.
+    /// The number of keys, counted from the first, on which non-root users get fixed permissions. If 0, their
+    /// permissions are drawn at random instead.
     own: u8,
-    /// Ranges are of one key each.
+    /// Whether every key range in a request covers just one key.
     single: bool,
     leases: u8,
-    /// Kinds of steps, each as often as it is in here.
+    /// The numbers of the kinds of steps that `action` draws from. A kind is repeated in proportion to its weight.
     kinds: Vec<u8>,
     values: u64,
     serializable: u32,
@@ -32,21 +35,22 @@ struct Profile {
     scale: Scale,
 }
 
-/// How much there is of what has a name, and how long things last.
+/// The size of a workload: how many locks, users and watch ids it has, and how long its leases and other activities
+/// last.
 #[derive(Clone, Copy)]
 struct Scale {
-    /// The longest TTL, in seconds.
+    /// The maximum TTL of a lease, in seconds.
     ttl: u64,
-    /// How many revisions a client looks back or ahead at most.
+    /// The maximum distance between a revision in a request and the newest revision that the client has seen.
     revisions: u64,
-    /// Locks, and elections.
+    /// The number of distinct lock names, and also of election names.
     names: u64,
-    /// Users beside root, and roles beside root.
+    /// The number of users other than root, and also of roles other than root.
     users: u64,
     watch_ids: u64,
-    /// How many in a million puts are on a lease.
+    /// The chance in a million that a put attaches its key to a lease.
     leased: u32,
-    /// By what all spans are divided.
+    /// The divisor of all drawn durations, such as how long a lock is held. It is above 1 in short runs.
     haste: Micros,
 }
 
@@ -63,7 +67,7 @@ impl Scale {
     }
 }
 
-/// What all clients of a tiny world are about.
+/// The part of the API on which all clients of a tiny or dense scenario concentrate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Feature {
     Keys,
@@ -72,7 +76,7 @@ pub(crate) enum Feature {
     Leases,
     Turns,
     Auth,
-    /// Users, leases, watches and compactions, all on the same keys. Only dense worlds have it.
+    /// Users, leases, watches and compactions together, all on the same keys. Only dense scenarios use this.
     Shared,
 }
 
@@ -80,7 +84,8 @@ impl Feature {
     pub const ALL: [Self; 6] =
         [Self::Keys, Self::History, Self::Watches, Self::Leases, Self::Turns, Self::Auth];
 
-    /// Its kinds of steps, as [`action`] numbers them.
+    /// Returns the kinds of steps that exercise this feature, as the numbers that [`action`] matches on, repeated by
+    /// weight.
     const fn kinds(self) -> &'static [u8] {
         match self {
             Self::Keys => &[0, 0, 2, 2, 4, 5, 5, 19],
@@ -94,8 +99,9 @@ impl Feature {
     }
 }
 
-/// The steps of the clients of a tiny or dense world, who all use the same few things. Together they take `steps_max` steps at
-/// most, and a sixth of that at least.
+/// Draws the steps of each client of a short scenario, in which all clients use `feature` on the same few keys.
+/// Together they take between about a sixth of `steps_max` and `steps_max` steps. With authentication, an administrator
+/// is added as the last client.
 pub(crate) fn crowd(
     rng: &Rng,
     knobs: &ClusterSettings,
@@ -115,7 +121,7 @@ pub(crate) fn crowd(
         haste: *rng.pick(&[8, 24]),
     };
     let (keys, modest) = (rng.between(2, CROWDED_KEYS_MAX.into()) as u8, knobs.auth && rng.chance(600_000));
-    // Modest users have the three roles that may read, write, and both.
+    // Users with fixed permissions need three roles: read, write, and both.
     let scale = Scale { users: if modest { 3 } else { scale.users }, ..scale };
     let profile = Profile {
         keys,
@@ -130,7 +136,8 @@ pub(crate) fn crowd(
     };
     let count = rng.between(2, 6);
     let each = rng.log_between(steps_max / 6, steps_max) / count;
-    // They begin when there may be a leader, and come in bursts: a pause, and some steps close upon each other.
+    // Clients begin when a leader is likely to exist, and work in bursts: a pause, then several steps in quick
+    // succession.
     let (begin, burst) = (knobs.first_leader_by(), rng.between(1, 8));
     let pause = calm_from.saturating_sub(begin) / each.max(1);
     let client = |_| {
@@ -152,8 +159,9 @@ pub(crate) fn crowd(
     all
 }
 
-/// The steps of a client that stays at `member`, and watches each key by itself from `begin` on, through a fault phase of the length
-/// `busy` and the recovery. It requests progress notifications, so the oracle knows how far even an idle watch has come.
+/// Returns the steps of a client that stays at `member` and has a separate watch on each key. It watches from `begin`
+/// on, through a fault phase of length `busy` and one more second. It requests progress notifications, so the oracle
+/// knows how far even an idle watch has come.
 pub(crate) fn observer(member: Address, begin: Micros, busy: Micros) -> Vec<Step> {
     let watch = |key| WatchStep {
         wait: 0,
@@ -174,7 +182,8 @@ pub(crate) fn observer(member: Address, begin: Micros, busy: Micros) -> Vec<Step
         .into()
 }
 
-/// The steps of all clients of a run.
+/// Draws the steps of each client of a full-size plan: up to about `steps_max` in total, spread over the time until
+/// `calm_from`. With authentication, an administrator is added as the last client.
 pub fn clients(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, steps_max: u64) -> Vec<Vec<Step>> {
     let count = rng.log_between(1, 12);
     let mut kinds: Vec<u8> = (0..STEP_KINDS)
@@ -202,7 +211,7 @@ pub fn clients(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, steps_max:
     };
     let total = rng.log_between(steps_max / 8, steps_max);
     let each = (total / count).max(1);
-    // The steps spread over the storm, whatever their number.
+    // The steps are spread over the fault phase, whatever their number.
     let pause = (calm_from / each).max(MS);
     let mut all: Vec<Vec<Step>> = (0..count)
         .map(|_| {
@@ -230,13 +239,14 @@ pub fn clients(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, steps_max:
     all
 }
 
-/// Who sets up users and roles, and goes on changing them.
+/// Draws the steps of the administrator: a client that acts as root, creates the users and roles, enables
+/// authentication, and then keeps changing them.
 fn admin(rng: &Rng, profile: &Profile, calm_from: Micros) -> Vec<Step> {
     let begin = Step { wait: rng.below(calm_from / 2), action: Action::Become { user: Some(0) } };
     let mut steps = vec![begin];
     let at_once = |step| Step { wait: rng.below(20 * MS), action: Action::Auth(step) };
     steps.extend(users(rng, profile).into_iter().map(at_once));
-    // Where users do what they may, that hardly changes.
+    // Users with fixed permissions mostly stay within them, so those permissions should seldom change.
     let changes = if profile.own > 0 { rng.log_between(1, 8) } else { rng.log_between(4, 120) };
     let pause = (calm_from / changes).max(MS);
     for _ in 0..changes {
@@ -245,12 +255,13 @@ fn admin(rng: &Rng, profile: &Profile, calm_from: Micros) -> Vec<Step> {
     steps
 }
 
-/// How many transactions are within each other at most: more than a member takes.
+/// The maximum nesting depth of a generated transaction. It is deliberately more than a member accepts.
 const NESTED_MAX: u64 = 140;
 
 const STEP_KINDS: u8 = 20;
 
-/// What a run may be about: leases, compaction of keys that come and go, watches behind a compaction, turns.
+/// Groups of step kinds, of which a run may emphasize one: leases, compaction of created and deleted keys, watches with
+/// compaction, and locks and elections.
 const THEMES: [&[u8]; 4] = [&[8, 10, 11, 18, 18], &[0, 0, 4, 7, 16], &[0, 7, 13, 14], &[15, 17, 18]];
 
 fn action(rng: &Rng, knobs: &ClusterSettings, profile: &Profile) -> Action {
@@ -307,17 +318,19 @@ fn action(rng: &Rng, knobs: &ClusterSettings, profile: &Profile) -> Action {
     }
 }
 
-/// How many keys are users' own at most.
+/// The maximum number of keys on which non-root users get fixed permissions (`Profile::own`).
 const OWN_KEYS_MAX: u8 = 6;
 
-/// What a user may do; in `bold` of a million, with one forbidden thing inside.
+/// Draws an action that uses only the keys on which non-root users have permissions. With a chance of `bold` in a
+/// million, it draws a transaction that contains one forbidden operation instead.
 fn permitted(rng: &Rng, knobs: &ClusterSettings, profile: &Profile, bold: u32) -> Action {
     let own = Profile { keys: profile.own, single: true, ..profile.clone() };
     if !rng.chance(bold) {
         return action(rng, knobs, &own);
     }
     let key = rng.between(profile.own.into(), u64::from(profile.keys) - 1) as u8;
-    // Somebody else's key; or the old value of an own one, which is forbidden to who may only write.
+    // A key outside the user's permissions, or the previous value of a permitted key, which a write-only user may not
+    // read.
     let forbidden = match rng.below(5) {
         0 => OpStep::Put(PutStep { key, ..put(rng, profile) }),
         1 => OpStep::Range(RangeStep { span: Span::Key(key), rev: Rev::Now, ..range(rng, &own, false) }),
@@ -325,7 +338,8 @@ fn permitted(rng: &Rng, knobs: &ClusterSettings, profile: &Profile, bold: u32) -
         3 => OpStep::Put(PutStep { prev_kv: true, ..put(rng, &own) }),
         _ => OpStep::Delete { span: span(rng, &own), prev_kv: true },
     };
-    // To who may only read, or only write, a drawn transaction is mostly forbidden by itself.
+    // For a read-only or write-only user, a random transaction is usually forbidden anyway, so half of them start
+    // empty.
     let mut around = if rng.chance(500_000) { txn(rng, &own, 2) } else { TxnStep::default() };
     let branch = if rng.chance(500_000) { &mut around.success } else { &mut around.failure };
     branch.push(match rng.chance(500_000) {
@@ -351,7 +365,8 @@ fn span(rng: &Rng, profile: &Profile) -> Span {
     }
 }
 
-/// Zero, one seen a while ago, or one that is not yet; `ahead` in a million of the last.
+/// Draws a revision for a request. With a chance of `ahead` in a million it is a future revision; otherwise it is a
+/// recent one, or occasionally revision 1.
 fn revision(rng: &Rng, profile: &Profile, ahead: u32) -> Rev {
     if rng.chance(ahead) {
         return Rev::Ahead(rng.log_between(1, profile.scale.revisions.min(50)) as i64);
@@ -390,7 +405,7 @@ fn range(rng: &Rng, profile: &Profile, alone: bool) -> RangeStep {
 
 fn txn(rng: &Rng, profile: &Profile, depth: u32) -> TxnStep {
     let compares = (0..rng.below(3)).map(|_| compare(rng, profile)).collect();
-    // No key may be put twice on one way through; what etcd refuses is worth asking for now and then.
+    // etcd rejects a transaction that puts a key twice on one path. That is worth testing, so it is not avoided here.
     let ops = || {
         let count = rng.log_between(1, 5) - u64::from(rng.chance(200_000));
         (0..count)
@@ -420,7 +435,7 @@ fn compare(rng: &Rng, profile: &Profile) -> CompareStep {
     }
 }
 
-/// A stream of watches.
+/// Draws a watch stream with one to five watches.
 fn stream(rng: &Rng, profile: &Profile) -> StreamStep {
     let count = if rng.chance(500_000) { 1 } else { rng.between(2, 5) };
     StreamStep {
@@ -452,7 +467,7 @@ fn watch(rng: &Rng, profile: &Profile) -> WatchStep {
     }
 }
 
-/// A turn at a lock or an election.
+/// Draws one use of the Lock or Election service: acquiring, holding and releasing.
 fn turn(rng: &Rng, profile: &Profile) -> TurnStep {
     TurnStep {
         election: rng.chance(400_000),
@@ -480,12 +495,14 @@ fn sessions(rng: &Rng, profile: &Profile) -> SessionsStep {
     }
 }
 
-/// Users, roles and what they may, from nothing to authorization that is on.
+/// Draws the Auth requests that create root, the other users, and their roles and permissions, and finally enable
+/// authentication.
 fn users(rng: &Rng, profile: &Profile) -> Vec<AuthStep> {
     let mut steps = vec![AuthStep::UserAdd { user: 0 }, AuthStep::GrantRole { user: 0, role: 0 }];
     for role in 1..=profile.scale.users as u8 {
         steps.push(AuthStep::RoleAdd { role });
-        // Each key of users' own by itself; one role may read them, one may write them, and one both.
+        // Each key gets a separate permission. The first role may read these keys, the second may write them, and the
+        // third both.
         let access = i32::from(role) - 1;
         steps.extend((0..profile.own).map(|key| AuthStep::Permit { role, span: Span::Key(key), access }));
         if profile.own == 0 {
@@ -505,7 +522,7 @@ fn permit(rng: &Rng, profile: &Profile, role: u8) -> AuthStep {
     AuthStep::Permit { role, span, access: *rng.pick(&[0, 1, 2, 2]) }
 }
 
-/// A change of users or roles, or a question; what can't be done is asked for as well.
+/// Draws a random Auth request that changes or queries users and roles. It may be one that the server must reject.
 fn auth(rng: &Rng, profile: &Profile) -> AuthStep {
     let user = rng.between(1, profile.scale.users) as u8;
     let role = rng.between(1, profile.scale.users) as u8;
@@ -532,7 +549,7 @@ fn auth(rng: &Rng, profile: &Profile) -> AuthStep {
     }
 }
 
-/// Whom a client logs in as: root, a user, or nobody.
+/// Draws the user as whom a client logs in: `Some(0)` is root, and `None` means no credentials.
 fn somebody(rng: &Rng, scale: Scale) -> Option<u8> {
     match rng.below(10) {
         0..3 => Some(0),

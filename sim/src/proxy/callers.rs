@@ -1,4 +1,6 @@
-//! Clients that make calls through the proxies, and now and then past them.
+//! Simulated clients that send KV and Lease requests through the gRPC proxies, and occasionally write to a member
+//! directly. They read around their writes in order to expose stale entries in a proxy's cache. The proxy workload
+//! starts them for the fault phase.
 
 use bytes::Bytes;
 use futures_util::future::join;
@@ -15,12 +17,12 @@ use crate::{
     plan::Extra,
 };
 
-/// Takes steps, one after the other, for ever.
+/// Runs one client that keeps sending random requests through the proxies. Never returns.
 pub(super) async fn work<H: Host>(proxies: &Proxies<H>) {
     let site = &*proxies.site;
     loop {
         let caller = Caller { site, instance: proxies.next().await, identity: site.logins.any(&site.rng) };
-        // Some give up while the proxy works for them.
+        // Some clients give up while the proxy is still handling their call.
         let patience = if site.rng.chance(80_000) { site.rng.log_between(100, SECOND) } else { 8 * SECOND };
         tokio::select! {
             biased;
@@ -30,7 +32,8 @@ pub(super) async fn work<H: Host>(proxies: &Proxies<H>) {
     }
 }
 
-/// A client during one step.
+/// A client of the proxies for the duration of one step: the proxy process that it calls, and the identity that it
+/// uses.
 struct Caller<'a, H: Host> {
     site: &'a Site<H>,
     instance: Instance<H>,
@@ -47,7 +50,7 @@ impl<H: Host> Caller<'_, H> {
                 let leases = (0..rng.between(1, 4)).map(|_| requests.lease()).collect();
                 self.instance.renew(self.site.logins.metadata(self.identity), leases).await;
             }
-            // In a namespace, this would be the key that is the prefix itself.
+            // In a namespace, the empty key would map to the prefix itself.
             (_, Call::Range(range)) if rng.chance(10_000) => {
                 self.call(pb::RangeRequest { key: Bytes::new(), ..range }).await
             }
@@ -75,8 +78,8 @@ impl<H: Host> Caller<'_, H> {
         }
     }
 
-    /// Reads what a call changes: before it, during it and after it. What is left in a cache shows only until the next
-    /// write. The call goes through any proxy.
+    /// Sends `call` through a random proxy, and reads the keys that it changes before, during and after it. The reads
+    /// must be this close, because a stale cache entry is visible only until the next write.
     async fn read_around(&self, proxies: &Proxies<H>, call: Call) {
         let (site, read) = (self.site, self.site.requests.read_of(&call));
         let instance = site.rng.pick(&[proxies.ready(), vec![self.instance.clone()]].concat()).clone();
@@ -95,7 +98,7 @@ impl<H: Host> Caller<'_, H> {
         self.call(read).await;
     }
 
-    /// Puts keys on a lease, and reads one of them before and after its end.
+    /// Grants a lease, attaches keys to it, and reads one of these keys before and after revoking the lease.
     async fn use_a_lease(&self) {
         let (requests, key) = (&self.site.requests, self.site.requests.key());
         let (grant, read) = (requests.grant(), pb::RangeRequest { key: key.clone(), ..Default::default() });
@@ -107,7 +110,8 @@ impl<H: Host> Caller<'_, H> {
         self.call(read).await;
     }
 
-    /// Puts at a member: just outside the namespace, or a key that the proxies serve, unless they may hold it.
+    /// Puts a key on `lease` directly at a member, bypassing the proxies. The key is either just outside the proxies'
+    /// namespace, or one that they serve; the latter only if they don't cache keys by leasing.
     async fn bypass(&self, lease: i64) {
         let site = self.site;
         let (rng, namespace) = (&site.rng, site.setup.namespace.as_bytes());

@@ -1,7 +1,8 @@
-//! What the proxies have to show in the liveness phase.
+//! The liveness checks for the gRPC proxies, which the proxy workload runs after the faults have ended. Watches must
+//! get their events, calls must get responses, and the caches must be used and stay within their limits.
 //!
-//! The cluster may still be recovering then. So a proxy is late only if it does nothing for a while, although the
-//! cluster owes it nothing and has failed none of its requests.
+//! The cluster may still be recovering at that time. So a proxy counts as late only if it makes no progress for a
+//! while, although it is not waiting for the cluster and none of its upstream requests has failed.
 
 use bytes::Bytes;
 use kontiki::wire::etcdserverpb::{self as pb, request_op::Request};
@@ -17,18 +18,24 @@ use crate::{
     history::{Outcome, Reply},
 };
 
-/// From the end of the faults on, for so long the cluster is given to serve the proxies.
+/// How long after the end of the faults the proxy checks are retried, if the cluster fails their requests. After that
+/// they are skipped.
 const TRIED_FOR: Micros = 7 * SECOND;
 const RETRY_PAUSE: Micros = 300 * MS;
 const LOOK_EVERY: Micros = 20 * MS;
-/// A proxy that is idle for so long is not going to do what is due.
+/// How long a proxy may be idle, with no upstream request in flight and no events outstanding, before a missing result
+/// counts as a violation.
 const IDLE_MAX: Micros = 3 * SECOND;
-/// Nor is one that has made so many calls for it.
+/// How many upstream calls the proxies may make while a check waits for a result, before the missing result counts as a
+/// violation.
 const CALLS_MAX: u64 = 300;
-/// Progress notifications are waited for if members send them this often, in milliseconds.
+/// The longest interval of the members' watch progress notifications, in milliseconds, at which the checks still wait
+/// for such a notification.
 const PROGRESS_MS_MAX: u64 = 500;
 
-/// Watches get their events and share the cluster's, calls get their responses, and the caches are used within bounds.
+/// Checks that the proxies work after the faults: client watches get their events and share upstream watches, calls get
+/// responses, and the caches are used and stay within their limits. Retries for `TRIED_FOR` if the cluster fails a
+/// request.
 pub(super) async fn serves<H: Host>(proxies: &Proxies<H>) {
     let site = &proxies.site;
     let rounds = async {
@@ -44,7 +51,7 @@ pub(super) async fn serves<H: Host>(proxies: &Proxies<H>) {
     }
 }
 
-/// All clients have left, so the proxies need no watch of the cluster any more.
+/// Checks that the proxies have closed all their upstream watches. Call this after all their clients have left.
 pub(super) async fn lets_go<H: Host>(proxies: &Proxies<H>) {
     proxies.site.world.host.sleep(RETRY_PAUSE).await;
     for instance in proxies.ready() {
@@ -53,7 +60,8 @@ pub(super) async fn lets_go<H: Host>(proxies: &Proxies<H>) {
     }
 }
 
-/// None if the cluster has got in the way.
+/// Runs all liveness checks of the proxies once. Returns `None` if they could not finish because the cluster had no
+/// leader or failed a request.
 async fn round<H: Host>(proxies: &Proxies<H>) -> Option<()> {
     let site = &proxies.site;
     let leader = site.world.leader()?;
@@ -68,7 +76,9 @@ async fn round<H: Host>(proxies: &Proxies<H>) -> Option<()> {
     Some(())
 }
 
-/// Waits until nothing is `wrong`, and fails the run if that lasts. `is_owed` tells whether the cluster owes events.
+/// Waits until `wrong` returns no violation, and fails the run with that violation if the proxy stays idle or keeps
+/// calling the cluster for too long. Time does not count as idle while `is_owed` says that the cluster has yet to send
+/// events. Returns `None` if an upstream request fails meanwhile.
 async fn demand<H: Host>(
     site: &Site<H>,
     is_owed: impl Fn() -> bool,
@@ -94,13 +104,15 @@ async fn demand<H: Host>(
     Some(())
 }
 
-/// The same for a call.
+/// Awaits a `call` to a proxy, and fails the run if the proxy stalls on it; `what` names the call in the violation.
+/// Returns `None` if an upstream request fails meanwhile.
 async fn in_time<H: Host, T>(site: &Site<H>, what: &str, call: impl Future<Output = T>) -> Option<T> {
     let late = demand(site, || false, || Some(format!("proxy/late: {what} has no response")));
     tokio::select! { biased; response = call => Some(response), _ = late => None }
 }
 
-/// Does the same to all keys, at a member. Returns the revision.
+/// Applies `op` to every key of the proxy workload, in one transaction that is sent directly to `member`. Returns the
+/// resulting revision, or `None` if the call fails.
 async fn write_all<H: Host>(site: &Site<H>, member: Address, op: fn(Bytes) -> Request) -> Option<i64> {
     let mut txn = pb::TxnRequest::default();
     for key in &site.requests.keys {
@@ -110,7 +122,8 @@ async fn write_all<H: Host>(site: &Site<H>, member: Address, op: fn(Bytes) -> Re
     Some(site.logins.direct.call(member, txn).await.reply()?.header()?.revision)
 }
 
-/// Puts all keys and deletes them, so that each watch has an event.
+/// Puts and then deletes all keys, so that every watch has an event. Then checks that the proxies deliver the events,
+/// and merge client watches into shared upstream watches. Returns `None` if the cluster fails a request.
 async fn watches<H: Host>(proxies: &Proxies<H>, leader: Address) -> Option<()> {
     let (site, instances) = (&proxies.site, proxies.ready());
     let before: Vec<u64> = instances.iter().map(|instance| instance.upstream.observer().tick()).collect();
@@ -128,7 +141,9 @@ async fn watches<H: Host>(proxies: &Proxies<H>, leader: Address) -> Option<()> {
     Some(())
 }
 
-/// Writers would wait for the leasing keys of these until they expire.
+/// Revokes the leases of all leasing sessions except the current session of each of the `instances`. Otherwise writers
+/// would wait for the keys held by abandoned sessions until those leases expire. Returns `None` if a revocation gets no
+/// response.
 pub(super) async fn revoke_lost_sessions<H: Host>(
     site: &Site<H>,
     instances: &[Instance<H>],
@@ -153,7 +168,8 @@ async fn calls<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
         let leases = vec![site.requests.lease(), site.requests.lease()];
         in_time(site, "a renewal", instance.renew(site.logins.metadata(identity), leases)).await?;
     }
-    // Without a user, a holder can't give up its keys; and a slow member takes long to tell it to.
+    // With authentication, a proxy has no user with which to release its held keys. With slow reads, a member takes
+    // long to notify it.
     if !Excuse::ProxyHeldKey
         .applies(site.has_leasing() && (site.world.knobs.auth || site.world.knobs.read > 0))
     {
@@ -186,14 +202,14 @@ async fn caches<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
             return Excuse::UnfinishedCheck.applies(world.knobs.auth).then_some(());
         };
         let (second, served) = read(instance, key, true).await?;
-        // With ordering, a newer response in between outdates the first.
+        // With ordering, a newer response in between makes the cached one stale.
         if served != Served::Cached
             && !Excuse::ProxyOutdatedCache.applies(first.header != second.header || site.setup.ordering)
         {
             world.fail(format!("proxy/cache: the response for {key:?} was not kept"));
         }
     }
-    // What is served without any time passing is held.
+    // A linearizable read that takes no virtual time was served from a key that the proxy holds by leasing.
     let (now, mut count, mut bytes) = (world.host.now(), 0, 0);
     for key in keys.iter().rev() {
         let (reply, _) = read(instance, key, false).await?;

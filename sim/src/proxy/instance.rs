@@ -1,4 +1,5 @@
-//! The proxies' processes: how they start, serve a call, and suffer faults.
+//! The simulated processes of the gRPC proxies. This module starts the production proxy services in a process, passes
+//! client calls to them and reports each call to the observer. It also restarts, pauses and isolates proxies.
 
 use std::{
     future::poll_fn,
@@ -28,24 +29,25 @@ use crate::{
     history::{Call, Outcome, Reply},
 };
 
-/// The address of the first proxy.
+/// The simulated network address of the first proxy. Further proxies get the following addresses.
 const ADDRESS: Address = 200;
 
 pub(super) fn request<M>(metadata: &MetadataMap, message: M) -> Request<M> {
     Request::from_parts(metadata.clone(), Extensions::default(), message)
 }
 
-/// One process of a proxy.
+/// One running process of a gRPC proxy. A restart of the proxy creates a new `Instance`.
 #[derive(Clone)]
 pub(super) struct Instance<H: Host> {
     pub upstream: Upstream<H>,
     pub services: Services,
-    /// Whether it has begun to serve.
+    /// Whether the proxy's services have finished starting, so that clients may call them.
     ready: Arc<Mutex<bool>>,
 }
 
 impl<H: Host> Instance<H> {
-    /// `floor` is the newest revision that the process before it has responded with.
+    /// Starts a process for the proxy with the index `place`. `floor` is the newest revision in any response of that
+    /// proxy's previous process; with ordering, the new one must not respond with an older revision.
     fn start(site: &Arc<Site<H>>, place: usize, floor: i64) -> Self {
         let (host, setup) = (&site.world.host, &site.setup);
         let observer = Observer::new(setup.clone(), floor);
@@ -64,7 +66,9 @@ impl<H: Host> Instance<H> {
         instance
     }
 
-    /// Has it serve a call. None if its process ends first, or if the response is wrong.
+    /// Has the proxy serve a client's `call`. Returns the outcome, and whether it came from a cache or from the
+    /// cluster. Returns `None` if the process dies first, or if the observer finds the response wrong, which fails the
+    /// run.
     pub async fn call(&self, metadata: MetadataMap, call: Call) -> Option<(Outcome, Served)> {
         let this = self.clone();
         let handler = async move {
@@ -85,7 +89,8 @@ impl<H: Host> Instance<H> {
         run_in(&self.upstream.site.world.host, self.upstream.process, handler).await.ok()?
     }
 
-    /// Has it renew leases on one stream, and returns when all have their response or the stream has failed.
+    /// Renews `leases` through the proxy on one keep-alive stream. Returns when each renewal has a response or the
+    /// stream has failed.
     pub async fn renew(&self, metadata: MetadataMap, leases: Vec<i64>) {
         let this = self.clone();
         let handler = async move {
@@ -157,7 +162,7 @@ impl<H: Host> Instance<H> {
     }
 }
 
-/// The proxies of a run, each with its newest process.
+/// The gRPC proxies of a run, each represented by its current process.
 pub(super) struct Proxies<H: Host> {
     pub site: Arc<Site<H>>,
     instances: Mutex<Vec<Instance<H>>>,
@@ -170,12 +175,12 @@ impl<H: Host> Proxies<H> {
         Self { site: site.clone(), instances }
     }
 
-    /// Those that serve.
+    /// Returns the proxy processes that have finished starting and serve clients.
     pub fn ready(&self) -> Vec<Instance<H>> {
         lock(&self.instances).iter().filter(|instance| *lock(&instance.ready)).cloned().collect()
     }
 
-    /// One of those, at a client's next step.
+    /// Waits until a client's next step is due and some proxy is ready, and returns a random ready proxy.
     pub async fn next(&self) -> Instance<H> {
         loop {
             self.site.world.until(self.site.next_step()).await;
@@ -186,21 +191,21 @@ impl<H: Host> Proxies<H> {
         }
     }
 
-    /// Restarts and pauses proxies, and cuts them off.
+    /// Injects up to three faults at random times. Each restarts a proxy, pauses it, or cuts it off from the cluster.
     pub async fn suffer(&self) {
         let (site, host, rng) = (&self.site, &self.site.world.host, &self.site.rng);
         for _ in 0..rng.below(4) {
             host.sleep(rng.log_between(site.calm_from / 16, site.calm_from / 2)).await;
             let place = rng.below(lock(&self.instances).len() as u64) as usize;
             let upstream = lock(&self.instances)[place].upstream.clone();
-            // Some outlast a leasing session.
+            // Some faults outlast a leasing session.
             let span = rng.log_between(SECOND / 10, SECOND)
                 + rng.below(2) * 2 * site.limits.session_ttl.unsigned_abs() * SECOND;
             match rng.below(3) {
                 0 => {
                     site.world.probe.count("proxy: restart");
                     host.kill(upstream.process);
-                    // With authentication it has no user to learn the revision with.
+                    // With authentication, the new process has no user with which to read the current revision.
                     let floor = if site.world.knobs.auth { 0 } else { upstream.observer().newest() };
                     let restarted = Instance::start(site, place, floor);
                     lock(&self.instances)[place] = restarted;

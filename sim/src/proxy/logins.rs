@@ -1,4 +1,6 @@
-//! Who the proxies' clients are. Several of them have the same token, so that they may share what others may not.
+//! The identities and auth tokens of the proxies' clients. Several clients use the same token, which tests that a proxy
+//! shares cached responses and watches only among clients with equal credentials. It also maps each token to the
+//! simulated client under which the proxy's upstream calls are recorded.
 
 use std::{collections::BTreeMap, sync::Mutex};
 
@@ -15,16 +17,18 @@ use crate::{
     drivers::host::{Host, Proof},
 };
 
-/// The number of the client that goes to the members directly.
+/// The client number, in the recorded history, of the client that bypasses the proxies and calls members directly.
 const DIRECT: u32 = 50_000;
-/// In the history, each proxy process and each token is a client, with a number from here on.
+/// The client numbers, in the recorded history, under which the proxies' upstream calls appear. Each proxy process and
+/// each token gets its own number.
 const PROXIES: std::ops::Range<u32> = 50_001..60_000;
-/// After this time a call to a member fails, as if its connection had broken.
+/// The timeout of a call to a member, from a proxy or from the direct client. After it the call fails as if its
+/// connection had broken.
 const PATIENCE: Micros = 2_000_000;
-/// The least time between two logins of a user.
+/// The minimum time between two logins of the same identity.
 const LOG_IN_PAUSE: Micros = 300_000;
 
-/// Whether a client of the history stands for a proxy.
+/// Whether the client number `client` in the recorded history stands for upstream calls of a proxy.
 pub(super) fn is_proxy(client: u32) -> bool {
     PROXIES.contains(&client)
 }
@@ -32,7 +36,7 @@ pub(super) fn is_proxy(client: u32) -> bool {
 struct Identity {
     user: Option<String>,
     token: Option<String>,
-    /// The name of the token's header.
+    /// The name of the gRPC metadata header that carries the token: `token` or `authorization`.
     header: &'static str,
     wants_leader: bool,
     again: Micros,
@@ -40,7 +44,7 @@ struct Identity {
 
 struct State<H: Host> {
     identities: Vec<Identity>,
-    /// The client that has got each token.
+    /// For each auth token, the simulated client that obtained it by logging in.
     clients: BTreeMap<String, Client<H>>,
     next: u32,
 }
@@ -48,14 +52,14 @@ struct State<H: Host> {
 pub(super) struct Logins<H: Host> {
     world: World<H>,
     passwords: Passwords,
-    /// It is root, and bypasses the proxies.
+    /// A client that acts as root and calls the members directly, bypassing the proxies.
     pub direct: Client<H>,
     state: Mutex<State<H>>,
 }
 
 impl<H: Host> Logins<H> {
     pub fn draw(world: World<H>, passwords: Passwords, rng: &Rng) -> Self {
-        // Where no member asks for tokens, some clients show one all the same.
+        // Some clients send a token even if the cluster has no authentication.
         let identity = |number: u8| Identity {
             user: world.knobs.auth.then(|| user_name(number)),
             token: (!world.knobs.auth && number > 0).then(|| format!("token{number}")),
@@ -69,17 +73,18 @@ impl<H: Host> Logins<H> {
         Self { world, passwords, direct, state }
     }
 
-    /// How many identities there are.
+    /// Returns the number of identities that the proxies' clients can use.
     pub fn count(&self) -> usize {
         lock(&self.state).identities.len()
     }
 
-    /// One of them; mostly the first.
+    /// Returns the index of a random identity. The first one is the most likely, so that clients often share it.
     pub fn any(&self, rng: &Rng) -> usize {
         if rng.chance(500_000) { 0 } else { rng.below(self.count() as u64) as usize }
     }
 
-    /// What the requests of an identity carry.
+    /// Returns the gRPC metadata for requests of the identity with this index: its token if it has one, and possibly
+    /// `hasleader`.
     pub fn metadata(&self, identity: usize) -> MetadataMap {
         let (identity, mut metadata) = (&lock(&self.state).identities[identity], MetadataMap::new());
         let token = identity.token.as_deref().map(|token| (identity.header, token));
@@ -89,26 +94,30 @@ impl<H: Host> Logins<H> {
         metadata
     }
 
-    /// Metadata with any token that a member has ever given.
+    /// Returns gRPC metadata with a random token from any earlier login, which may no longer be valid. Returns `None`
+    /// if no login has succeeded yet.
     pub fn old_metadata(&self, rng: &Rng) -> Option<MetadataMap> {
         let (clients, mut metadata) = (&lock(&self.state).clients, MetadataMap::new());
         metadata.insert("token", clients.keys().nth(rng.below(clients.len() as u64) as usize)?.parse().ok()?);
         Some(metadata)
     }
 
-    /// A client with a new number, which stands for a proxy.
+    /// Creates a simulated client with the next unused number in `PROXIES`, to make upstream calls on behalf of a
+    /// proxy.
     pub fn new_client(&self) -> Client<H> {
         let mut state = lock(&self.state);
         state.next += 1;
         Client::new(self.world.clone(), state.next - 1, PATIENCE).knowing(self.passwords.clone())
     }
 
-    /// The client that a member has given this caller's token to.
+    /// Returns the simulated client that obtained the token in `who`, or `None` if there is no token or it came from no
+    /// login.
     pub fn client_of(&self, who: &Who) -> Option<Client<H>> {
         lock(&self.state).clients.get(who.token()?).cloned()
     }
 
-    /// Gets a new token for an identity, from a member: a proxy only forwards that call.
+    /// Logs the identity with this index in again and stores its new token, unless it tried within `LOG_IN_PAUSE`. The
+    /// call goes directly to a member, since a proxy would only forward it.
     pub async fn log_in(&self, identity: usize, rng: &Rng) {
         let now = self.world.host.now();
         let user = {

@@ -1,11 +1,14 @@
-//! The gRPC proxy in front of the members, in a run with [`Extra::Proxy`]: its shipped services, with clients of their own.
+//! Simulates the gRPC proxy in front of the cluster, in runs with [`Extra::Proxy`]. The production proxy services run
+//! in simulated processes and have clients of their own. An `Observer` checks each proxy's responses against what the
+//! cluster sent to it.
 //!
 //! ```text
 //!   callers, watchers ──▶ instance: the proxy's services ──▶ upstream ──▶ members
 //!                             └──────▶ Observer ◀──────────────┘└──▶ History
 //! ```
 //!
-//! All of it is drawn from the seed, and is not part of the plan. [`crate::check::proxy`] has the rules.
+//! The proxies' settings, clients and faults are drawn from the seed, and are not part of the plan. The rules are in
+//! [`crate::check::proxy`].
 
 mod callers;
 mod examine;
@@ -32,7 +35,8 @@ use crate::{
     plan::Extra,
 };
 
-/// The workload of a run with [`Extra::Proxy`]. The channel closes when the proxies have been examined.
+/// The workload that runs the gRPC proxies and their clients, in a run with [`Extra::Proxy`]. Its channel closes when
+/// the proxies' liveness checks have finished.
 pub(crate) struct ProxyClients(oneshot::Receiver<()>);
 
 impl<H: Host> Workload<H> for ProxyClients {
@@ -76,7 +80,7 @@ async fn run<H: Host>(site: Arc<Site<H>>, running: oneshot::Sender<()>) {
     }
 }
 
-/// What the store says against the proxies of a run.
+/// Checks what the run's proxies told their clients against the cluster's recorded history, and returns the violations.
 pub(crate) fn check<H: Host>(world: &World<H>, history: &History) -> Vec<String> {
     let observers = lock(&world.proxies);
     if observers.is_empty() {

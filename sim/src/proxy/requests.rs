@@ -1,4 +1,5 @@
-//! Draws the requests of the proxies' clients. They have few keys, ranges and reads, so that they ask for the same.
+//! Generates the random requests that the proxies' clients send. They use only a few keys, ranges and distinct reads,
+//! so that clients often repeat each other's requests and exercise the proxy's cache and shared watches.
 
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
@@ -7,10 +8,10 @@ use kontiki::wire::etcdserverpb::{self as pb, compare::TargetUnion, request_op::
 
 use crate::{base::rng::Rng, history::Call};
 
-/// The ids of leases begin here.
+/// The leases that the proxies' clients grant get consecutive ids above this value.
 const LEASES: i64 = 5_000_000;
 
-/// The kinds of calls.
+/// The kinds of requests that the proxies' clients draw from.
 #[derive(Clone, Copy)]
 enum Kind {
     Range,
@@ -23,26 +24,27 @@ enum Kind {
 
 pub(super) struct Requests {
     rng: Rng,
-    /// In ascending order.
+    /// The keys that the proxies' clients use, in ascending order and without the namespace prefix.
     pub keys: Vec<Bytes>,
-    /// How often in a million a range is of one key.
+    /// The chance in a million that a key range covers just one key.
     single: u32,
-    /// How often in a million a read is serializable.
+    /// The chance in a million that a read is serializable.
     serializable: u32,
-    /// Each as often as it is in here.
+    /// The kinds of requests to draw from. A kind is repeated in proportion to its weight.
     kinds: Vec<Kind>,
     reads: Vec<pb::RangeRequest>,
     watched: Vec<(Bytes, Bytes)>,
-    /// The newest revision that a client has seen.
+    /// The newest revision that any client has seen in a proxy's response.
     seen: AtomicI64,
-    /// The id of the last lease.
+    /// The lease id in the most recently generated grant.
     lease: AtomicI64,
-    /// Makes each value unlike all others.
+    /// The number of puts generated so far. It is part of each value, which makes the values unique.
     written: AtomicI64,
 }
 
 impl Requests {
-    /// All keys begin with `stem`.
+    /// Draws the keys, the mix of requests, and the recurring reads and watch ranges of a run. All keys begin with
+    /// `stem`. With `leasing`, most reads are linearizable reads of a single key.
     pub fn draw(rng: Rng, stem: &str, leasing: bool) -> Self {
         let endings = &["0", "1", "1\0", "2", "3"][..rng.between(2, 5) as usize];
         let mut kinds = vec![Kind::Range; rng.between(4, 12) as usize];
@@ -72,11 +74,11 @@ impl Requests {
     }
 
     pub fn key(&self) -> Bytes {
-        // One of them is hot.
+        // One key is hot.
         if self.rng.chance(400_000) { &self.keys[1] } else { self.rng.pick(&self.keys) }.clone()
     }
 
-    /// A range with at least one of the keys.
+    /// Draws a `(key, range_end)` pair that covers at least one of the workload's keys.
     fn span(&self) -> (Bytes, Bytes) {
         let (one, other, all) = (self.key(), self.key(), Bytes::from_static(&[0]));
         match (self.rng.chance(self.single), self.rng.below(4)) {
@@ -88,12 +90,12 @@ impl Requests {
         }
     }
 
-    /// A revision that was seen lately.
+    /// Draws one of the last 12 revisions, counted from the newest that a client has seen.
     fn recent(&self) -> i64 {
         (self.seen.load(Relaxed) + 1 - self.rng.log_between(1, 12) as i64).max(1)
     }
 
-    /// One of the last two leases.
+    /// Returns the id of the newest lease, or sometimes of the one before it.
     pub fn lease(&self) -> i64 {
         self.lease.load(Relaxed) - i64::from(self.rng.chance(300_000))
     }
@@ -116,7 +118,8 @@ impl Requests {
         }
     }
 
-    /// Sets the options that [`Self::call`] leaves out.
+    /// Changes `call` to use request options that [`Self::call`] seldom or never sets, such as sorting or
+    /// `ignore_value`.
     pub fn vary(&self, call: &mut Call) {
         match call {
             Call::Range(range) => self.vary_range(range),
@@ -172,7 +175,8 @@ impl Requests {
         }
     }
 
-    /// A read of what a call changes.
+    /// Draws a range request that shows the effect of `call`: a read of a put's key, or of the revision just below a
+    /// compaction. For other calls it is an ordinary read.
     pub fn read_of(&self, call: &Call) -> pb::RangeRequest {
         let read = self.read();
         match call {
@@ -184,7 +188,7 @@ impl Requests {
 
     fn plain_read(&self) -> pb::RangeRequest {
         let (key, range_end) = self.span();
-        // A negative revision is the current one, too.
+        // A negative revision also means the current one.
         pb::RangeRequest {
             key,
             range_end,
@@ -193,11 +197,12 @@ impl Requests {
         }
     }
 
-    /// One of the run's reads, or one that differs from it in one field.
+    /// Draws one of the run's few recurring range requests, sometimes with one option changed. That tests whether the
+    /// proxy's cache tells similar requests apart.
     fn read(&self) -> pb::RangeRequest {
         let mut read = self.rng.pick(&self.reads).clone();
         read.serializable = self.rng.chance(self.serializable);
-        // It stays the same for a while.
+        // Rounded down, so that the same past revision is read for a while.
         let past = (self.seen.load(Relaxed) / 8 * 8).max(1);
         match self.rng.below(40) {
             0..5 => read.revision = past,

@@ -1,4 +1,6 @@
-//! What the proxies of a run and their clients have in common: what was drawn, and what they know of the cluster.
+//! The state that all gRPC proxies of a run and their clients share, in a [`Site`]: the randomly drawn proxy settings
+//! and fault rates, and counters of the traffic between the proxies and the cluster. The other modules of the proxy
+//! simulation all build on it.
 
 use std::{
     sync::{Mutex, MutexGuard},
@@ -32,24 +34,28 @@ pub(super) struct Site<H: Host> {
     pub limits: Limits,
     pub logins: Logins<H>,
     pub requests: Requests,
-    /// How often in a million something between a proxy and a member is held up, and how often it breaks.
+    /// The chance in a million that a request or response between a proxy and a member is delayed. `breaks` is the
+    /// chance that their connection breaks.
     pub holds: u32,
     pub breaks: u32,
-    /// All clients begin a burst of requests at the multiples of this, so that their requests meet.
+    /// The period of the clients' request bursts. Clients sometimes wait for the next multiple of this time, so that
+    /// their requests overlap.
     beat: Micros,
     traffic: Mutex<Traffic>,
 }
 
-/// What goes on between all proxies and the cluster.
+/// Counters and routing state for the traffic from all proxies to the cluster. The liveness checks use them to tell a
+/// stalled proxy from a slow cluster.
 #[derive(Default)]
 pub(super) struct Traffic {
-    /// The member that gets all of it, in the liveness phase.
+    /// If set, the only member to which the proxies may connect. The liveness checks set it to the leader.
     pub pinned: Option<Address>,
     pub calls: u64,
     pub in_flight: u64,
-    /// How many calls and streams have failed.
+    /// How many of the proxies' upstream calls and streams have failed.
     pub failures: u64,
-    /// The leases of all leasing sessions, by the client number of their process.
+    /// The leases that the proxies have granted for their leasing sessions, oldest first, as pairs of the proxy
+    /// process's client number and the lease id.
     pub sessions: Vec<(u32, i64)>,
 }
 
@@ -71,7 +77,8 @@ fn limits(rng: &Rng) -> Limits {
 impl<H: Host> Site<H> {
     pub fn draw(world: World<H>, plan: &Plan, passwords: Passwords, rng: Rng) -> Self {
         let (limits, leasing) = (limits(&rng), rng.chance(if plan.knobs.auth { 200_000 } else { 500_000 }));
-        // With leasing the keys are apart from the plan's, whose clients bypass the proxies. Otherwise they are the same.
+        // With leasing, the keys must differ from those of the plan's clients, which bypass the proxies. Otherwise they
+        // are the same.
         let (namespace, stem) = match (leasing, rng.chance(500_000)) {
             (true, true) => ("N/", "P"),
             (true, false) => ("", "P"),
@@ -110,19 +117,21 @@ impl<H: Host> Site<H> {
         self.world.host.now() >= self.calm_from
     }
 
-    /// Whether a fault strikes now, which it does so often in a million during the fault phase.
+    /// Decides whether to inject a fault now: with a chance of `per_million` in a million during the fault phase, and
+    /// never after it.
     pub fn strikes(&self, per_million: u32) -> bool {
         !self.is_calm() && self.rng.chance(per_million)
     }
 
-    /// When a client takes its next step.
+    /// Draws the virtual time of a client's next step: soon after now, or sometimes soon after the start of the next
+    /// burst.
     pub fn next_step(&self) -> Micros {
         let now = self.world.host.now();
         let from = if self.rng.chance(200_000) { (now / self.beat + 1) * self.beat } else { now };
         from + self.rng.log_between(20, self.beat / 8)
     }
 
-    /// Waits for a drawn time of at most `max`, and not beyond the fault phase.
+    /// Sleeps for a random time of at most `max`, but not beyond the end of the fault phase.
     pub async fn hold(&self, max: Micros) {
         let until = self.world.host.now() + self.rng.log_between(MS, max.max(MS));
         self.world.until(until.min(self.calm_from)).await;

@@ -1,6 +1,7 @@
-//! A proxy's runtime in a run: the members behind links that hold up, lose and break, and a simulated process.
+//! The runtime of a gRPC proxy in the simulator. It implements the proxy's `Cluster` trait with connections to the
+//! simulated members that can be delayed or broken, and its `Process` trait with simulated tasks and a simulated clock.
 //!
-//! Its calls go into the history, as those of the client whose token they carry.
+//! The proxy's upstream calls are recorded in the history as calls of the client whose token they carry.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -41,24 +42,26 @@ use crate::{
     history::{Call, Outcome, Reply},
 };
 
-/// How long a request or a response is held up at most.
+/// The maximum injected delay of a request or response between a proxy and a member.
 const HOLD_MAX: Micros = 600 * MS;
-/// How often an idle stream looks whether its link is still there.
+/// How often an idle upstream watch stream checks whether its member is still reachable.
 const PING_EVERY: Micros = 300 * MS;
-/// How many responses of a watch travel together.
+/// The maximum number of watch responses that travel from a member to a proxy as one batch.
 const RESPONSES_MAX: usize = 8;
 
-/// What one proxy process has around it. Clones are the same one.
+/// The environment of one proxy process: its connections to the members, its clock, and the observer that checks it.
+/// Clones share this state.
 #[derive(Clone)]
 pub(super) struct Upstream<H: Host> {
     pub site: Arc<Site<H>>,
     pub process: Process,
     pub observer: Arc<Mutex<Observer>>,
-    /// It makes the calls without a token.
+    /// The simulated client that makes the proxy's upstream calls if they carry no token from a login.
     pub client: Client<H>,
-    /// The client's call whose handler runs right now.
+    /// The observer's number of the client call whose handler is being polled right now, if any. Upstream calls are
+    /// attributed to that call.
     pub during: Arc<Mutex<Option<u64>>>,
-    /// Until then it reaches no member.
+    /// The virtual time until which the proxy is cut off from all members.
     pub cut_until: Arc<AtomicU64>,
     turn: Arc<AtomicU64>,
     clock: SimClock<H>,
@@ -70,7 +73,7 @@ fn who(caller: &Caller) -> Who {
 
 impl<H: Host> Upstream<H> {
     pub fn new(site: Arc<Site<H>>, process: Process, observer: Observer) -> Self {
-        // Leasing counts on a clock that is hardly slower than the leader's.
+        // Leasing relies on the proxy's clock being hardly slower than the leader's.
         let rate = TRUE_RATE + site.world.knobs.drift_ppm / 2;
         let clock = SimClock::new(site.world.host.clone(), site.rng.below(1_000 * SECOND), rate);
         let (observer, client) = (Arc::new(Mutex::new(observer)), site.logins.new_client());
@@ -94,7 +97,8 @@ impl<H: Host> Upstream<H> {
         !is_cut && world.host.now() >= self.cut_until.load(Relaxed) && world.handle(member).is_some()
     }
 
-    /// The next of the members that are connected.
+    /// Picks the member for the proxy's next upstream call, round-robin among those that it can reach. Fails with
+    /// `Unavailable` after a short wait if there is none.
     async fn pick(&self) -> Result<Address, Status> {
         let pinned = self.site.traffic().pinned;
         let mut members = pinned.map_or_else(|| self.site.world.addresses(), |member| vec![member]);
@@ -111,7 +115,8 @@ impl<H: Host> Upstream<H> {
         self.site.logins.client_of(who).unwrap_or_else(|| self.client.clone())
     }
 
-    /// Sends a call on its way, which it goes on with whatever becomes of the proxy.
+    /// Sends `call` to `member` in a separate task, which continues even if the proxy dies. The receiver yields the
+    /// outcome, or closes if the simulated connection breaks.
     fn send(&self, who: &Who, member: Address, call: Call) -> oneshot::Receiver<Outcome> {
         let (site, client, (reply, outcome)) = (self.site.clone(), self.client_of(who), oneshot::channel());
         // The connection may break before the request arrives, or before the response does.
@@ -156,7 +161,8 @@ impl<H: Host> Upstream<H> {
         }
     }
 
-    /// Has a member serve a stream of watches.
+    /// Opens an upstream watch stream to a reachable member, with the credentials of `caller`. The stream will pass
+    /// `requests` on to that member.
     async fn open(
         &self,
         caller: &Caller,
@@ -201,24 +207,25 @@ impl<H: Host> Upstream<H> {
     }
 }
 
-/// A stream of watches of the cluster, at the proxy's end.
+/// The proxy's end of an upstream watch stream to a member. It reports all requests and responses to the observer.
 struct Watch<H: Host> {
     upstream: Upstream<H>,
     who: Who,
     member: Address,
     requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
     to_member: mpsc::UnboundedSender<pb::WatchRequest>,
-    /// The observer's numbers for the watches that were requested; 0 for one that it does not follow.
+    /// The observer's numbers of the watches whose creation is requested but not yet confirmed, oldest first. 0 stands
+    /// for a watch that the observer does not track.
     creating: VecDeque<u64>,
-    /// The same for those that the member has created, by their ids.
+    /// The observer's number of each watch that the member has created, by watch id.
     numbers: BTreeMap<i64, u64>,
     responses: mpsc::Receiver<Result<pb::WatchResponse, Status>>,
-    /// The next one last.
+    /// The responses that have arrived from the member but have not been passed to the proxy yet, in reverse order.
     arrived: Vec<Result<pb::WatchResponse, Status>>,
 }
 
 impl<H: Host> Watch<H> {
-    /// Shows a request to the observer, and passes it to the member.
+    /// Reports a watch request of the proxy to the observer, and sends it to the member.
     fn send(&mut self, request: pb::WatchRequest) {
         let upstream = &self.upstream;
         upstream.trace(|| format!("sends to {}: {request:?}", self.member));
@@ -239,7 +246,7 @@ impl<H: Host> Watch<H> {
         drop(self.to_member.send(request));
     }
 
-    /// Shows a response to the observer.
+    /// Reports a member's watch response to the observer, and records the id of a newly created watch.
     fn deliver(&mut self, response: &pb::WatchResponse) {
         if response.created {
             let number =
@@ -368,13 +375,15 @@ cluster! {
 }
 
 impl<H: Host> Upstream<H> {
-    /// A stream could not be opened.
+    /// Records that an upstream stream for the caller `who` could not be opened, in the traffic counters and with the
+    /// observer.
     fn broke(&self, who: &Who, status: &Status) {
         self.site.traffic().failures += 1;
         self.observer().failed(who, status.message());
     }
 
-    /// A stream of renewals. A member responds to them in order, so each is a call after the one before.
+    /// Simulates an upstream `LeaseKeepAlive` stream. A member responds to renewals in order, so each one is sent as a
+    /// single call after the previous one has finished.
     async fn renewals(
         &self,
         who: Who,

@@ -1,4 +1,5 @@
-//! Clients that watch through the proxies: they create and cancel watches, read fast or slowly, and leave.
+//! Simulated clients that watch through the gRPC proxies. They create and cancel watches, read fast or slowly, and
+//! close their streams, while the proxy's observer checks every response. The proxy workload starts a few of them.
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use kontiki::wire::etcdserverpb::{self as pb, watch_request::RequestUnion};
@@ -16,16 +17,17 @@ use crate::{
     plan::Extra,
 };
 
-/// How many watches a stream has at most.
+/// The number of open watches at which a client creates no more on its stream.
 const WATCHES_MAX: usize = 5;
 
-/// Opens one stream after the other. The one that is open at the end of the faults stays.
+/// Runs one watching client, which opens one stream after another on random proxies. The stream that is open when the
+/// faults end stays open for the liveness checks.
 pub(super) async fn work<H: Host>(proxies: &Proxies<H>) {
     let site = &proxies.site;
     while !site.is_calm() {
         let (instance, identity) = (proxies.next().await, site.logins.any(&site.rng));
         let (process, metadata) = (instance.upstream.process, site.logins.metadata(identity));
-        // In the proxy's process, so that it sees all that waits for it at one moment.
+        // The client runs in the proxy's process, so that it can read all queued responses at one instant.
         drop(run_in(&site.world.host, process, watch(instance, metadata).map(Ok)).await);
     }
 }
@@ -36,7 +38,7 @@ async fn watch<H: Host>(instance: Instance<H>, metadata: MetadataMap) {
     let sent = stream::unfold(sent, |mut sent| async { Some((sent.recv().await?, sent)) });
     let rpc = Rpc::of("Watch");
     let sent = rpc.sending_to_proxy(sent).map(Ok);
-    // When the client has gone, the proxy may not see the end of its requests.
+    // When the client has gone, the proxy may not see the end of its request stream.
     let sent = if site.rng.chance(500_000) { sent.chain(stream::pending()).boxed() } else { sent.boxed() };
     let mut responses = instance.services.watch.watch_over(request(&metadata, sent));
     let number = instance.upstream.observer().open(Who::of(&metadata));
@@ -71,10 +73,10 @@ async fn watch<H: Host>(instance: Instance<H>, metadata: MetadataMap) {
     }
 }
 
-/// A client's end of its stream.
+/// A client's end of a watch stream to a proxy. It reports all requests and responses to the proxy's observer.
 struct Stream<H: Host> {
     upstream: Upstream<H>,
-    /// The observer's number for it.
+    /// The number by which the proxy's observer identifies this stream.
     number: u64,
     requests: mpsc::UnboundedSender<pb::WatchRequest>,
 }

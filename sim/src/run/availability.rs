@@ -1,4 +1,6 @@
-//! Availability: a healthy majority takes writes soon, and nobody loses the leadership without a fault.
+//! Availability checks for the liveness phase. A healthy majority must accept a write soon after the faults, a leader
+//! must keep its leadership under read load, and a leader that is stopped must transfer it. Other scripted checks use
+//! the helpers here to find the leader of a healthy cluster.
 
 use kontiki::{
     table::{Scan, Table, Tables as _},
@@ -26,19 +28,21 @@ use crate::{
     plan::{ClusterSettings, Extra, Plan},
 };
 
-/// Within so many election timeouts, and a while besides, a healthy majority takes a write.
+/// How soon after the faults a healthy majority must accept a write: a number of election timeouts, plus a fixed time.
 const SOON: (Micros, Micros) = (14, 5_000_000);
 
-/// How many keys there are for the read load.
+/// How many keys are written for the read-load check. Each of its long reads covers all of them.
 const KEYS: usize = 100;
 
-/// How many clients read all of them, over and over.
+/// How many clients repeatedly read all keys during the read-load check.
 const READERS: usize = 3;
 
-/// How long a compaction and the reads before it may need just for their rows, if it is to be answered in time.
+/// The maximum total time for reading backend rows, by a compaction and the reads that it waits for, at which the
+/// compaction can still respond in time. If they would take longer, the check is skipped.
 const COMPACTION_MAX: Micros = 4_500_000;
 
-/// All faults have just ended, and most members are there: soon one of them takes a write.
+/// Checks that some voter accepts a write within the bound `SOON`. Call this right after the faults have ended, while a
+/// majority of the members is healthy.
 pub(super) async fn writes_soon<H: Host>(world: World<H>, plan: Plan) {
     let election = plan.knobs.election();
     let began = world.host.now();
@@ -58,22 +62,25 @@ pub(super) async fn writes_soon<H: Host>(world: World<H>, plan: Plan) {
     world.fail(liveness::writes_soon(Time(world.host.now() - began), last.as_ref()));
 }
 
-/// Whether nothing but a mistake can cost a leader its place.
+/// Whether the cluster's links, disks and clocks are good enough that, without a fault, only a bug can cause a leader
+/// change. Counts an exemption if they are not.
 pub(super) fn is_steady(knobs: &ClusterSettings) -> bool {
     let slowest = 2 * knobs.link.delay.1 + knobs.sync.1;
     let is_steady = knobs.link.loss == 0 && slowest * 4 < knobs.election() && knobs.drift_ppm <= 20_000;
     !Excuse::UnsteadyCluster.applies(!is_steady)
 }
 
-/// The leader and its term, if the cluster is steady, all voters serve, and no disk has an injected fault.
+/// Returns the leader and its term, or `None` unless the cluster is healthy: it passes [`is_steady`], all voters are in
+/// service, and no disk has an injected fault.
 pub(super) fn leader_of_healthy<H: Host>(world: &World<H>) -> Option<(Address, u64)> {
     let serving = votes_and_serves(world);
     let is_whole = world.voters().iter().all(|voter| serving.contains(voter)) && world.excused().is_empty();
     leads(world).filter(|_| is_whole && is_steady(&world.knobs))
 }
 
-/// Like [`leader_of_healthy`], for a check in which no request may fail. A member whose threads stall relays its clients, whose
-/// requests then fail with the relay target. So this first ends the preemption of threads, and waits until nobody relays.
+/// Returns the leader and its term as [`leader_of_healthy`] does, for a check in which no request may fail. It first
+/// ends the preemption of threads and waits until no member relays. A member with stalled threads relays its clients'
+/// requests, and these would fail with the relay target.
 pub(super) async fn leader_without_relays<H: Host>(world: &World<H>) -> Option<(Address, u64)> {
     let (chance, span_max) = world.knobs.stops;
     if chance > 0 && world.has(Extra::Relay) {
@@ -85,8 +92,8 @@ pub(super) async fn leader_without_relays<H: Host>(world: &World<H>) -> Option<(
     leader_of_healthy(world)
 }
 
-/// The last thing that happens: the leader is asked to stop. It transfers leadership, so another leads
-/// without an election timeout.
+/// Stops the leader of a healthy cluster gracefully, and checks that it transfers leadership, so that no election
+/// timeout has to pass. This must be the run's last step.
 pub(super) async fn stop_the_leader<H: Host>(world: &World<H>, plan: &Plan) {
     let (voters, serve) = (world.voters(), votes_and_serves(world));
     let whole = voters.len() >= 3 && voters.iter().all(|voter| serve.contains(voter));
@@ -98,7 +105,8 @@ pub(super) async fn stop_the_leader<H: Host>(world: &World<H>, plan: &Plan) {
     }
 }
 
-/// Clients read much and write little, nothing goes wrong, and whoever leads goes on to.
+/// In some runs, puts a heavy read load on the leader without any fault, and checks that it stays the leader. If
+/// backend reads are slow, also checks that short reads and a compaction are not starved.
 pub(super) async fn lead_under_load<H: Host>(world: &World<H>, plan: &Plan) {
     let knobs = &plan.knobs;
     if !is_steady(knobs) || knobs.read == 0 && !Rng::of(plan.seed, "peace").chance(200_000) {
@@ -125,7 +133,8 @@ pub(super) async fn lead_under_load<H: Host>(world: &World<H>, plan: &Plan) {
     }
 }
 
-/// Who reads a little more than one piece waits for pieces of the long reads, and not for the whole of them.
+/// Checks, until the time `until`, that a read of just over one chunk waits only for single chunks of the concurrent
+/// long reads, and not for those reads to finish.
 async fn read_little<H: Host>(world: &World<H>, client: &Client<H>, member: Address, until: Micros) {
     let knobs = &world.knobs;
     let range_end = format!("peace{:03}", knobs.tuning.chunk_keys_max + 1).into();
@@ -136,14 +145,15 @@ async fn read_little<H: Host>(world: &World<H>, client: &Client<H>, member: Addr
         let began = world.time();
         client.call_once(member, range.clone().into()).await;
         let took = world.time().since(began);
-        // Even then, each reader is ahead of it at most once.
+        // Even when memory is scarce, each long reader is ahead of this read at most once.
         let is_queued = took > long_read && Excuse::ScarceMemory.applies(is_memory_scarce());
         let reads = if is_queued { READERS as Micros + 1 } else { 1 };
         world.fail_if(liveness::takes_turns(took, Time(reads * long_read.0)));
     }
 }
 
-/// A physical compaction waits for a read of what it removes. It is answered when that read is over.
+/// Sends a physical compaction to `member` while a long read of the compacted revisions is running. The compaction has
+/// to wait for that read, and must respond once it is over.
 async fn compact_under_a_reader<H: Host>(world: &World<H>, client: &Client<H>, member: Address) {
     let mut rows = 0;
     let counted = world.copy_of_tables(member).map(|tables| {
@@ -180,7 +190,7 @@ async fn read_all<H: Host>(world: World<H>, client: Client<H>, member: Address, 
     }
 }
 
-/// Who leads, and since which term.
+/// Returns the address of the current leader and its term, or `None` if there is no leader.
 pub(super) fn leads<H: Host>(world: &World<H>) -> Option<(Address, u64)> {
     let leader = world.leader()?;
     Some((leader, world.term(leader)?))

@@ -1,4 +1,5 @@
-//! Convergence checks: background work that each member must finish in the liveness phase, without a client request.
+//! Convergence checks for the liveness phase. Without any client request, each member must finish its background work:
+//! publishing its client URLs, compacting, taking checkpoints, deleting sent snapshots, and repairing its backend.
 
 use futures_util::FutureExt as _;
 use kontiki::{
@@ -18,15 +19,18 @@ use crate::{
     drivers::host::Host,
 };
 
-/// How long members may take: some times the longest retention.
+/// How long members may take to finish their background work. It is several times the longest retention period of
+/// automatic compaction in a plan.
 const DONE_WITHIN: Micros = 60_000_000;
 
 const LOOK_EVERY: Micros = 500_000;
 
-/// A compaction that pauses longer between its steps may take any time.
+/// The longest pause between compaction batches, in milliseconds, at which a compaction must finish in time. With
+/// longer pauses it may take any time.
 const COMPACTION_PAUSE_MAX_MS: u64 = 10;
 
-/// Waits until each member that is counted on has converged, and fails the run if that takes too long.
+/// Waits until each live voter has finished its background work, and fails the run if that takes longer than
+/// `DONE_WITHIN`.
 pub(super) async fn are_done<H: Host>(world: &World<H>) {
     let members = votes_and_serves(world);
     let revisions = members.iter().filter_map(|member| Some(world.handle(*member)?.header().revision));
@@ -42,7 +46,7 @@ pub(super) async fn are_done<H: Host>(world: &World<H>) {
     }
 }
 
-/// Whether all members that are counted on have converged by now.
+/// Whether all live voters have already finished their background work. Does not wait.
 pub(super) fn are_done_now<H: Host>(world: &World<H>) -> bool {
     let done = |member: &Address| {
         world.handle(*member).is_some_and(|handle| undone(world, *member, handle.header().revision).is_none())
@@ -50,7 +54,8 @@ pub(super) fn are_done_now<H: Host>(world: &World<H>) -> bool {
     votes_and_serves(world).iter().all(done)
 }
 
-/// What a member has yet to do, when the cluster has reached the revision `written`.
+/// Describes background work that `member` has not finished yet, or returns `None` if there is none. `written` is the
+/// revision up to which automatic compaction has to proceed.
 fn undone<H: Host>(world: &World<H>, member: Address, written: Revision) -> Option<String> {
     let handle = world.handle(member)?;
     unpublished(&handle, world.started_with(member)?)
@@ -84,13 +89,15 @@ fn uncompacted<H: Host>(
         .then(|| format!("has not finished the compaction to {compacted}"))
 }
 
-/// Whether a member's backend still has a compaction to do, whatever the member reports. The audits check the rows of one that is done.
+/// Whether a member's backend records an unfinished compaction, regardless of what the member reports. For a finished
+/// compaction, the audits check the remaining rows.
 fn has_unfinished_compaction<H: Host>(world: &World<H>, member: Address) -> bool {
     let tables = world.copy_of_tables(member).filter(|_| world.has_sound_data(member));
     tables.is_some_and(|tables| finished_compaction(&tables).is_none())
 }
 
-/// What would fill a disk in time: a log without checkpoints, and bodies of snapshots that were sent.
+/// Describes what would eventually fill the disk of `member`: an overdue checkpoint, or a file of a snapshot that its
+/// peer no longer needs. Returns `None` if there is neither.
 fn untidy<H: Host>(world: &World<H>, member: Address, handle: &SimHandle<H>) -> Option<String> {
     let (disk, Paths { snap: dir, backend, .. }) = (world.disk(member)?, Paths::new(DATA.as_ref(), None));
     let (Ok(snapshots), Ok(files)) = (list_snapshots(&disk, &dir), disk.list(&dir)) else {

@@ -1,7 +1,9 @@
-//! What runs reached: pairs of what was done and how things stood, and which pairs nothing ever reached.
+//! Coverage tables for `sim run --coverage`. They count the combinations that runs reach, such as a request option with
+//! an outcome, or a fault with the role of its target.
 //!
-//! A simulator's blind spot is its generator, so each table knows all its rows and columns beforehand; an empty cell
-//! is a combination that no seed tried. It is read from a run's history, and has no part in its hash.
+//! A simulator can't find bugs in situations that it never generates. So each table declares all its rows and columns
+//! in advance, and an empty cell is a combination that no seed tried. Coverage is computed from a run's history, and
+//! does not affect the run's hash.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +15,12 @@ use crate::{
     plan::Plan,
 };
 
-/// A table's rows and columns.
+/// The definition of one coverage table: its name, and the labels of all its rows and columns.
 struct Table {
     name: &'static str,
     rows: &'static [&'static str],
     columns: &'static [&'static str],
-    /// Cells that can't be.
+    /// The `(row, column)` pairs that are impossible, and so are not reported as missing.
     never: &'static [(&'static str, &'static str)],
 }
 
@@ -37,7 +39,8 @@ const CALLS: [&str; 12] = [
     "Defragment",
 ];
 
-/// Calls about users and roles, and to the lock and election services, which fail without a code.
+/// The methods of the Auth, Lock and Election services, as rows of a coverage table. The errors of the last two have no
+/// gRPC code of their own.
 const OTHER_CALLS: [&str; 23] = [
     "AuthEnable",
     "AuthDisable",
@@ -99,7 +102,7 @@ const FAULTS: [&str; 32] = [
     "fault at a moment",
 ];
 
-/// Those of one member.
+/// The names of the faults that target a single member.
 const TARGETED: [&str; 24] = [
     "kill",
     "power loss",
@@ -147,7 +150,7 @@ const TABLES: [Table; 8] = [
             "create bounds",
         ],
         columns: &["ok", "refused", "unknown"],
-        // That it lies ahead is known from the refusal.
+        // Only the error response shows that a revision was in the future.
         never: &[("future", "ok"), ("future", "unknown")],
     },
     Table {
@@ -239,12 +242,12 @@ const TABLES: [Table; 8] = [
     },
 ];
 
-/// How often each cell was reached.
+/// How often one or more runs reached each cell of the coverage tables, by table, row and column.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "Vec<Cell>", from = "Vec<Cell>")]
 pub struct Coverage(BTreeMap<(&'static str, &'static str, &'static str), u64>);
 
-/// A cell with its count, as one process tells it to another: table, row, column.
+/// A coverage cell in the serialized form that worker processes report: table, row, column and count.
 type Cell = (String, String, String, u64);
 
 impl From<Coverage> for Vec<Cell> {
@@ -255,7 +258,7 @@ impl From<Coverage> for Vec<Cell> {
 }
 
 impl From<Vec<Cell>> for Coverage {
-    /// Cells that no table has are not counted by anybody.
+    /// Rebuilds the coverage from its serialized cells, and ignores those that are in no known table.
     fn from(cells: Vec<Cell>) -> Self {
         let known = |names: &[&'static str], name: &str| names.iter().find(|known| **known == name).copied();
         let mut coverage = Self::default();
@@ -271,7 +274,8 @@ impl From<Vec<Cell>> for Coverage {
 }
 
 impl Coverage {
-    /// What one run reached.
+    /// Computes the coverage of one run. `hits` counts its injected faults by fault name and by the state of the
+    /// targeted member, such as `leader`.
     pub fn of(plan: &Plan, history: &History, hits: &BTreeMap<(&'static str, &'static str), u64>) -> Self {
         let mut coverage = Self::default();
         for op in &history.ops {
@@ -286,7 +290,7 @@ impl Coverage {
         coverage
     }
 
-    /// Takes in what another run reached.
+    /// Adds the counts of `other` to this coverage.
     pub fn merge(&mut self, other: &Self) {
         for (cell, count) in &other.0 {
             *self.0.entry(*cell).or_default() += count;
@@ -417,7 +421,7 @@ impl Coverage {
         }
     }
 
-    /// How many cells there are, and how many of them were reached, by table.
+    /// Returns, for each coverage table, its name, the number of cells reached, and the number of possible cells.
     pub fn totals(&self) -> Vec<(&'static str, usize, usize)> {
         TABLES
             .iter()
@@ -429,7 +433,7 @@ impl Coverage {
             .collect()
     }
 
-    /// Cells that nothing reached, by table, row and column.
+    /// Returns the possible cells that no run reached, as `(table, row, column)`.
     pub fn missing(&self) -> Vec<(&'static str, &'static str, &'static str)> {
         TABLES.iter().flat_map(|table| self.missing_of(table)).collect()
     }
@@ -441,7 +445,7 @@ impl Coverage {
         missing.filter(|cell| !self.0.contains_key(cell)).collect()
     }
 
-    /// Tells what was reached, and lists what was not.
+    /// Prints to stdout how many cells of each coverage table were reached, and lists the cells that were not.
     pub fn print(&self) {
         println!("coverage:");
         for (name, reached, all) in self.totals() {
@@ -528,7 +532,7 @@ fn of_txn(txn: &pb::TxnRequest, op: &Op, said: &mut BTreeSet<&'static str>) {
     said.extend(options.iter().filter(|(set, _)| *set).map(|(_, name)| name));
 }
 
-/// Whether a name counted in a run is a fault's.
+/// Whether `name`, the name of a counted event, is that of a kind of fault.
 pub fn is_fault(name: &str) -> bool {
     FAULTS.contains(&name)
 }

@@ -1,7 +1,9 @@
-//! The leader's backend is damaged while so many followers are down that the others have no quorum without the leader.
+//! A scripted final check (`Extra::DamagedLeader`): the leader's backend is damaged while so many followers are down
+//! that the remaining ones have no quorum without the leader.
 //!
-//! The fault phase holds such damage back (`Excuse::KeepMajority`). But no data are lost while one voter has an intact copy: that
-//! voter has to lead, and the followers have to catch up when they return, also if they need a snapshot.
+//! The fault phase avoids such damage (`Excuse::KeepMajority`). But no data are lost as long as one voter has an intact
+//! copy. That voter must become the leader, and the followers must catch up when they return, even if they need a
+//! snapshot.
 
 use std::time::Duration;
 
@@ -27,18 +29,22 @@ use crate::{
 
 const CLIENT: u32 = 861;
 
-/// How long the transfer of the leadership may take, and how long the followers may take to catch up.
+/// The time limit for leadership to move away from the damaged leader, and separately for the restarted followers to
+/// catch up.
 const WITHIN: Micros = 60_000_000;
 
 const LOOK_EVERY: Micros = 500_000;
 
-/// How many writes the followers miss. Most simulated clusters keep fewer entries for them.
+/// How many writes the stopped followers miss. Most simulated clusters keep fewer entries for catching up, so the
+/// followers need a snapshot.
 const MISSED_WRITES: usize = 40;
 
-/// For so many election timeouts the leadership must not return. A leader priority takes effect after ten.
+/// For how many election timeouts leadership must not return to the damaged member. This exceeds the ten after which a
+/// leader priority takes effect.
 const STAYS_AWAY: Micros = 16;
 
-/// Whether this run ends with [`examine`].
+/// Whether the run can end with the damaged-leader check, [`examine`]. That needs its scenario option, no continuous
+/// backup, and at least three voters, all healthy.
 pub(super) fn is_in<H: Host>(world: &World<H>) -> bool {
     if !world.has(Extra::DamagedLeader) || world.bucket().is_some() {
         return false;
@@ -49,7 +55,8 @@ pub(super) fn is_in<H: Host>(world: &World<H>) -> bool {
         && is_steady(&world.knobs)
 }
 
-/// The last thing that happens in a run.
+/// Kills half of the followers, writes, and damages the leader's backend. Then restarts those followers and checks that
+/// they catch up. This must be the run's last step.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let (Some(leader), mut lagging) = (world.leader(), world.voters()) else { return };
     lagging.retain(|voter| *voter != leader);
@@ -81,7 +88,8 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     }
 }
 
-/// Another voter takes over, and keeps the leadership although the `damaged` member has the highest priority.
+/// Gives the `damaged` leader the highest leader priority, and checks that another voter nevertheless becomes the
+/// leader and stays so.
 async fn leadership_moves_for_good<H: Host>(world: &World<H>, damaged: Address) {
     let Some(id) = world.id(damaged) else { return };
     world.probe.count("damaged leader: it has the highest priority");
@@ -96,7 +104,7 @@ async fn leadership_moves_for_good<H: Host>(world: &World<H>, damaged: Address) 
     }
 }
 
-/// Whether `condition` comes to hold in time.
+/// Polls `condition` for up to `WITHIN`, and returns whether it became true.
 async fn eventually<H: Host>(world: &World<H>, condition: impl Fn() -> bool) -> bool {
     let until = world.host.now() + WITHIN;
     while !condition() && world.host.now() < until {

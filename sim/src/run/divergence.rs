@@ -1,4 +1,6 @@
-//! Ends of a run in which members come to differ, or would. What is accused stops to apply, so nothing can follow them.
+//! Scripted final checks in which the members' states diverge, or would diverge because of an unknown operation. The
+//! cluster must detect that, and blame the right member. A member named by an alarm stops applying entries, so no other
+//! check can follow these.
 
 use std::time::Duration;
 
@@ -30,12 +32,13 @@ use crate::{
     plan::{Extra, Plan},
 };
 
-/// How long checks may take to raise or withdraw an alarm. A member that is down is waited for in three of them.
+/// How long the consistency checks may take to raise or clear an alarm. It allows for the three checks that wait for a
+/// member that is down.
 const CHECKED_WITHIN: Micros = 90_000_000;
 
 const LOOK_EVERY: Micros = 1_000_000;
 
-/// Ends the run with one of the checks of this module.
+/// Runs one of the three divergence checks, chosen by the seed. This must be the run's last step.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     match Rng::of(plan.seed, "divergence").below(4) {
         0 => from_a_newer_version(world).await,
@@ -44,12 +47,13 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     }
 }
 
-/// The voters that are up.
+/// Returns the live voters whose server is currently up.
 fn serving<H: Host>(world: &World<H>) -> Vec<Address> {
     votes_and_serves(world).into_iter().filter(|member| world.handle(*member).is_some()).collect()
 }
 
-/// The ids with a CORRUPT alarm, by the first of these members that answers.
+/// Returns the ids of the members that have a CORRUPT alarm, according to the first of `members` that responds. Returns
+/// `None` if none responds.
 async fn accused<H: Host>(client: &Client<H>, members: &[Address]) -> Option<Vec<u64>> {
     for member in members {
         if let Outcome::Ok(Reply::Alarm(told)) = client.call(*member, pb::AlarmRequest::default()).await {
@@ -60,8 +64,9 @@ async fn accused<H: Host>(client: &Client<H>, members: &[Address]) -> Option<Vec
     None
 }
 
-/// Whether members check their contents often, and are all there. With more than three, two would need a wrong row, and a
-/// check under way may see only one of those.
+/// Whether the run can end with [`no_majority_agrees`]: periodic consistency checks are on, and there are two or three
+/// voters, all up. With more voters, two would need a wrong row, and a consistency check in progress might see only one
+/// of them.
 pub(super) fn may_split<H: Host>(world: &World<H>) -> bool {
     let voters = world.voters().len();
     world.integrity().check_interval != Duration::ZERO
@@ -69,8 +74,9 @@ pub(super) fn may_split<H: Host>(world: &World<H>) -> bool {
         && serving(world).len() == voters
 }
 
-/// One voter has a wrong row, one has not, and a third is down. Nobody can tell who is right: so there is an alarm, and no
-/// repair. When the rows are equal again, the members withdraw their alarms.
+/// Gives one voter a wrong backend row, leaves a second intact, and kills the third if there is one. No majority can
+/// tell which is right, so this checks that an alarm is raised instead of a repair. Then it removes the wrong row, and
+/// checks that the members clear their alarms.
 pub(super) async fn no_majority_agrees<H: Host>(world: &World<H>, plan: &Plan) {
     let (rng, mut serve) = (Rng::of(plan.seed, "split"), serving(world));
     world.probe.count("members without a majority for their data");
@@ -92,8 +98,9 @@ pub(super) async fn no_majority_agrees<H: Host>(world: &World<H>, plan: &Plan) {
     }
 }
 
-/// The last thing that happens: all hashes say that one member's state is another than that of the others, who are a
-/// quorum. It is this one that repairs itself, or is accused if repairs are off; also if it leads.
+/// Makes the state hash of one member differ from that of the others, who form a quorum. Checks that exactly this
+/// member repairs itself, or gets an alarm if repairs are off, even if it is the leader. This must be the run's last
+/// step.
 pub(super) async fn one_is_apart<H: Host>(world: &World<H>, plan: &Plan) {
     let serve = serving(world);
     if Excuse::KeepMajority.applies(serve.len() - serve.len().min(1) <= world.voters().len() / 2) {
@@ -125,8 +132,9 @@ pub(super) async fn one_is_apart<H: Host>(world: &World<H>, plan: &Plan) {
     world.fail_if(world.id(apart).zip(accused).and_then(|(id, all)| check::state_hash::blame(id.0, &all)));
 }
 
-/// The last thing that happens: a member of a version that is yet to come passes an operation on to its leader that this
-/// version does not know.
+/// Sends the leader a proposal with an operation that this version does not know, as a follower of a future version
+/// might. Checks that the leader keeps it out of its log, and that it stops no member. This must be the run's last
+/// step.
 pub(super) async fn from_a_newer_version<H: Host>(world: &World<H>) {
     const OPERATION: &[u8] = b"\x08\x07\xc2\xb2\x04\x04what";
     let serve = serving(world);
@@ -142,7 +150,7 @@ pub(super) async fn from_a_newer_version<H: Host>(world: &World<H>) {
     world.until(world.host.now() + CALM).await;
     let run: Vec<bool> = serve.iter().map(|member| world.runs(*member)).collect();
     world.fail_if(check::state_hash::stopped_by_the_unknown(&run));
-    // By its bytes: the oracles decode entries as the members do.
+    // Search for the raw bytes, because the oracles decode entries in the same way as the members.
     let mut files =
         world.files(leader).into_iter().filter_map(|path| world.disk(leader)?.contents(&path).ok());
     if files.any(|bytes| bytes.windows(OPERATION.len()).any(|part| part == OPERATION)) {

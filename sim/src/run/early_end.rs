@@ -1,7 +1,8 @@
-//! Ends a run as soon as its cluster is at rest: most of a full liveness phase is idle ticks.
+//! Ends a run with `Extra::EarlyEnd` as soon as its cluster has settled after the faults. That saves CPU time, because
+//! most of a full liveness phase is idle ticks.
 //!
-//! That excuses nothing. A run ends early only if it has already done all that the liveness oracles would demand later;
-//! any other run gets the full phase.
+//! No check is weakened by this. A run ends early only if it has already done all that the liveness oracles would
+//! require later. Any other run gets the full phase.
 
 use futures_util::future::join_all;
 use kontiki::wire::etcdserverpb as pb;
@@ -21,15 +22,18 @@ use crate::{
     plan::Plan,
 };
 
-/// How long after the faults a run may still end early: before the full phase does anything.
+/// How long after the faults a run may still end early. It is shorter than the time at which the full liveness phase
+/// takes its first steps.
 const WITHIN: Micros = 9_000_000;
 
 const LOOK_EVERY: Micros = 250_000;
 
-/// How long watches and members that lag have to catch up, and calls to be answered.
+/// In a run that ends early, the time that lagging watches and members get to catch up, and the time limit for each
+/// call.
 const CATCH_UP: Micros = 500_000;
 
-/// Whether the cluster came to rest. Then the history has its settings, and the run is over.
+/// Waits until the cluster is idle, and returns whether the oracles already accept the history under strict time
+/// limits. If so, the history's settings are final, and the rest of the liveness phase can be skipped.
 pub(super) async fn comes_to_rest<H: Host>(world: &World<H>, plan: &Plan) -> bool {
     let client = Client::new(world.clone(), 912, CATCH_UP).as_root();
     while !is_idle(world, &client).await {
@@ -57,8 +61,8 @@ pub(super) async fn comes_to_rest<H: Host>(world: &World<H>, plan: &Plan) -> boo
     rests
 }
 
-/// Waits until no member relays its clients, and returns whether that has come about. A member goes on relaying for a while after it
-/// has recovered, and the scripted checks need healthy ones.
+/// Waits until no member relays its clients' requests, and returns `false` if that takes longer than `WITHIN`. A member
+/// keeps relaying for a while after it has recovered, and the scripted checks need healthy members.
 pub(super) async fn relays_end<H: Host>(world: &World<H>) -> bool {
     let until = world.host.now() + WITHIN;
     let relays = |member| world.net.has_relayed(member, world.host.now());
@@ -72,7 +76,7 @@ pub(super) async fn relays_end<H: Host>(world: &World<H>) -> bool {
     true
 }
 
-/// Whether each member that is counted on takes a write, has no lease left, and has done its background work.
+/// Whether no lease is left, and each live voter has finished its background work and accepts a write.
 async fn is_idle<H: Host>(world: &World<H>, client: &Client<H>) -> bool {
     let members = votes_and_serves(world);
     let Some(first) = members.first() else { return false };

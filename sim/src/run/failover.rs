@@ -1,4 +1,6 @@
-//! The leader of a healthy cluster changes while clients use its followers. None of their requests may fail.
+//! The default scripted check at the end of a run. The leader of a healthy cluster is killed, or outranked by a
+//! follower's leader priority, while clients use the followers. A new leader must emerge quickly, and none of the
+//! clients' requests may fail.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -21,13 +23,15 @@ use crate::{
 
 const CLIENT: u32 = 869;
 
-/// Longer than a member's own request timeout.
+/// The client's timeout in the failover check. It is longer than a member's own request timeout.
 const CALL_TIMEOUT: Micros = 20_000_000;
 
-/// Within so many election timeouts, leadership has moved to a voter with a higher priority.
+/// The number of election timeouts within which leadership must move to a voter that was given a higher leader
+/// priority.
 const MOVES_WITHIN: Micros = 16;
 
-/// The last thing that happens in a run.
+/// Kills the leader or raises a follower's leader priority, while clients write and read at all followers. Fails the
+/// run if a request fails or the leader changes too slowly. This must be the run's last step.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let (knobs, rng) = (&plan.knobs, Rng::of(plan.seed, "failover"));
     let mut followers = world.voters();
@@ -64,7 +68,8 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     join(join_all(followers.iter().map(work)), change).await;
 }
 
-/// A message, an fsync and the response.
+/// Returns the longest time for a peer message, an fsync at its receiver, and the response, in a cluster without
+/// faults.
 const fn round_trip(knobs: &ClusterSettings) -> Micros {
     2 * knobs.link.delay.1 + knobs.sync.1
 }
@@ -95,7 +100,7 @@ async fn kill<H: Host>(world: &World<H>, leader: Address, followers: usize) {
         return world.probe.count("failover: the leader's machine vanished");
     }
     world.probe.count("failover: the leader's port refused");
-    // Two followers need one round, and wait for no tick. More may split the vote.
+    // Two followers need one round of votes, and wait for no tick. More may split the vote.
     let repeats = if followers == 2 { 0 } else { 2 };
     let bound = 50_000 + 10 * round_trip(knobs) + repeats * (5_000 * knobs.tick_ms + 3 * round_trip(knobs));
     world.host.sleep(bound).await;

@@ -1,11 +1,12 @@
-//! `--force-new-cluster` on a copy of a member, taken at any moment of the fault phase. The copy starts in a world of its own,
-//! with aftershocks, so the run itself goes on undisturbed.
+//! Tests `--force-new-cluster` on a copy of a member's data, taken at a random point of the fault phase. The copy
+//! starts as a separate simulated cluster, with crashes during its starts, so the main run is not disturbed.
 //!
-//! The rule `force-new-cluster` demands:
-//! - a member that its own log does not list refuses, and any voter or learner serves alone;
-//! - its log keeps every entry up to a removal of itself, and its state is what the member had applied, plus the rest of that log;
-//! - with the flag left on it keeps what it has acknowledged since, and drops a member that was being added;
-//! - without the flag it grows into a cluster again.
+//! The rule `force-new-cluster` requires:
+//! - a member that is not in its own log's membership refuses to start, and any voter or learner serves alone;
+//! - the log keeps every entry up to a removal of the member itself, and the state is what the member had applied, plus
+//!   the rest of that log;
+//! - if the flag stays set, a restart keeps the writes acknowledged since, and drops a member that was being added;
+//! - without the flag, the member can grow into a cluster again.
 
 use std::collections::BTreeMap;
 
@@ -42,17 +43,19 @@ use crate::{
     plan::{Extra, Flags, Moment, Plan},
 };
 
-/// Where the copy is, a member that joins it, and one that never starts.
+/// The simulated address of the forced copy. `JOINER` is that of a member that joins it, and `ABSENT` that of one that
+/// is added but never starts.
 const COPY: Address = 190;
 const JOINER: Address = 191;
 const ABSENT: Address = 192;
 
-/// How long all of it may take once the faults have ended.
+/// How long the whole `--force-new-cluster` check may take, counted from the end of the faults.
 const DONE_WITHIN: Micros = 90_000_000;
 
 const LOOK_EVERY: Micros = 20_000;
 
-/// Right behind these a member's log, commit index and tables are apart.
+/// The events right after which a member is preferably copied, because its log, commit index and backend are then out
+/// of step.
 const MOMENTS: [Moment; 8] = [
     Moment::Asked,
     Moment::Changes,
@@ -64,8 +67,9 @@ const MOMENTS: [Moment; 8] = [
     Moment::Votes,
 ];
 
-/// Forces a copy of a member, in some runs. It waits for its moment if the fault phase is not over, so it can run beside a run
-/// or after it.
+/// In a run with `Extra::ForceNewCluster`, copies a member, starts the copy with `--force-new-cluster`, and checks the
+/// result. If the fault phase is not over yet, it first waits for a random point in it, so it can run during or after
+/// the main run.
 pub(super) async fn force_new_cluster<H: Host>(world: &World<H>, plan: &Plan) {
     let rng = Rng::of(plan.seed, "force-new-cluster");
     if !world.has(Extra::ForceNewCluster) {
@@ -100,7 +104,8 @@ pub(super) async fn force_new_cluster<H: Host>(world: &World<H>, plan: &Plan) {
     new.end();
 }
 
-/// Waits for a drawn time or moment, and returns a member whose data are sound then.
+/// Waits for a random time or member event in the fault phase, and returns a member to copy. Returns `None` if no
+/// member has undamaged data at that point.
 async fn choose<H: Host>(world: &World<H>, plan: &Plan, rng: &Rng) -> Option<Address> {
     let latest = rng.between(plan.calm_from / 2, plan.calm_from);
     world.until(rng.between(plan.calm_from / 8, latest)).await;
@@ -118,26 +123,29 @@ async fn choose<H: Host>(world: &World<H>, plan: &Plan, rng: &Rng) -> Option<Add
     struck.or_else(|| (!sound.is_empty()).then(|| *rng.pick(&sound)))
 }
 
-/// The copy, in its world.
+/// The state of the `--force-new-cluster` check: the separate simulated cluster `new` that holds the copied member, and
+/// a client for it.
 struct Forced<'a, H: Host> {
     new: World<H>,
     client: Client<H>,
     rng: Rng,
-    /// As in etcd, CORRUPT alarms of the old cluster stay until the operator disarms them.
+    /// Whether the copy may have CORRUPT alarms from the old cluster. As in etcd, they stay until the operator disarms
+    /// them.
     may_inherit_alarms: bool,
     count: &'a (dyn Fn(&'static str) + Sync),
 }
 
-/// What becomes of a member's log when it is forced.
+/// The log and membership that `--force-new-cluster` is expected to keep from a member's WAL.
 struct Expected {
-    /// The entries that stay.
+    /// The log entries that the forced start must keep.
     kept: Vec<Entry>,
-    /// The members after them.
+    /// The cluster's membership after the `kept` entries, before the forced start removes the other members.
     roster: Roster,
 }
 
 impl Expected {
-    /// `roster` has the members as of the entry `from`.
+    /// Computes which entries of `log` a forced start must keep: all of them, or those before an uncommitted removal of
+    /// the member itself. `roster` is the membership as of the entry `from`.
     fn of(log: &Recovered, mut roster: Roster, from: Index) -> Self {
         let learners_max = MemberOptions::new("", DATA.into()).learners_max;
         let mut kept = Vec::new();
@@ -159,10 +167,11 @@ impl Expected {
 }
 
 impl<H: Host> Forced<'_, H> {
-    /// `applied` are the member's tables with all that it had applied, flushed or not.
+    /// Starts the copy with `--force-new-cluster`, and returns the first violation as the error. `applied` is the
+    /// original member's backend with all entries that it had applied, whether flushed or not.
     async fn judge(&self, applied: MemBackend) -> Result<(), Fault> {
         let (new, paths) = (&self.new, Paths::new(DATA.as_ref(), None));
-        // A power loss may bring back the marker of a bootstrap, which the member had not got beyond.
+        // A power loss may bring back the marker of an unfinished bootstrap.
         if Excuse::NoForcedCopy.applies(new.is_unadmitted(COPY)) {
             return Ok(());
         }
@@ -172,7 +181,7 @@ impl<H: Host> Forced<'_, H> {
             Roster::load(&applied)?
         } else {
             let file = paths.snap.join(snapshot_file::snapshot_name(start));
-            // The file may have rotted: the member does without it.
+            // The file may be corrupted if the original member no longer needed it.
             let snapshot = new.disk(COPY).and_then(|disk| snapshot_file::read_snapshot(&disk, &file).ok());
             let Some(snapshot) = snapshot else {
                 Excuse::NoForcedCopy.count();
@@ -182,11 +191,11 @@ impl<H: Host> Forced<'_, H> {
             Roster::from_snapshot(&snapshot.data).map_err(Fault::corrupt)?
         };
         if Excuse::NoForcedCopy.applies(roster.is_removed(me)) {
-            // Its disk may know of that, or not.
+            // The copied disk may or may not record the removal.
             return Ok(());
         }
         let expected = Expected::of(&log, roster, index.max(start.index));
-        // Its log stays whole, for the comparison.
+        // Keep the whole log, for the comparison.
         new.set_flags(COPY, Flags { snapshot_entries: 1 << 40, wals_max: 0, ..new.knobs.flags() });
         new.set_forced(COPY, true);
         if expected.roster.member(me).is_none() {
@@ -196,7 +205,7 @@ impl<H: Host> Forced<'_, H> {
         self.is_alone(me, &expected.roster).await?;
         self.has_the_state(start, &expected, (index >= start.index).then_some(applied))?;
         (self.count)("force-new-cluster: served alone");
-        // An alarm stays, and refuses writes.
+        // An inherited alarm would reject the writes.
         if new.handle(COPY).is_some_and(|handle| handle.status().alarms.is_empty())
             && self.rng.chance(600_000)
         {
@@ -209,7 +218,8 @@ impl<H: Host> Forced<'_, H> {
         wal::read(&self.new.disk(COPY).unwrap_or_default(), &Paths::new(DATA.as_ref(), None).wal, start)
     }
 
-    /// Starts the copy, and waits until its aftershocks are over.
+    /// Starts the copied member with a short period of injected crashes and disk errors, and waits until that period is
+    /// over.
     async fn start(&self) {
         let until = self.new.host.now() + self.rng.log_between(10_000, 500_000);
         self.new.begin_aftershocks(self.rng.clone(), until);
@@ -217,7 +227,7 @@ impl<H: Host> Forced<'_, H> {
         self.new.until(until + LOOK_EVERY).await;
     }
 
-    /// Asks the copy until it agrees.
+    /// Repeats `call` at the copied member until it succeeds, and returns the reply. Fails if the member has exited.
     async fn insist(&self, call: impl Into<Call>) -> Result<Reply, Fault> {
         let call = call.into();
         loop {
@@ -245,9 +255,10 @@ impl<H: Host> Forced<'_, H> {
         demand(self.log(None)?.entries == before.entries, || "it refuses, and has changed its log".into())
     }
 
-    /// It commits a write by itself, lists nobody else, and turns away the members that it had `before`.
+    /// Checks that the forced member `me` commits a write by itself, lists no other member, and rejects its former
+    /// peers in `before` as removed.
     async fn is_alone(&self, me: NodeId, before: &Roster) -> Result<(), Fault> {
-        // A deletion is taken even if the old cluster was full.
+        // A deletion is accepted even if the old cluster's backend was full.
         self.insist(pb::DeleteRangeRequest { key: "nothing".into(), ..Default::default() }).await?;
         let listed = self.new.handle(COPY).map(|handle| handle.members()).unwrap_or_default();
         same("members", &listed.iter().map(|member| member.id).collect(), &vec![me])?;
@@ -256,14 +267,16 @@ impl<H: Host> Forced<'_, H> {
         demand(admitted.is_none(), || format!("it would admit {admitted:?}"))
     }
 
-    /// Its log goes on from the entries that stay, and its tables are what that log makes of those that it had `applied`.
+    /// Checks that the forced member's log, read from `start`, begins with the expected entries. If the original's
+    /// backend `applied` is given, also checks that replaying the log on it yields the member's current backend.
     fn has_the_state(
         &self,
         start: LogId,
         Expected { kept, .. }: &Expected,
         applied: Option<MemBackend>,
     ) -> Result<(), Fault> {
-        // The copy may have made a checkpoint for the size of its entries. So the log is read from where it began.
+        // The copy may have taken a checkpoint because of the size of its entries. So read the log from its original
+        // start.
         let mut entries = self.log(Some(start))?.entries;
         let lost = kept.iter().zip(0..).find(|(entry, at)| entries.get(*at) != Some(entry));
         demand(lost.is_none(), || format!("its log has lost {lost:?}"))?;
@@ -277,7 +290,8 @@ impl<H: Host> Forced<'_, H> {
         Contents::of(&tables)?.are_in(&found)
     }
 
-    /// It takes a write, and keeps it while it is forced once more, or grows, or both.
+    /// Writes to the forced member, and checks that the write survives a second forced start, growing into a cluster of
+    /// two, or both.
     async fn goes_on(&self, me: NodeId, before: &Roster) -> Result<(), Fault> {
         let (new, rng) = (&self.new, &self.rng);
         let put = pb::PutRequest { key: "forced".into(), ..Default::default() };
@@ -304,7 +318,8 @@ impl<H: Host> Forced<'_, H> {
         Ok(())
     }
 
-    /// A learner joins, and gets the data.
+    /// Adds a learner to the forced member, and checks that the learner catches up and that the earlier write is still
+    /// there.
     async fn grow(&self, NodeId(id): NodeId) -> Result<(), Fault> {
         self.insist(pb::MemberUpdateRequest { id, peer_ur_ls: vec![peer_url(COPY)] }).await?;
         while self.new.handle(COPY).is_some_and(|handle| handle.members().len() < 2) {
@@ -317,7 +332,7 @@ impl<H: Host> Forced<'_, H> {
         self.new.add_slot(JOINER, cluster, true);
         let written = self.new.handle(COPY).map(|handle| handle.status().applied);
         while self.new.handle(JOINER).map(|handle| handle.status().applied) < written {
-            // It gives up if the other one does not answer in time.
+            // The joiner exits if the copy does not respond in time, so keep restarting it.
             self.new.start(JOINER);
             self.new.host.sleep(LOOK_EVERY).await;
         }

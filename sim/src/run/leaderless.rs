@@ -1,5 +1,6 @@
-//! A member loses its peers and keeps its clients. It must notice, tell those who want a leader, and go on serving
-//! what needs none.
+//! A scripted check, started by `quiet`, in which a member is cut off from its peers but not from its clients. The
+//! member must notice that it has no leader, end the streams of clients that sent `hasleader`, and keep serving
+//! requests that need no leader.
 
 use std::{future::pending, sync::Mutex};
 
@@ -34,19 +35,23 @@ use crate::{
     history::{Call, Micros as Time, Outcome},
 };
 
-/// Within so many election timeouts a member knows that it has lost its leader, even by a slow clock.
+/// The number of election timeouts within which an isolated member must notice that it has no leader, even with a slow
+/// clock.
 const NOTICES_WITHIN: Micros = 4;
 
-/// Within so many it has one again, as a rule.
+/// The number of election timeouts that a reconnected member gets to find a leader. If it needs longer, the check is
+/// abandoned without a violation.
 const FINDS_WITHIN: Micros = 10;
 
-/// How late a task may run, or a part may come, beside the stops of threads.
+/// The allowance for a late task or a late stream message, in addition to thread preemption and apply lag.
 const SLACK: Micros = 100_000;
 
-/// Longer than any request timeout.
+/// How far before the check to look for relaying by the member, which may leave it unable to serve local reads. It is
+/// longer than any request timeout.
 const DOUBT_MAX: Micros = 10_000_000;
 
-/// Cuts a member off, maybe twice. None if it has no leader to lose.
+/// Cuts `member` off from its peers once or twice, and checks how it treats streams and calls without a leader. Returns
+/// `None` if the check could not finish, as when the member had no leader to begin with.
 pub(super) async fn cut_off<H: Host>(
     world: &World<H>,
     client: &Client<H>,
@@ -97,12 +102,13 @@ pub(super) async fn cut_off<H: Host>(
     for (stream, _, end) in ends.iter().filter(|(_, wants_leader, _)| *wants_leader) {
         let ended = match end {
             Some((Err(status), at)) if refusals::is(status, NO_LEADER) => Some(*at),
-            // An observer's first read may have failed.
+            // The first read of an `Observe` stream may have failed.
             Some(_) => continue,
             None => None,
         };
         let (max, slack) = (Time(leaderless_max), Time(slack));
-        // A stream may stay open while its member has a relay target. That is no reason to end it early.
+        // A stream may stay open longer while its member has a relay target. But relaying never justifies ending it
+        // early.
         let may_be_late =
             !streams::is_early(&outages, ended, max, slack) && world.net.has_relayed(member, began);
         let wrong = streams::cut(&outages, ended, max, slack);
@@ -116,12 +122,13 @@ struct Cut<'a, H: Host> {
     handle: SimHandle<H>,
     member: Address,
     began: Micros,
-    /// From when to when the member had no leader, by its clock.
+    /// The start and end of each period in which the member had no leader, by the member's clock. The end is `None`
+    /// while the period lasts.
     outages: Mutex<Vec<(Time, Option<Time>)>>,
 }
 
 impl<H: Host> Cut<'_, H> {
-    /// Ends when the member stops.
+    /// Records in `outages` each period in which the member has no leader. Returns only when the member stops.
     async fn note_outages(&self) {
         let mut leader = self.handle.leader().clone();
         loop {
@@ -146,7 +153,8 @@ impl<H: Host> Cut<'_, H> {
         }
     }
 
-    /// Whether the member comes to have a leader, or none, within so many election timeouts.
+    /// Waits until the member knows a leader (if `has_leader`) or knows none (if not). Returns `false` if that takes
+    /// longer than `elections` election timeouts plus a second.
     async fn comes_to(&self, has_leader: bool, elections: Micros) -> bool {
         let (knobs, mut leader) = (&self.world.knobs, self.handle.leader().clone());
         let timeout = self.world.host.sleep(elections * knobs.election() + 1_000_000);
@@ -173,8 +181,9 @@ impl<H: Host> Cut<'_, H> {
         self.comes_to(true, FINDS_WITHIN).await.then_some(())
     }
 
-    /// Without a leader a member answers from its own state, and confirms nothing. What those who want a leader get is
-    /// judged as at any time.
+    /// Checks that a member without a leader serves local requests, such as serializable reads, and completes no
+    /// linearizable ones. Each request is also sent by `wanting`, a client with `hasleader`, whose responses the
+    /// general oracles check.
     async fn call(&self, [wanting, plain]: &[Client<H>; 2], range: pb::RangeRequest) {
         let serializable = pb::RangeRequest { serializable: true, ..range.clone() };
         let within = |range| {

@@ -1,4 +1,6 @@
-//! The liveness phase: what a cluster must be able to do once all faults have ended.
+//! The steps of the liveness phase, which `run` calls once all faults have ended. They check that every voter serves
+//! and can lead, that leases and tokens expire correctly, and that removed members stay out. They also do the cleanup
+//! that an operator would do, such as disarming orphaned alarms.
 
 use kontiki::{
     server::api::MemberApi as _,
@@ -21,25 +23,27 @@ use crate::{
     plan::{Extra, Plan},
 };
 
-/// Within what time a member that was stopped in the liveness phase is back.
+/// How long a check waits for a member that it has restarted in the liveness phase to come back.
 pub(super) const RESTART_MAX: Micros = 3_000_000;
 
-/// Within how many election timeouts there is a leader again if that cost the old one its quorum.
+/// For how many election timeouts a check waits for a new leader, after a restart has cost the old leader its quorum.
 const ELECTIONS_MAX: Micros = 4;
 
-/// How often it is looked for one.
+/// How often a check polls for a leader while it waits for an election.
 const LOOK_EVERY: Micros = 10_000;
 
-/// How often the operator looks at the alarms.
+/// How often the simulated operator checks for CORRUPT alarms that need disarming.
 const ALARMS_EVERY: Micros = 1_000_000;
 
-/// Checkpoints of leases that are rarer than this are not waited for.
+/// The longest interval of lease checkpoints at which [`outlive_a_leader`] runs. With rarer checkpoints it would have
+/// to wait too long.
 pub(super) const CHECKPOINT_SHOWN_MAX: Micros = 3_000_000;
 
-/// How long a lease lasts that is to outlive its leader, in seconds.
+/// The TTL, in seconds, of the lease with which [`outlive_a_leader`] tests a leader change.
 pub(super) const OUTLIVING_TTL: i64 = 300;
 
-/// In the liveness phase each voter that is counted on can lead, and what it leads makes progress.
+/// In half of the runs, transfers leadership to each live voter in turn, and checks that it then serves a write and a
+/// read.
 pub(super) async fn lead_in_turn<H: Host>(world: &World<H>, plan: &Plan) {
     if !Rng::of(plan.seed, "turns").chance(500_000) {
         return;
@@ -54,7 +58,8 @@ pub(super) async fn lead_in_turn<H: Host>(world: &World<H>, plan: &Plan) {
     }
 }
 
-/// Whoever is not fit to lead may find out only when there is something to do.
+/// Sends one put to each live voter, without waiting for the responses. A member that can't work as the leader may
+/// notice that only when it has a request to handle.
 pub(super) fn stir<H: Host>(world: &World<H>) {
     for member in votes_and_serves(world) {
         let client = Client::new(world.clone(), 902, PATIENCE).as_root();
@@ -64,7 +69,8 @@ pub(super) fn stir<H: Host>(world: &World<H>) {
     }
 }
 
-/// Leases that nobody renews, and that end close to each other.
+/// In some runs, grants a few short leases that are never renewed and expire at almost the same time. The lease oracle
+/// then checks their expiry.
 pub(super) fn grant_expiring_leases<H: Host>(world: &World<H>, plan: &Plan) {
     let rng = Rng::of(plan.seed, "calm leases");
     let serve = votes_and_serves(world);
@@ -84,8 +90,8 @@ pub(super) fn grant_expiring_leases<H: Host>(world: &World<H>, plan: &Plan) {
     }
 }
 
-/// An operator hands the leadership to a member that is lost. The others lead on, or elect somebody, and take writes.
-/// What comes next may hand it to another, while the request for the lost one still waits.
+/// Requests a leadership transfer to a permanently lost voter, and checks that the cluster still serves afterwards,
+/// under the old leader or a new one. A later step may request another transfer while this request is still pending.
 pub(super) async fn hand_to_the_lost<H: Host>(world: &World<H>, plan: &Plan) {
     let living = world.living();
     let lost = world.voters().into_iter().find(|member| !living.contains(member));
@@ -95,7 +101,7 @@ pub(super) async fn hand_to_the_lost<H: Host>(world: &World<H>, plan: &Plan) {
     }
     world.probe.count("leadership handed to a lost member");
     let client = Client::new(world.clone(), 910, PATIENCE).as_root();
-    // It goes away before it is told that nothing came of it.
+    // The client gives up before the member reports that the transfer failed.
     let asking = client.patient(1_000_000);
     let ask = async move { drop(asking.call(leader, pb::MoveLeaderRequest { target_id: id.0 }).await) };
     world.host.spawn(Process::WORLD, Box::pin(ask));
@@ -104,7 +110,8 @@ pub(super) async fn hand_to_the_lost<H: Host>(world: &World<H>, plan: &Plan) {
     write_and_read(world, plan, &client, leader).await;
 }
 
-/// In the liveness phase a lease outlives its leader, and the next one knows how much of it is left.
+/// In some runs, grants a long lease, waits for lease checkpoints, and transfers leadership. Then it queries the
+/// lease's TTL, so that the lease oracle can check that the new leader knows the remaining time.
 pub(super) async fn outlive_a_leader<H: Host>(world: &World<H>, plan: &Plan) {
     let interval = plan.knobs.lease_checkpoint_ms * 1_000;
     let rng = Rng::of(plan.seed, "outlives");
@@ -120,11 +127,11 @@ pub(super) async fn outlive_a_leader<H: Host>(world: &World<H>, plan: &Plan) {
     let heir = heirs.into_iter().find(|member| Some(*member) != world.leader());
     let Some((heir, id)) = heir.and_then(|heir| Some((heir, world.id(heir)?))) else { return };
     if rng.chance(500_000) {
-        // What it knows it has from its disk.
+        // Restart the transferee, so that it knows the TTL only from its disk.
         world.crash(heir, if rng.chance(500_000) { End::Power } else { End::Kill });
         world.start(heir);
         world.until(world.host.now() + RESTART_MAX).await;
-        // Without it the leader may have had no quorum. Then members know none until they have elected one.
+        // The restart may have cost the leader its quorum. Then there is no leader until the members have elected one.
         let until = world.host.now() + ELECTIONS_MAX * plan.knobs.election();
         while world.leader().is_none() && world.host.now() < until {
             world.host.sleep(LOOK_EVERY).await;
@@ -134,11 +141,12 @@ pub(super) async fn outlive_a_leader<H: Host>(world: &World<H>, plan: &Plan) {
         client.call(leader, pb::MoveLeaderRequest { target_id: id.0 }).await;
     }
     client.call(heir, pb::LeaseTimeToLiveRequest { id: lease.id, keys: false }).await;
-    // What is told of it to the log would never end.
+    // Otherwise the lease would keep causing checkpoint entries, and the log would never be idle.
     client.call(heir, pb::LeaseRevokeRequest { id: lease.id }).await;
 }
 
-/// In the liveness phase a simple token lasts while it is used. Any token ends when it is not.
+/// Checks the expiry of auth tokens, if the run gives them a short TTL. A simple token must stay valid while it is in
+/// use, and any token must expire once it is unused for longer than its TTL.
 pub(super) async fn outlive_a_token<H: Host>(world: &World<H>, plan: &Plan) {
     let life = plan.knobs.token_ttl * 1_000_000;
     let Some(member) = votes_and_serves(world).pop().filter(|_| plan.knobs.auth && life > 0) else { return };
@@ -163,7 +171,7 @@ pub(super) async fn outlive_a_token<H: Host>(world: &World<H>, plan: &Plan) {
     }
 }
 
-/// The members whose removal was acknowledged.
+/// Returns the ids of the members for which a `MemberRemove` request has succeeded, according to the recorded history.
 fn removed<H: Host>(world: &World<H>) -> Vec<NodeId> {
     let removal = |op: &Op| match (&op.call, &op.outcome) {
         (Call::MemberRemove(request), Outcome::Ok(_)) => Some(NodeId(request.id)),
@@ -172,8 +180,8 @@ fn removed<H: Host>(world: &World<H>) -> Vec<NodeId> {
     world.record(|history| history.ops.iter().filter_map(removal).collect())
 }
 
-/// A removed member stops when the others turn it away. If they have moved, or its log names none of them, it may not
-/// find them, and if it has lost its id, they can't tell who it is: its operator stops it.
+/// Kills removed members that can't learn of their removal, as an operator would. Normally such a member exits when its
+/// peers reject it. That fails if the peers have moved, if its log names none of them, or if it has lost its id.
 pub(super) fn stop_those_left_behind<H: Host>(world: &World<H>) {
     let living = world.living();
     for member in living.iter().copied() {
@@ -196,7 +204,8 @@ pub(super) fn stop_those_left_behind<H: Host>(world: &World<H>) {
     }
 }
 
-/// As in etcd, a CORRUPT alarm outlives its member. Only that member would withdraw it, so the operator disarms it.
+/// Keeps disarming the CORRUPT alarms of members that have left the cluster, until the time `until`. As in etcd, such
+/// an alarm outlives its member. Only that member would clear it, so an operator has to.
 pub(super) async fn disarm_orphaned_alarms<H: Host>(world: World<H>, until: Micros) {
     while world.host.now() < until {
         if world.has_had_flaw() {
@@ -207,7 +216,7 @@ pub(super) async fn disarm_orphaned_alarms<H: Host>(world: World<H>, until: Micr
     }
 }
 
-/// Has `asked` disarm the CORRUPT alarms of all members but the `spared` ones.
+/// Sends requests to the member at `asked` that disarm the CORRUPT alarms of all members except those in `spared`.
 pub(super) async fn disarm_corrupt_except<H: Host>(world: &World<H>, asked: Address, spared: &[NodeId]) {
     for Alarm { member, kind } in world.handle(asked).map(|handle| handle.status().alarms).unwrap_or_default()
     {
@@ -218,7 +227,8 @@ pub(super) async fn disarm_corrupt_except<H: Host>(world: &World<H>, asked: Addr
     }
 }
 
-/// Whoever was removed may come back at any time. Each member turns it away, whatever starts and snapshots came since.
+/// Checks that every live voter would reject every removed member. Such a member may come back at any time, so the
+/// record of its removal must survive restarts and snapshots.
 pub(super) fn remember_the_removed<H: Host>(world: &World<H>) {
     let removed = removed(world);
     for member in votes_and_serves(world) {
@@ -228,16 +238,17 @@ pub(super) fn remember_the_removed<H: Host>(world: &World<H>) {
     }
 }
 
-/// The members that vote and are counted on.
+/// Returns the live voters: the members that are expected to serve. That excludes learners, members that are lost or
+/// never joined, and damaged members that are not running.
 pub(super) fn votes_and_serves<H: Host>(world: &World<H>) -> Vec<Address> {
-    // One that never came to join was an operator's: it was told of members that had changed since.
+    // A member that never joined is the operator's fault: it was started with an outdated member list.
     let gone = |member: &Address| {
         world.excused().contains(member) && !world.runs(*member) || world.id(*member).is_none()
     };
     world.living().into_iter().filter(|member| !gone(member) && !world.learns(*member)).collect()
 }
 
-/// In the liveness phase each member that is counted on answers a write and a read.
+/// Checks that each live voter serves a write and a linearizable read.
 pub(super) async fn prove_alive<H: Host>(world: &World<H>, plan: &Plan) {
     let client = Client::new(world.clone(), 900, PATIENCE).as_root();
     for member in votes_and_serves(world) {
@@ -268,21 +279,22 @@ pub(super) async fn write_and_read<H: Host>(
     }
 }
 
-/// Whether nobody can demand that the cluster lives on.
+/// Whether the cluster has lost its quorum in a run with concurrent membership changes. That is the operators' fault,
+/// so the liveness checks don't apply.
 pub(super) fn is_doomed<H: Host>(world: &World<H>, plan: &Plan) -> bool {
     Excuse::NoQuorum.applies(!has_quorum(world) && !plan.knobs.one_operator)
 }
 
-/// Whether so many of the voters run as make a quorum. Operators that do not wait for each other may add more voters
-/// than then come up, for a member that joins is refused while the list that it was told is not the cluster's.
+/// Whether a majority of the voters is running. Concurrent operators may add more voters than ever start, because a
+/// joining member is rejected while its initial member list differs from the cluster's.
 fn has_quorum<H: Host>(world: &World<H>) -> bool {
     let voters = world.voters();
     let run = voters.iter().filter(|member| world.handle(**member).is_some()).count();
     voters.is_empty() || run > voters.len() / 2
 }
 
-/// At the end each member is asked for what should be the same everywhere, and which leases are left. A learner
-/// answers neither.
+/// Requests the lease list and the `HashKV` from each undamaged voter at the end of a run, so that the oracles can
+/// compare the responses. Learners are skipped, because they serve neither request.
 pub(super) async fn census<H: Host>(world: &World<H>) {
     let client = Client::new(world.clone(), 901, PATIENCE).as_root();
     let excused = world.excused();

@@ -1,7 +1,9 @@
-//! One run: the fault phase, then the liveness phase, then the oracles.
+//! Executes one simulated run of a plan and returns its [`Verdict`]. The command line and the tests call this module;
+//! its submodules hold the liveness checks and the special kinds of runs.
 //!
-//! **Safety first**: until `calm_from` anything may fail. **Then liveness**: all faults end, whoever is down starts,
-//! and within the bounds of [`Settings`] every member has to serve and to agree.
+//! A run begins with the **fault phase**: until `calm_from` anything may fail, and only safety is required. In the
+//! **liveness phase** all faults end and stopped members restart. Every member must then serve and agree with the
+//! others, within the bounds in [`Settings`]. Finally the oracles check the recorded history.
 
 mod archive;
 mod availability;
@@ -67,54 +69,58 @@ use crate::{
     proxy,
 };
 
-/// From the end of the faults on, so long nothing is demanded.
+/// The grace period between the end of the faults and the liveness checks.
 pub const SETTLE: Micros = 30_000_000;
 
-/// How long the liveness phase goes on after that.
+/// The minimum time for which a run continues after the grace period [`SETTLE`], while liveness is checked.
 pub const CALM: Micros = 5_000_000;
 
-/// From the end of the faults on, so long later leases are granted that then end.
+/// How long after the end of the faults the run grants short leases, to check that they expire.
 const LEASES_AFTER: Micros = 16_000_000;
 
-/// How often messages are counted.
+/// How often a run checks whether the members have sent more peer messages than any healthy run does.
 const REST_LOOKED_AT: Micros = 50_000;
 
-/// What came of a run.
+/// The result of a simulated run: the violations that were found, and statistics.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Verdict {
-    /// What should never be, and was; the likely cause first.
+    /// The violated rules, one message each, with the likely root cause first. Empty if the run passed.
     pub violations: Vec<String>,
-    /// How many revisions were judged with certainty, and how many there were.
+    /// The number of revisions that the oracles could check with certainty, and the total number of revisions.
     pub judged: (u64, u64),
-    /// What the oracles could not decide.
+    /// The questions that the oracles could not decide within their search budget, one sentence each. These are not
+    /// violations.
     pub undecided: Vec<String>,
-    /// The hash of all that happened.
+    /// A hash over the run's messages, responses and their times. Two runs of the same scenario must have the same
+    /// hash.
     pub hash: u64,
-    /// How long it took the members, in virtual time.
+    /// The length of the run in virtual time.
     pub simulated: Duration,
-    /// Processor time that the run took, and the oracles after it.
+    /// The CPU time spent on the simulation, and the CPU time spent on the oracles afterwards.
     pub took: (Duration, Duration),
-    /// What happened how often, and each [`Excuse`] under its key.
+    /// How often each counted event happened, by name. The uses of each exemption ([`Excuse`]) are included under its
+    /// key.
     pub counts: BTreeMap<String, u64>,
-    /// How calls ended: by method and end.
+    /// The number of client calls for each combination of method and outcome. The key is the two names, separated by a
+    /// space.
     pub outcomes: BTreeMap<String, u64>,
-    /// Which combinations it reached.
+    /// The combinations of requests, outcomes and faults that the run reached.
     pub coverage: Coverage,
-    /// The trace, if it was asked for.
+    /// The run's trace of events. Empty unless the caller asked to keep it.
     #[serde(skip)]
     pub trace: Vec<Traced>,
-    /// The history, if the trace was asked for.
+    /// The recorded history that the oracles checked. Empty unless the caller asked to keep the trace or the history.
     #[serde(skip)]
     pub history: History,
 }
 
 impl Verdict {
-    /// Whether nothing is wrong.
+    /// Whether the run had no violations.
     pub fn is_clean(&self) -> bool {
         self.violations.is_empty()
     }
 
-    /// Whether the run had an event, a call's outcome or an excuse, by its name in the summary of `sim run`.
+    /// Whether the run had the event, call outcome or exemption that is called `name` in the summary of `sim run`.
     #[doc(hidden)]
     pub fn reaches(&self, name: &str) -> bool {
         let excuse = Excuse::ALL.iter().find(|excuse| format!("{excuse:?}") == name);
@@ -123,17 +129,19 @@ impl Verdict {
     }
 }
 
-/// Runs a plan on the event loop, with the extras of its seed.
+/// Runs a plan on the event-loop driver, with the scenario options that its seed draws. With `keep_trace`, the verdict
+/// includes the trace and the history.
 pub fn storm(plan: &Plan, keep_trace: bool) -> Verdict {
     storm_scenario(&Scenario::drawn(plan.clone()), keep_trace)
 }
 
-/// Runs a scenario on the event loop. A panic of the member's code is a violation.
+/// Runs a scenario on the event-loop driver. A panic in a member counts as a violation. With `keep_trace`, the verdict
+/// includes the trace and the history.
 pub fn storm_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
     on_event_loop(scenario, keep_trace, keep_trace)
 }
 
-/// Likewise; the verdict has the history, and no trace.
+/// Runs a scenario on the event-loop driver, and returns a verdict that includes the history but no trace.
 pub(crate) fn storm_with_history(scenario: &Scenario) -> Verdict {
     on_event_loop(scenario, false, true)
 }
@@ -208,13 +216,14 @@ fn of_managed(seed: u64) -> Verdict {
     }
 }
 
-/// Runs a plan on madsim, with the extras of its seed.
+/// Runs a plan on the madsim driver, with the scenario options that its seed draws. With `keep_trace`, the verdict
+/// includes the trace and the history.
 #[cfg(madsim)]
 pub fn whole(plan: &Plan, keep_trace: bool) -> Verdict {
     whole_scenario(&Scenario::drawn(plan.clone()), keep_trace)
 }
 
-/// Runs a scenario on madsim.
+/// Runs a scenario on the madsim driver. With `keep_trace`, the verdict includes the trace and the history.
 #[cfg(madsim)]
 pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
     let began = cpu_time();
@@ -225,7 +234,7 @@ pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
         let run = async {
             let host = AnyHost::Madsim(crate::drivers::whole::MadsimHost::new());
             let world = World::with_extras(host, plan.knobs.clone(), plan.seed, extras, keep_trace);
-            // On the clients' node: the runtime's own has no address to call from.
+            // Run on the clients' node, because the runtime's own node has no address to call from.
             let (done, ended) = tokio::sync::oneshot::channel();
             let (driven, own_plan) = (world.clone(), plan.clone());
             world.host.spawn(
@@ -250,7 +259,8 @@ pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
     verdict
 }
 
-/// The run itself, on any host.
+/// Takes the simulated cluster `world` through the fault and liveness phases of `plan`, on either driver. Violations
+/// are recorded in `world`; the caller runs the oracles on the history afterwards.
 pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
     if world.has(Extra::ArchiveLife) {
         return world.fail("oracle/blind: an archive's clusters share addresses; use --driver storm".into());
@@ -290,10 +300,10 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     world.until(plan.calm_from).await;
     phase("calm");
     world.net.heal(Link { late: 0, twice: 0, echoes: 0, ..plan.knobs.link });
-    // What a fault has just let go of is done before it is judged.
+    // Let the faults that have just ended finish their cleanup first.
     world.until(plan.calm_from + 1_000).await;
     gone.iter().for_each(|member| world.lose_by(*member, lost.how));
-    // Who votes is known for sure if nobody changed it, or else when the last change is over.
+    // The voters are known for sure only if the membership never changes, or else after its last change.
     if !plan.changes_members() && gone.is_empty() {
         lost.go(world, &all);
     }
@@ -315,7 +325,8 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
         world.until(plan.calm_from + 2 * OPERATOR_MAX).await;
         lost.go(world, &world.voters());
     } else if plan.knobs.quota_bytes == 0 {
-        // Whose members change, or have lost their disks, may wait for an operator, and so may a store that is full.
+        // A cluster with membership changes, lost disks or a full backend may need an operator, so it is not held to
+        // this bound.
         world.host.spawn(Process::WORLD, Box::pin(availability::writes_soon(world.clone(), plan.clone())));
     }
     world.until(plan.calm_from + LEASES_AFTER).await;
@@ -331,7 +342,8 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     examine(world, plan, &lost, end).await;
 }
 
-/// The last check of a run that ends early.
+/// Runs at most one scripted check at the end of a run that settled early (`Extra::EarlyEnd`). The scenario options and
+/// the seed decide which one.
 async fn examine_early<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost) {
     if world.has(Extra::Relay) && !early_end::relays_end(world).await {
         return;
@@ -353,7 +365,8 @@ async fn examine_early<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost) {
     }
 }
 
-/// The cluster has had its time to settle. Now it has to show what it can, until `end` at least.
+/// Runs the liveness checks after the grace period, until at least the time `end`. Then runs one final, possibly
+/// destructive, scripted check that the seed selects.
 async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micros) {
     let doomed = is_doomed(world, plan);
     if let Some(member) = votes_and_serves(world).pop() {
@@ -409,7 +422,8 @@ async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micro
     }
 }
 
-/// Whoever is down starts, and nobody's disk or process has a fault any more.
+/// Ends the faults of all members' disks and processes: heals the disks, resumes paused processes, and starts the
+/// members that are down.
 fn heal<H: Host>(world: &World<H>) {
     for address in world.living() {
         if let Some(disk) = world.disk(address) {
@@ -426,7 +440,8 @@ fn heal<H: Host>(world: &World<H>) {
     }
 }
 
-/// Ends when there are more messages than a run can have whose members come to rest, and says so.
+/// Fails the run and returns once the members have sent more messages than a cluster that settles ever would. Otherwise
+/// it never returns.
 async fn without_rest<H: Host>(world: &World<H>) {
     loop {
         world.host.sleep(REST_LOOKED_AT).await;
@@ -437,12 +452,13 @@ async fn without_rest<H: Host>(world: &World<H>) {
     }
 }
 
-/// Who stays lost when all other faults are healed: a cluster has to live on with what is left of it.
+/// The permanent loss of a minority of the members, which is not healed with the other faults. The remaining members
+/// must keep the cluster available.
 struct Lost {
     rng: Rng,
     any: bool,
     how: Loss,
-    /// From when on: in the storm, while all others still have faults, or at its end.
+    /// When the members are lost: either during the fault phase, while the others still have faults, or at its end.
     from: Micros,
 }
 
@@ -455,13 +471,14 @@ impl Lost {
         Self { rng, any, how, from }
     }
 
-    /// Whether somebody who hears nobody campaigns for ever, in higher and higher terms. Those who have a leader do not
-    /// listen. But while the leadership is handed over there is none: then such a campaign may end the handover.
+    /// Whether a lost member may disrupt elections: without pre-vote, one that can send but not receive campaigns
+    /// forever in rising terms. Members ignore it while they have a leader, but it may abort a leadership transfer.
     fn disturbs_elections(&self, plan: &Plan) -> bool {
         Excuse::DeafCampaigner.applies(self.any && self.how == Loss::OnlySends && !plan.knobs.pre_vote)
     }
 
-    /// Some members are lost for good, but never so many that the others could not go on. Gives them.
+    /// If this run loses members, takes some of the `voters` out permanently, but leaves a healthy majority. Returns
+    /// the lost members.
     fn go<H: Host>(&self, world: &World<H>, voters: &[Address]) -> Vec<Address> {
         let excused = world.excused();
         let sound = |member: &Address| {
@@ -487,7 +504,8 @@ impl Lost {
     }
 }
 
-/// What this thread has used of a processor: others who use it too do not count.
+/// Returns the CPU time that the current thread has used. Unlike wall time, it does not include other load on the
+/// machine.
 fn cpu_time() -> Duration {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(now.tv_sec.unsigned_abs(), now.tv_nsec.unsigned_abs() as u32)
@@ -501,7 +519,7 @@ fn judge<H: Host>(world: &World<H>, plan: &Plan, began: Duration, keep_history: 
     let history = world.take_history();
     let mut violations = world.failures();
     let (mut undecided, mut judged) = (Vec::new(), (0, 0));
-    // What a run that died left behind breaks more rules than it breaks.
+    // After an aborted run, the incomplete history would cause spurious violations.
     let died = |violation: &String| ["panic", "liveness/rest"].iter().any(|rule| violation.starts_with(rule));
     if !violations.iter().any(died) {
         let report = check::with_ledger(&history, &world.ledger());

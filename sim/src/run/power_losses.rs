@@ -1,8 +1,9 @@
-//! Loses power at every disk operation of a repair, a snapshot install or a forced start, instead of waiting for luck.
+//! Exhaustive power-loss testing, for runs with `Extra::EveryPowerLoss`. It injects a power loss at every disk
+//! operation of a repair, a snapshot install or a forced start, instead of relying on random faults to hit each one.
 //!
-//! Each of these begins with a member's restart. A run is deterministic, so repeating it gives a copy of the disk and of all else
-//! at that operation. The member then recovers among its peers, under all oracles. Takeovers and restores need no peers: they
-//! copy the disk alone, in the first run.
+//! Each of these procedures begins with a member's restart. A run is deterministic, so repeating it recreates the disk
+//! and all other state at a given operation. The member then recovers among its peers, under all oracles. Takeovers and
+//! restores need no peers, so they are tested on copies of the disk, in the first run only.
 
 use std::sync::Arc;
 
@@ -12,8 +13,8 @@ use crate::{
     plan::{Extra, Scenario},
 };
 
-/// Calls `run` without a power loss, and then with each, until one fails. Returns the last verdict, with the counts and the CPU
-/// time of all.
+/// Calls `run` once without a power loss, and then once for each disk operation of each restart with a power loss in
+/// it, until a run fails. Returns the last verdict, with the event counts and times of all runs added up.
 pub(super) fn enumerate(
     scenario: &Scenario,
     run: impl Fn(&Scenario, Option<Arc<PlannedLoss>>) -> Verdict,

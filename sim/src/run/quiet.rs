@@ -1,4 +1,6 @@
-//! The API of a healthy cluster that nobody else uses: there each answer is known exactly.
+//! A scripted final check of the less common API on a healthy cluster that no other client uses, so that each response
+//! can be predicted exactly. It covers hashes, backups and election observers, and then either alarms or a member
+//! without a leader. Some runs with `Extra::WholeApi` end with it.
 
 use futures_util::FutureExt as _;
 use kontiki::{
@@ -36,21 +38,23 @@ use crate::{
 
 const CLIENT: u32 = 875;
 
-/// How many calls are made among changing alarms.
+/// How many random requests the alarm check sends, including those that raise and clear alarms.
 const ALARM_STEPS: u64 = 16;
 
-/// Whether the run of a plan ends so. One with a continuous backup has an end of its own.
+/// Whether the run is selected to end with the quiet-cluster check, [`examine`]. A run with a continuous backup is not,
+/// because it has its own final check.
 pub(super) fn is_in<H: Host>(world: &World<H>, plan: &Plan) -> bool {
     world.has(Extra::WholeApi) && world.bucket().is_none() && Rng::of(plan.seed, "quiet").chance(800_000)
 }
 
-/// Likewise for a run that has come to rest early. It is cheap otherwise, so few end so; and none in which a change of
-/// the members may have got no answer.
+/// Whether a run that has settled early is selected to end with the quiet-cluster check. Few are, to keep such runs
+/// cheap. None with membership changes is, because the outcome of a change may be unknown.
 pub(super) fn is_in_early<H: Host>(world: &World<H>, plan: &Plan) -> bool {
     !plan.changes_members() && is_in(world, plan) && Rng::of(plan.seed, "quiet early").chance(150_000)
 }
 
-/// The last thing that happens. Each part is given up if a call has an unknown outcome.
+/// Checks hashes, backups and election observers on the otherwise idle cluster, and then either alarms or a member
+/// without a leader. A part is abandoned if one of its calls has an unknown outcome. This must be the run's last step.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let mut members = votes_and_serves(world);
     members.retain(|member| world.handle(*member).is_some() && !world.excused().contains(member));
@@ -88,7 +92,8 @@ impl<H: Host> Quiet<'_, H> {
         }
     }
 
-    /// A member's `Hash`, with the index that it has applied before and after. None while it changes its backend.
+    /// Returns the applied index of `member` and its response to `Hash` at that index. Returns `None` if the call
+    /// fails, or if the backend may have changed during it.
     async fn hash(&self, member: Address) -> Option<(u64, u32)> {
         let at_rest = || {
             let handle = self.world.handle(member)?;
@@ -115,7 +120,8 @@ impl<H: Host> Quiet<'_, H> {
         Some(hash)
     }
 
-    /// Members at one index have one `Hash`; a write changes both hashes; a backup can be taken.
+    /// Checks that two members at the same applied index have the same `Hash`, that a put changes both `Hash` and
+    /// `HashKV`, and sometimes that a backup can be downloaded. Returns `None` if a call fails.
     async fn compare_members(&self) -> Option<()> {
         let (one, other) = (self.member(), self.member());
         let (before, beside, keys_before) =
@@ -135,7 +141,7 @@ impl<H: Host> Quiet<'_, H> {
             self.world
                 .fail(format!("api/hash: a put has not changed the Hash or the HashKV of member {one}"));
         }
-        // The first try may only find that its token has expired.
+        // The first try may fail only because the client's token has expired.
         if self.rng.chance(200_000)
             && !back_up(&self.client, one, 0).await
             && !back_up(&self.client, one, 0).await
@@ -145,7 +151,8 @@ impl<H: Host> Quiet<'_, H> {
         Some(())
     }
 
-    /// An observer hears of each change of the leader or its value in time, and of nothing else.
+    /// Checks that an election's `Observe` stream promptly reports each change of the leader or its value, and nothing
+    /// else. Returns `None` if a call or the stream fails.
     async fn observe(&self) -> Option<()> {
         let opening = Opening::Observe(electionpb::LeaderRequest { name: "quiet".into() });
         let mut stream = Incoming::open(&self.client, self.member(), opening).await?;
@@ -165,7 +172,7 @@ impl<H: Host> Quiet<'_, H> {
                 Some(Err(_)) => return None,
                 Some(Ok(_)) | None => None,
             };
-            // After a compaction the stream may begin anew, with what it has sent before.
+            // After a compaction the stream may restart, and repeat a value that it has sent before.
             if seen.as_ref().is_none_or(|seen| seen.value != expected && self.world.knobs.retention_ms == 0) {
                 stream.fail_if(
                     "api/observe",
@@ -176,7 +183,9 @@ impl<H: Host> Quiet<'_, H> {
         Some(())
     }
 
-    /// Alarms come and go, and members restart, while a client writes.
+    /// Raises and clears alarms at random between other requests, sometimes with a member restart, and checks each
+    /// response against a model of the alarms. Returns `None` if an alarm was already active or a call has an unknown
+    /// outcome.
     async fn raise_alarms(&self) -> Option<()> {
         let Outcome::Ok(Reply::Alarm(found)) =
             self.client.call(self.member(), pb::AlarmRequest::default()).await
@@ -213,7 +222,7 @@ impl<H: Host> Quiet<'_, H> {
 
     fn alarm_step(&self) -> Call {
         let rng = &self.rng;
-        // A member would act on an alarm that names it.
+        // Use ids of no real member, because a member would act on an alarm that names it.
         let (member_id, alarm) = (*rng.pick(&[0, STRANGER, u64::MAX]), *rng.pick(&[0, 1, 1, 1, 2, 2]));
         let alarm = |action: AlarmAction| pb::AlarmRequest { action: action.into(), member_id, alarm }.into();
         let delete = pb::DeleteRangeRequest { key: "alarmed".into(), ..Default::default() };

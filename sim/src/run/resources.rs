@@ -1,7 +1,8 @@
-//! The rule `resources/held`: a member at rest has released every pool, permit and reservation that it took for requests.
+//! Checks for resource leaks at the end of a run (the rule `resources/held`). An idle member must have released all
+//! memory, permits and reservations that it took for requests.
 //!
-//! Background tasks and open watches take a resource now and then. One that has leaked is never free, so each has to be free
-//! at one of many looks.
+//! Background tasks and open watches briefly take resources too. A leaked resource is never free, so the check polls
+//! many times, and each resource must be free at least once.
 
 use kontiki::{internals, server::api::MemberApi as _};
 
@@ -12,13 +13,16 @@ use crate::{
     drivers::{host::Host, storm::run_in},
 };
 
-/// Longer than any request or client timeout.
+/// How long a member's resources are polled before one that was never free counts as leaked. It is longer than any
+/// request or client timeout.
 const RELEASED_WITHIN: Micros = 60_000_000;
 
-/// No multiple of a member's periods, so that the looks don't fall in step with its background tasks.
+/// The interval at which a member's resources are polled. It is not a multiple of any of the member's timer periods, so
+/// that polls don't keep coinciding with a background task.
 const LOOK_EVERY: Micros = 371_000;
 
-/// Judges each member that serves and has a leader. Without one, its own proposals would be repeated all the time.
+/// Tells stalled clients to close their streams, and checks each running member for leaked resources. A member without
+/// a leader is skipped, because it would keep retrying its own proposals.
 pub(super) async fn examine<H: Host>(world: &World<H>) {
     world.let_clients_leave();
     for member in world.living() {
@@ -33,7 +37,8 @@ pub(super) async fn examine<H: Host>(world: &World<H>) {
     }
 }
 
-/// The resources that a member holds at every look. None if one of the looks has failed.
+/// Polls `member` for up to `RELEASED_WITHIN`, and returns the names and amounts of the resources that it held at every
+/// poll. Returns `None` if a poll fails.
 async fn never_released<H: Host>(world: &World<H>, member: Address) -> Option<Vec<(&'static str, usize)>> {
     let mut held = held_by(world, member).await?;
     let until = world.host.now() + RELEASED_WITHIN;
@@ -45,8 +50,8 @@ async fn never_released<H: Host>(world: &World<H>, member: Address) -> Option<Ve
     Some(held)
 }
 
-/// The resources of which a member holds any, with their amounts. None if it is down, paused or without a leader, or
-/// if its node is locked.
+/// Returns the name and amount of each resource that `member` currently holds. Returns `None` if the member is down,
+/// paused or without a leader, or if its node is locked.
 async fn held_by<H: Host>(world: &World<H>, member: Address) -> Option<Vec<(&'static str, usize)>> {
     let (process, api) = world.api(member)?;
     let handle = world.handle(member).filter(|handle| handle.leader().borrow().is_some())?;

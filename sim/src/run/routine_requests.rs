@@ -1,6 +1,8 @@
-//! The rule `liveness/routine`: an operator replaces the leader of a healthy cluster, and each request succeeds at the first attempt.
+//! A scripted final check (the rule `liveness/routine`): an operator replaces the leader of a healthy cluster with a
+//! new member, and each request must succeed at the first attempt.
 //!
-//! The operators of the fault phase repeat their requests, so they would not notice one that fails or stalls without a cause.
+//! The operators of the fault phase retry their requests, so they would not notice a request that fails or stalls for
+//! no reason.
 
 use futures_util::future::join_all;
 use kontiki::{error::Refusal, wire::etcdserverpb as pb};
@@ -23,13 +25,15 @@ use crate::{
     plan::Plan,
 };
 
-/// Within so long, a new learner has caught up. The peer transport may take ten seconds to open its streams.
+/// How long a new learner may take to catch up and be promoted. It allows for the ten seconds that the peer transport
+/// may need to open its streams.
 const CATCHES_UP_WITHIN: Micros = 20_000_000;
 
-/// How many writes are sent at once.
+/// How many concurrent writes the operator sends between its steps, to check that the cluster is healthy.
 const BURST: usize = 8;
 
-/// The last thing that happens in a run.
+/// On a healthy cluster, adds a learner, promotes it and removes the leader, and fails the run if any of these requests
+/// fails. This must be the run's last step.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     if world.knobs.strict_reconfig_check {
         // A peer stream that a fault has broken silently is reopened only after its read timeout. Its peer then counts as newly connected.
@@ -42,7 +46,8 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     Excuse::UnfinishedCheck.applies(operator.replace(leader).await.is_none());
 }
 
-/// Each step returns None if one of its calls has failed.
+/// The simulated operator who replaces the leader. Each of its steps returns `None` if a call failed, which ends the
+/// check.
 struct Operator<'a, H: Host> {
     world: &'a World<H>,
     client: Client<H>,
@@ -71,12 +76,13 @@ impl<H: Host> Operator<'_, H> {
         *self.rng.pick(&self.voters)
     }
 
-    /// Sends `call` to `member`, where it has to succeed.
+    /// Sends `call` to `member`, and fails the run unless it succeeds. Returns `None` if it did not succeed.
     async fn demand(&self, member: Address, call: impl Into<Call>) -> Option<()> {
         self.attempt(member, call.into(), None).await.map(drop)
     }
 
-    /// Sends `call` to `member`, where it has to succeed or get the refusal `allowed`. Returns whether it has succeeded.
+    /// Sends `call` to `member`. Returns `Some(true)` on success, and `Some(false)` for the error response `allowed`.
+    /// Any other outcome returns `None` and fails the run, unless a snapshot explains a missing response.
     async fn attempt(&self, member: Address, call: Call, allowed: Option<Refusal>) -> Option<bool> {
         let (world, began) = (self.world, self.world.time());
         let (outcome, ended) = (self.client.call(member, call.clone()).await, world.time());
@@ -94,7 +100,8 @@ impl<H: Host> Operator<'_, H> {
         None
     }
 
-    /// Waits until the voters count as healthy, and demands that they take a burst of writes and know all that is committed.
+    /// Waits until `--strict-reconfig-check` would count the voters as healthy. Then checks that they accept a burst of
+    /// writes, and that each serves a linearizable member list and so knows all committed changes.
     async fn settle(&self) -> Option<()> {
         if self.world.knobs.strict_reconfig_check {
             self.world.host.sleep(HEALTHY_AFTER).await;
@@ -106,7 +113,7 @@ impl<H: Host> Operator<'_, H> {
         written.iter().chain(&listed).all(Option::is_some).then_some(())
     }
 
-    /// Adds a learner, and starts it.
+    /// Adds a learner at an unused address, starts it, and returns that address. Returns `None` if a request fails.
     async fn add_learner(&self) -> Option<Address> {
         let (world, address) = (self.world, self.world.free_address());
         let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(address)], is_learner: true };
@@ -118,7 +125,8 @@ impl<H: Host> Operator<'_, H> {
         Some(address)
     }
 
-    /// Promotes a learner through any voter, and waits until the learner has applied that. It is refused until it has caught up.
+    /// Promotes `learner` through random voters, and waits until it has applied its promotion. The request is repeated
+    /// while it is rejected because the learner has not caught up.
     async fn promote(&self, learner: Address) -> Option<()> {
         let (world, until) = (self.world, self.world.host.now() + CATCHES_UP_WITHIN);
         let mut is_promoted = false;

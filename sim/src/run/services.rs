@@ -1,4 +1,5 @@
-//! The rule `liveness/served`: a healthy cluster responds to each kind of request.
+//! A cheap final check for dense runs (the rule `liveness/served`): a healthy cluster must respond to each kind of
+//! request.
 //!
 //! During the faults any call may time out, so the other oracles would accept a method that never succeeds.
 
@@ -16,13 +17,15 @@ use crate::{
 
 const CLIENT: u32 = 913;
 
-/// No other client grants a lease with this id.
+/// The id of the lease that this check grants. No other simulated client uses it.
 const LEASE: i64 = 0x5e12_1ce5;
 
-/// A single attempt may get no response, if its entry reaches the member in a snapshot.
+/// How many times a request is tried before a missing response is a violation. A single attempt may get none if its
+/// entry reaches the member in a snapshot.
 const ATTEMPTS: usize = 3;
 
-/// Sends each request to a random voter. The other oracles judge the contents of the responses.
+/// In a fifth of the runs with a healthy cluster, sends requests of the KV, Lease, Maintenance, Cluster and Auth
+/// services to random voters, and checks that each gets a response. The other oracles check the contents.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let (rng, voters) = (Rng::of(plan.seed, "services"), world.voters());
     if !rng.chance(200_000) || leader_of_healthy(world).is_none() {

@@ -1,4 +1,5 @@
-//! What the oracles are told of a run: its clocks, its limits, and from when on it has to be alive.
+//! Derives the oracles' `Settings` from a run's plan: the allowed clock drift, the time limits, and from when on which
+//! members must serve. The run stores them in its history before the oracles check it.
 
 use crate::{
     base::units::Micros,
@@ -8,20 +9,22 @@ use crate::{
     plan::Plan,
 };
 
-/// How late a lease may end in the liveness phase: the leader notices, proposes, and commits.
+/// The fixed part of the time by which a lease may expire late in the liveness phase. The leader has to notice the
+/// expiry, propose the revocation, and commit it.
 const LEASE_LATE_MAX: Micros = 5_000_000;
 
-/// How often a leader proposes to end some leases more.
+/// The interval at which a leader proposes the next batch of revocations of expired leases.
 const REVOKED_EVERY: Micros = 500_000;
 
-/// The settings of a run that ends at `end`, and whose cluster had `settle` to recover.
+/// Returns the oracles' settings for a run that ends at the time `end`, and whose cluster had the grace period `settle`
+/// to recover from the faults.
 pub(super) fn of<H: Host>(world: &World<H>, plan: &Plan, settle: Micros, end: Micros) -> Settings {
     let excused = world.excused();
     let sound = |member: &u32| world.id(*member).is_some() && !excused.contains(member);
     let calm_members: Vec<u32> = world.living().into_iter().filter(sound).collect();
     let calm_nodes = calm_members.iter().filter_map(|member| world.id(*member)).map(|id| id.0).collect();
     let election = plan.knobs.election();
-    // At worst all leases that there ever were end at once, and wait for their turn.
+    // At worst, all leases that were ever granted expire at once, and are revoked batch by batch.
     let granted = world
         .record(|history| history.ops.iter().filter(|op| matches!(op.call, Call::LeaseGrant(_))).count());
     let turns = granted / plan.knobs.tuning.revokes_max;
@@ -37,7 +40,7 @@ pub(super) fn of<H: Host>(world: &World<H>, plan: &Plan, settle: Micros, end: Mi
         calm_nodes,
         calm_members,
         retention: (plan.knobs.retention_ms > 0).then_some(Time(plan.knobs.retention_ms * 1_000)),
-        // Told of when it has been idle for an interval, by a clock that may be slow.
+        // A watch gets a progress notification after it has been idle for an interval, by a clock that may be slow.
         progress_max: Some(Time(3_000 * plan.knobs.watch_progress_ms + 2_000_000)),
         ended: Time(end),
         ..Settings::default()

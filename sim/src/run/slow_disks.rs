@@ -1,5 +1,6 @@
-//! Disks become slow and stay so, as throttled or shared storage does. That must cost time and nothing else: the cluster
-//! serves, keeps its leader unless another member does better, and elects one when it has to.
+//! A scripted final check (`Extra::SlowDisks`) in which disks become slow and stay slow, as throttled or shared storage
+//! does. That may only add latency. The cluster must keep serving, keep its leader unless another member is faster, and
+//! elect a new one when it has to.
 
 use futures_util::future::join_all;
 use kontiki::wire::etcdserverpb as pb;
@@ -22,30 +23,35 @@ use crate::{
 
 const CLIENT: u32 = 876;
 
-/// Longer than a member's own request timeout.
+/// The client's timeout in the slow-disk check. It is longer than a member's own request timeout.
 const CALL_TIMEOUT: Micros = 10_000_000;
 
-/// The slowest fsync. A write may wait for several, and must not reach the request timeout.
+/// The maximum duration of an fsync on a slow disk. A write may wait for several fsyncs, and must not reach the request
+/// timeout.
 const SYNC_MAX: Micros = 2_000_000;
 
-/// For how many rounds clients use the cluster.
+/// How long clients put load on the slow cluster, in rounds. A round is one election timeout plus one fsync.
 const LOAD_ROUNDS: Micros = 5;
 
-/// Within how many rounds a cluster serves again after it has lost its leader.
+/// The number of rounds within which the slow cluster must serve again after losing its leader. A round is one election
+/// timeout plus one fsync.
 const RECOVERY_ROUNDS: Micros = 20;
 
-/// A smaller append may not hold a write of each member.
+/// The limit on the size of Raft appends below which one append may not hold a write from each member. The slow-disk
+/// check then allows extra time.
 const ROUND_BYTES: usize = 512;
 
-/// Whether a run ends with slow disks. One with a continuous backup has an end of its own.
+/// Whether the run may end with the slow-disk check. A run with a continuous backup does not, because it has its own
+/// final check.
 pub(super) fn are_in<H: Host>(world: &World<H>) -> bool {
     world.has(Extra::SlowDisks) && world.bucket().is_none()
 }
 
-/// The last thing that happens in a run.
+/// Slows down the disks of some or all members. Checks that the cluster keeps its leader and serves, and that it serves
+/// again after the leader is killed. This must be the run's last step.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let (rng, election) = (Rng::of(plan.seed, "slow disks"), plan.knobs.election());
-    // Without pre-vote, a member that times out ends the election whose votes are still being synced.
+    // Without pre-vote, a member that times out aborts the election whose votes are still being synced.
     let slowest = if plan.knobs.pre_vote { 4 * election } else { election };
     let sync = rng.between(election / 4, slowest.min(SYNC_MAX));
     let range = (sync - sync * rng.pick(&[0, 10, 30]) / 100, sync);
@@ -61,7 +67,8 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     }
 }
 
-/// The error is the violated rule, and what happened.
+/// The result of a step of the slow-disk check. The error has the name of the violated rule, and a description of what
+/// happened.
 type Checked = Result<(), (&'static str, String)>;
 
 struct SlowCluster<'a, H: Host> {
@@ -70,7 +77,7 @@ struct SlowCluster<'a, H: Host> {
     rng: Rng,
     slow: Vec<Address>,
     sync: Micros,
-    /// An election timeout and an fsync: the unit of all bounds.
+    /// One election timeout plus the slowest fsync. The time limits of the slow-disk check are multiples of this.
     round: Micros,
 }
 
@@ -82,7 +89,8 @@ impl<H: Host> SlowCluster<'_, H> {
         self.serves().await
     }
 
-    /// Under load the term stays, unless a slow leader makes way for a fast one. Then that one's term stays.
+    /// Checks that the leader and term don't change under load. One change is allowed if the leader has a slow disk and
+    /// some voter does not; the new leader must then stay.
     async fn keeps_its_leader(&self) -> Checked {
         let world = self.world;
         let all_slow = votes_and_serves(world).iter().all(|voter| self.slow.contains(voter));
@@ -115,7 +123,8 @@ impl<H: Host> SlowCluster<'_, H> {
         join_all((0..3).map(|_| work(*self.rng.pick(&members)))).await;
     }
 
-    /// A member takes a write and a read.
+    /// Waits until some voter serves a write and a read. Returns a violation if that takes longer than
+    /// `RECOVERY_ROUNDS` rounds plus the call timeout.
     async fn serves(&self) -> Checked {
         let (began, mut limit) = (self.world.host.now(), RECOVERY_ROUNDS * self.round + CALL_TIMEOUT);
         while self.world.host.now() < began + limit {
@@ -142,7 +151,8 @@ impl<H: Host> SlowCluster<'_, H> {
             && self.client.call(member, get).await.reply().is_some()
     }
 
-    /// Kills the leader or all members. A leader that the quorum can spare stays down.
+    /// Kills the leader or all members, and restarts them. If only the leader was killed and the others form a quorum,
+    /// it stays down.
     fn lose_the_leader(&self) {
         let world = self.world;
         // A damaged member may not start again.

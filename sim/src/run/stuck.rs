@@ -1,4 +1,6 @@
-//! Code that never ends would stop its simulator, too: somebody beside it notices.
+//! A watchdog for runs on the event-loop driver. A task that loops without yielding would hang the single-threaded
+//! simulator, so a second thread checks that virtual time advances. If it does not, that thread reports the seed and
+//! exits the process.
 
 use std::{
     sync::mpsc::{self, Receiver, RecvTimeoutError},
@@ -7,14 +9,15 @@ use std::{
 
 use crate::base::units::Micros;
 
-/// How often it is looked how far a run is.
+/// How often, in real time, the watchdog reads the run's virtual clock.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// A run that is still at the same moment after so many looks never leaves it: what happens at one takes milliseconds.
+/// The number of consecutive polls without progress of virtual time after which a run counts as hung. The work at one
+/// virtual instant normally takes only milliseconds.
 const LOOKS_MAX: u32 = 20;
 
-/// Runs something that has a time of its own. If that stands still, says so and ends the process: a thread can't be
-/// ended from outside.
+/// Calls `run` while a watchdog thread polls its virtual clock `now`. If that clock stops, prints the seed to stderr
+/// and exits the process, because a hung thread can't be killed.
 pub(super) fn guarded<T>(seed: u64, now: impl Fn() -> Micros + Send, run: impl FnOnce() -> T) -> T {
     std::thread::scope(|scope| {
         let (running, over) = mpsc::channel();
@@ -31,12 +34,14 @@ pub(super) fn guarded<T>(seed: u64, now: impl Fn() -> Micros + Send, run: impl F
     })
 }
 
-/// The seed that hangs, by what [`guarded`] has said.
+/// Extracts the seed of a hung run from `said`, the stderr of a process that [`guarded`] has terminated. Returns `None`
+/// if it has no such report.
 pub(crate) fn seed_in(said: &str) -> Option<u64> {
     said.lines().find_map(|line| line.strip_prefix("seed ")?.split_once(" hangs: ")?.0.parse().ok())
 }
 
-/// Where a run stands still; none if it came to its end.
+/// Polls the virtual clock `now` until the channel `over` closes, and then returns `None`. If the clock stays the same
+/// for `LOOKS_MAX` polls before that, returns the time at which it stopped.
 fn stands_still(over: &Receiver<()>, look_every: Duration, now: impl Fn() -> Micros) -> Option<Micros> {
     let (mut last, mut looks) = (now(), 0);
     while over.recv_timeout(look_every) == Err(RecvTimeoutError::Timeout) {

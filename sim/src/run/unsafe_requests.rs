@@ -1,5 +1,6 @@
-//! The rule `unsafe/refused`: an operator asks a healthy cluster for changes that would endanger it, and each has to be refused
-//! with etcd's error. The other simulated operators ask only for what should succeed.
+//! A scripted final check (the rule `unsafe/refused`): an operator requests membership changes and leadership transfers
+//! that would endanger a healthy cluster, and each must be rejected with etcd's error. The other simulated operators
+//! request only changes that should succeed.
 
 use kontiki::{error::Refusal, server::api::MemberApi as _, wire::etcdserverpb as pb};
 
@@ -20,16 +21,19 @@ use crate::{
     plan::Plan,
 };
 
-/// Addresses at which no member ever starts.
+/// Simulated addresses at which no member ever starts. The check uses them to add members that stay absent.
 const ABSENT: [Address; 2] = [180, 181];
 
-/// How long a peer has to be connected before `--strict-reconfig-check` counts it as healthy, with a margin for slow clocks.
+/// How long a peer has to be connected before `--strict-reconfig-check` counts it as healthy, with a margin for slow
+/// clocks.
 pub(super) const HEALTHY_AFTER: Micros = 6_000_000;
 
-/// After so long, and some election timeouts, a member has noticed that a peer is gone, also if its connection stays open.
+/// The time, plus a few election timeouts, within which a member notices that a peer is gone, even if their connection
+/// stays open.
 pub(super) const NOTICED_AFTER: Micros = 12_000_000;
 
-/// The last thing that happens in a run.
+/// Sends a healthy cluster one random group of invalid or dangerous membership and leadership requests, and checks that
+/// each is rejected with etcd's error. This must be the run's last step.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let Some((leader, term)) = leader_of_healthy(world) else { return };
     let voters = world.voters();
@@ -47,12 +51,13 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     Excuse::UnfinishedCheck.applies(finished.is_none());
 }
 
-/// Each check returns None if a call had an unknown outcome, or the leader has changed.
+/// The simulated operator who sends the unsafe requests. Each of its checks returns `None` if it could not finish,
+/// because a call had an unexpected or unknown outcome or the leader changed.
 struct Operator<'a, H: Host> {
     world: &'a World<H>,
     client: Client<H>,
     rng: Rng,
-    /// The voters that run.
+    /// The addresses of the voters that are still running.
     voters: Vec<Address>,
     leader: Address,
     term: u64,
@@ -71,10 +76,11 @@ impl<H: Host> Operator<'_, H> {
         self.world.id(member).map(|id| id.0)
     }
 
-    /// Sends `call` to `member`, which has to refuse it with the `expected` error.
+    /// Sends `call` to `member`, and fails the run if the response is not the `expected` error. Returns `None` in that
+    /// case, and also if the outcome is unknown or the leader has changed.
     async fn demand(&self, member: Address, call: impl Into<Call>, expected: Refusal) -> Option<()> {
         let call = call.into();
-        // The member has to know of the changes before.
+        // A linearizable read makes sure that the member has applied the earlier changes.
         self.client.call(member, pb::MemberListRequest { linearizable: true }).await.reply()?;
         let outcome = self.client.call(member, call.clone()).await;
         (leads(self.world) == Some((self.leader, self.term))).then_some(())?;
@@ -126,7 +132,8 @@ impl<H: Host> Operator<'_, H> {
         self.demand(self.leader, add(self.world.peer_url(self.voter()), false), Refusal::PeerUrlExists).await
     }
 
-    /// With a bare quorum left of an odd number of voters, one more or one less would leave none.
+    /// Kills followers until an odd number of voters has a bare quorum left. Then checks that `--strict-reconfig-check`
+    /// rejects both adding a voter and removing a running one, since either would lose the quorum.
     async fn endanger_the_quorum(mut self) -> Option<()> {
         let count = self.voters.len();
         if count == 1 {

@@ -1,4 +1,5 @@
-//! The list of workloads.
+//! The list of all client workloads, which a run starts at the beginning of its fault phase. Each `Workload` decides
+//! from the plan and the scenario options whether it takes part. To add a workload, append it to the list in [`start`].
 
 use crate::{
     clients::{
@@ -14,7 +15,7 @@ use crate::{
     proxy::ProxyClients,
 };
 
-/// Starts the workloads that the run has. Returns their checks, which do nothing until they are awaited.
+/// Starts each workload that applies to the run. Returns their final checks, which do nothing until they are awaited.
 pub(super) fn start<H: Host>(setup: &Setup<'_, H>) -> Vec<Work> {
     // The order decides the numbers of the tasks. With a new workload at the end, pinned plans keep their meaning.
     let checks = [

@@ -1,7 +1,9 @@
-//! Consensus worlds: runs of Raft, membership, the WAL and recovery, in which clients cost little.
+//! Generates consensus scenarios: short runs that stress Raft, membership, the WAL and recovery under a light client
+//! load.
 //!
-//! They are the counterpart of dense worlds. A few plain reads and writes keep the log moving, and the CPU time goes into a handful
-//! of kinds of faults that repeat every election timeout or two. The log is so short that checkpoints and snapshots come as often.
+//! They complement the scenarios of `dense`. A few plain reads and writes keep the log growing, and the CPU time goes
+//! into a few kinds of faults that repeat every one or two election timeouts. The log is so short that checkpoints and
+//! snapshots are about as frequent.
 
 use super::{MS, SECOND, dense, faults, threads, tuning, upkeep};
 use crate::{
@@ -13,7 +15,7 @@ use crate::{
     },
 };
 
-/// How many steps the planned clients take at most, beside the steady load.
+/// The maximum number of planned steps of all clients together, not counting the steady background load.
 const STEPS_MAX: u64 = 24;
 
 /// The scenario options that concern consensus and storage, each with its chance in a million.
@@ -31,7 +33,8 @@ const OPTIONS: [(Extra, u32); 11] = [
     (Extra::VariedFaults, 900_000),
 ];
 
-/// `usual` has the settings that a consensus world does not choose itself. Unless it `has_faults`, only the load runs.
+/// Draws a consensus scenario. `usual` supplies the cluster settings that this kind of scenario does not override. If
+/// `has_faults` is false, only the client load runs.
 pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults: bool) -> Scenario {
     let knobs = settings(rng, usual);
     let (begin, calm_from) = (knobs.first_leader_by(), rng.between(3 * SECOND, 8 * SECOND));
@@ -51,7 +54,8 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults: bo
     Scenario::new(plan, options.into_iter().chain([Extra::EarlyEnd]))
 }
 
-/// Few ticks for each election, and a short log.
+/// Returns `usual` adapted to a consensus scenario: an election timeout of few ticks, and a short log with frequent
+/// checkpoints.
 fn settings(rng: &Rng, usual: ClusterSettings) -> ClusterSettings {
     let tick_ms = 100;
     let (low, high) = usual.link.delay;

@@ -1,9 +1,10 @@
-//! Dense worlds: runs of the apply worker, the readers, the cache, the watch hub and the handlers, in which consensus costs little.
+//! Generates dense scenarios: very short runs that stress the apply worker, the readers, the cache, the watch hub and
+//! the request handlers, and spend little time on consensus.
 //!
-//! Most bugs of MVCC, watches, leases and authorization need no election. So links and disks are perfect and fast, ticks are rare,
-//! and no fault hits the leader of three. What remains is a script for the log: when a replica gets its entries and in which
-//! batches, whether it needs a snapshot, and when it restarts. Clients crowd on a few keys meanwhile, and each queue and cache may
-//! hold as little as one item.
+//! Most bugs in MVCC, watches, leases and authorization need no election. So links and disks are fast and reliable,
+//! Raft ticks are rare, and no fault hits the leader of a three-member cluster. The faults only decide when and in
+//! which batches a replica gets its entries, whether it needs a snapshot, and when it restarts. Meanwhile clients
+//! contend for a few keys, and each queue and cache may hold as little as one item.
 
 use kontiki::server::settings::Tuning;
 
@@ -17,7 +18,7 @@ use crate::{
     },
 };
 
-/// How many steps all clients together take at most.
+/// The maximum number of steps of all clients together in a dense scenario.
 const STEPS_MAX: u64 = 120;
 
 /// The scenario options that concern the state machine and the API, each with its chance in a million.
@@ -37,7 +38,8 @@ const OPTIONS: [(Extra, u32); 13] = [
     (Extra::V2, 50_000),
 ];
 
-/// The options that choose a scripted check for the end of a run. Without any, it is that of a failover.
+/// The scenario options that select the scripted check at the end of a run, each with its chance in a million. If none
+/// selects a check, the run ends with the failover check.
 const CHECKS: [(Extra, u32); 6] = [
     (Extra::Divergence, 250_000),
     (Extra::UnsafeRequests, 150_000),
@@ -60,13 +62,14 @@ const FEATURES: [Feature; 10] = [
     Feature::Shared,
 ];
 
-/// `usual` has the settings that a dense world does not choose itself. Unless it is `scripted`, it has no faults.
+/// Draws a dense scenario. `usual` supplies the cluster settings that this kind of scenario does not override. If
+/// `scripted` is false, it has no faults and no scripted final check.
 pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, scripted: bool) -> Scenario {
     let feature = *rng.pick(&FEATURES);
     let auth = feature == Feature::Auth || feature == Feature::Shared && rng.chance(700_000);
     let knobs =
         ClusterSettings { auth, certified: u32::from(auth && rng.chance(300_000)), ..settings(rng, usual) };
-    // Leases last a second at least, and have to expire while clients still use them.
+    // Leases last at least a second, and have to expire while clients still use them.
     let busy = match feature {
         Feature::Leases | Feature::Turns | Feature::Shared => rng.between(SECOND, 3 * SECOND),
         Feature::Keys | Feature::History | Feature::Watches | Feature::Auth => rng.between(100 * MS, SECOND),
@@ -77,7 +80,7 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, scripted: bool
         && matches!(feature, Feature::History | Feature::Watches | Feature::Shared)
         && rng.chance(600_000)
     {
-        // Whatever happens to a replica's log then happens under open watches, busy ones and idle ones.
+        // Every fault then hits a replica that has open watches, both busy and idle.
         clients.extend((1..=knobs.members).map(|member| observer(member, begin, busy)));
     }
     let events = if scripted { rng.below(2 + u64::from(knobs.members)) } else { 0 };
@@ -87,7 +90,7 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, scripted: bool
     let mut plan = Plan { seed, knobs, faults, clients, calm_from: begin + busy };
     tiny::set_up_users_first(&mut plan, Micros::MAX);
     let mut options = draw(rng, &OPTIONS);
-    // The scripted checks need a healthy cluster, and this is the cheapest one.
+    // The scripted checks need a healthy cluster, and a dense scenario is the cheapest way to get one.
     let has_check = scripted && rng.chance(if plan.knobs.members < 3 { 50_000 } else { 250_000 });
     options.extend(ending(rng, has_check));
     if has_check && rng.chance(150_000) {
@@ -104,17 +107,19 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, scripted: bool
     Scenario::new(plan, options.into_iter().chain([Extra::EarlyEnd]))
 }
 
-/// Draws each of the `options` with its chance.
+/// Returns a random subset of `options`, in which each option is included with its chance in a million.
 pub(super) fn draw(rng: &Rng, options: &[(Extra, u32)]) -> Vec<Extra> {
     options.iter().filter(|(_, chance)| rng.chance(*chance)).map(|(option, _)| *option).collect()
 }
 
-/// The options that decide how a short run ends: with a scripted check, or at once.
+/// Returns the scenario options that decide how a short run ends. With `has_check` they select a scripted check;
+/// otherwise the result is `Extra::Dense`, which skips those checks.
 pub(super) fn ending(rng: &Rng, has_check: bool) -> Vec<Extra> {
     if has_check { draw(rng, &CHECKS) } else { vec![Extra::Dense] }
 }
 
-/// Cheap consensus, a short log, and small limits.
+/// Returns `usual` adapted to a dense scenario: fast links and disks, rare Raft ticks, a short log, and small queue and
+/// cache limits.
 pub(super) fn settings(rng: &Rng, usual: ClusterSettings) -> ClusterSettings {
     let small =
         |limit: usize, most: u64| if rng.chance(500_000) { rng.log_between(1, most) as usize } else { limit };
@@ -160,7 +165,8 @@ pub(super) fn settings(rng: &Rng, usual: ClusterSettings) -> ClusterSettings {
     }
 }
 
-/// One event of the log's script, in a fault phase that is `busy` for so long.
+/// Draws one fault for a dense scenario whose fault phase lasts `busy`: a restart, a stalled disk, or delayed or lost
+/// inbound messages. It targets a follower, unless there are fewer than three members.
 fn event(rng: &Rng, knobs: &ClusterSettings, busy: Micros) -> Fault {
     let who = if knobs.members < 3 { Who::Leader } else { Who::Follower };
     let span = rng.between(busy / 16, busy / 2);
@@ -174,7 +180,7 @@ fn event(rng: &Rng, knobs: &ClusterSettings, busy: Micros) -> Fault {
             let spread = *rng.pick(&[0, span / 4]);
             Fault::Hold { who, inbound: true, outbound: false, span, bulk: false, spread }
         }
-        // It misses its entries, and gets them again or, from a short log, a snapshot.
+        // It misses entries, and later gets them resent, or a snapshot if the log is short.
         _ => Fault::Isolate { who, inbound: true, outbound: false, span },
     }
 }

@@ -1,10 +1,11 @@
-//! Which faults come, how often, and what comes together.
+//! Draws the faults of a plan: their kinds, their times, and which of them coincide. `Swarm` calls this for most kinds
+//! of scenario.
 //!
-//! A run is *broad*, with about half of all kinds, or *narrow*: one to three kinds that come thick and fast. Faults come
-//! alone or close upon each other, with clients that press on while they last or without; some wait for a moment of a
-//! member and come right behind it. In a *cluster* further faults hit the same member, while the first lasts or just as it
-//! ends. In a short fault phase pauses and faults shrink with it, so that members recover while others still fail.
-//! A fault of one member may *spread* to any number of the others, at once or in turn.
+//! A run is either *broad*, with about half of all kinds of faults, or *narrow*, with one to three kinds at a high
+//! rate. Faults come alone or in close succession, with or without a burst of client requests. Some wait for a trigger,
+//! such as a vote. A fault may have *follow-ups*, which hit the same member while it lasts or just after it ends. It
+//! may also *spread* to any number of the other members, at once or in turn. In a short fault phase, faults and the
+//! gaps between them are shortened, so that some members recover while others still fail.
 
 use super::{MS, SECOND, echo_after};
 use crate::{
@@ -15,40 +16,43 @@ use crate::{
     plan::{ClusterSettings, Fault, Moment, Timed, Who, link::Link},
 };
 
-/// Faults of one run: more would only hide each other.
+/// The number of faults at which a run stops drawing more. Further faults would only mask each other.
 const FAULTS_MAX: usize = 120;
 
-/// Request bursts per run: they cost more than all else.
+/// The maximum number of request bursts in a run. Bursts cost more CPU time than any fault.
 const RUSHES_MAX: usize = 24;
 
-/// Kinds by weight: a kind's number stands for each of its shares.
+/// Kinds of faults are numbered from 0 to below this value, and drawn uniformly. A kind that should be more frequent
+/// has several numbers.
 const KINDS: u64 = 39;
 
-/// The kinds of members that join.
+/// The numbers of the kinds of faults that add a member to the cluster.
 const GROWTH: [u64; 2] = [28, 29];
 
-/// The kinds that follow another fault on the same member: crashes and disk errors above all.
+/// The numbers of the kinds of faults that usually follow another fault on the same member, repeated by weight. Most
+/// are crashes and disk faults.
 const FOLLOWING: [u64; 11] = [0, 0, 1, 1, 1, 3, 6, 7, 11, 12, 16];
 
-/// `EIO` and `ENOSPC` above all; also `EACCES`, `EMFILE`, `EROFS` and `EDQUOT`.
+/// The error numbers of injected disk errors, repeated by weight: mostly `EIO` and `ENOSPC`, but also `EACCES`,
+/// `EMFILE`, `EROFS` and `EDQUOT`.
 const ERRNOS: [i32; 8] = [5, 5, 28, 28, 13, 24, 30, 122];
 
-/// A fault phase up to this length is a short one.
+/// A fault phase of at most this length counts as short: its faults and the gaps between them are scaled down to fit.
 const SHORT: Micros = 8 * SECOND;
 
-/// How a run's faults are.
+/// The parameters from which one run's faults are drawn: which kinds occur, how far apart, and how often they coincide.
 struct Mood {
     kinds: Vec<u64>,
-    /// How far apart they are, about.
+    /// The typical time between two faults.
     pause: Micros,
-    /// How often the next one comes within an election timeout, in a million.
+    /// The chance in a million that the next fault begins within one election timeout of the previous fault.
     together: u32,
-    /// How often clients press on meanwhile, in a million.
+    /// The chance in a million that a burst of client requests accompanies a fault.
     rush: u32,
-    /// How often a fault begins a cluster, in a million.
+    /// The chance in a million that a fault is followed by more faults on the same member.
     cluster: u32,
     election: Micros,
-    /// How long the fault phase is, if it is short.
+    /// The length of the fault phase if it is at most `SHORT`, and otherwise `None`.
     short: Option<Micros>,
 }
 
@@ -61,7 +65,7 @@ impl Mood {
         } else {
             (0..KINDS).filter(|_| rng.chance(550_000)).collect()
         };
-        // Small clusters grow, often.
+        // Small clusters often grow.
         let grows = knobs.members < 3 && rng.chance(600_000);
         let kinds = kinds.into_iter().chain(GROWTH.into_iter().filter(|_| grows)).collect();
         let short = (calm_from <= SHORT).then_some(calm_from);
@@ -81,7 +85,8 @@ impl Mood {
         }
     }
 
-    /// In a short phase most of what would last to its end is made shorter.
+    /// Fits the duration `span` of a fault into a short fault phase: if it exceeds half of the phase, it is usually
+    /// replaced by a shorter one. In a long phase it is returned unchanged.
     fn fit(&self, rng: &Rng, span: Micros) -> Micros {
         match self.short {
             Some(phase) if span > phase / 2 && rng.chance(800_000) => rng.between(phase / 16, phase / 2),
@@ -89,12 +94,13 @@ impl Mood {
         }
     }
 
-    /// How long a member is down, up to `max`.
+    /// Draws how long a member stays down, up to `max`.
     fn down(&self, rng: &Rng, max: Micros) -> Micros {
         self.fit(rng, rng.log_between(10 * MS, max))
     }
 
-    /// How long something lasts that concerns elections.
+    /// Draws the duration of a fault, on the scale of the election timeout: usually from an eighth of it to six times
+    /// it.
     fn span(&self, rng: &Rng) -> Micros {
         let election = self.election;
         let (low, high) =
@@ -103,12 +109,13 @@ impl Mood {
     }
 }
 
-/// The faults of a run, by time.
+/// Draws the faults for a run whose fault phase ends at `calm_from`, each with its start time.
 pub fn faults(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Vec<Timed<Fault>> {
     draw(rng, knobs, calm_from, Mood::of(rng, knobs, calm_from), RUSHES_MAX)
 }
 
-/// Faults of one to four kinds that come every election timeout or two, with few request bursts.
+/// Draws faults of one to four kinds that repeat every one or two election timeouts until `calm_from`, with at most two
+/// request bursts.
 pub(super) fn concentrated(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Vec<Timed<Fault>> {
     let growth = GROWTH.into_iter().filter(|_| knobs.members < 3);
     let kinds = (0..rng.between(1, 4)).map(|_| rng.below(KINDS)).chain(growth).collect();
@@ -127,7 +134,7 @@ fn draw(
     if mood.kinds.is_empty() {
         return faults;
     }
-    // A cluster starts without faults, sometimes.
+    // Usually the cluster gets some time to start before the first fault.
     let mut at = if rng.chance(700_000) { (2 * SECOND).min(calm_from / 4) } else { 0 };
     let mut rushes = 0;
     while faults.len() < FAULTS_MAX {
@@ -144,14 +151,14 @@ fn draw(
             drawn.extend(cluster(rng, knobs, &mood, first));
         }
         for Timed { at: after, what } in drawn.into_iter().filter(|fault| at + fault.at < calm_from) {
-            // With a burst of its own, a fault needs no other.
+            // A request burst needs no second burst to accompany it.
             let presses = matches!(what, Fault::Rush { .. });
             let pressed = !presses && rng.chance(mood.rush);
             if rushes == rushes_max && presses {
                 continue;
             }
             if rushes < rushes_max && pressed {
-                // Before it, so that both mean the same member.
+                // The burst starts just before the fault, so that both resolve their target to the same member.
                 faults.push(Timed { at: at + after, what: rush(rng, &mood, target(&what)) });
             }
             rushes = rushes_max.min(rushes + usize::from(presses || pressed));
@@ -161,7 +168,8 @@ fn draw(
     faults
 }
 
-/// Repeats some faults of one member on others, up to all. The atlas still decides which damage is carried out.
+/// Adds copies of some single-member `faults` that target other members, up to all of them. At run time, the nemesis
+/// still limits which members' disks may be damaged.
 pub(super) fn spread(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, faults: &mut Vec<Timed<Fault>>) {
     let (rate, mut more) = (*rng.pick(&[0, 50_000, 200_000, 500_000]), Vec::new());
     for Timed { at, what } in
@@ -178,7 +186,8 @@ pub(super) fn spread(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, faul
     faults.extend(more.into_iter().filter(|fault| fault.at < calm_from).take(FAULTS_MAX / 2));
 }
 
-/// A fault of one of the `usual` kinds, or now and then of any.
+/// Draws a fault for `who` that follows another fault or a trigger. It is mostly of one of the numbered kinds in
+/// `usual`, and occasionally of any kind.
 fn following(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, who: Who, usual: &[u64]) -> Fault {
     let any = rng.chance(250_000).then(|| at_once(rng, knobs, mood, rng.below(KINDS)).pop()).flatten();
     match any.filter(|fault| !matches!(fault, Fault::Trap { .. } | Fault::Rush { .. })) {
@@ -187,7 +196,8 @@ fn following(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, who: Who, usual: &
     }
 }
 
-/// Faults that follow `first` on the same member, each while the one before it lasts or right behind its end.
+/// Draws one to three faults that follow `first` on the same member. Each begins during the previous fault or shortly
+/// after its end.
 fn cluster(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, first: &Timed<Fault>) -> Vec<Timed<Fault>> {
     let (mut at, mut span) = (first.at, first.what.span());
     let next = |_| {
@@ -199,7 +209,8 @@ fn cluster(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, first: &Timed<Fault>
     (0..rng.between(1, 3)).map(next).collect()
 }
 
-/// Whom clients press on that feel a fault: who is hit, or else the leader.
+/// Returns the member at which to aim a request burst that accompanies `fault`: the fault's target, or the leader if it
+/// has none.
 fn target(fault: &Fault) -> Who {
     fault.who().unwrap_or(Who::Leader)
 }
@@ -214,13 +225,13 @@ fn press(rng: &Rng, who: Who, span: Micros) -> Fault {
     Fault::Rush { who, pause: rng.log_between(span / 60, span / 8), span, looks, leases }
 }
 
-/// A request burst for as long as a fault lasts.
+/// Draws a request burst that lasts as long as `fault`, and at least one election timeout.
 fn rush_along(rng: &Rng, mood: &Mood, fault: &Fault) -> Fault {
     let span = fault.span().max(mood.election);
     press(rng, target(fault), span)
 }
 
-/// Any member, the leader above all.
+/// Draws the target of a fault. The leader is the most likely one.
 pub(super) fn who(rng: &Rng, knobs: &ClusterSettings) -> Who {
     match rng.below(10) {
         0..4 => Who::Leader,
@@ -230,7 +241,7 @@ pub(super) fn who(rng: &Rng, knobs: &ClusterSettings) -> Who {
     }
 }
 
-/// One fault, or some of a kind, from now on.
+/// Draws the faults of the kind with the number `kind`. Their times are relative to the start of the first one.
 fn fault(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, kind: u64) -> Vec<Timed<Fault>> {
     match kind {
         35 => asleep(rng, mood),
@@ -238,7 +249,7 @@ fn fault(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, kind: u64) -> Vec<Time
     }
 }
 
-/// One fault, or some that come together.
+/// Draws the faults of the kind with the number `kind`: a single fault, or several that begin at the same time.
 fn at_once(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, kind: u64) -> Vec<Fault> {
     match kind {
         14 | 30 | 34 => hand_over(rng, knobs, mood),
@@ -258,7 +269,7 @@ fn at_once(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, kind: u64) -> Vec<Fa
             let fault = if kind == 31 {
                 plain(rng, knobs, mood, who(rng, knobs), 31)
             } else {
-                // Around an election timeout: what is held may have been put right since, or be put right by it.
+                // Around one election timeout, so that a held message may or may not be obsolete when it arrives.
                 let who = if rng.chance(500_000) { Who::Follower } else { who(rng, knobs) };
                 hold(rng, who, rng.between(mood.election / 3, mood.election * 3 / 2))
             };
@@ -274,7 +285,7 @@ fn at_once(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, kind: u64) -> Vec<Fa
             let fault = Fault::CrashLoop { who: who(rng, knobs), rounds, up };
             vec![rush_along(rng, mood, &fault), fault]
         }
-        // These bits of the offset mean a wrong row.
+        // These bits of the offset make the nemesis corrupt a backend row.
         38 => vec![Fault::Rot {
             who: who(rng, knobs),
             file: 0,
@@ -286,7 +297,7 @@ fn at_once(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, kind: u64) -> Vec<Fa
     }
 }
 
-/// A disk that does not give back what was written.
+/// Draws a fault that corrupts data on a member's disk: bit rot or a misdirected write.
 fn damage(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Fault {
     let (who, down) = (who(rng, knobs), mood.down(rng, 2 * SECOND));
     let (one, other) = (rng.below(1 << 20), rng.below(1 << 20));
@@ -302,10 +313,11 @@ fn damage(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Fault {
     }
 }
 
-/// Inbound, outbound.
+/// The directions that a network fault can affect, as `(inbound, outbound)` pairs.
 const WAYS: [(bool, bool); 3] = [(true, true), (true, false), (false, true)];
 
-/// Faults that are one thing.
+/// Draws a single, simple fault of the kind with the number `kind`, such as a crash, a partition or a slow disk. If
+/// that kind has a target, it is `who`.
 fn plain(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, who: Who, kind: u64) -> Fault {
     let span = mood.span(rng);
     let down = mood.down(rng, 6 * SECOND);
@@ -319,7 +331,7 @@ fn plain(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, who: Who, kind: u64) -
         1 | 2 => Fault::Crash { who, power: true, down },
         3 | 4 => Fault::CrashInDisk { who, operation: operation(), down: down.max(300 * MS) },
         5 => Fault::CrashAll { power: rng.chance(700_000), down },
-        // Also for as long as leases last.
+        // Some pauses outlast a lease.
         6 => Fault::Pause {
             who,
             span: if rng.chance(400_000) {
@@ -360,20 +372,22 @@ fn plain(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, who: Who, kind: u64) -
     }
 }
 
-/// What a member sends or is sent stays on its way.
+/// Draws a fault that holds back the inbound or outbound messages of `who` for `span`.
 fn hold(rng: &Rng, who: Who, span: Micros) -> Fault {
     let (inbound, outbound) = *rng.pick(&WAYS);
     let spread = if rng.chance(400_000) { 0 } else { rng.log_between(MS, span.max(MS)) };
     Fault::Hold { who, inbound, outbound, span, bulk: rng.chance(500_000), spread }
 }
 
-/// Links on which messages overtake each other by up to more than an election timeout.
+/// Draws an unreliable link whose latency varies by up to 1.5 election timeouts, so that messages are heavily
+/// reordered.
 fn slow(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Link {
     let delay = (50, rng.log_between(mood.election / 16, mood.election * 3 / 2));
     Link { delay, ..weather(rng, knobs) }
 }
 
-/// Leaders are cut off in turn while clients press on, one after the other or the same one again and again.
+/// Draws a fault that repeatedly partitions the current leader from the majority, usually together with a request
+/// burst.
 fn seesaw(rng: &Rng, mood: &Mood) -> Vec<Fault> {
     let fault = Fault::Seesaw {
         rounds: rng.between(2, 5) as u8,
@@ -386,7 +400,8 @@ fn seesaw(rng: &Rng, mood: &Mood) -> Vec<Fault> {
     }
 }
 
-/// A follower falls behind while clients write, and then hears of it all at once: what it missed, or snapshots.
+/// Draws faults that make a member, usually a follower, fall behind during a request burst. It then gets the missed
+/// entries or snapshots all at once.
 fn behind(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Vec<Fault> {
     let span = mood.fit(rng, rng.log_between(mood.election, 8 * mood.election));
     let who = if rng.chance(700_000) { Who::Follower } else { who(rng, knobs) };
@@ -410,7 +425,8 @@ fn behind(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Vec<Fault> {
     faults
 }
 
-/// A leader knows of leases and then of nothing, for longer than they last. Their holders renew them with another.
+/// Draws a request burst that renews a lease, and a pause, isolation or disk stall of the leader that may outlast the
+/// lease's TTL. Meanwhile the lease is renewed at other members.
 fn asleep(rng: &Rng, mood: &Mood) -> Vec<Timed<Fault>> {
     let (who, after, span) =
         (Who::Leader, mood.fit(rng, rng.log_between(300 * MS, 3 * SECOND)), rng.between(SECOND, 9 * SECOND));
@@ -425,11 +441,12 @@ fn asleep(rng: &Rng, mood: &Mood) -> Vec<Timed<Fault>> {
     vec![Timed { at: 0, what: rush }, Timed { at: after, what }]
 }
 
-/// Leadership is handed over; often something happens meanwhile. Or a wall clock jumps.
+/// Draws a leadership transfer, often with other faults during it. In a quarter of the cases it draws a jump of a wall
+/// clock instead.
 fn hand_over(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Vec<Fault> {
     let who = who(rng, knobs);
     if rng.chance(250_000) {
-        // From a step of NTP to a wrong month.
+        // From a small NTP step to a whole month.
         let by_ms = rng.log_between(100, *rng.pick(&[100_000, 30 * 86_400_000])) as i64;
         return vec![Fault::WallJump { who, by_ms: by_ms * rng.pick(&[-1, 1]) }];
     }
@@ -439,7 +456,7 @@ fn hand_over(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Vec<Fault> {
         faults.push(struck(rng, knobs, mood, on, 0));
     }
     if rng.chance(400_000) {
-        // What the leader and its heir say to each other, and what clients go on asking for, come in any order.
+        // Reorder the messages between the leader and the transferee, while clients keep sending requests.
         faults.push(rush(rng, mood, Who::Leader));
         let (inbound, outbound) = *rng.pick(&WAYS);
         let link = slow(rng, knobs, mood);
@@ -449,7 +466,8 @@ fn hand_over(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Vec<Fault> {
     faults
 }
 
-/// A change of the members; often something happens while it is under way.
+/// Draws one or two membership changes of the kind with the number `kind` (replace, remove or add), often with a fault
+/// that is triggered while they are in progress.
 fn change(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, kind: u64) -> Vec<Fault> {
     let down = mood.down(rng, 6 * SECOND);
     let one = || match kind {
@@ -465,7 +483,7 @@ fn change(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, kind: u64) -> Vec<Fau
         faults.push(one());
     }
     if rng.chance(700_000) {
-        // A joining member changes the members once when it is added, and again when it is promoted.
+        // A joining member causes one membership change when it is added, and another when it is promoted.
         let (on, skip) = match rng.chance(600_000) {
             true => (Moment::Asked, 0),
             false => (Moment::Changes, rng.below(2 * u64::from(knobs.members) + 2)),
@@ -473,7 +491,7 @@ fn change(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, kind: u64) -> Vec<Fau
         faults.push(struck(rng, knobs, mood, on, skip));
     }
     if rng.chance(400_000) {
-        // The leader dies right behind a change, and others may not know yet that it is made.
+        // The leader crashes right after a change, possibly before the others know that it is committed.
         let on = *rng.pick(&[Moment::Asked, Moment::LeaderChanges, Moment::LeaderChanges]);
         let skip = if on == Moment::Asked { 0 } else { rng.below(2) };
         let what = Box::new(Fault::Crash { who: Who::Struck, power: rng.chance(500_000), down });
@@ -487,10 +505,10 @@ fn trap(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Fault {
     struck(rng, knobs, mood, *rng.pick(&Moment::ALL), skip)
 }
 
-/// What comes right behind a moment.
+/// Draws a trap: a fault that is injected shortly after an event of the kind `on`, once `skip` such events have passed.
 fn struck(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, on: Moment, skip: u64) -> Fault {
     let who = if rng.chance(600_000) { Who::Struck } else { who(rng, knobs) };
-    // Crashes most of all; else what parts a member from the others.
+    // Mostly crashes; otherwise faults that separate a member from the others.
     let what = Box::new(following(rng, knobs, mood, who, &[0, 1, 1, 1, 3, 6, 7, 7, 11, 16, 31]));
     Fault::Trap { on, skip, after: rng.log_between(1, 200 * MS), what }
 }

@@ -1,7 +1,8 @@
-//! Draws a plan from a seed.
+//! Generates plans and scenarios from seeds. [`Swarm`] has a method for each kind of run, and the command line and the
+//! tests call them.
 //!
-//! **Swarm testing**: each run has its own mix. Of all kinds of faults, steps and options a run takes a drawn few, with
-//! drawn rates, since much that is rare shows only where something else is missing or frequent.
+//! This is **swarm testing**: each run uses only a random subset of the kinds of faults, steps and options, at random
+//! rates. Many rare bugs show only when some other kind of event is absent or very frequent.
 
 mod consensus;
 mod dense;
@@ -21,16 +22,16 @@ use crate::base::{rng::Rng, units::Micros};
 const MS: Micros = 1_000;
 const SECOND: Micros = 1_000_000;
 
-/// What a swarm's runs have in common.
+/// A generator of plans from seeds. Its fields are the limits that apply to the plans of all seeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Swarm {
-    /// How long faults go on, at most.
+    /// The maximum length of the fault phase.
     pub stormy: Micros,
-    /// Steps of all clients together, at most.
+    /// The maximum number of steps of all clients together.
     pub steps_max: u64,
-    /// Members; 0 for a drawn number.
+    /// The number of members in the cluster, or 0 to draw it from the seed.
     pub members: u32,
-    /// Without faults: for measures of speed.
+    /// Whether plans are generated without faults, which is useful for measuring speed.
     pub fair_weather: bool,
 }
 
@@ -41,7 +42,7 @@ impl Default for Swarm {
 }
 
 impl Swarm {
-    /// The plan of a seed.
+    /// Draws the full-size plan for `seed`, with many keys, features and kinds of faults.
     pub fn plan(&self, seed: u64) -> Plan {
         let rng = Rng::of(seed, "plan");
         let mut knobs = knobs(&rng, self.members);
@@ -69,18 +70,21 @@ impl Swarm {
         Plan { seed, knobs, faults, clients, calm_from }
     }
 
-    /// The knobs of a tiny world, for runs that bring their own faults and clients.
+    /// Returns a plan with the cluster settings of [`Self::tiny`] and no faults or clients, for runs that generate
+    /// their own.
     pub(crate) fn empty(&self, seed: u64) -> Plan {
         Plan { faults: Vec::new(), clients: Vec::new(), ..self.tiny(seed).plan }
     }
 
-    /// A world beyond the cluster's tolerance. It draws its faults as it runs.
+    /// Returns the disaster scenario for `seed`, whose faults exceed what the cluster can tolerate. Its plan lists no
+    /// faults, because they are drawn during the run.
     pub fn disaster(&self, seed: u64) -> Scenario {
         let always = [Extra::VariedFaults, Extra::Disaster, Extra::Overwrites, Extra::Knobs, Extra::Audits];
         Scenario::new(self.empty(seed), always.into_iter().chain(Extra::drawn(seed).take(&Extra::TableFiles)))
     }
 
-    /// The life of an archive. Its clusters have fast disks and links, and WALs that are purged soon.
+    /// Returns the backup scenario for `seed`, in which several clusters share one archive. They have fast disks and
+    /// links, and purge their WALs early.
     pub fn archive_life(&self, seed: u64) -> Scenario {
         let rng = Rng::of(seed, "life's knobs");
         let members = if self.members > 0 { self.members } else { *rng.pick(&[1, 3, 3]) };
@@ -101,28 +105,31 @@ impl Swarm {
         Scenario::new(plan, [Extra::ArchiveLife])
     }
 
-    /// The dense world of a seed: a very short run of the state machine and the API, in which consensus costs little.
+    /// Returns the dense scenario for `seed`: a very short run that stresses the state machine and the API, and spends
+    /// little time on consensus.
     pub fn dense(&self, seed: u64) -> Scenario {
         let rng = Rng::of(seed, "dense");
         let members = if self.members > 0 { self.members } else { *rng.pick(&[1, 1, 1, 3, 3]) };
         dense::world(&rng, seed, knobs(&rng, members), !self.fair_weather)
     }
 
-    /// The consensus world of a seed: a short run of Raft, membership and storage, in which clients cost little.
+    /// Returns the consensus scenario for `seed`: a short run that stresses Raft, membership and storage, with a light
+    /// client load.
     pub(crate) fn consensus(&self, seed: u64) -> Scenario {
         let rng = Rng::of(seed, "consensus");
         let members = if self.members > 0 { self.members } else { *rng.pick(&[1, 2, 3, 3, 3, 3, 3, 5]) };
         consensus::world(&rng, seed, knobs(&rng, members), !self.fair_weather)
     }
 
-    /// A run that is repeated with a power loss at each disk operation of a procedure. By `turn`, that is a snapshot install, a
-    /// repair, a forced start, or a takeover and a restore.
+    /// Returns a scenario that is rerun with a power loss at each disk operation of one procedure. `turn % 4` selects
+    /// the procedure: a snapshot install, a repair, a forced start, or a takeover and a restore.
     pub fn power_losses(&self, seed: u64, turn: u64) -> Scenario {
         let rng = Rng::of(seed, "power losses");
         recoveries::world(&rng, seed, turn, knobs(&rng, 3))
     }
 
-    /// The tiny world of a seed: a short run in which all clients are at the same few things.
+    /// Returns the tiny scenario for `seed`: a short run in which all clients use one feature and contend for the same
+    /// few keys, leases or locks.
     pub fn tiny(&self, seed: u64) -> Scenario {
         let rng = Rng::of(seed, "tiny");
         let members =
@@ -136,7 +143,7 @@ impl Swarm {
             plan.faults.extend(upkeep::work(&rng, &plan.knobs, plan.calm_from));
             faults::spread(&rng, &plan.knobs, plan.calm_from, &mut plan.faults);
             plan.faults.sort_by_key(|fault| fault.at);
-            // It has its other extras already; this adds those that are faults.
+            // The scenario has its other options already; this adds those that inject faults.
             scenario.extras.extend(Extra::drawn(seed));
         }
         tiny::set_up_users_first(plan, self.stormy);
@@ -149,9 +156,9 @@ impl Swarm {
 fn knobs(rng: &Rng, members: u32) -> ClusterSettings {
     let tick_ms = *rng.pick(&[10, 50, 100, 100]);
     let sync = (rng.log_between(50, 1_000), rng.log_between(1_000, 20_000));
-    // Some logs are short: whoever lags a little needs a snapshot.
+    // Some logs are so short that a slightly lagging follower needs a snapshot.
     let short = rng.chance(300_000);
-    // Some links are slow for the election timeout, as between distant places.
+    // Some links are slow relative to the election timeout, as between distant sites.
     let delay_max = if rng.chance(250_000) { tick_ms * 1_500 } else { tick_ms * 250 };
     let election_ticks = rng.between(5, 12);
     ClusterSettings {
@@ -183,7 +190,7 @@ fn knobs(rng: &Rng, members: u32) -> ClusterSettings {
         sync,
         link: Link {
             delay: (rng.log_between(50, 1_000), rng.log_between(1_000, delay_max)),
-            // Some networks are never good, until the liveness phase.
+            // Some networks delay and duplicate messages throughout the fault phase.
             late: if rng.chance(200_000) { rng.log_between(1_000, 100_000) as u32 } else { 0 },
             twice: if rng.chance(200_000) { rng.log_between(1_000, 100_000) as u32 } else { 0 },
             echoes: if rng.chance(200_000) { rng.log_between(1_000, 300_000) as u32 } else { 0 },
@@ -205,7 +212,7 @@ fn knobs(rng: &Rng, members: u32) -> ClusterSettings {
     }
 }
 
-/// How members' threads overtake each other, and what they wait for.
+/// Draws how often members' threads are preempted, and whether backend reads are slow, and stores both in `knobs`.
 fn threads(rng: &Rng, knobs: &mut ClusterSettings) {
     let often = *rng.pick(&[(20_000, 400 * MS), (200_000, 50 * MS), (1_000_000, 5 * MS)]);
     if rng.chance(600_000) {
@@ -216,8 +223,8 @@ fn threads(rng: &Rng, knobs: &mut ClusterSettings) {
     }
 }
 
-/// Small stores stand for large ones: little is read at once, nothing is in memory, and a row takes long. All keys take more than an
-/// election timeout then.
+/// Changes `knobs` so that a small store behaves like a large one: ranges are read in small chunks, no values are
+/// cached, and each backend row is slow to read. Reading all keys can then take longer than an election timeout.
 fn slow_rows(rng: &Rng, knobs: &mut ClusterSettings) {
     knobs.read = rng.between(knobs.election() / 400, knobs.election() / 100);
     let tuning = &mut knobs.tuning;
@@ -225,15 +232,16 @@ fn slow_rows(rng: &Rng, knobs: &mut ClusterSettings) {
     tuning.chunk_keys_max = tuning.chunk_keys_max.min(4);
 }
 
-/// Now and then watches are to hear of their progress as often as members look at all, or more often.
+/// In some runs, shortens the interval of watch progress notifications to about one Raft tick or less.
 fn often(rng: &Rng, knobs: &mut ClusterSettings) {
     if rng.chance(150_000) {
-        // Tasks that lag must still be able to send them all, or events wait behind a full queue of them.
+        // A lagging watch task must keep up with the notifications, or events wait behind a full queue of them.
         knobs.watch_progress_ms = rng.log_between(1, 2 * knobs.tick_ms).max(4 * knobs.lag.1 / MS);
     }
 }
 
-/// How long after their messages echoes come in: from much less than an election timeout to many.
+/// Draws the minimum and maximum delay of a message's late duplicate (`Link::echo_after`). The minimum is at most the
+/// election timeout `election`, and the maximum is up to 30 times that.
 fn echo_after(rng: &Rng, election: Micros) -> (Micros, Micros) {
     (rng.log_between(MS, election), rng.log_between(election, 30 * election))
 }

@@ -1,4 +1,5 @@
-//! Small changes of a plan. What is added is drawn for the plan's own knobs, so a mutant is as valid as a seed's plan.
+//! Makes small random changes to a scenario, for the coverage-guided search of `sim explore`. Added faults and steps
+//! are drawn for the plan's own cluster settings, so a mutated plan is as valid as a generated one.
 
 use super::faults;
 use crate::{
@@ -6,21 +7,22 @@ use crate::{
     plan::{Extra, Plan, Scenario, Step, workload::clients},
 };
 
-/// A mutant has at most so many faults, and a client so many steps: generations must not grow without end.
+/// A mutation adds no fault to a plan that has this many. `STEPS_MAX` limits the steps of a client in the same way, so
+/// that repeated mutation can't grow a plan without bound.
 const FAULTS_MAX: usize = 150;
 const STEPS_MAX: usize = 1_000;
 
-/// How many steps are added, moved or removed at once at most.
+/// The maximum number of consecutive client steps that one mutation adds, copies or removes.
 const PIECE_MAX: u64 = 12;
 
-/// How far a fault is moved, or follows another, at most.
+/// The maximum time by which a mutation moves a fault, or by which an added fault follows the start or end of another.
 const SHIFT_MAX: Micros = 500_000;
 
-/// A plan that differs from this one in a few places.
+/// Returns `scenario` with one to six random changes to its seed, scenario options, faults or client steps.
 pub(crate) fn mutate(rng: &Rng, mut scenario: Scenario) -> Scenario {
     for _ in 0..rng.log_between(1, 6) {
         match rng.below(10) {
-            // The same plan with other delays, orders and holds.
+            // The same plan with other delays, task orders and injected pauses.
             0 => scenario.plan.seed = rng.bits() >> 16,
             1 => {
                 let (extra, _) = *rng.pick(&Extra::shares());
@@ -48,7 +50,7 @@ fn change_faults(rng: &Rng, plan: &mut Plan) {
             let when = &mut plan.faults[at].at;
             *when = if rng.chance(500_000) { *when + shift } else { when.saturating_sub(shift) };
         }
-        // One of its own faults or a new one, right behind the beginning or the end of another.
+        // Add a copy of one of the plan's faults, or a new fault, right after the start or end of another.
         own @ 0..5 if plan.faults.len() < FAULTS_MAX => {
             let from =
                 if own == 2 { plan.faults.clone() } else { faults::faults(rng, &plan.knobs, plan.calm_from) };
@@ -81,7 +83,7 @@ fn change_steps(rng: &Rng, plan: &mut Plan) {
     steps.truncate(STEPS_MAX);
 }
 
-/// Some steps of one of these clients that follow each other.
+/// Returns a random sequence of at most `PIECE_MAX` consecutive steps from one of the `clients`.
 fn piece(rng: &Rng, clients: &[Vec<Step>]) -> Vec<Step> {
     let steps = clients.get(rng.below(clients.len() as u64) as usize).map_or(&[][..], Vec::as_slice);
     let from = rng.below(steps.len() as u64) as usize;

@@ -1,4 +1,6 @@
-//! Short runs in which one procedure with a bounded number of disk operations happens, to lose power at each of them.
+//! Generates the scenarios for exhaustive power-loss testing. Each is a short run with one procedure, such as a
+//! snapshot install, that has a bounded number of disk operations. `run::power_losses` repeats the run with a power
+//! loss at each of them.
 
 use super::{MS, SECOND, dense};
 use crate::{
@@ -9,10 +11,11 @@ use crate::{
     },
 };
 
-/// How many steps all clients together take at most. They are over before the procedure begins.
+/// The maximum number of steps of all clients together. The clients finish before the procedure under test begins.
 const STEPS_MAX: u64 = 24;
 
-/// By `turn`, the procedure is a snapshot install, a repair, a forced start, or a takeover and a restore. `usual` has the settings that this does not choose itself.
+/// Draws a scenario for power-loss testing. `turn % 4` selects its procedure: a snapshot install, a repair, a forced
+/// start, or a takeover and a restore. `usual` supplies the cluster settings that are not overridden.
 pub(super) fn world(rng: &Rng, seed: u64, turn: u64, usual: ClusterSettings) -> Scenario {
     let knobs = ClusterSettings {
         auth: false,
@@ -38,7 +41,7 @@ pub(super) fn world(rng: &Rng, seed: u64, turn: u64, usual: ClusterSettings) -> 
             (at(begin, Fault::Crash { who, power: true, down: written - begin }), *rng.pick(&forms))
         }
         1 if rng.chance(750_000) => (at(written, Fault::LoseTables { who, down: MS }), &[]),
-        // An even `file` is the WAL's last segment.
+        // An even `file` selects the WAL's last segment.
         1 => (at(written, Fault::Rot { who, file: 0, offset: rng.below(512), mask: 1, down: MS }), &[]),
         2 => (Vec::new(), &[Extra::ForceNewCluster]),
         _ => (at(written, Fault::Backup { who, pause: 0 }), &[Extra::Takeovers]),

@@ -1,7 +1,8 @@
-//! Tiny worlds: two or three keys, one or two of all else that has a name, and all clients on one feature.
+//! Generates tiny scenarios: short runs with two or three keys and one or two leases, locks, users and roles, in which
+//! all clients use the same feature.
 //!
-//! A race needs two requests for the same thing at the same time. In a large world that is luck; here it is the rule, and
-//! a run costs a tenth.
+//! A race needs two requests for the same object at the same time. In a full-size run that happens by luck. Here it
+//! happens all the time, and a run costs about a tenth as much.
 
 use crate::{
     base::{rng::Rng, units::Micros},
@@ -11,17 +12,17 @@ use crate::{
     },
 };
 
-/// How many steps all clients together take at most.
+/// The maximum number of steps of all clients together in a tiny scenario.
 const STEPS_MAX: u64 = 240;
 
-/// A tiny world without faults. Its fault phase lasts `stormy` at most.
+/// Draws a tiny scenario with clients but no faults; the caller adds those. Its fault phase lasts at most `stormy`.
 pub(super) fn world(rng: &Rng, seed: u64, mut knobs: ClusterSettings, stormy: Micros) -> Scenario {
     let feature = *rng.pick(&Feature::ALL);
     knobs.auth = feature == Feature::Auth;
     shrink_limits(rng, &mut knobs);
     knobs.certified = u32::from(knobs.auth && rng.chance(300_000));
     let election = knobs.election();
-    // Leases last a second at least, and have to end while clients still use them.
+    // Leases last at least a second, and have to expire while clients still use them.
     let busy = match feature {
         Feature::Leases | Feature::Turns => rng.between(2_000_000, 4_000_000),
         _ => rng.between(600_000, 2_500_000),
@@ -35,8 +36,9 @@ pub(super) fn world(rng: &Rng, seed: u64, mut knobs: ClusterSettings, stormy: Mi
     scenario
 }
 
-/// Lets the last client turn authorization on before faults and the other clients begin: in so short a run they would
-/// often keep it off to the end.
+/// Delays the faults and the other clients until the plan's last client, the administrator, should have enabled
+/// authentication. In so short a run they would otherwise often prevent that altogether. The fault phase still ends by
+/// `stormy`.
 pub(super) fn set_up_users_first(plan: &mut Plan, stormy: Micros) {
     let knobs = &plan.knobs;
     let Some((admin, others)) = plan.clients.split_last_mut().filter(|_| knobs.auth) else { return };
@@ -51,7 +53,8 @@ pub(super) fn set_up_users_first(plan: &mut Plan, stormy: Micros) {
     plan.calm_from += done;
 }
 
-/// Limits that three keys and a hundred entries reach, and times that fit into a few seconds.
+/// Lowers the limits in `knobs` so that three keys and a hundred entries reach them, and shortens the timeouts to fit a
+/// run of a few seconds.
 fn shrink_limits(rng: &Rng, knobs: &mut ClusterSettings) {
     let tick_ms = *rng.pick(&[20, 50, 50]);
     let (low, high) = knobs.link.delay;

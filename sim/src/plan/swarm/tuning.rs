@@ -1,17 +1,19 @@
-//! Limits that are large in production, and that a run of a minute would never come near.
+//! Draws small values for the server's internal limits (`Tuning`) in a plan. With their production values, a run of a
+//! minute would never reach these limits.
 
 use kontiki::server::settings::Tuning;
 
 use crate::base::rng::Rng;
 
-/// An append of fewer bytes has an entry or two.
+/// A limit on the size of Raft append messages below this many bytes counts as small: each append then carries only an
+/// entry or two.
 const APPEND_BYTES_LITTLE: usize = 1_024;
 
-/// So many of those are under way then.
+/// The minimum number of Raft append messages allowed in flight when their size limit is below `APPEND_BYTES_LITTLE`.
 const APPENDS_MANY: usize = 32;
 
-/// As in production, or about half of them small: ranges in many chunks, values that do not fit into memory, appends of
-/// an entry each, snapshots in many frames.
+/// Draws the server's internal limits: either all as in production, or about half of them small. Small limits cause
+/// ranges in many chunks, values that don't fit the cache, appends of one entry, and snapshots in many frames.
 pub fn tuning(rng: &Rng) -> Tuning {
     let mut tuning = Tuning::default();
     if rng.chance(400_000) {
@@ -39,7 +41,8 @@ pub fn tuning(rng: &Rng) -> Tuning {
     small(&mut tuning.revokes_max, 8, 64);
     small(&mut tuning.fragment_bytes_max, 64, 4 << 10);
     small(&mut tuning.backup_piece_bytes_max, 1, 64 << 10);
-    // An entry at a time and no more under way would be some three a second over slow links, where nothing is ever done.
+    // With one entry per append and one append in flight, slow links would carry about three entries a second: too few
+    // to finish.
     if tuning.append_bytes_max < APPEND_BYTES_LITTLE {
         tuning.inflight_max = tuning.inflight_max.max(APPENDS_MANY);
         tuning.inflight_bytes_max = tuning.inflight_bytes_max.max(APPENDS_MANY * APPEND_BYTES_LITTLE);

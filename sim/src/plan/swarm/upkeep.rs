@@ -1,5 +1,6 @@
-//! What operators do while clients work and things go wrong: their draws are their own, so that all else of a seed stays
-//! as it is without them.
+//! Draws the routine maintenance in a plan: backups, moves to other peer URLs, restarts with other flags, the backend
+//! quota and automatic compaction. For full-size plans these draws use a separate random generator, so they don't
+//! affect the rest of the plan.
 
 use super::{MS, SECOND, faults};
 use crate::{
@@ -7,10 +8,11 @@ use crate::{
     plan::{ClusterSettings, Fault, Flags, Timed},
 };
 
-/// What operators do to members.
+/// The kinds of maintenance, repeated by weight: 0 is a backup, 1 a move to another peer URL, and 2 a restart with
+/// other flags.
 const KINDS: [u64; 4] = [0, 0, 1, 2];
 
-/// Some clusters have a quota, or keep little history.
+/// In some runs, sets a small backend quota or a short retention period for automatic compaction in `knobs`.
 pub fn knobs(rng: &Rng, knobs: &mut ClusterSettings) {
     if rng.chance(120_000) {
         knobs.quota_bytes = rng.log_between(2_000, 300_000);
@@ -20,13 +22,14 @@ pub fn knobs(rng: &Rng, knobs: &mut ClusterSettings) {
     }
 }
 
-/// Backups, moves and restarts with other flags, by time.
+/// Draws the operators' maintenance until `calm_from`, as timed faults: backups, moves to other peer URLs, and restarts
+/// with other flags. Most runs get none.
 pub fn work(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Vec<Timed<Fault>> {
     let mut work = Vec::new();
     if !rng.chance(350_000) {
         return work;
     }
-    // A short fault phase has its share, too.
+    // Scale the pause down, so that a short fault phase gets maintenance too.
     let pause = rng.log_between(2 * SECOND, 15 * SECOND).min(calm_from / 2).max(MS);
     let kinds: Vec<u64> = (0..rng.between(1, 3)).map(|_| *rng.pick(&KINDS)).collect();
     let mut at = SECOND.min(calm_from / 4);
@@ -39,7 +42,7 @@ pub fn work(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Vec<Timed<
         let down = rng.log_between(10 * MS, 3 * SECOND).min(calm_from / 3);
         match rng.pick(&kinds) {
             0 => {
-                // Some take long, and others begin meanwhile.
+                // Some backups take long, and others begin meanwhile.
                 let pause = rng.log_between(1, 200 * MS);
                 let more = (0..rng.below(3))
                     .map(|n| Timed { at: at + (n + 1) * pause, what: Fault::Backup { who, pause: 1 } });

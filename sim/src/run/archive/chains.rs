@@ -1,4 +1,6 @@
-//! Judges an archive by the names of its objects: what retention removes, and where entries are missing.
+//! Checks the structure of a simulated archive from the names of its objects: retention must not remove what is still
+//! needed, and each gap in the archived entries must have a legitimate cause. Ordinary runs and backup scenarios both
+//! use these checks.
 
 use std::ops::RangeInclusive;
 
@@ -15,10 +17,10 @@ use crate::{
     drivers::host::Host,
 };
 
-/// How often removals are judged.
+/// How often the archive is listed to check which objects retention has removed.
 const REMOVALS_EVERY: Micros = 500_000;
 
-/// The catalog that the commands see.
+/// Returns the archive's catalog as the restore commands see it, which includes damaged objects.
 pub(super) fn catalog<H: Host>(bucket: &Bucket<H>) -> Catalog {
     Catalog::of(&list(bucket))
 }
@@ -28,14 +30,15 @@ fn list<H: Host>(bucket: &Bucket<H>) -> Vec<Listed> {
     objects.iter().map(|(name, bytes)| Listed { name: name.clone(), bytes: bytes.len() as u64 }).collect()
 }
 
-/// The objects that are not damaged.
+/// Lists the objects in the store, except those that an injected fault has damaged.
 fn list_intact<H: Host>(bucket: &Bucket<H>) -> Vec<Listed> {
     let (mut listing, notes) = (list(bucket), bucket.notes());
     listing.retain(|listed| !notes.damaged.contains(&listed.name));
     listing
 }
 
-/// The timelines of the bucket's cluster, without their damaged objects.
+/// Returns the timelines written by the cluster that `bucket` belongs to, without the objects that an injected fault
+/// has damaged.
 pub(super) fn intact<H: Host>(bucket: &Bucket<H>) -> Vec<Timeline> {
     let (mut listing, notes) = (list_intact(bucket), bucket.notes());
     let own = notes.owners.iter().filter(|(_, owner)| **owner == bucket.cluster);
@@ -44,12 +47,13 @@ pub(super) fn intact<H: Host>(bucket: &Bucket<H>) -> Vec<Timeline> {
     Catalog::of(&listing).timelines
 }
 
-/// What can really be restored from `timeline`.
+/// Returns the chains (contiguous restorable ranges) of `timeline` that remain when its damaged objects are left out.
 pub(super) fn intact_chains<H: Host>(bucket: &Bucket<H>, timeline: &Timeline) -> Vec<Chain> {
     timeline.without(bucket.notes().damaged.iter().map(String::as_str)).chains()
 }
 
-/// Compares what can be restored with what could be a moment ago.
+/// Periodically compares the archive with its previous listing, and fails the run if retention has removed a restorable
+/// point too early. Also reports the violations that the simulated store has noticed. Never returns.
 pub(super) async fn watch_removals<H: Host>(world: World<H>, bucket: Bucket<H>) {
     let (mut listing, mut removals, mut harms) = (Vec::new(), 0, 0);
     loop {
@@ -77,8 +81,8 @@ pub(super) async fn watch_removals<H: Host>(world: World<H>, bucket: Bucket<H>) 
     }
 }
 
-/// The newest snapshot whose state is older than the retention by true time. A wall clock's error counts only if it has
-/// lasted for half the retention.
+/// Returns the newest snapshot of `timeline` whose state is older than the retention period at `now`, by true time. A
+/// wall clock's error is allowed for only if it lasted at least half of the retention period.
 fn last_expired<H: Host>(bucket: &Bucket<H>, timeline: &Timeline, now: Micros) -> Option<SnapshotName> {
     let (notes, retention) = (bucket.notes(), bucket.options.retention.as_micros() as Micros);
     let record = notes.owner(timeline.id);
@@ -112,7 +116,8 @@ fn lost_by_removal(
     ))
 }
 
-/// Each gap and each further timeline of the bucket's cluster has a cause.
+/// Fails the run if a timeline of `bucket`'s cluster has a gap without a legitimate cause, or if the cluster began a
+/// further timeline without one.
 pub(super) fn judge_continuity<H: Host>(world: &World<H>, bucket: &Bucket<H>) {
     for (nth, timeline) in intact(bucket).iter().enumerate() {
         judge_gaps(world, bucket, timeline, nth > 0);
@@ -125,8 +130,9 @@ fn judge_gaps<H: Host>(world: &World<H>, bucket: &Bucket<H>, timeline: &Timeline
     }
 }
 
-/// Entries may be missing between deltas only if the member that went on after them no longer had them. Returns
-/// an excuse or a violation for each gap.
+/// Returns an exemption or a violation for each gap in `timeline`, and for its start if it `follows_another` timeline
+/// of the same cluster. In general, entries may be missing between deltas only if the member that resumed uploading no
+/// longer had them.
 fn explain_gaps<H: Host>(
     bucket: &Bucket<H>,
     timeline: &Timeline,
@@ -147,7 +153,7 @@ fn explain_gaps<H: Host>(
         let begins = |name: &&DeltaName| name.entries() == 0 && name.end.index == gap.last;
         let writers: Vec<_> =
             timeline.deltas.iter().filter(begins).map(|name| writer(name.to_string())).collect();
-        // Two that both lack entries each begin where they are.
+        // Two members that both lack entries each resume at their own index.
         let rival =
             timeline.deltas.iter().any(|name| name.entries() == 0 && name.end.index == gap.first.prev());
         findings.push(if writers.iter().any(|(_, informed, lost)| !informed || rival && *lost > 0) {
@@ -168,7 +174,8 @@ fn explain_gaps<H: Host>(
     findings
 }
 
-/// Whether the objects that were ever `written` had all these entries. [`lost_by_removal`] judges their removal.
+/// Whether each of the `entries` was in some delta of `timeline`, given the names of all objects that were ever
+/// `written`. Whether the removal of such a delta was allowed is checked by [`lost_by_removal`].
 fn were_uploaded<'a>(
     written: impl Iterator<Item = &'a String>,
     timeline: &Timeline,

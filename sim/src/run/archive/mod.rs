@@ -3,13 +3,13 @@
 //! | rule | demands |
 //! |---|---|
 //! | `archive/overwrite` | no object is written twice |
-//! | `archive/retention` | what could be restored stays so, unless it is older than the retention |
+//! | `archive/retention` | a restorable point stays restorable, unless it is older than the retention period |
 //! | `archive/gap`, `archive/timeline` | only a member that has lost entries leaves a gap, or begins another timeline |
 //! | `archive/lag` | once the faults have ended the archive catches up, and then stays within its lag |
-//! | `archive/restore` | a restore has what the cluster had at that moment; see [`times`] for which moment a time means |
+//! | `archive/restore` | a restore has the cluster's state at the target; [`times`] defines which state a target time means |
 //! | `archive/sealed` | no two clusters write to one timeline, and a restored cluster backs up |
 //!
-//! [`life`] has the rules for an archive that several clusters use.
+//! [`life`] adds the rules for an archive that several clusters use.
 
 mod chains;
 pub(super) mod life;
@@ -40,10 +40,12 @@ use crate::{
 
 const LOOK_EVERY: Micros = 500_000;
 
-/// How long the archive may take to recover: a snapshot's retry, a wait for the other members, and a survey.
+/// How long the continuous backup may take to catch up after a fault. It covers the retry of a snapshot, a wait for the
+/// other members, and a listing of the store.
 const RECOVERS_WITHIN: Micros = 200_000_000;
 
-/// Gives the cluster an archive, in two of nine seeds. The others show that members do without.
+/// Enables the continuous backup for two of every nine seeds, and starts checking what its retention removes. The other
+/// seeds test members without a backup.
 pub(super) fn begin<H: Host>(world: &World<H>, plan: &Plan) {
     if ![4, 7].contains(&(plan.seed % 9)) {
         return;
@@ -54,7 +56,8 @@ pub(super) fn begin<H: Host>(world: &World<H>, plan: &Plan) {
     world.host.spawn(Process::WORLD, Box::pin(watch_removals(world.clone(), bucket)));
 }
 
-/// In the liveness phase the archive catches up, has no gap without a cause, and can be restored.
+/// Checks, in the liveness phase, that the archive catches up, stays within its lag, has no unexplained gap, and can be
+/// restored. Does nothing if the run has no continuous backup.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let Some(bucket) = world.bucket() else { return };
     let voters = votes_and_serves(world);
@@ -63,7 +66,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     if !catches_up(world, &bucket, &client, member, RECOVERS_WITHIN).await {
         return;
     }
-    // A follower may have to see that the leader does not upload, after those before it. Clocks may be slow.
+    // A follower uploads only after it has seen that the leader and the followers before it don't. Clocks may be slow.
     let lag = bucket.options.lag_max.as_micros() as Micros;
     let leader_uploads = world.leader().is_some_and(|leader| bucket.is_used_by(leader));
     let lags = if leader_uploads { 1 } else { 1 + world.addresses().len() as Micros };
@@ -83,7 +86,8 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     }
 }
 
-/// Writes through `member`, and demands that the archive has that write `within` some time.
+/// Writes through `member`, and fails the run unless the archive contains that write after at most `within`. Returns
+/// whether it does; `false` also if the write itself fails.
 async fn catches_up<H: Host>(
     world: &World<H>,
     bucket: &Bucket<H>,

@@ -1,4 +1,5 @@
-//! Restores from the archive, and compares them with what the cluster had.
+//! Restores from a simulated archive with the production restore code, and compares the result with the state that the
+//! cluster really had at that point. Ordinary runs and backup scenarios use this for the rule `archive/restore`.
 
 use std::path::Path;
 
@@ -27,7 +28,8 @@ use crate::{
     plan::Plan,
 };
 
-/// Restores the ends of the last chains of a timeline, and a revision and some times in each.
+/// Checks restores from each of the last three chains of `timeline`: to the chain's end, to a random revision, and to
+/// three random times. `calm_since` is the time from which the cluster had no faults.
 pub(super) fn restore_some<H: Host>(
     world: &World<H>,
     plan: &Plan,
@@ -56,7 +58,8 @@ pub(super) fn restore_some<H: Host>(
     }
 }
 
-/// A member that is lost for good may still hear the leader and reach the store. It can't confirm the times of its deltas.
+/// Returns the time of the last delta of `timeline` that a permanently lost member uploaded, or 0 if there is none.
+/// Such a member may still receive entries and reach the store, but it can't confirm the times in its deltas.
 fn uploaded_by_lost_until<H: Host>(world: &World<H>, bucket: &Bucket<H>, timeline: &Timeline) -> Micros {
     let (living, notes) = (world.living(), bucket.notes());
     let last = timeline.deltas.iter().rfind(|name| {
@@ -65,7 +68,8 @@ fn uploaded_by_lost_until<H: Host>(world: &World<H>, bucket: &Bucket<H>, timelin
     last.map_or(0, |name| name.end.time.0.saturating_sub(true_time(0).0) * 1000)
 }
 
-/// Whether a restore must not refuse `target`. The timeline's cluster has had no fault after `calm_since`.
+/// Whether a restore of `timeline` to `target` has to succeed, so that a rejection is a violation. `calm_since` is the
+/// time from which the timeline's cluster had no faults; a restore to an earlier time may be rejected.
 pub(super) fn is_owed<H: Host>(
     bucket: &Bucket<H>,
     timeline: &Timeline,
@@ -84,7 +88,8 @@ pub(super) fn is_owed<H: Host>(
     !Excuse::RestoreRefused.applies(!is_owed)
 }
 
-/// A restore that has succeeded.
+/// The result of a successful restore from the archive: the restored backend, with the timeline and target that it came
+/// from.
 pub(super) struct Restoration {
     pub timeline: Timeline,
     pub report: Restored,
@@ -93,7 +98,8 @@ pub(super) struct Restoration {
 }
 
 impl Restoration {
-    /// Restores `target`, or returns the text of the command's refusal.
+    /// Restores `target` from `timeline` into an in-memory backend. The error is the message with which the restore
+    /// command would reject it.
     pub fn of<H: Host>(bucket: &Bucket<H>, timeline: &Timeline, target: Target) -> Result<Self, String> {
         let (disk, tables) = (MemDisk::new(), MemBackend::new());
         let report = Restore::new(&bucket.objects, timeline, target, &|_| {}).and_then(|restore| {
@@ -107,12 +113,14 @@ impl Restoration {
         }
     }
 
-    /// Returns the `HashKV` if the tables are those that the timeline's cluster had at the target.
+    /// Checks the restored backend against the state that the timeline's cluster had at the target. Returns the
+    /// backend's `HashKV`, or a description of the difference.
     pub fn judge<H: Host>(&self, world: &World<H>, bucket: &Bucket<H>) -> Result<u32, String> {
         self.judge_by(world, bucket.notes().owner(self.timeline.id))
     }
 
-    /// The same for the cluster of `record`.
+    /// Checks the restored backend against the state that the cluster described by `record` had at the target. Returns
+    /// the backend's `HashKV`, or a description of the difference.
     pub fn judge_by<H: Host>(&self, world: &World<H>, record: &Record) -> Result<u32, String> {
         world.probe.count("archive: restore judged");
         let at = self.report.at;
@@ -143,7 +151,8 @@ impl Restoration {
         }
     }
 
-    /// Gives `new` the data directories that `archive restore` writes. Returns the store as that cluster uses it.
+    /// Creates `members` members in the simulated cluster `new`, with the data directories that `archive restore` would
+    /// write and the revision raised by `bump`. Returns the new cluster's handle to the object store.
     pub fn install<H: Host>(
         &self,
         new: &World<H>,

@@ -1,4 +1,6 @@
-//! Judges a restore to a time by true time: it has no later entry, and lacks no earlier change.
+//! Checks a restore to a point in time against the simulator's true time. The restore must contain no later entry and
+//! lack no earlier change, within the allowances for wrong clocks and apply lag. `restores` calls this for each restore
+//! with a time as its target.
 
 use kontiki::archive::{Caveat, Restored, UnixMillis};
 
@@ -14,18 +16,21 @@ use crate::{
     drivers::host::Host,
 };
 
-/// A leader may date an entry so much later than it was committed, on its own clock.
+/// How much later than its commit an entry may be timestamped by the leader, in milliseconds on the leader's clock.
 const APPLY_LAG_MS: u64 = 2_000;
 
-/// Members don't record smaller errors of their clocks. They measure them by monotonic clocks that may drift.
+/// The largest wall clock error, in milliseconds, that members need not record in the archive. It includes a margin,
+/// because they measure errors with monotonic clocks that may drift.
 const UNRECORDED_MS: u64 = 2_200;
 
-/// Whether the archive must know that the clock may have been wrong.
+/// Whether the archive must contain a record of this clock error: the error was large enough, and the members were
+/// running when it was corrected.
 pub(super) fn is_recorded(clock: &WrongClock) -> bool {
     clock.end_is_seen && clock.behind_ms + clock.ahead_ms > UNRECORDED_MS
 }
 
-/// Notes the greatest errors of the wall clocks in an ordinary run. They count for the whole run.
+/// Stores the largest errors of the members' wall clocks for the archive's oracles, as one error that lasts the whole
+/// run. Only ordinary runs need this; a backup scenario records each error itself.
 pub(super) fn note_clocks<H: Host>(world: &World<H>) {
     let Some(bucket) = world.bucket() else { return };
     let errors = world.addresses().into_iter().filter_map(|member| Some(world.clock(member)?.wall_errors()));
@@ -42,8 +47,8 @@ pub(super) fn note_clocks<H: Host>(world: &World<H>) {
     }
 }
 
-/// By how many milliseconds the clock that has dated an entry, first `applied` then, may have been behind and ahead
-/// without a record in the archive.
+/// Returns by how many milliseconds the timestamp of an entry may be too early and too late, because of clock errors
+/// that the archive does not record. `applied` is the true time at which the entry was first applied.
 fn errors(record: &Record, applied: Micros) -> (u64, u64) {
     let is_near = |clock: &&WrongClock| {
         clock.during.start <= applied + APPLY_LAG_MS * 1000 && applied <= clock.during.end
@@ -52,7 +57,9 @@ fn errors(record: &Record, applied: Micros) -> (u64, u64) {
     near.fold((0, 0), |most, clock| (most.0.max(clock.behind_ms), most.1.max(clock.ahead_ms)))
 }
 
-/// Returns the excuse, if the restore needs one. `rest` is that of the restored tables.
+/// Checks that a restore to `time` has no later entry and lacks no earlier change. `rest` is the restored state other
+/// than keys, such as leases and users. Returns the exemption that the restore needs in order to pass, if any, or a
+/// violation as the error.
 pub(super) fn judge(
     record: &Record,
     time: UnixMillis,

@@ -1,4 +1,6 @@
-//! The loss of all disks at the end of an ordinary run, whose archive has leases, users and alarms.
+//! The final check of some ordinary runs with a continuous backup: all disks are lost, and the cluster is restored from
+//! its archive. Unlike a backup scenario, such a run has a full workload, so its archive also contains users and
+//! alarms.
 
 use kontiki::{
     archive::{Target, Timeline},
@@ -21,11 +23,11 @@ use crate::{
     run::liveness::PATIENCE,
 };
 
-/// How long a restored cluster may take to serve, and to have an archive of its own.
+/// How long a restored cluster may take to serve requests and to back up to a timeline of its own.
 const SERVES_WITHIN: Micros = 90_000_000;
 
-/// The last thing that happens: all members and their disks are gone. A cluster with the same members and the same id is
-/// restored to some revision, serves it, and backs up to the same store.
+/// Shuts all members down for good, and restores a cluster with the same members and cluster id to a random revision.
+/// Checks that it serves that revision and backs up to the same store. This must be the run's last step.
 pub(in crate::run) async fn lose_all_disks<H: Host>(world: &World<H>, plan: &Plan) {
     let Some(bucket) = world.bucket() else { return };
     let Some(timeline) = intact(&bucket).pop() else { return };
@@ -65,7 +67,9 @@ pub(in crate::run) async fn lose_all_disks<H: Host>(world: &World<H>, plan: &Pla
     new.end();
 }
 
-/// Ends when the new cluster has shown the `expected` hash, and has a timeline with a higher number than `old`.
+/// Waits until the restored cluster `new` responds to `HashKV` at `revision`, and has backed up a write to a timeline
+/// with a higher number than `old`. Returns a violation if the hash is not the `expected` one. It has no timeout of its
+/// own.
 async fn serve_and_back_up<H: Host>(
     new: &World<H>,
     bucket: &Bucket<H>,
@@ -86,7 +90,7 @@ async fn serve_and_back_up<H: Host>(
             "archive/restore: a cluster has the HashKV {hash} at {revision}, and it was {expected}"
         ));
     }
-    // A deletion is taken even if the old cluster was full.
+    // A deletion is accepted even if the old cluster's backend was full.
     let delete =
         pb::DeleteRangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
     while client.call(1, delete.clone()).await.reply().is_none() {

@@ -1,7 +1,9 @@
-//! Writes whose effects can be checked in any history, whichever of them it has lost.
+//! The writes of a disaster run, and the check for the rule `disaster/contents`. The writes are designed so that a
+//! member's data can be verified no matter which of them were lost.
 //!
-//! Write `n` creates `k{n}`, overwrites `m`, and replaces all older keys below `t` by one of its own. So the keys below `k`
-//! tell which writes a member has applied, and in which order. All its other keys, values and revisions follow from that.
+//! Write `n` creates `k{n}`, overwrites `m`, and replaces all older keys with the prefix `t` by one of its own. So the
+//! keys with the prefix `k` show which writes a member has applied, and in which order. All other keys, values and
+//! revisions follow from that.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +13,7 @@ use kontiki::{
     wire::etcdserverpb::{self as pb, request_op::Request},
 };
 
-/// The key that write `n` creates.
+/// Returns the key that only the write with the number `n` creates. Its presence shows that this write was applied.
 pub(super) fn key(n: u64) -> Bytes {
     format!("k{n}").into()
 }
@@ -35,7 +37,8 @@ pub(super) fn write(n: u64) -> pb::TxnRequest {
     pb::TxnRequest { success, ..Default::default() }
 }
 
-/// What is wrong with all keys of a member at `revision`, after so many `writes` were sent.
+/// Describes how `found`, all key-values of a member at `revision`, differs from the result of the writes that it
+/// claims to contain. `writes` is the number of writes sent so far. Returns `None` if the data are consistent.
 pub(super) fn misfit(found: &[KeyValue], revision: i64, writes: u64) -> Option<String> {
     let number = |kv: &KeyValue| {
         str::from_utf8(kv.key.strip_prefix(b"k")?).ok()?.parse().ok().filter(|n| *n <= writes)

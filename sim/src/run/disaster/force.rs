@@ -1,4 +1,6 @@
-//! The operator forces a new cluster from one member, and adds the others anew.
+//! The `Fault::Forced` of a disaster run: the operator restarts one member with `--force-new-cluster`, and adds the
+//! others again with empty disks. It checks that the cluster grows back, and that the forced member takes no writes
+//! that the old cluster made without it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +32,7 @@ impl<H: Host> Disaster<'_, H> {
         world.start(survivor);
         let others: Vec<_> = world.addresses().into_iter().filter(|member| *member != survivor).collect();
         if others.iter().any(|member| world.runs(*member)) {
-            // A slow replay keeps the old members in its roster for a while.
+            // A slow replay keeps the old members in the survivor's member list for a while.
             let replay = self.force_rng.log_between(1_000, 2 * SECOND);
             world.pace(survivor).inspect(|pace| pace.stall_applier(world.host.now() + replay));
             world.host.sleep(replay + SECOND).await;
@@ -62,7 +64,8 @@ impl<H: Host> Disaster<'_, H> {
         Ok(())
     }
 
-    /// Kills `survivor`. Returns the keys that the others write without it, if they go on.
+    /// Kills `survivor`, and either kills the other members too or lets them accept more writes. Returns the keys of
+    /// the writes that were sent while `survivor` was down.
     async fn leave_behind(&mut self, survivor: Address) -> Result<Keys, String> {
         let all = self.world.addresses();
         let others_go_on = self.force_rng.chance(500_000)

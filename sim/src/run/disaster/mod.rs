@@ -1,16 +1,17 @@
-//! Worlds beyond the tolerance: each fault hits a drawn number of members, up to all, and nothing is held back to keep a
-//! majority. Such a cluster may stop, so the usual oracles do not apply. These rules do:
+//! Disaster runs (`Extra::Disaster`), whose faults exceed what the cluster can tolerate. Each fault hits a random
+//! number of members, up to all, and none is withheld to preserve a majority. Such a cluster may stop, so the usual
+//! oracles do not apply. These rules are checked instead:
 //!
 //! | rule | fails if |
 //! |---|---|
-//! | `disaster/contents` | what a member serves is not the result of any sequence of the writes |
+//! | `disaster/contents` | the data that a member serves are not the result of any sequence of the writes |
 //! | `disaster/copy` | a member serves without a write that it has served from the same disk before |
-//! | `disaster/durable` | a read lacks an acknowledged write, although no disk was lost, and each lost end of a log was noticed |
-//! | `disaster/amnesia` | a member has said that it lost acknowledged entries, and takes part again without a repair |
-//! | `disaster/removed` | a member exits as removed, and no operator has asked for that; not after a lost disk or a split |
+//! | `disaster/durable` | a read lacks an acknowledged write, although no disk was lost, and each truncated WAL was noticed |
+//! | `disaster/amnesia` | a member has reported that it lost acknowledged entries, and rejoins without a repair |
+//! | `disaster/removed` | a member exits as removed although no operator removed it, except after a lost disk or a split |
 //! | `disaster/available` | all members are started, a majority has lost nothing, and no write succeeds |
-//! | `disaster/pause` | writes stop for damage that no request has met, while a majority of the disks works |
-//! | `disaster/splice` | a forced member serves a write that the others have made without it |
+//! | `disaster/pause` | writes stop because of damage that no request has touched, while a majority of the disks works |
+//! | `disaster/splice` | a member started with `--force-new-cluster` serves a write that the others made without it |
 //! | `disaster/split` | removed members have bootstrapped again, and keep running beside their old cluster |
 
 mod contents;
@@ -50,29 +51,31 @@ use crate::{
 const SECOND: Micros = 1_000_000;
 const ROUNDS: u32 = 5;
 
-/// How long a cluster that can serve may take to do so. A damaged member may wait half a minute for the others.
+/// How long a cluster that is able to recover may take to serve again. It allows for a damaged member that waits half a
+/// minute for the others.
 const SERVES_WITHIN: Micros = 90 * SECOND;
 
-/// The longest that members stay down: longer than any timeout of the server's repair.
+/// The maximum time for which members are left down. It exceeds every timeout of the server's self-repair.
 const OUTAGE_MAX: Micros = 70 * SECOND;
 
-/// How long writes may pause in a cluster that has a working majority.
+/// The longest allowed time without a successful write, in a cluster with a working majority.
 const PAUSE_MAX: Micros = 20 * SECOND;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
-    /// A bit of the WAL flips while the member runs, and has applied all of it.
+    /// Bits flip in an already applied part of a member's WAL, while the member is running.
     AppliedLogRots,
-    /// A bit of the WAL flips while the member is down, anywhere up to the last byte.
+    /// Bits flip anywhere in the last segment of a member's WAL, up to its last byte, while the member is down.
     LogRots,
-    /// The disk has dropped the last bytes of the WAL, which it had synced.
+    /// A member's disk loses the last bytes of the WAL, although they were synced.
     LogLosesItsEnd,
     TablesRot,
-    /// The member starts on an empty disk, with the flags that it had.
+    /// A member restarts on an empty disk, with its flags unchanged.
     DiskIsLost,
-    /// The operator forces a new cluster, leaves the flag on that process, and adds the other members anew.
+    /// The operator starts a member with `--force-new-cluster`, leaves the flag set on that process, and adds the other
+    /// members again with empty disks.
     Forced,
-    /// The operator restores the member from an earlier backup, with the cluster's first flags.
+    /// The operator restores a member from an earlier backup, with the cluster's initial flags.
     Restored,
 }
 
@@ -89,36 +92,42 @@ const FAULTS: [Fault; 7] = [
 type Keys = BTreeSet<Bytes>;
 
 struct Disaster<'w, H: Host> {
-    /// The world that gets the verdict. It has no members.
+    /// The run's top-level `World`, which has the scenario options and collects the violations. The members run in
+    /// `world` instead.
     judged: &'w World<H>,
     world: World<H>,
     client: Client<H>,
     rng: Rng,
-    /// Draws how a cluster is forced.
+    /// A separate random generator for the choices around `--force-new-cluster`.
     force_rng: Rng,
     writes: u64,
     backup: Option<MemBackend>,
-    /// None once a disk was lost, or the cluster was split.
+    /// The keys of all acknowledged writes, which every read must include. `None` once a disk was lost or the cluster
+    /// was split, since writes may then be lost.
     acknowledged: Option<Keys>,
-    /// What each member has served from its disk.
+    /// For each member, the keys that it last served from its current disk. It must keep serving them.
     held: BTreeMap<Address, Keys>,
-    /// The members that may need others to get their data back.
+    /// The members whose data were damaged or lost, and that may need other members to recover them.
     hurt: BTreeSet<Address>,
-    /// The member that has `--force-new-cluster`.
+    /// The member that still has the flag `--force-new-cluster` set, if any.
     forced: Option<Address>,
-    /// Whether the operator has restarted that member with the flag, which removes all others again.
+    /// Whether the operator has restarted the forced member with `--force-new-cluster` still set, which removes all
+    /// other members again and splits the cluster.
     is_split: bool,
-    /// The members that had exited as removed before the cluster was last forced, and were not added since.
+    /// The members that are allowed to have exited as removed: those that were out when the cluster was last forced and
+    /// have not been added since, and those that the operator removes at the end.
     removed: BTreeSet<Address>,
-    /// The members that have lost the end of their log, and may not know.
+    /// The members that have lost the end of their WAL and may not have noticed.
     unaware: BTreeSet<Address>,
-    /// Whether such a member may have voted. Nothing keeps a write safe then.
+    /// Whether a member may have voted without noticing that it had lost the end of its WAL. From then on, acknowledged
+    /// writes may be lost.
     is_forgetful: bool,
-    /// Whether a disk was ever lost, or the cluster split.
+    /// Whether a disk was ever lost or the cluster was ever split, so that members may have different histories.
     may_have_forked: bool,
 }
 
-/// Takes the place of the plan's faults and clients.
+/// Runs a disaster on a separate simulated cluster, instead of the plan's faults and clients. Violations are recorded
+/// in `judged`.
 pub(super) async fn run<H: Host>(judged: &World<H>, plan: &Plan) {
     let rng = Rng::of(plan.seed, "disaster");
     let is_any = judged.has(Extra::VariedFaults) && rng.chance(300_000);
@@ -146,13 +155,14 @@ pub(super) async fn run<H: Host>(judged: &World<H>, plan: &Plan) {
     if let Err(violation) = disaster.rounds(&faults).await {
         judged.fail(violation);
     }
-    // A forced member removes the others without a call, so `disaster/removed` takes the place of this rule.
+    // A forced member removes the others without any request, so `disaster/removed` replaces this rule.
     let applies = |failure: &String| !failure.ends_with("stopped as removed, and nobody had removed it");
     world.take_failures().into_iter().filter(applies).for_each(|failure| judged.fail(failure));
     world.end();
 }
 
-/// How many bytes of `segment` were synced before its last batch, if the member's end mark says so.
+/// Returns the durable offset of the WAL `segment` before its last batch, as recorded in the member's `kontiki-wal-end`
+/// file. Returns `None` if that file is missing or damaged, or describes another segment.
 fn marked(disk: &MemDisk, segment: &Path) -> Option<u64> {
     let mark = disk.contents(&Path::new(DATA).join("member/kontiki-wal-end")).ok()?;
     let name = segment.file_name()?.to_str()?;
@@ -192,12 +202,13 @@ impl<H: Host> Disaster<'_, H> {
         self.revive_removed().await
     }
 
-    /// Whether a detail of a fault is not the usual one this time.
+    /// Decides at random whether a fault should use an unusual variant this time. Always `false` without
+    /// `Extra::VariedFaults`.
     fn varies(&self) -> bool {
         self.judged.has(Extra::VariedFaults) && self.rng.chance(400_000)
     }
 
-    /// One member or more, up to all.
+    /// Returns a random, non-empty subset of the members, which may be all of them.
     fn some(&self) -> Vec<Address> {
         let mut members = self.world.addresses();
         let all = members.len() as u64;
@@ -214,7 +225,8 @@ impl<H: Host> Disaster<'_, H> {
         self.judged.probe.event(|| Event::Fault { member, text });
     }
 
-    /// The operator starts a member, and may forget to remove its `--force-new-cluster`.
+    /// Starts `member` unless it is running. If it had `--force-new-cluster`, the operator sometimes forgets to remove
+    /// that flag.
     fn start(&mut self, member: Address) {
         if self.world.runs(member) {
             return;
@@ -237,7 +249,8 @@ impl<H: Host> Disaster<'_, H> {
         self.world.start(member);
     }
 
-    /// From now on there may be two histories, and a member of either may refuse to run.
+    /// Stops requiring that acknowledged writes survive, after a lost disk or a split. From then on the members may
+    /// have two different histories, and any of them may exit.
     fn forget_acknowledged(&mut self) {
         (self.acknowledged, self.may_have_forked) = (None, true);
         self.world.allow_fork(true);
@@ -308,7 +321,8 @@ impl<H: Host> Disaster<'_, H> {
         Ok(())
     }
 
-    /// May freeze the disks of a minority, if all of three or more members serve. Returns whether they all do.
+    /// If the cluster has at least three members and all of them serve, stalls the disks of a random, possibly empty,
+    /// minority. Returns whether that condition held.
     async fn freeze_minority(&mut self) -> Result<bool, String> {
         let all = self.world.addresses().len();
         let is_whole = all > 2 && !self.is_split && self.read().await?.len() == all;
@@ -322,7 +336,8 @@ impl<H: Host> Disaster<'_, H> {
         Ok(is_whole)
     }
 
-    /// Writes until the disks have thawed.
+    /// Keeps writing for as long as `freeze_minority` stalls disks. Returns a violation if no write succeeds for
+    /// `PAUSE_MAX`.
     async fn keep_writing(&mut self) -> Result<(), String> {
         let began = self.world.host.now();
         let mut written = began;
@@ -364,26 +379,29 @@ impl<H: Host> Disaster<'_, H> {
         let changed = from + bytes[from..].iter().take_while(|byte| **byte == 0).count();
         let is_marked = marked(&disk, &tail).is_some_and(|durable| (changed as u64) < durable);
         if !is_marked && (fault == Fault::LogLosesItsEnd || from as u64 >= vouched) {
-            // What it has noticed so far was another loss.
+            // A loss that the member has noticed so far was an earlier one.
             self.world.take_noticed_loss(member);
             self.unaware.insert(member);
             self.world.allow_fork(true);
         }
     }
 
-    /// Transfers may fail again and again, so availability by `until` is demanded only of a network without faults.
+    /// Heals the network once the deadline `until` is less than half of `SERVES_WITHIN` away. Snapshot transfers may
+    /// keep failing on a faulty network, so availability is required only without such faults.
     fn end_network_faults_before(&self, until: Micros) {
         if self.world.host.now() + SERVES_WITHIN / 2 > until {
             self.world.net.heal(self.world.net.usual());
         }
     }
 
-    /// Whether a majority has lost nothing. A split may leave either side as the whole cluster.
+    /// Whether a majority of the members has undamaged data. After a split either side may have become the whole
+    /// cluster, so then no member may be damaged.
     fn has_majority(&self) -> bool {
         self.hurt.is_empty() || !self.is_split && 2 * self.hurt.len() < self.world.addresses().len()
     }
 
-    /// Starts all members. Returns whether the cluster serves; it has to if a majority has lost nothing.
+    /// Starts all members, and returns whether the cluster accepts a write. It is a violation if it does not although a
+    /// majority has undamaged data.
     async fn recover(&mut self) -> Result<bool, String> {
         let members = self.world.addresses();
         let must = self.has_majority();
@@ -410,7 +428,8 @@ impl<H: Host> Disaster<'_, H> {
         self.read().await.map(|_| false)
     }
 
-    /// Writes and reads for a while, and at least once.
+    /// Writes to the cluster and checks what all members serve, repeatedly for `span` and at least once. Returns the
+    /// first violation.
     async fn work(&mut self, span: Micros) -> Result<(), String> {
         let until = self.world.host.now() + span;
         loop {
@@ -450,7 +469,8 @@ impl<H: Host> Disaster<'_, H> {
         done
     }
 
-    /// Judges all members, and returns those that serve a linearizable read.
+    /// Reads all keys from each member, and checks them against the disaster rules. Returns the members that served
+    /// this linearizable read, or the first violation.
     async fn read(&mut self) -> Result<Vec<Address>, String> {
         let (members, mut serving) = (self.world.addresses(), Vec::new());
         let all = pb::RangeRequest { key: "k".into(), range_end: "z".into(), ..Default::default() };

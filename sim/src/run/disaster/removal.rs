@@ -1,4 +1,5 @@
-//! The last episode of a disaster: members are removed, and come back as initial members of a cluster with the same id.
+//! The last episode of a disaster run: members are removed, and then come back as the initial members of a cluster with
+//! the same id. It checks the rule `disaster/split`: they must exit, and must not disturb the remaining members.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,8 @@ use crate::{
 };
 
 impl<H: Host> Disaster<'_, H> {
-    /// The removed members must exit, and the others must go on with their data.
+    /// Removes some members, and starts them again with their initial flags, from a backup, or with
+    /// `--force-new-cluster`. Checks that they exit, and that the other members keep serving their data.
     pub(super) async fn revive_removed(&mut self) -> Result<(), String> {
         let (world, all) = (self.world.clone(), self.world.addresses());
         let mut kept = self.some();
@@ -30,7 +32,7 @@ impl<H: Host> Disaster<'_, H> {
         all.iter().for_each(|member| world.set_forced(*member, false));
         self.forced = None;
         self.removed.extend(&gone);
-        // It misses its removal, and is forced afterwards.
+        // Sometimes one member is down during its removal, and is started with `--force-new-cluster` afterwards.
         let forces = self.force_rng.chance(400_000)
             && !Excuse::KeepMajority.applies(all.len() < 3 || !self.hurt.is_empty());
         if forces {
@@ -85,7 +87,8 @@ impl<H: Host> Disaster<'_, H> {
         world.start(member);
     }
 
-    /// Returns false if damaged members leave no quorum for the removal.
+    /// Removes `member` by sending requests to the member `through`, until that one no longer lists it. Returns
+    /// `Ok(false)` if this times out while members are damaged, since there may be no quorum then.
     async fn remove(&mut self, member: Address, through: Address) -> Result<bool, String> {
         let (world, until) = (self.world.clone(), self.world.host.now() + SERVES_WITHIN);
         let id = world.id(member).expect("it has served");
@@ -104,7 +107,8 @@ impl<H: Host> Disaster<'_, H> {
         Ok(true)
     }
 
-    /// Starts the `kept` members, and waits until they serve and none of those that are `gone` runs.
+    /// Starts the `kept` members, and waits until all of them serve and none of the removed members in `gone` is
+    /// running. Returns a violation after `SERVES_WITHIN`.
     async fn serve_without(&mut self, kept: &[Address], gone: &[Address]) -> Result<(), String> {
         let (world, until) = (self.world.clone(), self.world.host.now() + SERVES_WITHIN);
         let sound = kept.iter().chain(gone).filter(|member| !self.hurt.contains(member));

@@ -1,4 +1,6 @@
-//! A member catches up after a fault, although relayed reads could fill its link.
+//! The scripted check `endpoint/catch-up`. A follower with little bandwidth is cut off from the leader, and relays its
+//! clients' reads to a peer. After the partition it must catch up, although those relayed reads could saturate its
+//! link.
 
 use futures_util::future::{join, join_all};
 use kontiki::{server::api::MemberApi as _, wire::etcdserverpb as pb};
@@ -8,12 +10,14 @@ use crate::drivers::host::Host;
 
 const VALUE_BYTES: usize = 2_000;
 
-/// The link carries so many values in an election timeout. Replication needs two.
+/// The follower's bandwidth, as the number of values of `VALUE_BYTES` per election timeout. Replicating the check's
+/// writes needs two.
 const LINK_VALUES: u64 = 10;
 
 const READERS: usize = 16;
 
-/// In election timeouts. With the link to itself, Raft needs a quarter of the outage to catch up.
+/// How long the follower is cut off from the leader, in election timeouts. If Raft had the whole bandwidth, it would
+/// need a quarter of that time to catch up.
 const OUTAGE: u64 = 8;
 const CATCH_UP_MAX: u64 = 30;
 

@@ -1,4 +1,6 @@
-//! An endpoint behaves as one server. Linearizability does not demand these rules, so each has a scripted check on a healthy cluster.
+//! Scripted final checks that a member's endpoint behaves like a single server, even when it relays requests to a peer,
+//! and that heavy clients don't delay others. Linearizability does not imply these rules, so the history oracles can't
+//! check them. Some runs with `Extra::Relay` end with one of these checks, on a healthy cluster.
 
 mod catch_up;
 mod order;
@@ -25,20 +27,22 @@ use crate::{
 
 const CLIENT: u32 = 868;
 
-/// Longer than a member's own request timeout, twice over.
+/// The client's timeout in the endpoint checks. It is more than twice a member's own request timeout.
 const CALL_TIMEOUT: Micros = 40_000_000;
 
-/// Whether the run ends with one of these checks.
+/// Whether the run is selected to end with an endpoint check, which depends on `Extra::Relay` and the seed.
 pub(super) fn is_in<H: Host>(world: &World<H>, plan: &Plan) -> bool {
     world.has(Extra::Relay) && (checks_one_server(plan) || Rng::of(plan.seed, "overload").chance(150_000))
 }
 
-/// Otherwise the check is that clients don't delay each other.
+/// Whether the seed selects a check that an endpoint behaves like a single server. If not, an endpoint check tests that
+/// clients don't delay each other.
 fn checks_one_server(plan: &Plan) -> bool {
     Rng::of(plan.seed, "has endpoint check").chance(400_000)
 }
 
-/// The last thing that happens in a run.
+/// Runs one endpoint or overload check, chosen by the seed, if the cluster is healthy. This must be the run's last
+/// step.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let Some((leader, _)) = leader_of_healthy(world) else { return };
     let voters = world.voters();
@@ -69,12 +73,13 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     Excuse::UnfinishedCheck.applies(finished.is_none());
 }
 
-/// What the checks share. Each returns None if the cluster has not served a call that the check needs.
+/// The cluster, client and member roles that the endpoint checks use. Each check is a method, and returns `None` if it
+/// could not finish, as when the cluster fails a call that it needs.
 struct Check<'a, H: Host> {
     world: &'a World<H>,
     client: Client<H>,
     rng: Rng,
-    /// The election timeout.
+    /// The cluster's minimum election timeout.
     election: Micros,
     leader: Address,
     followers: Vec<Address>,
@@ -85,7 +90,7 @@ impl<H: Host> Check<'_, H> {
         pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() }
     }
 
-    /// The revision of a put that has succeeded.
+    /// Puts `key` through `member`. Returns the revision of the put, or `None` if it did not succeed.
     async fn put(&self, member: Address, key: &str, value: &str) -> Option<i64> {
         revision(&self.client.call(member, Self::put_request(key, value)).await)
     }
@@ -96,7 +101,7 @@ impl<H: Host> Check<'_, H> {
         Some(found)
     }
 
-    /// Changes both directions of the links between `member` and each of `others`.
+    /// Applies `change` to the network links between `member` and each of `others`, in both directions.
     fn set_links(&self, member: Address, others: &[Address], change: impl Fn(&mut Link)) {
         for other in others.iter().filter(|other| **other != member) {
             self.world.net.set_link(member, *other, &change);
@@ -116,7 +121,7 @@ impl<H: Host> Check<'_, H> {
         self.world.host.sleep(election_timeouts * self.election).await;
     }
 
-    /// Records the result of the check for `rule`.
+    /// Counts that `rule` was checked. Unless `holds` is true, fails the run with the message from `wrong`.
     fn require(&self, rule: &'static str, holds: bool, wrong: impl FnOnce() -> String) {
         self.world.probe.count(rule);
         self.world.fail_if((!holds).then(|| format!("{rule} at {}: {}", self.world.time(), wrong())));

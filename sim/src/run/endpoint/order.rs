@@ -1,4 +1,5 @@
-//! A write that has failed does not take effect after a later write of its client.
+//! Scripted endpoint checks on the order of writes across stalled or cut links. A write that failed or was abandoned
+//! must not take effect after a later write of the same client, and a lost write must not block those of other clients.
 
 use futures_util::future::join;
 use kontiki::wire::etcdserverpb as pb;
@@ -8,11 +9,13 @@ use crate::{base::units::Address, drivers::host::Host, history::Call, plan::Extr
 
 const KEY: &str = "endpoint/order";
 
-/// A member's request timeout is two election timeouts longer.
+/// The fixed part of a member's request timeout, in microseconds. The full timeout is two election timeouts longer.
 const REQUEST_TIMEOUT: u64 = 5_000_000;
 
 impl<H: Host> Check<'_, H> {
-    /// A write waits on a stalled link, to the leader or to the relay target, and its client goes on at the same endpoint.
+    /// Stalls a follower's link to the leader or to its relay target while a write is in flight, and sends a second
+    /// write to the same member once the first call has ended. Checks that the first write does not overwrite the
+    /// second.
     pub(super) async fn writes_keep_their_order(&self) -> Option<()> {
         let member = *self.rng.pick(&self.followers);
         self.put(member, KEY, "first").await?;
@@ -23,8 +26,9 @@ impl<H: Host> Check<'_, H> {
         }
         let stalled = if is_relayed { self.followers.clone() } else { vec![self.leader] };
         self.set_links(member, &stalled, |link| link.held = true);
-        // A member that is not told when a client leaves takes the two writes for concurrent ones.
-        // Unlike the shipped transport, the network of single messages reorders two proposals on the member's own link.
+        // A member that does not learn that a client has left treats the two writes as concurrent. And unlike the
+        // production transport, the simulated network of single messages may reorder two proposals on the member's own
+        // link.
         let may_reorder = !is_relayed && !self.world.has(Extra::Transport);
         let patience = if self.rng.chance(500_000) || !H::CANCELS_CALLS || may_reorder {
             self.client.patience
@@ -32,7 +36,7 @@ impl<H: Host> Check<'_, H> {
             self.rng.between(1, 2 * self.election)
         };
         let writes = async {
-            // Behind a connection, a deletion runs in a task of its own, which learns late that its client has left.
+            // Behind a real connection, a deletion runs in its own task, which learns late that its client has left.
             let older: Call = match self.world.host.has_wire() && self.rng.chance(500_000) {
                 true => pb::DeleteRangeRequest { key: KEY.into(), ..Default::default() }.into(),
                 false => Self::put_request(KEY, "older").into(),
@@ -43,7 +47,8 @@ impl<H: Host> Check<'_, H> {
             }
             self.put(member, KEY, "newer").await
         };
-        // A relayed write is taken for lost after the request timeout. The member's own link may deliver a write at any time.
+        // A relayed write counts as lost after the request timeout. The member's own link may deliver a write at any
+        // time.
         let stall_max =
             if is_relayed { REQUEST_TIMEOUT / 2 } else { 2 * REQUEST_TIMEOUT } + 2 * self.election;
         let stall = async {
@@ -54,7 +59,8 @@ impl<H: Host> Check<'_, H> {
         self.newer_value_stays("endpoint/write-order", member).await
     }
 
-    /// A write is lost on a cut link. Another client's write is relayed, and does not wait for the first one's timeout.
+    /// Loses a follower's write on a cut link to the leader. Checks that a later write at that follower is relayed, and
+    /// succeeds before the lost write times out.
     pub(super) async fn lost_write_holds_no_other(&self) -> Option<()> {
         let member = *self.rng.pick(&self.followers);
         self.put(member, KEY, "first").await.filter(|_| self.election <= REQUEST_TIMEOUT / 5)?;
@@ -72,12 +78,13 @@ impl<H: Host> Check<'_, H> {
         Some(())
     }
 
-    /// A member that is cut off takes a write. Its client gives up, and goes on at another member.
+    /// Sends a write to the leader after isolating it, abandons that write, and overwrites the key through another
+    /// member. Checks that the abandoned write does not take effect after the partition heals.
     pub(super) async fn abandoned_write_stays_lost(&self) -> Option<()> {
         let (member, other) = (self.leader, *self.rng.pick(&self.followers));
         self.put(member, KEY, "first").await?;
         self.set_links(member, &self.voters(), |link| link.cut = true);
-        // The member takes the write as the leader, or after it has stepped down.
+        // The member receives the write either as the leader, or after it has stepped down.
         self.wait(*self.rng.pick(&[0, 3])).await;
         self.client.patient(self.election / 2).call(member, Self::put_request(KEY, "older")).await;
         let written = self.put(other, KEY, "newer").await;

@@ -1,4 +1,5 @@
-//! A heavy client mostly delays itself: in a flood of writes, on slow disks, and when it stops reading.
+//! Scripted overload checks, one of which may end a run. They test that a heavy client mostly delays only itself: when
+//! it floods a member with expensive writes, when disks are slow, and when it stops reading its responses.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -26,27 +27,32 @@ use crate::{
     plan::Extra,
 };
 
-/// To compare the values of so many keys costs a quarter of the write window, and takes few bytes in the history.
+/// How many keys an expensive write compares. Comparing that many values costs a quarter of the write window, but adds
+/// few bytes to the recorded history.
 const COMPARED_KEYS: usize = 40;
 
 const FLOOD_WRITES: usize = 60;
 
-/// Where a write takes longer, writes leave the window by their age, and a flood is not held back.
+/// The flood check applies only if ordinary puts are faster than this. Slower writes leave the write window because of
+/// their age, so a flood is not held back.
 const QUICK_WRITE: Micros = 20_000;
 
 const SLOW_SYNC: Micros = 200_000;
 
-/// So many responses with this value are more than all buffers of the default budget.
+/// The size of the large value that frozen readers request. `FROZEN_GETS` responses of this size exceed all response
+/// buffers of the default memory budget.
 const VALUE_BYTES: usize = 1 << 20;
 const FROZEN_GETS: usize = 140;
 
-/// So many connections can hold all buffers.
+/// The number of connections that stop reading their responses. Together they can occupy all of a member's response
+/// buffers.
 const FROZEN_READERS: usize = 10;
 
-/// A response that finds no buffer waits longer than this.
+/// The extra latency from which a get counts as having waited for a response buffer. Such a wait always takes longer
+/// than this.
 const BUFFER_WAIT: Micros = 150_000;
 
-/// After this time a frozen reader may be disconnected.
+/// How long the frozen readers read nothing. It is long enough for a member to be allowed to disconnect them.
 const FROZEN_MAX: Micros = 35_000_000;
 
 impl<H: Host> Check<'_, H> {
@@ -59,12 +65,14 @@ impl<H: Host> Check<'_, H> {
         }
     }
 
-    /// With drawn limits the loads run, too, and only the other oracles judge them.
+    /// Returns `Some` if the server runs with its production limits, and `None` under `Extra::Knobs`. In that case the
+    /// overload checks assert nothing, and only the general oracles check their load.
     fn has_shipped_limits(&self) -> Option<()> {
         (!self.world.has(Extra::Knobs)).then_some(())
     }
 
-    /// Returns the longest time that one of the puts has taken.
+    /// Creates the `COMPARED_KEYS` keys that expensive writes compare. Returns the latency of the slowest put, or
+    /// `None` if one fails.
     async fn put_compared_keys(&self, member: Address) -> Option<Micros> {
         let mut slowest = 0;
         for number in 0..COMPARED_KEYS {
@@ -121,7 +129,7 @@ impl<H: Host> Check<'_, H> {
             .filter_map(|voter| self.world.pace(voter))
             .for_each(|pace| pace.set_sync((SLOW_SYNC, SLOW_SYNC)));
         let outcomes = join_all((0..FLOOD_WRITES).map(|number| self.expensive_write(member, number))).await;
-        // Small limits on the proposals and the uncommitted bytes refuse such a flood by design.
+        // Small limits on proposals and uncommitted bytes reject such a flood by design.
         let backlog_fits = !self.world.has(Extra::SmallLimits)
             && self.world.knobs.tuning.apply_lag_max as usize > FLOOD_WRITES;
         self.has_shipped_limits().filter(|()| backlog_fits)?;
@@ -135,7 +143,8 @@ impl<H: Host> Check<'_, H> {
         Some(())
     }
 
-    /// One frozen reader costs others nothing, and stays connected. Of several that hold all buffers, one is disconnected.
+    /// Checks that one client that stops reading its responses delays no other client, and stays connected. Then checks
+    /// that the member disconnects at least one of several such clients, once they occupy all its buffers.
     async fn frozen_readers_delay_no_other(&self, member: Address) -> Option<()> {
         let knobs = &self.world.knobs;
         let takes_value = knobs.request_bytes_max > VALUE_BYTES && knobs.quota_bytes == 0;
@@ -162,7 +171,8 @@ impl<H: Host> Check<'_, H> {
     }
 }
 
-/// Clients in a member's process. They take the frames of their responses as a socket would.
+/// Clients that call a member's gRPC services inside its process. They consume response bodies frame by frame, as a
+/// socket would, and so can stop reading midway.
 struct Readers<H: Host> {
     host: H,
     services: Grpc<SimHandle<H>>,
@@ -185,7 +195,8 @@ impl<H: Host> Readers<H> {
         self.host.now() - start
     }
 
-    /// Sends gets on each connection, takes the first frames of each response, and then nothing for [`FROZEN_MAX`].
+    /// Sends `gets` requests on each connection, reads the first two frames of each response, and then reads nothing
+    /// for [`FROZEN_MAX`]. Returns the unread bodies, which keep their buffers until they are dropped.
     async fn freeze(&self, connections: &[Connection], gets: usize) -> Vec<Body> {
         let begin = |number: usize| async move {
             let mut body = self.get(&connections[number / gets]).await;

@@ -1,4 +1,6 @@
-//! What an endpoint has acknowledged is reflected in all that it serves afterwards, or the call fails.
+//! The scripted check `endpoint/reflection`. Once an endpoint has acknowledged a write, its later reads, hashes,
+//! snapshots and new watches must include that write, or fail. This is at risk when a member relays the write to a peer
+//! and has not applied it itself.
 
 use kontiki::{server::api::MemberApi as _, wire::etcdserverpb as pb};
 
@@ -8,7 +10,8 @@ use crate::{base::units::Address, clients::api::back_up, drivers::host::Host};
 const KEY: &str = "endpoint/reflection";
 
 impl<H: Host> Check<'_, H> {
-    /// A member that is cut off from the leader relays a write, or mirrors its event. It may then lose its relay target, too.
+    /// Cuts a follower off from the leader, so that it relays a write or mirrors the write's watch event, and sometimes
+    /// from its relay target as well. Checks that a later call at that follower either fails or reflects the write.
     pub(super) async fn acknowledged_write_is_reflected(&self) -> Option<()> {
         let member = *self.rng.pick(&self.followers);
         self.put(member, KEY, "first").await?;
@@ -26,7 +29,8 @@ impl<H: Host> Check<'_, H> {
         Some(())
     }
 
-    /// The revision of a write, and a later call with its revision, unless that has failed.
+    /// Has `member` acknowledge a write, or deliver its event on `watch`, and then makes a random read-like call there.
+    /// Returns the write's revision, the name of that call, and the revision that it served (`None` if it failed).
     async fn serve_after_write(
         &self,
         member: Address,

@@ -1,4 +1,6 @@
-//! Watch streams, locks and leases last as long as their clients need them, and no longer.
+//! Scripted endpoint checks on the lifetime of watch streams, locks and leases. A finished watch stream must close, a
+//! lock call must outlive its token, a failed lock call must leave no key, and a lease must survive a pause of all
+//! members.
 
 use futures_util::future::join;
 use kontiki::wire::etcdserverpb::{self as pb, watch_request::RequestUnion};
@@ -15,10 +17,12 @@ use crate::{
 
 const LOCK: &str = "endpoint/lock";
 
-/// With two election timeouts, this is longer than a member's request timeout.
+/// The fixed part of the time for which a lock waiter's member is partitioned. Together with two election timeouts, it
+/// exceeds a member's request timeout.
 const OUTAGE: Micros = 10_000_000;
 
-/// The client's end of a stream with one watch, and the response to the watch's creation.
+/// A client's open watch stream with one watch: the sender for requests, the receiver for responses, and the response
+/// that confirmed the watch's creation.
 pub(super) type Watch = (
     mpsc::UnboundedSender<pb::WatchRequest>,
     mpsc::Receiver<Result<pb::WatchResponse, Status>>,
@@ -36,7 +40,8 @@ impl<H: Host> Check<'_, H> {
         Some((requests, responses, created))
     }
 
-    /// A client cancels its only watch and closes its side of the stream, as jetcd does.
+    /// Checks that a member ends a watch stream after the client has canceled its only watch and closed its sending
+    /// side, as jetcd does.
     pub(super) async fn closed_watch_ends(&self) -> Option<()> {
         let member = *self.rng.pick(&self.voters());
         self.put(member, "endpoint/watched", "").await?;
@@ -57,7 +62,7 @@ impl<H: Host> Check<'_, H> {
         Some(granted)
     }
 
-    /// A call waits for a lock for longer than its token lives.
+    /// Checks that a `Lock` call succeeds although it has to wait for longer than the TTL of its auth token.
     pub(super) async fn lock_outlives_token(&self) -> Option<()> {
         let (member, wait) = (*self.rng.pick(&self.voters()), 3 * self.world.knobs.token_ttl * 1_000_000);
         let (holder, waiter) = (self.grant(member, 3_600).await?.id, self.grant(member, 3_600).await?.id);
@@ -77,7 +82,8 @@ impl<H: Host> Check<'_, H> {
         Some(())
     }
 
-    /// A waiter's client gives up while its member is cut off, and the outage outlasts the member's first deletion of the key.
+    /// Checks that a lock waiter's key is eventually deleted if its client gives up while the member is partitioned.
+    /// The partition outlasts the member's first attempt to delete the key.
     pub(super) async fn failed_lock_leaves_no_key(&self) -> Option<()> {
         let member = *self.rng.pick(&self.followers);
         let (holder, waiter) = (self.grant(member, 3_600).await?.id, self.grant(member, 3_600).await?.id);
@@ -101,7 +107,8 @@ impl<H: Host> Check<'_, H> {
         Some(())
     }
 
-    /// All members are frozen for longer than a lease lasts, as on a laptop that sleeps. Its client could not renew it meanwhile.
+    /// Pauses all voters for longer than a lease's TTL, as when a laptop sleeps, and checks that the lease can still be
+    /// renewed afterwards. Its client had no chance to renew it during the pause.
     pub(super) async fn paused_leader_extends_leases(&self) -> Option<()> {
         let lease = self.grant(self.leader, 2 + 2 * self.election as i64 / 1_000_000).await?;
         let processes: Vec<_> =

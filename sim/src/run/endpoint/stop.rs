@@ -1,4 +1,6 @@
-//! A graceful stop delivers the responses that are in flight. Only the wire has socket buffers in which they could be lost.
+//! The scripted check `endpoint/graceful-stop`: a member that is stopped gracefully must finish sending the responses
+//! in flight. It runs only on the madsim driver, because only its simulated TCP has socket buffers in which they could
+//! be lost.
 
 use futures_util::future::join;
 use kontiki::wire::etcdserverpb as pb;
@@ -10,11 +12,12 @@ use crate::{
     history::Outcome,
 };
 
-/// Together the values are larger than the window of an HTTP/2 stream, so the client sends window updates while it reads.
+/// The number of values in the large response. Together they exceed the window of an HTTP/2 stream, so the client sends
+/// window updates while it reads.
 const VALUES: usize = 40;
 const VALUE_BYTES: usize = 2_000;
 
-/// The transfer of the response takes 2 s, which is within the grace period.
+/// The client's bandwidth. At this rate the large response takes 2 s, which is within the grace period of a shutdown.
 const BYTES_PER_SECOND: u64 = (VALUES * VALUE_BYTES / 2) as u64;
 
 const STOP_AFTER: Micros = 500_000;

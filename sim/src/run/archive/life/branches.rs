@@ -1,4 +1,6 @@
-//! The episodes in which another cluster branches from production's history.
+//! The episodes of the backup scenario in which a new cluster branches from the production cluster's history: by a
+//! restore, from old copies of the data directories, or by `--force-new-cluster`. Each branch must get its own timeline
+//! in the archive.
 
 use kontiki::archive::Target;
 
@@ -14,7 +16,8 @@ use crate::{
 };
 
 impl Life {
-    /// Production is lost with its disks, and is restored.
+    /// Runs the episode in which the production cluster is destroyed with its disks. A cluster restored from the
+    /// archive becomes the new production.
     pub(super) async fn disaster(&mut self) -> Judged {
         self.note("life: disaster");
         if self.rng.chance(300_000) {
@@ -26,7 +29,8 @@ impl Life {
         Ok(())
     }
 
-    /// A cluster is restored while production still exists.
+    /// Runs a restore drill: a second cluster is restored from the archive while the production cluster is busy, idle
+    /// or stopped.
     pub(super) async fn drill(&mut self) -> Judged {
         let kind = self.rng.below(3) as usize;
         self.note(
@@ -48,7 +52,8 @@ impl Life {
         Ok(())
     }
 
-    /// After a clean stop the archive has all earlier writes.
+    /// Stops the production cluster's members gracefully, and returns a violation unless the archive then has all
+    /// earlier writes.
     pub(super) async fn stop_without_loss(&self) -> Judged {
         let revision = self.production.revision();
         self.production.stop_members().await;
@@ -62,7 +67,8 @@ impl Life {
         Ok(())
     }
 
-    /// Copies of all data directories are put back, after production has gone on.
+    /// Runs the episode in which production is rolled back: its data directories are copied, it runs on for a while,
+    /// and it is then replaced by a cluster that starts from the copies.
     pub(super) async fn put_back(&mut self) -> Judged {
         self.note("life: old data directories put back");
         let copy = self.copy(&self.production.world.addresses())?;
@@ -75,7 +81,8 @@ impl Life {
         Ok(())
     }
 
-    /// One member starts with `--force-new-cluster`. The others may go on without it.
+    /// Runs the episode in which a copy of one member starts with `--force-new-cluster` and becomes production. The old
+    /// cluster may keep running.
     pub(super) async fn force_new_cluster(&mut self) -> Judged {
         self.note("life: new cluster forced");
         let member = *self.rng.pick(&self.production.world.addresses());
@@ -91,7 +98,7 @@ impl Life {
         Ok(())
     }
 
-    /// A cluster with copies of the disks that production's `members` have now.
+    /// Returns a new cluster, not yet started, with copies of the current disks of the given `members` of production.
     pub(super) fn copy(&self, members: &[Address]) -> Judged<Site> {
         let (old, new) = (&self.production, self.empty_world());
         members.iter().for_each(|member| old.world.copy_member(*member, End::Kill, &new, *member));
@@ -102,7 +109,8 @@ impl Life {
         Ok(Site::new(new, self.bucket.for_cluster(truth)))
     }
 
-    /// Starts a cluster at a drawn point of production's history, and sometimes its twin.
+    /// Restores a cluster to a random point in production's history, starts it, and returns it. Sometimes a second
+    /// cluster is started from the same restore.
     fn restore_production(&mut self) -> Judged<Site> {
         const TRIES: usize = 100;
         let (catalog, own) = (catalog(&self.bucket), intact(&self.production.bucket));

@@ -1,4 +1,6 @@
-//! Restores as the commands do, and judges their choice of the timeline and the point.
+//! Restores from the archive in the backup scenario, choosing the timeline with the same functions as the restore
+//! command. It checks that the chosen timeline and point are those that the operator meant, and that timelines name the
+//! right parents.
 
 use kontiki::{
     archive::{Catalog, Target, Timeline},
@@ -17,19 +19,20 @@ use crate::{
     },
 };
 
-/// How many restores an audit tries.
+/// How many random restores each audit of the archive tries.
 const WISHES: usize = 6;
 
-/// What an operator wants back: a point in the history of the `named` timeline.
+/// The point that a simulated operator wants to restore: `target`, in the history of the timeline `named`.
 pub(super) struct Wish<'a> {
     named: &'a Timeline,
-    /// The timeline whose cluster has been at that point: `named`, or an ancestor.
+    /// The timeline whose cluster actually passed through `target`: `named` itself, or one of its ancestors.
     home: &'a Timeline,
     pub target: Target,
 }
 
 impl Life {
-    /// Judges the parents, the bump, and some restores.
+    /// Checks the archive: each timeline's recorded parent, the safe revision bump, and `WISHES` random restores.
+    /// Returns the first violation.
     pub(super) fn audit(&self) -> Judged {
         let catalog = catalog(&self.bucket);
         for timeline in &catalog.timelines {
@@ -110,7 +113,8 @@ impl Life {
         Wish { named, home, target }
     }
 
-    /// Restores without `--timeline`, and then with it. Returns the second result; None for a justified refusal.
+    /// Restores the point in `wish`, first as without `--timeline` and then as with it, and checks both results.
+    /// Returns the second restore, or `Ok(None)` if the command legitimately rejected it.
     pub(super) fn restore(&self, catalog: &Catalog, wish: &Wish<'_>) -> Judged<Option<Restoration>> {
         let (traced, target) = catalog.trace(wish.named, wish.target);
         match catalog.candidates(wish.target)[..] {

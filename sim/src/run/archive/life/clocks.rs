@@ -1,4 +1,5 @@
-//! The episode in which production's wall clocks are wrong by seconds to weeks, and are set right again.
+//! The episode of the backup scenario in which the production cluster's wall clocks are wrong by seconds to weeks, and
+//! are then corrected. It tests restores to a point in time and retention, which both depend on those clocks.
 
 use super::{Judged, Life, SECOND};
 use crate::{
@@ -13,8 +14,11 @@ use crate::{
 const WEEK_MS: u64 = 7 * 86_400_000;
 
 impl Life {
-    /// Only the first error of a cluster may begin while its members are stopped. A later correction could else pass for
-    /// the return from an earlier one, and no record could tell.
+    /// Sets the wall clock of one or all members of production wrong for a while, checks the archive, and corrects the
+    /// clocks.
+    ///
+    /// Only a cluster's first clock error may begin while the members are stopped. A later one could be mistaken for
+    /// the correction of an earlier error, and the archive could not tell the difference.
     pub(super) async fn clock_step(&self) -> Judged {
         let (site, members) = (&self.production, self.some_members());
         let error_ms = self.rng.log_between(1_000, *self.rng.pick(&[60_000, 4 * WEEK_MS]));

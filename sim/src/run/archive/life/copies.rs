@@ -1,7 +1,8 @@
-//! The last episode of some lives: copies of production's data directories run beside the originals.
+//! The last episode of some backup scenarios: a cluster starts from copies of production's data directories while the
+//! original keeps running. Each of the two must end up with a timeline of its own.
 //!
-//! Both clusters may write to the timeline before either can know of the other, so the rules that need a timeline's owner
-//! end here.
+//! Both clusters may write to the same timeline before either notices the other. So the rules that assume one owner per
+//! timeline no longer apply from this episode on.
 
 use kontiki::{
     archive::{Catalog, Target, Timeline},
@@ -47,7 +48,8 @@ impl Life {
         Ok(())
     }
 
-    /// After both have stopped cleanly, the archive shows that there were two.
+    /// Stops `both` the original cluster and its copy gracefully, and checks that the archive does not present either
+    /// one as the only history. Then restarts them.
     async fn stop_copies(&self, both: &[Site]) -> Judged {
         for site in both {
             site.stop_members().await;
@@ -61,7 +63,8 @@ impl Life {
         Ok(())
     }
 
-    /// A cluster that goes on gets a timeline that can be restored, and no revision of that history has the other's data.
+    /// Checks that the running cluster `site` gets a restorable timeline of its own, and that no restore of it from the
+    /// revision `shared` on contains data of the other cluster.
     async fn judge_copy(&self, site: &Site, shared: Revision) -> Judged {
         site.write().await?;
         let last = site.revision();

@@ -1,4 +1,5 @@
-//! The episodes in which production's store or machines fail.
+//! The episodes of the backup scenario in which the object store or the production cluster's machines fail: outages,
+//! write bursts, a full store, and destroyed objects. The backup must recover from each without an operator.
 
 use kontiki::archive::Timeline;
 
@@ -10,7 +11,8 @@ use crate::{
 };
 
 impl Life {
-    /// While the store fails, members restart, are cut off, or take a burst.
+    /// Runs the episode in which the object store fails for 4 to 20 s. Meanwhile production's members restart, are
+    /// partitioned, or get a burst of writes.
     pub(super) async fn outage(&self) -> Judged {
         self.note("life: outage");
         let (world, until) = (&self.production.world, self.now() + self.rng.between(4 * SECOND, 20 * SECOND));
@@ -39,7 +41,7 @@ impl Life {
         self.audit()
     }
 
-    /// One member of production, or all.
+    /// Returns the addresses of either all members of production, or one random member.
     pub(super) fn some_members(&self) -> Vec<Address> {
         let all = self.production.world.addresses();
         if self.rng.chance(600_000) { all } else { vec![*self.rng.pick(&all)] }
@@ -57,7 +59,8 @@ impl Life {
         site.start_members();
     }
 
-    /// A burst, and sometimes a clean stop right after it.
+    /// Runs the episode in which a burst of writes overflows the backup's backlog. Sometimes a graceful stop follows at
+    /// once, which must leave all writes in the archive.
     pub(super) async fn burst(&self) -> Judged {
         self.overflow_backlog().await;
         if self.rng.chance(500_000) {
@@ -76,7 +79,8 @@ impl Life {
         self.production.compact().await;
     }
 
-    /// The store has no free space until retention makes some.
+    /// Runs the episode in which the object store is full, so that the backup can catch up only after retention has
+    /// freed space. If the retention period is too long for that, runs an outage instead.
     pub(super) async fn full_store(&self) -> Judged {
         let site = &self.production;
         if !(1..60).contains(&self.bucket.options.retention.as_secs()) {
@@ -104,14 +108,15 @@ impl Life {
         Ok(())
     }
 
-    /// All objects are gone, as with a lost mount.
+    /// Runs the episode in which all objects of the archive disappear, as when a mount is lost.
     pub(super) async fn vanish(&self) -> Judged {
         self.note("life: archive vanished");
         self.sites.iter().for_each(|site| site.state().source = None);
         self.harm(self.running().collect(), || self.bucket.vanish()).await
     }
 
-    /// A delta or a snapshot is damaged or deleted, mostly a recent one.
+    /// Runs the episode in which one delta or snapshot of production's archive is damaged or deleted, usually a recent
+    /// one.
     pub(super) async fn harm_an_object(&self) -> Judged {
         let Some(timeline) = intact(&self.production.bucket).pop() else { return Ok(()) };
         let names: Vec<String> = match self.rng.chance(400_000) {
@@ -139,7 +144,8 @@ impl Life {
     }
 }
 
-/// Whether the objects before the newest snapshot take more space than two further snapshots would.
+/// Whether the objects of `timeline` that precede its newest snapshot are together more than twice as large as that
+/// snapshot, so that expiring them makes room for two more.
 fn has_enough_to_expire(timeline: &Timeline) -> bool {
     let [older @ .., newest] = &timeline.snapshots[..] else { return false };
     let deltas =

@@ -1,4 +1,5 @@
-//! Compares what members report about their backup with what can really be restored.
+//! Checks the members' reports about their continuous backup, such as its age and its gaps, against what can really be
+//! restored. The backup scenario uses this for the rules `archive/health` and `archive/undo`.
 
 use kontiki::{archive::TimelineId, internals::Backup, runtime::Clock as _, types::Revision};
 
@@ -10,10 +11,11 @@ use crate::{
     run::archive::chains::catalog,
 };
 
-/// A member may take so long to learn of a write, or to notice that it is cut off.
+/// By how much a member's reported backup age may be too low. It covers the time that a member needs to learn of a
+/// write, or to notice that it is partitioned.
 const AGE_SLACK: Micros = 5 * SECOND / 2;
 
-/// What one member's metrics show.
+/// The backup status that one member reports in its metrics, with the member's start time.
 struct Report {
     member: Address,
     backup: Backup,
@@ -29,18 +31,20 @@ fn reports(site: &Site) -> impl Iterator<Item = Report> {
     })
 }
 
-/// How many gaps the members have counted.
+/// Returns the total number of backup gaps that the running members of `site` report.
 pub(super) fn gaps(site: &Site) -> u64 {
     reports(site).map(|report| report.backup.gaps()).sum()
 }
 
-/// The timelines that `undo` would read through the members.
+/// Returns, for each running member of `site` that finds one, the timeline that the `undo` command would read through
+/// that member.
 pub(super) fn undo_timelines(site: &Site) -> Vec<TimelineId> {
     let catalog = catalog(&site.bucket);
     reports(site).filter_map(|report| Some(report.backup.owned(&catalog)?.id)).collect()
 }
 
-/// Judges the members' reports each second, for as long as the cluster exists.
+/// Checks the backup age and the timeline that each member of `site` reports, once a second. Returns at the first
+/// violation, or when the cluster is destroyed or a copy of it starts.
 pub(super) async fn monitor(site: Site) {
     while site.exists() && !site.bucket.notes().has_copies {
         if let Err(wrong) = judge_ages(&site).and_then(|()| judge_undo(&site)) {
@@ -50,7 +54,8 @@ pub(super) async fn monitor(site: Site) {
     }
 }
 
-/// Each member's age covers the oldest write that can't be restored, or else the member's whole uptime.
+/// Returns a violation if a member's reported backup age is too low. It must be at least the age of the oldest write
+/// that can't be restored, or the member's uptime if that is less.
 fn judge_ages(site: &Site) -> Judged {
     let (archived, now) = (site.archived(), site.world.host.now());
     let missing = site.bucket.record(|record| record.truth.written_after(archived));
@@ -78,15 +83,17 @@ fn judge_undo(site: &Site) -> Judged {
     }
 }
 
-/// A backup that has recovered looks healthy, and `undo` finds its timeline.
+/// Waits until all members of `site` report a healthy backup, and the `undo` command would find the cluster's timeline.
+/// Returns a violation if that takes too long.
 pub(super) async fn is_reported(site: &Site) -> Judged {
     let looks_healthy = || reports(site).all(|report| report.age <= AGE_SLACK);
     site.wait_for("archive/health: a sound backup looks broken", looks_healthy).await?;
     site.wait_for("archive/undo: no member finds its timeline", || !undo_timelines(site).is_empty()).await
 }
 
-/// Objects were destroyed when the archive had `revision` and the members had counted `gaps_before`. That must show, unless
-/// the backup has recovered first; and it must recover, even if nobody writes.
+/// Checks that the members of `site` report the destruction of archived objects, unless the backup recovers first, and
+/// that it recovers even without new writes. `revision` and `gaps_before` are the archive's last revision and the
+/// members' gap count before the destruction.
 pub(super) async fn notices_harm(site: &Site, revision: Revision, gaps_before: u64) -> Judged {
     let shows = || gaps(site) > gaps_before || reports(site).all(|report| report.age > AGE_SLACK);
     let is_whole = || site.archived() >= revision;
@@ -99,7 +106,7 @@ pub(super) async fn notices_harm(site: &Site, revision: Revision, gaps_before: u
         });
         site.wait_for("archive/lag: a broken backup stays so", is_whole).await?;
     }
-    // An upload may have been in flight, which follows what was destroyed.
+    // An upload that builds on the destroyed objects may have been in flight.
     site.catch_up().await?;
     site.state().is_harmed = false;
     Ok(())

@@ -1,19 +1,20 @@
-//! The life of one archive: clusters with the same names come and go, and back up to the same store.
+//! The backup scenario: clusters with the same member names are started, lost and restored, and all back up to the same
+//! store. It replaces the plan's faults and clients in a run with `Extra::ArchiveLife`.
 //!
-//! One cluster is *production*. The seed draws episodes, which are [`branches`] of its history and [`faults`]. After each
-//! episode the backup must recover by itself, and [`choices`] restores as an operator would. Beside the rules of
-//! [`super`]:
+//! At any time, one cluster is *production*. The seed draws episodes, in which another cluster branches from
+//! production's history ([`branches`]) or something fails ([`faults`]). After each episode the backup must recover by
+//! itself, and [`choices`] restores from it as an operator would. These rules apply in addition to those of [`super`]:
 //!
 //! | rule | demands |
 //! |---|---|
-//! | `archive/choice` | a restore gives the history that was meant; without a timeline it may refuse if there are several |
+//! | `archive/choice` | a restore gives the history that the operator meant; without `--timeline` it may refuse if there are several |
 //! | `archive/parent` | a timeline shares its parent's history up to the branch, and a restored one names its source |
-//! | `archive/bump` | the safe bump leads beyond the revisions of all clusters in the archive |
+//! | `archive/bump` | the safe revision bump leads beyond the revisions of all clusters in the archive |
 //! | `archive/undo` | `undo` reads the cluster's own timeline |
 //! | `archive/health` | no member reports a broken backup as healthy |
-//! | `archive/copies` | copies of a cluster that run at once end up in timelines of their own |
+//! | `archive/copies` | copies of a cluster that run at the same time end up in separate timelines |
 //!
-//! The clusters share their addresses, which only the simulator's own event loop allows.
+//! The clusters share their network addresses, which only the event-loop driver allows.
 
 mod branches;
 mod choices;
@@ -41,20 +42,20 @@ use crate::{
 
 const SECOND: Micros = 1_000_000;
 
-/// The error is a violation, which ends the life.
+/// The result of a step of the backup scenario. An error is the text of a violation, and ends the scenario.
 type Judged<T = ()> = Result<T, String>;
 
 struct Life {
-    /// The run's world, whose own members never start.
+    /// The run's top-level `World`, which collects the violations and event counts. Its own members never start.
     world: World<AnyHost>,
     bucket: Bucket<AnyHost>,
     rng: Rng,
-    /// All clusters that were started, the oldest first.
+    /// All clusters that the scenario has started, oldest first, including those that have since been destroyed.
     sites: Vec<Site>,
     production: Site,
 }
 
-/// Runs the life of the plan's seed.
+/// Runs the backup scenario that the plan's seed draws, and records any violations in `world`.
 pub(in crate::run) async fn run(world: &World<AnyHost>, plan: &Plan) {
     if world.has(Extra::Knobs) {
         knobs::begin(plan.seed, world.probe.clone());
@@ -95,7 +96,8 @@ impl Life {
             self.start(&Site::new(twin, self.bucket.for_cluster(Truth::default())));
         }
         self.settle().await?;
-        // An early copy finds an archive with one timeline, in which a restore has no other reason to refuse.
+        // With few episodes, the copy finds an archive with one timeline, where a restore has no other reason to be
+        // rejected.
         let (has_copy, episodes) = (self.world.rng.chance(300_000), self.rng.between(3, 7));
         for _ in 0..episodes - if has_copy { 3 } else { 0 } {
             match self.rng.below(14) {
@@ -115,7 +117,8 @@ impl Life {
         if has_copy { self.run_a_copy().await } else { Ok(()) }
     }
 
-    /// Lets all backups recover, and judges the archive. Most clusters other than production end then.
+    /// Waits until the backups of all running clusters have caught up, and checks the archive. Then destroys most
+    /// clusters other than production.
     async fn settle(&self) -> Judged {
         for site in self.running() {
             site.catch_up().await?;
@@ -139,7 +142,7 @@ impl Life {
         self.sites.iter().filter(|site| site.exists())
     }
 
-    /// The clusters that run beside production.
+    /// Returns the running clusters other than production.
     fn others(&self) -> impl Iterator<Item = &Site> {
         self.running().filter(|site| site.bucket.cluster != self.production.bucket.cluster)
     }
@@ -152,12 +155,12 @@ impl Life {
         self.world.host.now()
     }
 
-    /// Waits for a drawn time between so many seconds.
+    /// Sleeps for a random time of between `least` and `most` seconds.
     async fn pause(&self, least: u64, most: u64) {
         self.world.host.sleep(self.rng.between(least * SECOND, most * SECOND)).await;
     }
 
-    /// Counts an event, and shows it in the trace.
+    /// Counts the event `what` for the run's summary, and adds it to the trace.
     fn note(&self, what: &'static str) {
         self.world.probe.count(what);
         self.trace(what.into());

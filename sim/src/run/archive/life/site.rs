@@ -1,4 +1,5 @@
-//! One cluster of a life, with its client.
+//! One of the clusters in the backup scenario, with a client that writes to it in the background. The episodes use
+//! [`Site`] to start and stop the cluster, to write, and to wait for its backup.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -21,7 +22,8 @@ use crate::{
     run::archive::{LOOK_EVERY, RECOVERS_WITHIN, chains::intact},
 };
 
-/// A cluster. Clones share it.
+/// One simulated cluster of the backup scenario, with its view of the shared object store. Clones refer to the same
+/// cluster.
 #[derive(Clone)]
 pub(super) struct Site {
     pub world: World<AnyHost>,
@@ -31,12 +33,14 @@ pub(super) struct Site {
 
 #[derive(Default)]
 pub(super) struct State {
-    /// The timeline, the point and the bump of the restore that made the cluster. None once the archive has vanished.
+    /// The source timeline, restore point and revision bump of the restore that created the cluster. `None` if it was
+    /// not created by a restore, or if the archive has vanished since.
     pub source: Option<(TimelineId, Point, u64)>,
     pub started: Micros,
-    /// When the cluster had recovered from its last fault; None during a fault.
+    /// The time since which the cluster has been free of faults, with its backup recovered. `None` from the start of a
+    /// fault until that recovery.
     pub calm_since: Option<Micros>,
-    /// Whether objects were destroyed, and members may not have noticed that yet.
+    /// Whether archived objects of this cluster were destroyed, and its members may not have noticed yet.
     pub is_harmed: bool,
     is_busy: bool,
 }
@@ -51,7 +55,7 @@ impl Site {
         lock(&self.state)
     }
 
-    /// Starts the members, the client and the monitoring.
+    /// Starts the cluster's members, its background client, and the task that checks their backup reports.
     pub fn start(&self) {
         self.state().started = self.world.host.now();
         self.set_busy(self.world.rng.chance(700_000));
@@ -71,7 +75,7 @@ impl Site {
         }
     }
 
-    /// False once the cluster and its disks are gone.
+    /// Whether the cluster still exists. It is `false` once the cluster has been destroyed with its disks.
     pub fn exists(&self) -> bool {
         !self.world.addresses().is_empty()
     }
@@ -84,7 +88,7 @@ impl Site {
         self.bucket.record(|record| record.truth.revision())
     }
 
-    /// The newest revision that can really be restored; 0 if there is none.
+    /// Returns the cluster's newest revision that can be restored from undamaged objects, or 0 if there is none.
     pub fn archived(&self) -> Revision {
         let chains = intact(&self.bucket).into_iter().flat_map(|timeline| timeline.chains());
         chains.map(|chain| chain.to.revision).max().unwrap_or(Revision(0))
@@ -103,13 +107,13 @@ impl Site {
         }
     }
 
-    /// Calls any member. Returns whether the call has succeeded.
+    /// Sends `call` to a random member of the cluster, and returns whether it succeeded.
     async fn call(&self, call: impl Into<Call>) -> bool {
         let Some(member) = self.world.anywhere(&self.world.rng) else { return false };
         Client::new(self.world.clone(), Op::OPERATOR, 2 * SECOND).call(member, call).await.reply().is_some()
     }
 
-    /// Writes a value that no other cluster has.
+    /// Puts a random value of `bytes` bytes, which no other cluster will have. Returns whether the put succeeded.
     pub async fn put(&self, bytes: usize) -> bool {
         let rng = &self.world.rng;
         let value: Vec<u8> = (0..bytes / 8).flat_map(|_| rng.bits().to_le_bytes()).collect();
@@ -121,7 +125,7 @@ impl Site {
         self.call(pb::CompactionRequest { revision: self.revision().0, physical: false }).await
     }
 
-    /// Tries until a write succeeds.
+    /// Retries a put until it succeeds. Returns a violation if none does within `RECOVERS_WITHIN`.
     pub async fn write(&self) -> Judged {
         let until = self.world.host.now() + RECOVERS_WITHIN;
         while !self.put(16).await {
@@ -133,14 +137,16 @@ impl Site {
         Ok(())
     }
 
-    /// Writes, and waits until that write can be restored.
+    /// Writes to the cluster, and waits until that write can be restored from the archive. Returns a violation if that
+    /// takes too long.
     pub async fn catch_up(&self) -> Judged {
         self.write().await?;
         let revision = self.revision();
         self.wait_for("archive/lag: the backup does not catch up", || self.archived() >= revision).await
     }
 
-    /// Fails with `violation` unless `is_met` within the time that a backup has to recover.
+    /// Waits until `is_met` returns true. Returns an error with the text `violation` if that takes longer than
+    /// `RECOVERS_WITHIN`.
     pub async fn wait_for(&self, violation: &str, is_met: impl Fn() -> bool) -> Judged {
         let since = self.world.host.now();
         while !is_met() {
