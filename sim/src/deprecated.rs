@@ -1,6 +1,8 @@
-//! Old public paths of modules that have moved into folders. The crate's root re-exports them, and nothing here uses them.
+//! Deprecated aliases that keep the released paths of moved modules working. The crate root re-exports them, and the
+//! simulator itself does not use them.
 
-/// Deprecated modules: `old = folder::new;` re-exports all that the new module has, and what follows in braces.
+/// Declares deprecated alias modules. `old = folder::new;` creates a module `old` that re-exports everything in
+/// `folder::new`. Further items for that module can follow in braces.
 macro_rules! moved {
     ($($old:ident = $folder:ident::$new:ident $({ $($more:item)+ })?;)+) => {$(
         #[doc = concat!("The old path of [`crate::", stringify!($folder), "::", stringify!($new), "`].")]
@@ -22,7 +24,7 @@ moved! {
     host = drivers::host {
         pub use crate::base::units::Micros;
 
-        /// A request with a client's token.
+        /// Wraps `message` in a gRPC request that carries the auth token `token`, if there is one.
         #[deprecated = "use `drivers::host::with_proof`"]
         pub fn with_token<T>(message: T, token: Option<&str>) -> tonic::Request<T> {
             with_proof(message, token.map(|token| Proof::Token(token.to_owned())).as_ref())
@@ -54,7 +56,7 @@ moved! {
 #[cfg(madsim)]
 moved! { whole = drivers::whole; }
 
-/// The old path of what draws the clients' steps.
+/// The deprecated path of the generator of the clients' steps.
 #[deprecated = "use `plan::swarm`, which draws a whole plan"]
 pub mod mood {
     use crate::{
@@ -62,7 +64,7 @@ pub mod mood {
         plan::{ClusterSettings, Step},
     };
 
-    /// The steps of all clients of a run.
+    /// Generates the steps of a run's clients, as one list per client.
     pub fn clients(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, steps_max: u64) -> Vec<Vec<Step>> {
         crate::plan::clients(rng, knobs, calm_from, steps_max)
     }

@@ -1,4 +1,5 @@
-//! Kontiki's simulator: the shipped server under seeded time, network, disks and crashes.
+//! Kontiki's deterministic simulator. It runs a cluster of the production server in one thread, with simulated clocks,
+//! network, disks and crashes that all derive from one seed, and checks the recorded history.
 //!
 //! ```text
 //!   seed ─▶ plan ─▶ run ─▶ history, trace ─▶ check ─▶ Verdict
@@ -8,23 +9,23 @@
 //!                                  drivers: storm (an event loop of our own) or whole (madsim)
 //! ```
 //!
-//! Each folder uses those before it in this list:
+//! Each module uses only those before it in this list:
 //!
-//! | folder | what it holds |
+//! | module | contents |
 //! | --- | --- |
-//! | [`base`] | moments, places, randomness, locks |
-//! | [`history`], [`check`] | what was seen, and the oracles that judge it: a crate of their own, `judge` |
-//! | [`plan`] | what may happen in a run, and how it is drawn from the seed |
-//! | [`drivers`] | what runs the tasks of a simulated cluster |
+//! | [`base`] | units of time, addresses, randomness, locks |
+//! | [`history`], [`check`] | the recorded history and the oracles that check it, from the separate crate `judge` |
+//! | [`plan`] | the settings, faults and client steps of a run, and their generation from the seed |
+//! | [`drivers`] | the executors that run the tasks of a simulated cluster |
 //! | [`cluster`] | members with their disks, backends and clocks, and the network between them |
-//! | [`clients`] | what clients do |
+//! | [`clients`] | the simulated clients and their workloads |
 //! | `proxy` | the gRPC proxy in front of the members, with its clients |
-//! | [`nemesis`] | what goes wrong, and what operators do |
+//! | [`nemesis`] | fault injection and operator actions |
 //! | [`run`] | one run, from the first start to the verdict |
-//! | [`managed`] | runs of another kind: pods with managed membership |
-//! | [`tools`] | the command line, reports, shrinking, the zoo |
+//! | [`managed`] | a separate simulation of Kubernetes pods with managed membership |
+//! | [`tools`] | the command line, reports, shrinking of failing plans, and the zoo of known bugs |
 //!
-//! Invariant: a run is a function of its plan. What could leak into it from outside is listed in [`drivers::leaks`].
+//! Invariant: a run is a pure function of its plan. [`drivers::leaks`] lists the possible sources of nondeterminism.
 
 pub mod base;
 pub mod clients;

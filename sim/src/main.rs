@@ -1,11 +1,12 @@
-//! The simulator's command: `run`, `replay`, and the tools for a failing seed.
+//! The entry point of the `sim` binary, which runs and replays seeds and helps to debug a failing one. The subcommands
+//! are implemented in `sim::tools`.
 
 use std::{process::ExitCode, sync::Arc};
 
 use clap::{Parser, Subcommand};
 use sim::tools::{cli, managed::Managed};
 
-/// Kontiki's simulator: the shipped server under seeded faults.
+/// Kontiki's deterministic simulator: runs a cluster under faults that are generated from a seed.
 #[derive(Debug, Parser)]
 #[command(name = "sim", version, about)]
 struct Arguments {
@@ -17,14 +18,15 @@ struct Arguments {
 enum Command {
     #[command(flatten)]
     Plans(Box<cli::Command>),
-    /// Runs seeds, keeps the plans that reach something new, and runs mutants of them.
+    /// Searches for bugs by coverage: runs seeds, keeps the plans that reach new behaviour, and runs mutations of those
+    /// plans.
     Explore(cli::Explore),
-    /// Runs seeds of managed membership: pods that scale, restart and lose volumes.
+    /// Simulates Kubernetes pods with managed membership, while they scale, restart and lose volumes.
     Managed(Managed),
 }
 
 fn main() -> ExitCode {
-    // Ends quietly when the reader of the output has left, as `head` does. Rust would ignore the signal, and panic.
+    // Exit quietly if the output pipe is closed, as by `head`. By default Rust ignores SIGPIPE, and printing panics.
     let _ =
         signal_hook::flag::register_conditional_default(signal_hook::consts::SIGPIPE, Arc::new(true.into()));
     let done = match Arguments::parse().command {

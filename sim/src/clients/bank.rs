@@ -1,4 +1,5 @@
-//! Clients move money between accounts with transactions, as in Jepsen's bank test. The tutorial builds this workload.
+//! A workload in which clients move money between accounts with transactions, as in Jepsen's bank test. It is the
+//! example of the tutorial in `docs/simulator.md`.
 
 use kontiki::wire::etcdserverpb::{self as pb, compare::TargetUnion, request_op::Request};
 
@@ -15,10 +16,10 @@ use crate::{
     plan::Extra,
 };
 
-/// The clients' numbers in traces.
+/// The numbers that identify the two bank clients in traces and the history.
 const CLIENTS: [u32; 2] = [850, 851];
 
-/// How many transfers each client tries.
+/// The approximate number of transfers that each bank client attempts during the fault phase.
 const TRANSFERS: u64 = 8;
 
 pub(crate) struct Bank<H: Host>(World<H>);
@@ -50,7 +51,8 @@ impl<H: Host> Workload<H> for Bank<H> {
     }
 }
 
-/// Reads all accounts, perhaps from a stale member, and moves a drawn amount unless one of two accounts has changed since.
+/// Reads all accounts, possibly with a stale serializable read, and moves a random amount between two of them. The
+/// transaction succeeds only if neither account has changed since the read.
 async fn transfer<H: Host>(client: &Client<H>, member: u32, rng: &Rng) -> Option<()> {
     let read = client.call(member, bank::read_all(rng.chance(500_000))).await;
     let Reply::Range(found) = read.reply()? else { return None };

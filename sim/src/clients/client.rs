@@ -1,8 +1,9 @@
-//! A client of simulated members: calls through the shipped handlers, over links that may fail. Its watches are in
-//! [`super::stream`].
+//! The simulated client that all workloads use. It sends calls over unreliable links to the members' production
+//! handlers, logs in when needed, and records each call in the history. Watches are in [`super::stream`].
 //!
-//! How a request gets to its handler is the host's: `storm` calls the member's router, and `whole` connects to its
-//! client port. A request or an answer that is lost leaves the client waiting until it gives up.
+//! The driver decides how a request reaches its handler: the event-loop driver (`storm`) calls the member's router, and
+//! the madsim driver (`whole`) connects to its client port. If a request or response is lost, the client waits until
+//! its timeout.
 
 use std::{
     collections::BTreeMap,
@@ -35,22 +36,24 @@ use crate::{
     history::{Call, Op, Outcome, Reply},
 };
 
-/// The user who may do everything.
+/// The name of etcd's root user, who has all permissions.
 pub const ROOT: &str = "root";
 
-/// The timeout of the clients that check whether members are alive.
+/// The request timeout of the clients that check the cluster's liveness.
 pub(crate) const PATIENCE: Micros = 7_000_000;
 
-/// Keys and values that a client sends with each request.
+/// The gRPC metadata that a client sends with each request, as key-value pairs.
 pub(crate) type Metadata = &'static [(&'static str, &'static str)];
 
-/// Asks to be refused by a member that has no leader.
+/// The `hasleader` metadata, which makes a member reject the request if it has no leader.
 pub(crate) const WANTS_LEADER: Metadata = &[("hasleader", "true")];
 
-/// How many of a user's last passwords are tried: a change that was not answered may not have been made.
+/// How many of a user's most recent passwords a login tries. A password change without a response may not have taken
+/// effect.
 const PASSWORDS_TRIED_MAX: u32 = 3;
 
-/// How often each user's password was asked to change, by anybody.
+/// Generates the users' passwords, and counts how many have been issued for each user. Clones share the counts, so that
+/// any client can log in after another has changed a password.
 #[derive(Clone, Debug, Default)]
 pub struct Passwords(Arc<Mutex<BTreeMap<String, u32>>>);
 
@@ -59,17 +62,17 @@ impl Passwords {
         lock(&self.0)
     }
 
-    /// A user's password, by its number.
+    /// Returns the password of `user` with the sequence number `number`.
     fn word(user: &str, number: u32) -> String {
         format!("{user}'s {number}")
     }
 
-    /// The one to begin with.
+    /// Returns the initial password of `user`.
     pub fn first(user: &str) -> String {
         Self::word(user, 0)
     }
 
-    /// Another one for a user. That of root stays what it is: whoever runs the cluster must be able to.
+    /// Issues a new password for `user`. Root always keeps its initial password, so that the operator can still log in.
     pub fn next(&self, user: &str) -> String {
         if user == ROOT {
             return Self::first(user);
@@ -80,7 +83,8 @@ impl Passwords {
         Self::word(user, *count)
     }
 
-    /// Those that may be a user's now, the likeliest first.
+    /// Returns the passwords that `user` may currently have: the most recent ones, newest first, and then the initial
+    /// one.
     fn likely(&self, user: &str) -> Vec<String> {
         let newest = self.lock().get(user).copied().unwrap_or(0);
         let oldest = (newest + 1).saturating_sub(PASSWORDS_TRIED_MAX);
@@ -92,60 +96,62 @@ impl Passwords {
     }
 }
 
-/// Who a client is.
+/// A client's authentication state.
 #[derive(Clone, Debug, Default)]
 struct Session {
-    /// Whom it logs in as when it is asked to; nobody if there is none.
+    /// The user as whom the client logs in when a member requires credentials. `None` for an anonymous client.
     user: Option<String>,
     token: Option<String>,
-    /// Before that it does not try to log in again: nobody knew it.
+    /// The earliest time of the next login attempt. It is set when all passwords have been rejected.
     again: Micros,
 }
 
-/// How long a client whom nobody knows waits before it tries to log in again.
+/// How long a client waits before it tries to log in again, after all its passwords have been rejected.
 const LOG_IN_PAUSE: Micros = 2_000_000;
 
-/// A client. Clones are the same one.
+/// A simulated etcd client, which records its calls in the history. Clones share the client number and the login
+/// session.
 #[derive(Clone)]
 pub struct Client<H: Host> {
     pub(super) world: World<H>,
-    /// Its number.
+    /// The number that identifies this client in traces and the history.
     pub number: u32,
-    /// How long it waits for an answer.
+    /// The client's request timeout.
     pub patience: Micros,
     passwords: Passwords,
-    /// Whether it shows a certificate with its user's name. It never logs in then.
+    /// Whether the client authenticates with a TLS certificate that names its user. Such a client never calls
+    /// `Authenticate`.
     certified: bool,
     metadata: Metadata,
     session: Arc<Mutex<Session>>,
 }
 
 impl<H: Host> Client<H> {
-    /// A client with a number of its own.
+    /// Creates an anonymous client. `number` identifies it in the history, and `patience` is its request timeout.
     pub fn new(world: World<H>, number: u32, patience: Micros) -> Self {
         let (passwords, session) = (Passwords::default(), Arc::default());
         Self { world, number, patience, passwords, certified: false, metadata: &[], session }
     }
 
-    /// The same client, who can log in with one of these passwords.
+    /// Sets the shared password registry that the client uses to log in.
     #[must_use]
     pub fn knowing(self, passwords: Passwords) -> Self {
         Self { passwords, ..self }
     }
 
-    /// The same client, who shows certificates or logs in.
+    /// Sets whether the client authenticates with a TLS certificate (`true`) or logs in with a password (`false`).
     #[must_use]
     pub fn certified(self, certified: bool) -> Self {
         Self { certified, ..self }
     }
 
-    /// The same client, who waits so long for answers.
+    /// Returns a clone of the client whose request timeout is `patience`.
     #[must_use]
     pub fn patient(&self, patience: Micros) -> Self {
         Self { patience, ..self.clone() }
     }
 
-    /// The same client, who sends this with its calls and with the streams of [`super::api`].
+    /// Returns a clone of the client that sends `metadata` with its unary calls and with the streams of [`super::api`].
     pub(crate) fn sending(&self, metadata: Metadata) -> Self {
         Self { metadata, ..self.clone() }
     }
@@ -154,12 +160,13 @@ impl<H: Host> Client<H> {
         self.metadata == WANTS_LEADER
     }
 
-    /// A request without its message.
+    /// Builds an empty gRPC request that carries the client's metadata and the credentials `proof`.
     pub(super) fn envelope(&self, proof: Option<Proof>) -> tonic::Request<()> {
         self.special_envelope(proof.as_ref()).unwrap_or_else(|| with_proof((), proof.as_ref()))
     }
 
-    /// Like [`Self::envelope`]; None if the request has only `proof`, in its usual form.
+    /// Builds an empty gRPC request with additional metadata, or with `proof` in an alternative form. Returns `None` if
+    /// the request needs only the credentials `proof`, in their usual form.
     fn special_envelope(&self, proof: Option<&Proof>) -> Option<tonic::Request<()>> {
         let usual = || (!self.metadata.is_empty()).then(|| with_proof((), proof));
         let mut envelope = self.unusual_envelope(proof).or_else(usual)?;
@@ -169,24 +176,25 @@ impl<H: Host> Client<H> {
         Some(envelope)
     }
 
-    /// Another client, who knows the same passwords and has not logged in.
+    /// Creates a separate, anonymous client with the same timeout and password registry as this one.
     pub(super) fn other(&self, number: u32) -> Self {
         Self::new(self.world.clone(), number, self.patience).knowing(self.passwords.clone())
     }
 
-    /// From now on it is this user, or nobody, as soon as somebody asks.
+    /// Switches the client to `user`, or to anonymous for `None`, and discards its token. The client logs in when a
+    /// member next requires credentials.
     pub fn become_user(&self, user: Option<String>) {
         *self.session() = Session { user, token: None, again: 0 };
     }
 
-    /// The same client, who is `user` by this token, or else by a certificate.
+    /// Makes the client authenticate as `user` with the given token, or with a certificate if `token` is `None`.
     pub(super) fn showing(self, user: Option<String>, token: Option<String>) -> Self {
         let certified = token.is_none();
         *self.session() = Session { user, token, again: 0 };
         self.certified(certified)
     }
 
-    /// A client that is root as soon as somebody asks.
+    /// Makes the client act as the root user. It logs in when a member first requires credentials.
     #[must_use]
     pub fn as_root(self) -> Self {
         self.become_user(Some(ROOT.to_owned()));
@@ -197,17 +205,18 @@ impl<H: Host> Client<H> {
         lock(&self.session)
     }
 
-    /// A password for a user who is to be added, or to change it.
+    /// Issues a new password for `user`, for a `UserAdd` or `UserChangePassword` request.
     pub fn new_password(&self, user: &str) -> String {
         self.passwords.next(user)
     }
 
-    /// Whether it is a user, as soon as somebody asks.
+    /// Returns whether the client has a user to authenticate as, even if it has not logged in yet.
     pub fn is_somebody(&self) -> bool {
         self.session().user.is_some()
     }
 
-    /// What it shows, and whose that is.
+    /// Returns the client's current credentials (a token or certificate) and the name of their user. Both are `None` if
+    /// it has no credentials.
     pub fn shown(&self) -> (Option<Proof>, Option<String>) {
         let session = self.session();
         let proof = match self.certified {
@@ -218,20 +227,23 @@ impl<H: Host> Client<H> {
         (proof, user)
     }
 
-    /// Calls a member, and notes it in the history. Asked who it is, it logs in and tries once more.
+    /// Sends a call to `member` and records it in the history. If the member requires a valid auth token, logs in and
+    /// retries once.
     pub async fn call(&self, member: Address, call: impl Into<Call>) -> Outcome {
         let call = call.into();
         let outcome = self.call_once(member, call.clone()).await;
         if self.would_pass(member, &outcome).await { self.call_once(member, call).await } else { outcome }
     }
 
-    /// Whether the call was refused for want of a token that it has got now.
+    /// Logs in if `outcome` is an error about a missing or outdated auth token. Returns `true` if that login succeeded,
+    /// so that the call is worth retrying.
     pub async fn would_pass(&self, member: Address, outcome: &Outcome) -> bool {
         let (Outcome::Refused { message, .. } | Outcome::Unknown(message)) = outcome else { return false };
         asks_who(message) && self.log_in(member).await
     }
 
-    /// Gets a token, if it is to be somebody.
+    /// Logs in at `member` as the client's user, trying that user's recent passwords, and stores the token. Returns
+    /// whether it succeeded. An anonymous client, or one with a certificate, sends nothing and returns `false`.
     pub async fn log_in(&self, member: Address) -> bool {
         let Some(user) = self.session().user.clone().filter(|_| !self.certified) else { return false };
         if self.world.host.now() < self.session().again {
@@ -242,7 +254,7 @@ impl<H: Host> Client<H> {
             match self.call_once(member, request.into()).await {
                 Outcome::Ok(Reply::Authenticate(reply)) => {
                     let mut session = self.session();
-                    // It may have become somebody else meanwhile.
+                    // The client may have switched to another user meanwhile.
                     if session.user.as_ref() == Some(&user) {
                         session.token = Some(reply.token);
                     }
@@ -256,7 +268,8 @@ impl<H: Host> Client<H> {
         false
     }
 
-    /// Notes what a member does for it by itself, whenever that may be; gives the note's number.
+    /// Records an internal request that `member` may make on this client's behalf at any later time, such as the put
+    /// behind a `Lock` call. Returns the id of the operation in the history, whose outcome stays unknown.
     pub fn note_done_for(&self, member: Address, call: Call) -> u64 {
         let (start, user) = (self.world.time(), self.shown().1);
         self.world.record(|history| {
@@ -268,12 +281,13 @@ impl<H: Host> Client<H> {
         })
     }
 
-    /// It has turned out what exactly the member did for a note.
+    /// Replaces the request of the operation `note`, recorded by [`Self::note_done_for`], once its exact contents are
+    /// known.
     pub(super) fn note_was(&self, note: u64, call: Call) {
         self.world.record(|history| history.ops.get_mut(note as usize).map(|op| op.call = call));
     }
 
-    /// It has turned out that the member did not do what was noted.
+    /// Marks the operation `note`, recorded by [`Self::note_done_for`], as one that the member never executed.
     pub fn note_undone(&self, note: u64) {
         let end = self.world.time();
         self.world.record(|history| {
@@ -284,15 +298,16 @@ impl<H: Host> Client<H> {
         });
     }
 
-    /// Calls a member once, whoever the client is.
+    /// Sends a call to `member` with the client's current credentials, and records it in the history. It neither logs
+    /// in nor retries.
     pub async fn call_once(&self, member: Address, call: Call) -> Outcome {
         let noted = self.note_call(member, &call);
         let answer = self.within(self.exchange(member, call, self.shown().0)).await;
         self.note_answer(noted, answer)
     }
 
-    /// Sends a request that must be refused. The history does not get it: to most oracles it would be a change that
-    /// may have been made.
+    /// Sends a request that must be rejected, without recording it in the history. Most oracles would treat it as a
+    /// change that may have taken effect.
     pub(super) async fn call_unrecorded(&self, member: Address, call: Call) {
         let (probe, client, name) = (&self.world.probe, self.number, call.name());
         let answer = self.within(self.exchange(member, call, self.shown().0)).await;
@@ -305,7 +320,7 @@ impl<H: Host> Client<H> {
         }
     }
 
-    /// Renews leases on one stream, without waiting in between. In the history each is a call of its own.
+    /// Pipelines keep-alive requests for `leases` on one stream. The history records each renewal as a separate call.
     pub async fn renew_together(&self, member: Address, leases: &[i64]) {
         let note = |&id| self.note_call(member, &pb::LeaseKeepAliveRequest { id }.into());
         let noted: Vec<_> = leases.iter().map(note).collect();
@@ -330,7 +345,8 @@ impl<H: Host> Client<H> {
         }
     }
 
-    /// Notes that a call begins. Gives its place in the history, and its name.
+    /// Records the start of a call in the history and the trace. Returns the call's index in the history and its method
+    /// name.
     pub(super) fn note_call(&self, member: Address, call: &Call) -> (u64, &'static str) {
         let world = &self.world;
         let (start, user) = (world.time(), self.shown().1);
@@ -357,7 +373,8 @@ impl<H: Host> Client<H> {
         (place, call.name())
     }
 
-    /// Notes how a call has ended.
+    /// Records the result of a call that [`Self::note_call`] began, and returns its outcome. `answer` is `None` after a
+    /// timeout.
     pub(super) fn note_answer(
         &self,
         (place, name): (u64, &'static str),
@@ -366,7 +383,7 @@ impl<H: Host> Client<H> {
         let world = &self.world;
         let outcome = match answer {
             Some(Ok(reply)) => Outcome::Ok(reply),
-            // It may have taken its place in the queue by then, which it gives up.
+            // The call may already have written its key to the queue, which it then deletes.
             Some(Err(status))
                 if matches!(name, "Lock" | "Campaign")
                     && status.message() == Refusal::TooManyRequests.to_string() =>
@@ -386,7 +403,7 @@ impl<H: Host> Client<H> {
         world.probe.outcome(name, &outcome);
         world.probe.event(|| Event::Return { op: place, text: format!("{outcome:?}") });
         world.record(|history| {
-            // Not any more, if the history was closed meanwhile.
+            // The operation is missing if the history has been closed meanwhile.
             if let Some(op) = history.ops.get_mut(place as usize) {
                 op.end = Some(end);
                 op.outcome = outcome.clone();
@@ -403,7 +420,8 @@ impl<H: Host> Client<H> {
         }
     }
 
-    /// Request there, answer back. Never ends if one of them is lost.
+    /// Delivers a request to `member`, checks the response, and carries it back over the network. Never returns if the
+    /// request or the response is lost.
     pub(super) async fn exchange(
         &self,
         member: Address,
@@ -438,7 +456,7 @@ impl<H: Host> Client<H> {
         answer
     }
 
-    /// Judges an answer as it leaves its member.
+    /// Runs the API oracle on a response at the moment it leaves `member`, and fails the run on a violation.
     fn judge(&self, member: Address, visit: Option<Visit>, call: &Call, answer: Result<&Reply, &Status>) {
         let world = &self.world;
         let Some(served) = visit.and_then(|visit| visit.so_far(world, Some(call))) else {
@@ -453,7 +471,8 @@ impl<H: Host> Client<H> {
         }
     }
 
-    /// Runs `work` on a member's handle, in its process, as a request would be. None if no response arrives.
+    /// Runs `work` on a member's handle inside that member's process, with the network delays of a request. Returns
+    /// `None` if no response arrives.
     pub(super) async fn in_member<F>(
         &self,
         member: Address,
@@ -472,13 +491,15 @@ impl<H: Host> Client<H> {
         self.within(exchange).await.flatten()
     }
 
-    /// The way of a request to a member's services.
+    /// Simulates a request's trip to `member`, and returns the member's process and gRPC services. Fails with
+    /// `Unavailable` if the member is down.
     pub(super) async fn reach(&self, member: Address) -> Result<(Process, Api<SimHandle<H>>), Status> {
         self.travel(CLIENTS, member).await;
         self.world.api(member).ok_or_else(|| Status::unavailable(Outcome::UNDELIVERED))
     }
 
-    /// A way over a link; without end if the link is cut or loses what travels.
+    /// Waits for one message to cross the link from `from` to `to`. Never returns if the link is cut or drops the
+    /// message.
     pub(crate) async fn travel(&self, from: Address, to: Address) {
         match self.world.net.passage(from, to) {
             Some(delay) => self.world.net.travel(delay).await,
@@ -487,9 +508,9 @@ impl<H: Host> Client<H> {
     }
 }
 
-/// Whether a refusal is for want of a token, or of a newer one.
+/// Returns whether an error message says that the request's auth token is missing, invalid or outdated.
 pub fn asks_who(message: &str) -> bool {
-    // Some methods name another service in front.
+    // Some methods use a prefix other than `etcdserver: `.
     const ASKED: [Refusal; 3] = [Refusal::UserEmpty, Refusal::InvalidAuthToken, Refusal::AuthOldRevision];
     let core = |text: String| text.trim_start_matches("etcdserver: ").to_owned();
     ASKED.iter().any(|refusal| message.contains(&core(refusal.to_string())))

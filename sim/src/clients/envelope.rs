@@ -1,6 +1,7 @@
-//! The other forms of a client's credentials, in a run with [`Extra::EveryOption`].
+//! Sends a client's credentials in the alternative forms that a member accepts, such as `authorization: Bearer`, or
+//! beside credentials that it must ignore. Clients use these forms in runs with [`Extra::EveryOption`].
 //!
-//! The history has the user whom a form amounts to, so the oracles of authorization judge it.
+//! The history records the user whom the request must be attributed to, so the authorization oracles check each form.
 
 use tonic::Request;
 
@@ -14,7 +15,8 @@ use crate::{
 const GATEWAY: (&str, &str) = ("grpcgateway-accept", "*/*");
 
 impl<H: Host> Client<H> {
-    /// A request that must count as one with `proof`. None for the usual form.
+    /// Sometimes builds an empty gRPC request with an alternative form of credentials, which the member must treat as
+    /// equivalent to `proof`. Returns `None` if the usual form is to be sent.
     pub(super) fn unusual_envelope(&self, proof: Option<&Proof>) -> Option<Request<()>> {
         if !self.world.has(Extra::EveryOption) || !self.world.knobs.auth {
             return None;
@@ -31,7 +33,7 @@ impl<H: Host> Client<H> {
             (Some(Proof::Token(token)), 2) => with(Some(&root), ("token", token)),
             (Some(Proof::Token(_)), 3) => with(proof, ("authorization", "ignored")),
             (Some(Proof::Token(_)), 4) => with(proof, GATEWAY),
-            // A gateway's certificate is not that of its client.
+            // The certificate of the gRPC gateway must not authenticate the gateway's client.
             (None, 0..5) => with(Some(&root), GATEWAY),
             _ => None,
         }

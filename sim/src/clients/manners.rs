@@ -1,28 +1,32 @@
-//! How rude the clients of a run with [`Extra::Rude`](crate::plan::Extra::Rude) are. That is drawn from the seed.
+//! The rates at which the plan's clients misbehave in a run with [`Extra::Rude`](crate::plan::Extra::Rude), for example
+//! by duplicating or abandoning requests. The rates are generated from the seed.
 
 use crate::base::rng::Rng;
 
-/// The ids that rude clients take turns with. The first ones are those of the first lease slots.
+/// The lease ids that misbehaving clients reuse. The first two are also the initial ids of the first lease slots.
 const FEW_LEASES: [i64; 3] = [1_000, 2_000, -3];
 
-/// Each rate is in a million, and 0 for polite clients. A rude run has a drawn subset of them.
+/// How often clients misbehave in each way. Each rate is a probability per million. All are 0 by default, and a run
+/// with misbehaving clients enables a random subset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Manners {
-    /// The ids that leases have, again and again; none if each grant has its own.
+    /// The lease ids that grants reuse. If this is empty, each grant has a unique id.
     pub leases: &'static [i64],
-    /// Grants that leave their id to the member.
+    /// The probability, per million, that a lease grant lets the member choose the id.
     pub nameless: u32,
-    /// Calls that are sent twice at once, and steps that are followed by somebody's old request.
+    /// The probability, per million, that a call is sent twice concurrently, and that a step is followed by a replay of
+    /// any client's earlier request.
     pub repeats: u32,
-    /// Calls and streams that are given up at any moment.
+    /// The probability, per million, that a call or watch stream is abandoned at a random moment.
     pub gives_up: u32,
-    /// Puts of the value that all put.
+    /// The probability, per million, that a put writes a value shared by all clients instead of a unique one.
     pub same_value: u32,
-    /// Steps that are followed by the use of a place in a queue that somebody has, or had.
+    /// The probability, per million, that a step is followed by a request on a lock or election key that some client
+    /// holds or has held.
     pub meddles: u32,
-    /// Changes of users and roles that are raced by a login, and undone.
+    /// The probability, per million, that a change of users or roles races with a login, and is then undone.
     pub races: u32,
-    /// Watches that share their ids.
+    /// The probability, per million, that a watch stream uses client-chosen watch ids that collide.
     pub watch_ids: u32,
 }
 

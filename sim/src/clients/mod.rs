@@ -1,4 +1,5 @@
-//! What clients do: calls, streams of watches, sessions with leases, locks and elections.
+//! The simulated clients and their workloads: unary calls, watch streams, leases, locks and elections. They send
+//! requests to the simulated members and record each call in the history, which the oracles check.
 
 pub(crate) mod api;
 pub(crate) mod bank;

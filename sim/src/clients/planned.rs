@@ -1,4 +1,5 @@
-//! The workloads that every run has: the clients that take the plan's steps, and a watch over all keys.
+//! The two workloads that every run has: the clients that execute the plan's steps, and a watch on all keys that gives
+//! the oracles the events of each revision.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use crate::{
     drivers::host::{Host, Process},
 };
 
-/// One client for each list of steps in the plan.
+/// The workload that starts one client for each list of steps in the plan.
 pub(crate) struct PlannedClients;
 
 impl<H: Host> Workload<H> for PlannedClients {
@@ -32,7 +33,7 @@ impl<H: Host> Workload<H> for PlannedClients {
     }
 }
 
-/// One watch over all keys, which tells the oracles what happened at each revision.
+/// The workload that watches all keys from revision 1, so that the oracles know the events of each revision.
 pub(crate) struct Witness;
 
 impl<H: Host> Workload<H> for Witness {
@@ -47,7 +48,7 @@ impl<H: Host> Workload<H> for Witness {
             ..Default::default()
         };
         let rng = Rng::of(plan.seed, "witness");
-        // The last checks may go on for as long as the cluster had to settle.
+        // The final checks may take as long as the cluster was given to recover from the faults.
         let until = ends_at + (settled_at - plan.calm_from);
         let reading = Reading { until, slow: 0, slow_until: 0, ask_progress: 1_000_000 };
         let watching = keep_watching(world.clone(), client, rng, 1, vec![Wanted::new(create)], reading);

@@ -1,5 +1,6 @@
-//! What the queue of a lock or an election must do in a healthy cluster: a waiter that gives up leaves it, and one that
-//! stays gets its turn, whenever the holder lets go.
+//! A scripted check of locks and elections, which runs on a healthy cluster in the liveness phase. A waiter that
+//! cancels its call must leave the queue, and one that keeps waiting must acquire the lock, no matter when the holder
+//! releases it.
 
 use bytes::Bytes;
 use futures_util::future::join;
@@ -22,31 +23,33 @@ use crate::{
     plan::Extra,
 };
 
-/// Less than a call may take in the liveness phase, so that giving up is the client's choice.
+/// The request timeout of the lock check. It is shorter than the time that a call may take in the liveness phase, so
+/// that a timeout counts as the client's own cancellation.
 const PATIENCE: Micros = 4_900_000;
 
-/// Within what time a queue moves on.
+/// The time within which a lock's queue must react to a release or a cancellation.
 const MOVES_WITHIN: Micros = 3_500_000;
 
-/// How much longer a key stays if several calls have waited with it.
+/// The additional time for which a cancelled waiter's key may remain if several calls have waited with that key.
 const SHARED_STAYS: Micros = 4_000_000;
 
-/// The least pause between two looks at the queue.
+/// The minimum interval between two reads that check whether a waiter's key still exists.
 const LOOK_EVERY: Micros = 50_000;
 
-/// How often the turn is passed on.
+/// How many times the lock or election is passed between the two leases.
 const TURNS: usize = 3;
 
-/// Longer than all of this takes, in seconds.
+/// The TTL of the two leases, in seconds. It is longer than the whole check takes.
 const TTL: i64 = 60;
 
-/// Two leases pass a turn to and fro at the members that serve.
+/// In half of the runs, passes a lock or election back and forth between two leases, and fails the run if a waiter is
+/// not woken or a cancelled waiter stays queued. `serve` lists the members that can be called.
 pub(crate) async fn pass_turns<H: Host>(world: &World<H>, seed: u64, serve: &[Address]) {
     let rng = Rng::of(seed, "queue");
     if serve.is_empty() || !rng.chance(500_000) {
         return;
     }
-    // The lock's calls don't log in again, and a certificate does not expire.
+    // Lock calls don't retry after a login, so use a certificate, which does not expire.
     let client = Client::new(world.clone(), 940, PATIENCE).certified(true).as_root();
     let member = *rng.pick(serve);
     let mut leases = Vec::new();
@@ -74,7 +77,7 @@ struct Queue<'a, H: Host> {
     client: Client<H>,
     rng: Rng,
     member: Address,
-    /// Where the waiter that gives up repeats its call.
+    /// The member on which the cancelling waiter repeats its call, in runs with `Extra::Retries`.
     second: Option<Address>,
     name: Bytes,
 }
@@ -84,7 +87,8 @@ impl<H: Host> Queue<'_, H> {
         queue_for(&self.client.patient(patience), self.member, self.name.clone(), lease, false).await
     }
 
-    /// A call without a lease gets one, which has its key. Returns what is wrong.
+    /// Checks that a `Lock` or `Campaign` call without a lease is granted a session lease, with the default TTL and the
+    /// call's key attached. Returns the violation, if any.
     async fn take_without_lease(&self) -> Option<String> {
         let id = queue_without_lease(&self.client, self.member, self.name.clone()).await?;
         self.world.probe.count("turn taken without a lease");
@@ -96,16 +100,18 @@ impl<H: Host> Queue<'_, H> {
         })
     }
 
-    /// Whether `member` may have got a call's entry in a snapshot. As in etcd, such a call does not learn that it is in the queue.
+    /// Returns whether `member` may have installed a snapshot between `from` and `to`. As in etcd, a call whose log
+    /// entry arrives inside a snapshot never learns that it has joined the queue.
     fn may_miss_its_entry(&self, member: Address, from: history::Micros, to: history::Micros) -> bool {
         self.world.record(|recorded| gets_snapshot(recorded, member, from, to))
     }
 
-    /// Returns what is wrong. Calls that fail for other reasons are for the liveness oracle.
+    /// Passes the lock between two leases `TURNS` times, then cancels a waiting call and checks that its key is
+    /// removed. Returns the violation, if any. Other failures of calls are left to the liveness oracle.
     async fn pass(&self, (mut holder, mut waiter): (i64, i64)) -> Option<String> {
         let (host, began) = (&self.world.host, self.world.host.now());
         self.wait(holder, PATIENCE).await.reply()?;
-        // The holder lets go while the waiter joins, reads the queue, or begins to watch.
+        // Time the release to fall while the waiter joins the queue, reads it, or begins to watch.
         let commit = host.now() - began;
         self.world.probe.count("turns passed in a healthy cluster");
         for _ in 0..TURNS {

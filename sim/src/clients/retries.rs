@@ -1,24 +1,26 @@
-//! Clients of a run with [`Extra::Retries`] abandon calls, and repeat them on other members.
+//! Makes the plan's clients abandon calls and retry them on other members, in runs with [`Extra::Retries`].
 //!
-//! The first member is not told, as when it is frozen or behind a load balancer. So the abandoned call may arrive
-//! before or after its repetition, and may end long after the repetition has returned.
+//! The first member does not notice the cancellation at once, as when it is frozen or behind a load balancer. So the
+//! abandoned call may arrive before or after its retry, and may finish long after the retry has returned.
 
 use std::future::Future;
 
 use super::{client::Client, worker::Worker};
 use crate::{base::units::Address, drivers::host::Host, plan::Extra};
 
-/// How often one call is abandoned at most.
+/// The maximum number of times that one call is abandoned and retried.
 const ABANDONED_MAX: usize = 3;
 
-/// Of a million calls that are answered at once, how many are abandoned.
+/// The probability, per million, of abandoning a call that normally returns at once.
 pub(super) const SHORT_CALLS: u32 = 50_000;
 
-/// Of a million calls that wait in a queue, how many are abandoned.
+/// The probability, per million, of abandoning a call that waits for a lock or an election.
 pub(super) const LONG_CALLS: u32 = 500_000;
 
 impl<H: Host> Worker<H> {
-    /// At `rate`, starts `call`, abandons it, and moves to another member, where the caller repeats it.
+    /// With probability `rate` per million, starts `call` in the background, abandons it and switches to another
+    /// member, up to `ABANDONED_MAX` times. The caller then sends the same call as the retry. Does nothing without
+    /// [`Extra::Retries`].
     pub(super) async fn abandon<F>(&mut self, rate: u32, call: impl Fn(Client<H>, Address) -> F)
     where
         F: Future<Output: Send> + Send + 'static,

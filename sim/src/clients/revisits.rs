@@ -1,8 +1,9 @@
-//! A client that never forgets, in a run with [`Extra::Revisits`].
+//! A workload that reuses stale state from earlier calls, in runs with [`Extra::Revisits`].
 //!
-//! It draws an old call or watch from the history, and uses again what that had or ended: its token, password,
-//! permission, lease, place in a queue or revision. It does so on every member at drawn times, on each member that has
-//! just started or installed a snapshot, and on every member after the faults. The usual oracles judge the responses.
+//! Each *revisit* picks an old call or watch from the history, and reuses something that it held or invalidated: a
+//! token, password, permission, lease, lock or election key, or revision. Revisits go to all members at random times,
+//! to each member that has just started or installed a snapshot, and to all members after the faults. The usual oracles
+//! check the responses.
 
 use std::collections::BTreeMap;
 
@@ -30,16 +31,16 @@ use crate::{
     plan::{Extra, Moment},
 };
 
-/// Each revisit has a client of its own, with a number from here on.
+/// The first client number for repeating old calls. Each repetition uses a new client.
 const FIRST_CLIENT: u32 = 200_000;
 
 const TIMEOUT: Micros = 500_000;
 const LOOK_EVERY: Micros = 50_000;
 
-/// How long the last round waits for all members to have a leader.
+/// How long the final round of repeated calls waits for all members to have a leader.
 const READY_WITHIN: Micros = 2_000_000;
 
-/// How many revisits the last round has, and how many a member gets after a recovery.
+/// The number of old calls or watches that are repeated in the final round, after the faults.
 const LAST: usize = 8;
 const AFTER_RECOVERY: usize = 3;
 
@@ -50,7 +51,8 @@ enum Attempt {
     Place(LeaderKey),
 }
 
-/// An attempt, with the credentials that `client` had `at` a time.
+/// A request derived from an old call or watch, to be sent with the credentials that the original `client` had at the
+/// time `at`.
 struct Revisit {
     client: u32,
     user: Option<String>,
@@ -62,7 +64,8 @@ struct Revisit {
 pub(crate) struct Revisits<H: Host> {
     world: World<H>,
     rng: Rng,
-    /// How many clients the plan has. Other clients rely on being alone with their keys and leases.
+    /// The number of clients in the plan. Only their calls are repeated, because other workloads assume exclusive use
+    /// of their keys and leases.
     clients: u32,
 }
 
@@ -84,7 +87,7 @@ impl<H: Host> Workload<H> for Revisits<H> {
         Some(revisits)
     }
 
-    /// Revisits on all members, once they are back from their faults.
+    /// Waits for the running members to have a leader, and then repeats `LAST` old calls or watches on each of them.
     async fn check(self) {
         let (world, due) = (&self.world, self.world.host.now() + READY_WITHIN);
         let is_ready = |member| world.handle(member).is_some_and(|handle| handle.leader().borrow().is_some());
@@ -153,7 +156,7 @@ impl<H: Host> Revisits<H> {
         all.into_iter().nth(place)
     }
 
-    /// One of the calls that were served. Each method is as likely as any other.
+    /// Picks a random successful call of the plan's clients from `ops`. Each RPC method is equally likely.
     fn served<'a>(&self, ops: impl Iterator<Item = &'a Op>) -> Option<&'a Op> {
         let mut methods: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for op in ops.filter(|op| op.outcome.reply().is_some() && (1..=self.clients).contains(&op.client)) {
@@ -169,7 +172,7 @@ impl<H: Host> Revisits<H> {
             return Some(Revisit { client: log.client, user: log.user.clone(), at: log.start, attempt });
         }
         let mut op = self.served(history.ops.iter())?;
-        // After a change of users or roles: what was permitted before it.
+        // For a change of users or roles, repeat a call that was permitted before the change.
         let before = |user: Option<&str>| {
             let is_hit =
                 |old: &&Op| user_of(old).is_some_and(|name| user.map_or(name != ROOT, |user| user == name));
@@ -192,7 +195,8 @@ impl<H: Host> Revisits<H> {
         })
     }
 
-    /// Draws a use of what a call had or ended.
+    /// Generates a request that reuses what the successful call `op` held or invalidated, such as a lease, a lock key,
+    /// a revision or a password.
     fn again(&self, op: &Op) -> Option<Attempt> {
         let (rng, reply) = (&self.rng, op.outcome.reply()?);
         let (key, serializable) = (key(rng.below(3) as u8), rng.chance(500_000));
@@ -265,12 +269,13 @@ impl<H: Host> Revisits<H> {
     }
 }
 
-/// The user who made a call, or logged in with it.
+/// Returns the user who made a call or, for `Authenticate`, the user who logged in.
 fn user_of(op: &Op) -> Option<&str> {
     if let Call::Authenticate(login) = &op.call { Some(&login.name) } else { op.user.as_deref() }
 }
 
-/// Returns the token of a revisit. The oracles know a client's token by its last login, so `client` gets a copy of that.
+/// Returns the auth token that the original client had at `revisit.at`, if any. The oracles identify a client's token
+/// by its last login, so this also copies that login in the history for the new `client`.
 fn lend_token(history: &mut History, revisit: &Revisit, client: u32) -> Option<String> {
     let own =
         history.ops.iter().filter(|op| op.client == revisit.client && user_of(op) == revisit.user.as_deref());

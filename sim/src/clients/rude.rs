@@ -1,5 +1,6 @@
-//! What rude clients do besides their steps: they repeat old requests, give up at any moment, take ids and names that
-//! were just in use, and use places in queues and tokens that they no longer hold. [`super::manners`] says how often.
+//! The misbehaviour of the plan's clients in runs with `Extra::Rude`. They replay old requests, abandon calls at random
+//! moments, reuse ids and names that were just in use, and use lock keys and auth tokens that they no longer hold.
+//! [`super::manners`] sets the rates.
 
 use std::future::Future;
 
@@ -20,28 +21,30 @@ use crate::{
     plan::AuthStep,
 };
 
-/// The clients who keep their first token have numbers from here on.
+/// The first client number for the clients that keep using one auth token and never log in again.
 const STUBBORN: u32 = 100_000;
 
-/// How often such a client uses its token.
+/// The number of requests that a client sends with an auth token that may have been invalidated.
 const TOKEN_USES: usize = 6;
 
-/// One of the last few, or any.
+/// Half of the time, an old request or lock key is picked from this many most recent ones, instead of from all.
 const RECENT: u64 = 4;
 
 impl<H: Host> Worker<H> {
-    /// From far less than a commit takes to an election timeout.
+    /// Returns a random duration between 100 µs, far less than a commit takes, and one election timeout.
     pub(super) fn moment(&self) -> Micros {
         let knobs = &self.world.knobs;
         self.rng.log_between(100, knobs.election())
     }
 
-    /// The client, who may give up this time before its call can have been answered.
+    /// Returns a client for one call, with the timeout `patience`. At the rate `gives_up` it gets a random timeout
+    /// instead, which may expire before a response can arrive.
     pub(super) fn fickle(&self, patience: Micros) -> Client<H> {
         self.client.patient(if self.rng.chance(self.manners.gives_up) { self.moment() } else { patience })
     }
 
-    /// Does something beside the steps after a while, if the fault phase lasts that long.
+    /// Spawns `work` to run after the delay `wait`, concurrently with the worker's steps. It is skipped if the fault
+    /// phase has ended by then.
     pub(super) fn beside(&self, wait: Micros, work: impl Future<Output: Send> + Send + 'static) {
         let (host, until) = (self.world.host.clone(), self.until);
         let later = async move {
@@ -53,7 +56,7 @@ impl<H: Host> Worker<H> {
         self.world.host.spawn(Process::WORLD, Box::pin(later));
     }
 
-    /// Sends a request to any member after a while, and does not wait for it.
+    /// Sends `call` to a random member in the background, after the delay `wait`.
     pub(super) fn send(&self, wait: Micros, call: impl Into<Call>) {
         let (client, call) = (self.fickle(self.client.patience), call.into());
         let member = self.world.anywhere(&self.rng).unwrap_or(self.member);
@@ -65,7 +68,8 @@ impl<H: Host> Worker<H> {
         all.iter().rev().nth(self.rng.below(reach.min(all.len() as u64)) as usize).cloned()
     }
 
-    /// Keeps a request that is about to be sent for later, and may send it twice.
+    /// Saves a request that is about to be sent, so that a misbehaving client can replay it later. Sometimes also sends
+    /// a duplicate right away.
     pub(super) fn remember(&self, call: &Call) {
         if self.manners.repeats > 0 && !matches!(call, Call::Range(_)) {
             lock(&self.shared.requests).push(call.clone());
@@ -75,7 +79,7 @@ impl<H: Host> Worker<H> {
         }
     }
 
-    /// What may follow any step.
+    /// Sometimes replays an earlier request, or interferes with a lock or election key. It is called after each step.
     pub(super) fn misbehave(&self) {
         if self.rng.chance(self.manners.repeats) {
             let old = self.one_of(&lock(&self.shared.requests));
@@ -87,7 +91,8 @@ impl<H: Host> Worker<H> {
         }
     }
 
-    /// Somebody uses a place while its client waits or holds, with the revision that it had the last time.
+    /// Sometimes interferes with the key of `lease` in the lock or election `name`, while its owner waits for the lock
+    /// or holds it. The interfering request uses the key's last known revision.
     pub(super) fn contest(&self, name: &Bytes, lease: i64) {
         if self.rng.chance(self.manners.meddles.saturating_mul(3)) {
             let key = key_of(name, lease);
@@ -96,7 +101,8 @@ impl<H: Host> Worker<H> {
         }
     }
 
-    /// Uses a place in a queue after a while, whoever has it by then.
+    /// After the delay `wait`, sends a random request on the lock or election key `place`, regardless of who holds it
+    /// by then: proclaim, resign, delete, put, or join the queue again.
     fn meddle(&self, wait: Micros, place: LeaderKey) {
         self.world.probe.count("use of an old place in a queue");
         let (client, member, key) = (self.fickle(self.client.patience), self.member, place.key.clone());
@@ -107,7 +113,7 @@ impl<H: Host> Worker<H> {
             4 => self.send(wait, pb::DeleteRangeRequest { key, ..Default::default() }),
             5 => self
                 .send(wait, pb::PutRequest { key, value, lease: self.shared.lease(0), ..Default::default() }),
-            // The same lease queues once more: beside the place that it has, or after that was taken away.
+            // Queue again with the same lease, either while its key still exists or after unlocking it.
             kind => {
                 let patience = self.moment() * 2;
                 self.beside(wait, async move {
@@ -120,7 +126,9 @@ impl<H: Host> Worker<H> {
         }
     }
 
-    /// Grants a lease's id again while it is being revoked, or after `ttl` when it expires, revoked or not.
+    /// Sometimes grants the lease `id` again, timed to race with the lease's end. With `ttl` set to `None` the caller
+    /// is revoking the lease now; otherwise the grants are sent when `ttl` seconds have passed, often with a
+    /// revocation.
     pub(super) fn grant_again(&self, id: i64, ttl: Option<i64>) {
         if !self.manners.leases.contains(&id) || !self.rng.chance(600_000) {
             return;
@@ -137,8 +145,8 @@ impl<H: Host> Worker<H> {
         }
     }
 
-    /// Somebody logs in just before or during a change of users, and goes on with that token whatever it is told. Returns
-    /// the requests that make again what the change takes away.
+    /// Sometimes starts a client that logs in just before or during the auth change `step`, and keeps using its token
+    /// despite errors. Returns the requests that restore what the change removes.
     pub(super) async fn race(&self, step: AuthStep) -> Vec<Call> {
         if !self.rng.chance(self.manners.races) {
             return Vec::new();

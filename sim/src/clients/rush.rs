@@ -1,9 +1,9 @@
-//! Clients in a hurry: for a while they write and read a key or two, and renew a lease, at one member and elsewhere, and
-//! wait for no answer before they ask again; some look at that member for what was just written at another.
+//! Bursts of requests, which a plan uses to put load on a member around a fault. Two clients write and read one or two
+//! keys and renew a lease, one at the target member and one at the others, without waiting for responses. Some reads at
+//! the target look for a value that was just written elsewhere.
 //!
-//! What a fault does to a member shows in the answers of those who stay with it, and in those who wrote elsewhere
-//! meanwhile. A client that waits for each answer has one call under way when its member is cut off; of these there are
-//! as many as fit.
+//! The effects of a fault show when the target's responses are compared with writes made elsewhere at the same time. A
+//! sequential client has only one call in flight when its member is cut off, whereas a burst has many.
 
 use bytes::Bytes;
 use kontiki::wire::etcdserverpb::{self as pb, request_op::Request};
@@ -19,35 +19,36 @@ use crate::{
     history::{Call, Outcome},
 };
 
-/// Calls per burst.
+/// The maximum number of calls in one burst of requests.
 const CALLS_MAX: u64 = 60;
 
-/// The clients' numbers begin here.
+/// The first client number for bursts of requests. Each burst uses two numbers.
 const NUMBERS: u32 = 1_000;
 
-/// The leases' ids begin here.
+/// The base of the lease ids that bursts of requests use. The burst's client number is added to it.
 const LEASES: i64 = 1_000_000;
 
 /// The parameters of a request burst.
 #[derive(Clone, Copy, Debug)]
 pub struct Rush {
-    /// Half of the calls go there, the others elsewhere.
+    /// The target member of the burst. It gets half of the calls, and the other running members get the rest.
     pub hit: Address,
-    /// Some look there for what others were told to be written elsewhere.
+    /// Whether some writes at other members are followed, once acknowledged, by a read of the same key at the target
+    /// member.
     pub looks: bool,
-    /// Above all they renew their lease.
+    /// Whether most calls of the burst are lease renewals.
     pub leases: bool,
-    /// How far apart the calls are, on average.
+    /// The average interval between two calls of the burst.
     pub pause: Micros,
-    /// When it ends.
+    /// The virtual time at which the burst ends.
     pub until: Micros,
 }
 
-/// Presses on.
+/// Sends a burst of up to `CALLS_MAX` requests to the member `hit` and its peers, without waiting for the responses.
 pub async fn rush<H: Host>(world: World<H>, rng: Rng, Rush { hit, looks, leases, pause, until }: Rush) {
     let first = rng.below(4) as u8;
     let keys = [names::key(first), names::key(if rng.chance(500_000) { first } else { first + 1 })];
-    // Of each pair of clients one stays with the member that is hit.
+    // The first of the two clients calls only the target member.
     let number = NUMBERS + world.probe.turn("rush") * 2;
     let patience = world.knobs.patience;
     let lease = (LEASES + i64::from(number), rng.between(1, 6) as i64);
@@ -77,7 +78,8 @@ pub async fn rush<H: Host>(world: World<H>, rng: Rng, Rush { hit, looks, leases,
     }
 }
 
-/// As soon as somebody's write is answered, somebody else looks for it.
+/// Spawns a task that sends a put to one member and, as soon as it is acknowledged, reads the key from another member
+/// with a second client.
 fn look<H: Host>(
     world: &World<H>,
     (writer, at, write): (Client<H>, Address, pb::PutRequest),

@@ -1,8 +1,9 @@
-//! What clients do with leases over time: sessions that are renewed and end, locks and elections, by the recipe of
-//! etcd's client library and by the members' own services.
+//! The client steps that hold leases over time: sessions that are renewed and then expire or are revoked, locks and
+//! elections. Locks are taken both with the recipe of etcd's client library and through the members' Lock and Election
+//! services.
 //!
-//! A member that serves a lock makes and deletes its key by transactions of its own. They are noted as calls without an
-//! answer: what they did has to be explained like all else.
+//! A member that serves a lock creates and deletes the lock's key with transactions of its own. These are recorded in
+//! the history as calls without a response, because the oracles need a cause for every change.
 
 use std::sync::{
     Arc,
@@ -36,24 +37,24 @@ use crate::{
     plan::{Extra, SessionsStep, TurnStep},
 };
 
-/// How many times a lock is asked for before its client gives up.
+/// The maximum number of times that a client polls a client-side lock before it gives up.
 const LOCK_TRIES_MAX: usize = 20;
 
-/// How often a key that stands before ours is looked at.
+/// The interval at which a client polls a client-side lock while an older key holds it.
 const LOCK_PAUSE: Micros = 200_000;
 
-/// How long a client waits for its turn.
+/// The timeout of a `Lock` or `Campaign` call.
 const TURN_PATIENCE: Micros = 20_000_000;
 
-/// The TTL of a lease that a member grants for a call without one.
+/// The TTL, in seconds, of the lease that a member grants for a `Lock` or `Campaign` call without one.
 pub(super) const SESSION_TTL: i64 = 60;
 
 const SECOND: Micros = 1_000_000;
 
-/// How often leases that are about to be revoked are renewed once more.
+/// The number of late keep-alives that a client sends for each lease around the time of its expiry.
 const LATE_RENEWALS: usize = 12;
 
-/// The longest pause between two such renewals.
+/// The longest pause between two rounds of late keep-alives for expiring leases.
 const LATE_PAUSE_MAX: Micros = 16_000;
 
 fn put_once(key: &Bytes, value: Bytes, lease: i64) -> Call {
@@ -64,7 +65,8 @@ fn put_once(key: &Bytes, value: Bytes, lease: i64) -> Call {
     )
 }
 
-/// An operation that is done while its key is the one that was created then; 0 for while there is none.
+/// Builds a transaction that executes `op` only if the create revision of `key` equals `created`. With 0, the key must
+/// not exist.
 fn guarded(key: &Bytes, created: i64, op: OpRequest) -> Call {
     let compare = pb::Compare {
         result: pb::compare::CompareResult::Equal as i32,
@@ -77,7 +79,8 @@ fn guarded(key: &Bytes, created: i64, op: OpRequest) -> Call {
     pb::TxnRequest { compare: vec![compare], success, failure: Vec::new() }.into()
 }
 
-/// The put by which calls that share a key claim it. One note stands for any number of these puts.
+/// Builds the no-op put with which a member claims a lock key that several calls share. One such operation in the
+/// history stands for any number of these puts.
 fn rewrite(key: &Bytes) -> Call {
     let put =
         pb::PutRequest { key: key.clone(), ignore_value: true, ignore_lease: true, ..Default::default() };
@@ -89,7 +92,8 @@ fn deleted(key: &Bytes) -> pb::DeleteRangeRequest {
     pb::DeleteRangeRequest { key: key.clone(), ..Default::default() }
 }
 
-/// The lease that a grant of `id` has made, or has found to be there: a rude client uses it as if it were its own.
+/// Returns the lease that a grant of `id` created, or `None` if the grant failed. If the lease already exists, it is
+/// returned too, because a misbehaving client uses it as its own.
 fn session(id: i64, ttl: i64, outcome: Outcome) -> Option<pb::LeaseGrantResponse> {
     match outcome {
         Outcome::Ok(Reply::LeaseGrant(granted)) => Some(granted),
@@ -100,7 +104,8 @@ fn session(id: i64, ttl: i64, outcome: Outcome) -> Option<pb::LeaseGrantResponse
     }
 }
 
-/// Waits once for the lock or the election `name`. `again`: the lease may have a place there, with another value.
+/// Sends one `Lock` or `Campaign` call for `name`, and records the writes that the member may make for it. Set `again`
+/// if the lease may already have a key in that queue, possibly with another value.
 pub(crate) async fn queue_for<H: Host>(
     client: &Client<H>,
     member: Address,
@@ -112,7 +117,7 @@ pub(crate) async fn queue_for<H: Host>(
     let value: Bytes = if election { format!("{lease}").into() } else { Bytes::new() };
     let is_noted = |call: &Call| client.world.record(|history| history.ops.iter().any(|op| op.call == *call));
     let create = put_once(&key, value.clone(), lease);
-    // A member that is stuck repeats the call at its relay target.
+    // A stalled member repeats the call at its relay target.
     let again = again || is_noted(&create) || client.world.has(Extra::Relay);
     client.note_done_for(member, create);
     if again && !is_noted(&rewrite(&key)) {
@@ -123,7 +128,7 @@ pub(crate) async fn queue_for<H: Host>(
         let success = vec![pb::RequestOp { request: Some(OpRequest::RequestPut(put)) }];
         client.note_done_for(member, pb::TxnRequest { success, ..Default::default() }.into());
     }
-    // Without its turn it gives its place up, and may do so long before the client hears of that.
+    // If the call fails, the member deletes its key, possibly long before the client learns of the failure.
     let given_up = client.note_done_for(member, deleted(&key).into());
     let call = match election {
         true => electionpb::CampaignRequest { name, lease, value }.into(),
@@ -136,7 +141,8 @@ pub(crate) async fn queue_for<H: Host>(
     outcome
 }
 
-/// Waits for a turn without a lease, so that the member grants one. Returns that lease, if the turn came.
+/// Sends a `Lock` or `Campaign` call without a lease, so that the member grants one. Returns the id of that lease if
+/// the call succeeded.
 pub(super) async fn queue_without_lease<H: Host>(
     client: &Client<H>,
     member: Address,
@@ -190,7 +196,8 @@ pub(super) async fn unlock<H: Host>(client: &Client<H>, member: Address, key: By
 }
 
 impl<H: Host> Worker<H> {
-    /// A lease for a turn.
+    /// Grants a lease for a lock or election. A misbehaving client may reuse a lease id instead of letting the member
+    /// choose one.
     async fn open_session(&mut self, ttl: i64) -> Option<pb::LeaseGrantResponse> {
         let few = self.manners.leases;
         let id = if !few.is_empty() && self.rng.chance(750_000) { *self.rng.pick(few) } else { 0 };
@@ -198,14 +205,15 @@ impl<H: Host> Worker<H> {
         session(id, ttl, outcome)
     }
 
-    /// Waits for a turn by a member's own service, holds it, and gives it back, or is gone.
+    /// Acquires a lock or wins an election through the member's service, and holds it for a while. Then it releases the
+    /// key or abandons it, as `step` says.
     pub(crate) async fn take_turn(&mut self, step: &TurnStep) {
         let asked = self.world.time();
         let Some(granted) = self.open_session(step.ttl).await else { return };
         let (lease, ttl) = (granted.id, granted.ttl as u64 * SECOND);
         let renewing = step.renew.then(|| self.renew(vec![lease], ttl / 3, usize::MAX));
         let place = self.wait_for_turn(step, lease).await;
-        // Without renewals the session ends, for its client, when the lease may have run out.
+        // Without renewals, the client treats its session as over from the earliest time at which the lease may expire.
         let expires = if step.renew { Micros::MAX } else { asked.0 + ttl };
         if let Some(place) = place {
             self.contest(&place.name, lease);
@@ -220,7 +228,8 @@ impl<H: Host> Worker<H> {
         }
     }
 
-    /// Returns the place that has its turn. A lock's answer does not say which revision made it.
+    /// Waits until `lease` holds the lock or election, and returns its key, or `None` if the call failed. For a lock,
+    /// `rev` is 0, because the response has no create revision.
     async fn wait_for_turn(&mut self, step: &TurnStep, lease: i64) -> Option<LeaderKey> {
         let name = turn_name(step.election, step.name);
         let again = self.manners.meddles > 0 || !self.manners.leases.is_empty();
@@ -287,7 +296,8 @@ impl<H: Host> Worker<H> {
         self.world.record(|history| history.held.push(held));
     }
 
-    /// Renews leases beside what follows, wherever somebody answers, so often, or until it is told to stop.
+    /// Spawns a task that renews `leases` every `pause`, up to `times` times, and switches members when a call's
+    /// outcome is unknown. Setting the returned flag stops the task.
     fn renew(&self, leases: Vec<i64>, pause: Micros, times: usize) -> Arc<AtomicBool> {
         let stop: Arc<AtomicBool> = Arc::default();
         let (world, client, rng) = (self.world.clone(), self.client.clone(), self.rng.clone());
@@ -302,7 +312,7 @@ impl<H: Host> Worker<H> {
                     if stopped.load(Relaxed) || world.host.now() >= until {
                         return;
                     }
-                    // As clients do: what does not answer is left for another.
+                    // Like a real client, switch to another member if this one does not respond.
                     if client.call(member, pb::LeaseKeepAliveRequest { id: *id }).await.is_unknown() {
                         let Some(other) = world.anywhere(&rng) else { return };
                         member = other;
@@ -314,7 +324,8 @@ impl<H: Host> Worker<H> {
         stop
     }
 
-    /// Grants leases, hangs keys on them, renews them for a while, and lets them go, beside what follows.
+    /// Spawns a task that grants leases, attaches keys to them, renews them for a while, and then revokes them or lets
+    /// them expire.
     pub(crate) fn hold_leases(&self, step: &SessionsStep) {
         let life = Life {
             world: self.world.clone(),
@@ -328,7 +339,8 @@ impl<H: Host> Worker<H> {
         self.world.host.spawn(Process::WORLD, Box::pin(life.live()));
     }
 
-    /// A lock as etcd's client library takes it: a key on a lease, the oldest key of the prefix holds the lock.
+    /// Takes a lock with the recipe of etcd's client library: each contender puts a leased key under the lock's prefix,
+    /// and the oldest key holds the lock. Holds it for `hold`, and then revokes the lease.
     pub(crate) async fn lock(&mut self, name: u8, ttl: i64, hold: Micros) {
         let prefix = format!("lock{name}/");
         let asked = self.world.time();
@@ -336,7 +348,7 @@ impl<H: Host> Worker<H> {
         let lease = granted.id;
         let own = String::from_utf8_lossy(&key_of(&turn_name(false, name), lease)).into_owned();
         let Some(created) = self.queue_up(&own, lease).await else { return };
-        // The session ends, for its client, when the lease may have run out.
+        // The client treats its session as over from the earliest time at which the lease may expire.
         let expires = asked.0 + granted.ttl as u64 * 1_000_000;
         for _ in 0..LOCK_TRIES_MAX {
             if self.world.host.now() >= expires.min(self.until) {
@@ -369,7 +381,8 @@ impl<H: Host> Worker<H> {
         self.call(pb::LeaseRevokeRequest { id: lease }).await;
     }
 
-    /// Makes the own key, and gives the revision that made it.
+    /// Creates this client's lock key `own` unless it exists, and returns the key's create revision. Returns `None` if
+    /// all attempts fail.
     async fn queue_up(&mut self, own: &str, lease: i64) -> Option<i64> {
         let own = Bytes::copy_from_slice(own.as_bytes());
         let put = pb::PutRequest { key: own.clone(), lease, ..Default::default() };
@@ -386,7 +399,7 @@ impl<H: Host> Worker<H> {
             success: vec![pb::RequestOp { request: Some(OpRequest::RequestPut(put)) }],
             failure: vec![pb::RequestOp { request: Some(OpRequest::RequestRange(get)) }],
         };
-        // A second try finds the key of a first one that was not answered.
+        // A retry may find the key that an earlier attempt created without getting a response.
         for _ in 0..3 {
             let Outcome::Ok(Reply::Txn(done)) = self.call(txn.clone()).await else { continue };
             if done.succeeded {
@@ -423,13 +436,14 @@ impl<H: Host> Worker<H> {
     }
 }
 
-/// Some leases of one client, from their grants to their ends.
+/// The state of the task that executes one `SessionsStep`: it grants some leases, renews them, and revokes them or lets
+/// them expire.
 struct Life<H: Host> {
     world: World<H>,
     client: Client<H>,
     rng: Rng,
     member: Address,
-    /// The ids that it may ask for.
+    /// The lease ids that a misbehaving client requests. Once they are used up, the member chooses the ids.
     ids: &'static [i64],
     until: Micros,
     step: SessionsStep,
@@ -463,7 +477,7 @@ impl<H: Host> Life<H> {
             self.call(put).await;
             leases.push(granted.id);
         }
-        // Shortly before they end, or well before.
+        // Depending on the step, renew shortly before the leases expire, or long before.
         let pause = (self.step.ttl as u64 * SECOND / 100 * u64::from(self.step.renew_percent)).max(1_000);
         for _ in 0..self.step.renewals {
             self.world.host.sleep(pause).await;
@@ -487,7 +501,7 @@ impl<H: Host> Life<H> {
                 return;
             }
             if self.step.revoke {
-                // Beside the revocation, somebody who does not know of it renews.
+                // Race the revocation with a keep-alive on a random member.
                 let member = self.world.anywhere(&self.rng).unwrap_or(self.member);
                 let client = self.client.clone();
                 let renew = async move {
@@ -495,7 +509,7 @@ impl<H: Host> Life<H> {
                 };
                 self.world.host.spawn(Process::WORLD, Box::pin(renew));
                 self.call(pb::LeaseRevokeRequest { id }).await;
-                // Whoever is asked knows that it is gone.
+                // After the revocation, every member must report that the lease is gone.
                 let (client, member) = (self.client.clone(), *self.rng.pick(&self.world.addresses()));
                 let elsewhere = async move {
                     client.call(member, pb::LeaseKeepAliveRequest { id }).await;
@@ -509,8 +523,8 @@ impl<H: Host> Life<H> {
 }
 
 impl<H: Host> Life<H> {
-    /// Renews leases that may be over, time after time and wherever somebody answers, and waits for none of it: between
-    /// the end of a lease and its revocation there is but a moment.
+    /// Sends many keep-alives to random members for leases that may have expired, without waiting for responses. This
+    /// aims at the short window between a lease's expiry and its revocation.
     async fn renew_late(&self, leases: &[i64]) {
         for _ in 0..LATE_RENEWALS {
             for &id in leases {
@@ -529,7 +543,7 @@ impl<H: Host> Life<H> {
     }
 }
 
-/// A key-value. Bytes that are none are the oracles' to object to.
+/// Decodes a key-value from a response. Invalid bytes give the default value, and are left for the oracles to report.
 fn decoded(raw: &RawKeyValue) -> Kv {
     Kv::from_raw(raw).unwrap_or_default()
 }

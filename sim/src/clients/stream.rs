@@ -1,8 +1,9 @@
-//! A client's streams of watches: several watches on one stream, canceled, asked for their progress, and resumed where
-//! they were whenever the stream breaks.
+//! The client side of watch streams. A client multiplexes several watches on one stream, cancels them, requests
+//! progress notifications, and resumes each watch at its last revision when the stream breaks. All responses go into
+//! the history, for the watch oracle.
 //!
-//! As etcd's client library does it, one watch of a stream is created at a time: the next request goes out when the
-//! one before it is answered. So an answer says by its order which watch it is for, and by its id from then on.
+//! As in etcd's client library, only one create request is outstanding per stream. So a `created` response is matched
+//! to its watch by order, and later responses by watch id.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,65 +22,69 @@ use crate::{
     history::{self, WatchLog},
 };
 
-/// How long it takes until a stream that lost something is known to be broken.
+/// How long a client takes to detect that its watch stream is broken, after a lost message or a cut link.
 const BREAK: Micros = 1_000_000;
 
-/// How many responses of a stream a member may have ready.
+/// The maximum number of responses that a member may buffer for one watch stream.
 const RESPONSES_MAX: usize = 8;
 
-/// How many may be on their way.
+/// The maximum number of responses of one watch stream that may be in flight on the network.
 const COMING_MAX: usize = 8;
 
-/// With so many progress requests unanswered, a client pauses between the next ones. Requests are served in order, so its
-/// other ones would wait behind a backlog without bound.
+/// The number of unanswered progress requests at which a client slows down to one per `BACKOFF`. A stream's requests
+/// are served in order, so its other requests would otherwise wait behind an unbounded backlog.
 const UNANSWERED_MAX: u64 = 32;
 const BACKOFF: Micros = 250_000;
 
-/// How a stream is read.
+/// How a client reads a watch stream: for how long, how slowly, and how often it requests progress notifications.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reading {
-    /// When it is left.
+    /// The virtual time at which the client closes the stream and stops watching.
     pub until: Micros,
-    /// How long each response takes its reader.
+    /// How long the client pauses after each watch response, to simulate a slow reader.
     pub slow: Micros,
-    /// From then on it reads at once: what the network has given it, it has heard.
+    /// The virtual time from which a slow reader stops pausing, and processes each response as soon as it arrives.
     pub slow_until: Micros,
-    /// How often it asks for the progress; 0 for never.
+    /// The interval between the client's progress requests, or 0 to send none.
     pub ask_progress: Micros,
 }
 
-/// A watch that a client wants, across all streams that it takes.
+/// A watch that a client keeps open, and resumes on a new stream whenever the current one breaks.
 #[derive(Clone, Debug)]
 pub struct Wanted {
-    /// What is asked for; its start moves on with what was heard.
+    /// The request that creates the watch. Its `start_revision` advances with each response, so that the watch can be
+    /// resumed.
     create: pb::WatchCreateRequest,
-    /// How long after the one before it is asked for, the first time.
+    /// The delay between the preceding watch's scheduled creation and the first create request of this watch.
     wait: Micros,
     cancel: Option<Micros>,
     again: bool,
     phase: Phase,
-    /// Its place in the history, on the stream before.
+    /// The watch's index in `History::watches` on the previous stream, if it is being resumed.
     before: Option<u64>,
-    /// Those that ask for its id, one after the other, each as soon as the one before it is to be canceled.
+    /// The watches that reuse this watch's id, one after another. Each is created once the cancel request of its
+    /// predecessor has been sent.
     successors: Vec<Wanted>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// To be asked for.
+    /// The watch's create request is to be sent at this time.
     Due(Micros),
-    /// Asked for, with its place in the history.
+    /// The create request has been sent, but not answered. Holds the watch's index in the history.
     Asked(u64),
-    /// There, with its place and its id, and when it is to be canceled.
+    /// The watch is active. Holds its index in the history, its watch id, and the time at which the client will cancel
+    /// it, if any.
     Live(u64, i64, Option<Micros>),
-    /// Canceled by the client, who waits for the confirmation.
+    /// The client has sent a cancel request, and awaits the confirmation. Holds the watch's index in the history and
+    /// its watch id.
     Leaving(u64, i64),
-    /// It is over.
+    /// The watch was canceled or rejected, and will not be resumed.
     Done,
 }
 
 impl Wanted {
-    /// One that is wanted from the start, for good.
+    /// Creates a watch that starts at once and is never canceled by the client.
     pub fn new(create: pb::WatchCreateRequest) -> Self {
         Self {
             create,
@@ -92,19 +97,20 @@ impl Wanted {
         }
     }
 
-    /// One that begins `wait` after the one before it, is canceled `cancel` later, and begins anew if a compaction ends
-    /// it and `again`.
+    /// Creates a watch that starts `wait` after the preceding one in the list, and is canceled `cancel` after its
+    /// creation. If `again` is set and a compaction cancels the watch, it restarts at the compacted revision.
     pub fn later(create: pb::WatchCreateRequest, wait: Micros, cancel: Option<Micros>, again: bool) -> Self {
         Self { wait, cancel, again, ..Self::new(create) }
     }
 
-    /// The same one, which asks for `id`. If it has `successors`, it is canceled for them `after` it was created.
+    /// Makes the watch request the watch id `id`. If there are `successors` that reuse this id, the watch is canceled
+    /// once the duration `after` has passed since its creation.
     pub(super) fn sharing(mut self, id: i64, after: Micros, successors: Vec<Self>) -> Self {
         self.create.watch_id = id;
         Self { cancel: if successors.is_empty() { self.cancel } else { Some(after) }, successors, ..self }
     }
 
-    /// Its place in the history, while it is on the stream.
+    /// Returns the watch's index in `History::watches`, or `None` if it is not on the current stream.
     const fn log(&self) -> Option<u64> {
         match self.phase {
             Phase::Asked(log) | Phase::Live(log, ..) | Phase::Leaving(log, _) => Some(log),
@@ -113,7 +119,8 @@ impl Wanted {
     }
 }
 
-/// Keeps watches until a time, resuming where they were whenever their stream breaks.
+/// Runs the `wanted` watches on one stream, starting at `member`, until `reading.until` or until all are finished.
+/// Whenever the stream breaks, it resumes them on a random member.
 pub async fn keep_watching<H: Host>(
     world: World<H>,
     client: Client<H>,
@@ -127,7 +134,8 @@ pub async fn keep_watching<H: Host>(
         at += one.wait;
         one.phase = Phase::Due(at);
     }
-    // A client whose logins keep timing out would otherwise never let the members come to rest.
+    // Stop when the clients are told to leave: a client whose logins keep timing out would keep the members busy
+    // forever.
     while world.host.now() < reading.until && !world.have_clients_left() {
         let mut stream = Stream::new(&world, &client, member, &mut wanted);
         let work = stream.run(reading);
@@ -146,28 +154,32 @@ pub async fn keep_watching<H: Host>(
     }
 }
 
-/// One stream, as long as it lives.
+/// The client's state of one watch stream to one member, from its opening until it breaks or is closed.
 struct Stream<'a, H: Host> {
     world: &'a World<H>,
     client: &'a Client<H>,
     member: Address,
     wanted: &'a mut Vec<Wanted>,
-    /// Its number: the place in the history of its first watch.
+    /// The stream's id in the history, which is the history index of its first watch. `None` until a watch is
+    /// requested.
     number: Option<u64>,
     opened: history::Micros,
     proof: Option<Proof>,
     user: Option<String>,
-    /// All that was asked for on this stream, by place in the history.
+    /// The history indices of all watches that were requested on this stream.
     logs: Vec<u64>,
-    /// The place in the history of each id.
+    /// Maps each watch id on this stream to that watch's index in the history.
     ids: BTreeMap<i64, u64>,
-    /// Whether a watch was refused for want of a token.
+    /// Whether a watch was rejected because its auth token was missing or outdated, so that the client must log in and
+    /// reconnect.
     asks_who: bool,
-    /// An id that is to be canceled once more, although no watch has it any longer.
+    /// A watch id for which a second, redundant cancel request is to be sent, although no watch has that id any more.
     stray: Option<i64>,
-    /// How many requests for the progress are not answered. Several may get one answer.
+    /// The number of unanswered progress requests on this stream. This is an upper bound, since a member may answer
+    /// several with one response.
     progress_asked: u64,
-    /// The same, but never above [`UNANSWERED_MAX`], so that any answer ends a backoff.
+    /// The number of unanswered progress requests, capped at [`UNANSWERED_MAX`] so that any progress response ends the
+    /// backoff.
     backlog: u64,
 }
 
@@ -194,7 +206,8 @@ impl<'a, H: Host> Stream<'a, H> {
         }
     }
 
-    /// Runs it until it breaks, or nothing is left that is wanted.
+    /// Opens the stream and exchanges requests and responses until it breaks, all watches are finished, or the client
+    /// has to log in.
     async fn run(&mut self, reading: Reading) {
         let world = self.world;
         match world.net.passage(CLIENTS, self.member) {
@@ -205,7 +218,7 @@ impl<'a, H: Host> Stream<'a, H> {
         let (requests, asked) = mpsc::unbounded_channel();
         let (responses, mut answered) = mpsc::channel(RESPONSES_MAX);
         world.host.watch(process, self.member, api, self.proof.clone(), asked, responses);
-        // On their way, with the times when each was sent and comes in.
+        // The responses in flight, each with its times of sending and of arrival.
         let mut coming: VecDeque<(Micros, Micros, pb::WatchResponse)> = VecDeque::new();
         let mut ended = false;
         let mut ask_next = world.host.now() + reading.ask_progress;
@@ -231,7 +244,7 @@ impl<'a, H: Host> Stream<'a, H> {
                 () = world.host.sleep_until(first), if !coming.is_empty() => None,
                 sent = answered.recv(), if !ended && coming.len() < COMING_MAX => Some(sent),
                 () = waiting, if wake.is_some() => continue,
-                // As gRPC does: a connection on which nothing gets through is given up.
+                // Like gRPC's keepalive pings, give up a connection whose link is cut.
                 () = world.host.sleep_until(ping_next) => {
                     if world.net.link(CLIENTS, self.member).cut || world.net.link(self.member, CLIENTS).cut {
                         return;
@@ -245,11 +258,11 @@ impl<'a, H: Host> Stream<'a, H> {
                     ended = true;
                     continue;
                 };
-                // A stream has no holes: what gets lost breaks the connection.
+                // A stream never skips a response, so a lost message breaks the connection.
                 let Some(delay) = world.net.passage(self.member, CLIENTS) else {
                     return world.host.sleep(BREAK).await;
                 };
-                // They stay in order.
+                // A response never arrives before an earlier one.
                 let behind = coming.back().map_or(0, |(sent, at, _)| world.net.due(*sent, *at));
                 let sent = world.host.now();
                 coming.push_back((sent, behind.max(sent + delay), response));
@@ -267,7 +280,7 @@ impl<'a, H: Host> Stream<'a, H> {
         }
     }
 
-    /// What is to be asked now.
+    /// Returns the next cancel or create request that is due at `now`, if any, and records it as sent.
     fn due(&mut self, now: Micros) -> Option<RequestUnion> {
         if let Some(watch_id) = self.stray.take() {
             return Some(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
@@ -299,7 +312,7 @@ impl<'a, H: Host> Stream<'a, H> {
         Some(RequestUnion::CreateRequest(self.wanted[place].create.clone()))
     }
 
-    /// When something is to be asked next.
+    /// Returns the time at which the next create or cancel request is due, if any is scheduled.
     fn next_due(&self) -> Option<Micros> {
         let asking = self.wanted.iter().any(|one| matches!(one.phase, Phase::Asked(_)));
         let at = |one: &Wanted| match one.phase {
@@ -310,12 +323,13 @@ impl<'a, H: Host> Stream<'a, H> {
         self.wanted.iter().filter_map(at).min()
     }
 
-    /// Makes a place in the history for a watch that is asked for.
+    /// Adds the watch at position `place` of `self.wanted` to the history, and returns its index there.
     fn note(&mut self, place: usize) -> u64 {
         let (world, one) = (self.world, &self.wanted[place]);
         let start = if self.number.is_none() { self.opened } else { world.time() };
         let (client, member) = (self.client.number, self.member);
-        // A watch from now that has heard nothing is another one.
+        // A watch without a start revision that has received no response can't be resumed, so it counts as a separate
+        // watch.
         let resumes = one.before.filter(|_| one.create.start_revision > 0);
         let log = world.record(|history| {
             let id = history.watches.len() as u64;
@@ -397,7 +411,8 @@ impl<'a, H: Host> Stream<'a, H> {
         });
     }
 
-    /// A watch was created, or refused.
+    /// Handles a `created` response, which confirms or rejects the outstanding create request. Returns the history
+    /// index of that watch, or nothing if none was outstanding.
     fn created(&mut self, response: &pb::WatchResponse) -> Vec<u64> {
         let now = self.world.host.now();
         let Some(one) = self.wanted.iter_mut().find(|one| matches!(one.phase, Phase::Asked(_))) else {
@@ -422,7 +437,8 @@ impl<'a, H: Host> Stream<'a, H> {
         vec![log]
     }
 
-    /// A watch is over.
+    /// Handles a `canceled` response. The watch is finished, unless it was compacted and is set to restart at the
+    /// compacted revision.
     fn canceled(&mut self, response: &pb::WatchResponse) {
         let now = self.world.host.now();
         let ours = |one: &&mut Wanted| match one.phase {
@@ -439,7 +455,8 @@ impl<'a, H: Host> Stream<'a, H> {
         }
     }
 
-    /// What is to be had again on another stream.
+    /// Records the end of the stream in the history, and schedules its unfinished watches to be resumed on the next
+    /// stream.
     fn end(self) {
         let (world, ended) = (self.world, self.world.time());
         let now = world.host.now();
@@ -463,22 +480,24 @@ impl<'a, H: Host> Stream<'a, H> {
     }
 }
 
-/// Where a client that saw this response goes on.
+/// Returns the revision at which to resume a watch after `response`, or `None` if the response does not advance it.
+/// `from_now` means that the watch has no start revision.
 fn next_revision(response: &pb::WatchResponse, from_now: bool) -> Option<i64> {
     let header = response.header.as_ref()?;
     if response.created || response.canceled {
-        // A watch from now begins behind what its member had then.
+        // A watch without a start revision begins after the member's revision at its creation.
         return (response.created && from_now).then_some(header.revision + 1);
     }
     match response.events.last() {
-        // The rest of a revision that was cut may still be missing.
+        // After a fragment, further events of the same revision may still be missing.
         Some(event) if response.fragment => event.kv.as_ref().map(|kv| decoded(kv).mod_revision),
         Some(event) => event.kv.as_ref().map(|kv| decoded(kv).mod_revision + 1),
         None => Some(header.revision + 1),
     }
 }
 
-/// A key-value. Bytes that are none are the oracles' to object to.
+/// Decodes a key-value from a watch event. Invalid bytes give the default value, and are left for the oracles to
+/// report.
 fn decoded(raw: &kontiki::wire::RawKeyValue) -> Kv {
     Kv::from_raw(raw).unwrap_or_default()
 }

@@ -1,4 +1,5 @@
-//! Clients of the v2 API. They run beside a plan's clients, and call the member's v2 store below its HTTP layer.
+//! The workload for etcd's v2 API. Its clients run beside the plan's clients, and call a member's v2 store directly,
+//! bypassing HTTP. Their calls go into a separate history, which the oracle in `check::v2` checks.
 
 use std::sync::{Arc, Mutex};
 
@@ -34,33 +35,35 @@ use crate::{
     plan::{Extra, Fault, Plan},
 };
 
-/// The directory that holds all keys.
+/// The v2 directory that contains all nodes of this workload.
 const TOP: &str = "/1/t";
-/// Each may be a key or a directory, and some are below others.
+/// The v2 paths that the clients use. Each may become a key or a directory, and some are nested in others.
 const PATHS: [&str; 6] = ["/1/t/a", "/1/t/b", "/1/t/d", "/1/t/d/a", "/1/t/d/b", "/1/t/d/b/a"];
-/// Hidden nodes, and a node below one.
+/// Paths of hidden v2 nodes, whose names start with `_`, and of a node inside a hidden directory.
 const HIDDEN: [&str; 3] = ["/1/t/_h", "/1/t/d/_h", "/1/t/d/_h/a"];
 const CLIENTS: u32 = 3;
-/// The number of the first client in traces.
+/// The number of the first v2 client in traces.
 const FIRST_CLIENT: u32 = 800;
-/// The pause between two calls of a client is between these, so that all events fit into the store's history.
+/// The minimum and maximum pause between two calls of a v2 client. The pauses are long enough that all events fit into
+/// the v2 store's event history.
 const PAUSE: (Micros, Micros) = (20_000, 800_000);
 const PATIENCE: Micros = 3_000_000;
-/// In the liveness phase the store is read this often, for so long, and then emptied.
+/// The interval between reads of the v2 store in the liveness phase. After `READ_FOR`, the store is emptied.
 const READ_EVERY: Micros = 500_000;
 const READ_FOR: Micros = 15_000_000;
-/// In a run with [`Extra::V2`], the pauses and the time for reading are so many times shorter.
+/// The factor by which the clients' pauses and `READ_FOR` are shortened in a run with [`Extra::V2`].
 const HASTE: Micros = 12;
-/// Such a run is judged so long after its faults.
+/// How long after the fault phase the v2 history is checked in a run with `Extra::V2`, which ends early.
 const JUDGED_AFTER: Micros = 6_000_000;
 
-/// Whether the run of a seed has v2 clients. The others show that the v2 store is idle when it is not used.
+/// Returns whether the run of `seed` has v2 clients. Runs without them show that an unused v2 store stays idle.
 pub(crate) fn are_in<H: Host>(world: &World<H>, seed: u64) -> bool {
     world.has(Extra::V2)
         || !world.has(Extra::EarlyEnd) && (seed % 7 == 3 || world.has(Extra::EveryOption) && seed % 3 == 2)
 }
 
-/// The workload of the v2 API, with the time that a short run has to wait for its verdict.
+/// The workload of the v2 API. The second field is the time until which a run that ends early must wait for the v2
+/// oracle's verdict.
 pub(crate) struct V2Clients<H: Host>(World<H>, Micros);
 
 impl<H: Host> Workload<H> for V2Clients<H> {
@@ -77,7 +80,8 @@ impl<H: Host> Workload<H> for V2Clients<H> {
     }
 }
 
-/// Runs the clients until `end`, and reports what the oracle finds.
+/// Runs the v2 clients until `end`, and then fails the run for each violation that the v2 oracle finds in their
+/// history.
 async fn run<H: Host>(world: World<H>, plan: Plan, end: Micros) {
     let jumps = plan.faults.iter().map(|fault| match *fault.what.sprung() {
         Fault::WallJump { by_ms, .. } => by_ms.max(0),
@@ -105,9 +109,9 @@ async fn run<H: Host>(world: World<H>, plan: Plan, end: Micros) {
 struct Clients<'a, H: Host> {
     world: World<H>,
     plan: &'a Plan,
-    /// 1, or [`HASTE`].
+    /// The divisor for the clients' pauses: [`HASTE`] in a run with `Extra::V2`, otherwise 1.
     haste: Micros,
-    /// How far a member's wall clock may be ahead.
+    /// An upper bound, in milliseconds, on how far the plan's clock jumps can set a member's wall clock ahead.
     ahead_ms: i64,
     ops: Arc<Mutex<Vec<V2Op>>>,
 }
@@ -132,7 +136,8 @@ impl<H: Host> Clients<'_, H> {
         }
     }
 
-    /// `last` is the client's last event, from which it takes its conditions.
+    /// Generates a random v2 request. `last` is the event of the client's last successful call, which supplies the
+    /// values and indices for conditional writes and watches.
     fn draw(&self, rng: &Rng, value: String, last: Option<&Event>) -> Request {
         let known = last.and_then(|event| event.node.as_ref());
         let mut request = Request::new(Method::Put, *rng.pick(&PATHS));
@@ -169,7 +174,7 @@ impl<H: Host> Clients<'_, H> {
         request
     }
 
-    /// Sets any options, also those that the request's method must ignore.
+    /// Sets random options on a v2 request, including ones that its method must ignore.
     fn vary(&self, rng: &Rng, request: &mut Request, value: String) {
         if rng.chance(200_000) {
             *request = Request::new(Method::Get, TOP);
@@ -179,7 +184,7 @@ impl<H: Host> Clients<'_, H> {
         for flag in [dir, recursive, sorted, hidden, quorum, stream, refresh] {
             *flag |= rng.chance(300_000);
         }
-        // A member keeps the value of a large event only in its backend.
+        // Sometimes use a large value: a member keeps the value of a large event only in its backend.
         request.value = value + &" ".repeat(if rng.chance(50_000) { 3_000 } else { 0 });
         for option in (0..9).filter(|_| rng.chance(200_000)) {
             match option {
@@ -198,11 +203,12 @@ impl<H: Host> Clients<'_, H> {
         if request.wait && request.stream && rng.chance(700_000) {
             request.since = 0;
         }
-        // As a key, the top directory would make most other requests fail.
+        // If the top directory became a key, most other requests would fail.
         request.dir |= request.path == TOP;
     }
 
-    /// Uses a node that was deleted, replaced or has expired, on every member.
+    /// Picks a v2 node that was deleted, replaced or has expired, and sends a request for its old version to every
+    /// member.
     async fn revisit(&self, number: u32, rng: &Rng) {
         let previous = |op: &V2Op| op.response.as_ref()?.result.as_ref().ok()?.prev_node.clone();
         let gone: Vec<_> = lock(&self.ops).iter().filter_map(previous).collect();
@@ -216,7 +222,8 @@ impl<H: Host> Clients<'_, H> {
         .await;
     }
 
-    /// Gives the oracle the events in members' backends: no watch sees refreshes, or all changes of hidden keys.
+    /// Periodically copies the v2 events from the most advanced member's backend into the history, for the oracle.
+    /// Watches alone would miss TTL refreshes and some changes of hidden keys.
     async fn read_stored_events(&self) {
         let world = &self.world;
         let mut since = 1;
@@ -240,7 +247,8 @@ impl<H: Host> Clients<'_, H> {
         }
     }
 
-    /// Watches all keys, one event after the other, as etcd's v2 clients do.
+    /// Watches all v2 keys with one long poll per event, as etcd's v2 clients do, so that the oracle sees the sequence
+    /// of events.
     async fn witness(&self) {
         let rng = Rng::of(self.plan.seed, "v2 witness");
         let mut request = Request::new(Method::Get, KEYS);
@@ -253,10 +261,11 @@ impl<H: Host> Clients<'_, H> {
         }
     }
 
-    /// Demands that a write wakes all that watch its key. The witness would find a lost event in the history, after its timeout.
+    /// Checks that a write wakes all watchers of its key. The `witness` watch can't detect a lost wake-up, because
+    /// after its timeout it finds the event in the store's event history.
     async fn wake_watchers(&self) {
         let (world, path) = (&self.world, format!("{TOP}/woken"));
-        // A snapshot ends the watches of a follower.
+        // Use the leader, because installing a snapshot ends a follower's watches.
         let Some(leader) = world.leader() else { return };
         let term = world.term(leader);
         let (mut watch, mut put) = (Request::new(Method::Get, &path), Request::new(Method::Put, &path));
@@ -279,7 +288,8 @@ impl<H: Host> Clients<'_, H> {
         }
     }
 
-    /// Shows what survived the faults and that keys expire. Then deletes all keys, so that the log comes to rest.
+    /// Reads the v2 store repeatedly after the faults, so that the oracle sees which keys survived and that they
+    /// expire. Then deletes all keys, so that the Raft log stops growing.
     async fn read_and_empty(&self) {
         let rng = Rng::of(self.plan.seed, "v2 reader");
         let mut read = Request::new(Method::Get, TOP);
@@ -298,7 +308,8 @@ impl<H: Host> Clients<'_, H> {
         }
     }
 
-    /// Sends a request to any member, and records it. None if the store did not respond.
+    /// Sends a v2 request to a random member, and records it in the v2 history. Returns `None` if the v2 store did not
+    /// respond.
     async fn call(&self, number: u32, rng: &Rng, request: Request) -> Option<Result<Event, Error>> {
         self.call_at(number, self.world.anywhere(rng)?, request).await
     }
@@ -326,7 +337,7 @@ impl<H: Host> Clients<'_, H> {
         Some(result)
     }
 
-    /// The true wall clock, set ahead.
+    /// Returns the true wall-clock time of the simulation, plus `ahead_ms` milliseconds.
     fn wall(&self, ahead_ms: i64) -> Timestamp {
         Timestamp((BEGAN_UNIX_MS + ahead_ms) * 1_000_000 + self.world.host.now() as i64 * 1_000)
     }
@@ -337,14 +348,15 @@ impl<H: Host> Clients<'_, H> {
     }
 }
 
-/// The member's part of a [`V2Response`].
+/// The fields of a [`V2Response`] that the member produces, without the client's timestamps.
 struct Served {
     result: Result<Event, Error>,
     start_index: Option<u64>,
     further: Vec<Event>,
 }
 
-/// The member's part of a call. None for an error that does not come from the store's contents.
+/// Executes a v2 request or watch inside the member's process. Returns `None` for an error that does not depend on the
+/// store's contents, such as a Raft failure.
 async fn serve<H: Host>(host: H, handle: SimHandle<H>, request: Request) -> Option<Served> {
     let (mut start_index, mut further, is_stream) = (None, Vec::new(), request.stream);
     let result = match request.wait {

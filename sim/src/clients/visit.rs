@@ -1,4 +1,5 @@
-//! A request's stay in one process of a member: the member's state around it, for the oracles of [`check::api`].
+//! Captures a member's state when a request arrives and when its response leaves. The oracles of [`check::api`] check
+//! that the response is consistent with these two states.
 //!
 //! [`check::api`]: crate::check::api
 
@@ -20,7 +21,8 @@ use crate::{
     history::Call,
 };
 
-/// A request that has arrived. It holds nothing that would outlive its member's process.
+/// A request in progress at a member, with the member's state at its arrival. It holds no handle that would keep the
+/// member's state alive after its process exits.
 pub(super) struct Visit {
     member: Address,
     process: Process,
@@ -48,7 +50,8 @@ fn state<H: Host>(handle: &SimHandle<H>, call: Option<&Call>) -> State {
 }
 
 impl Visit {
-    /// A request arrives now; `call` is what it amounts to, if there is such a call. None if nobody serves there.
+    /// Captures the state of `member` as a request arrives. `call` is the equivalent unary call, if there is one.
+    /// Returns `None` if the member is not running.
     pub fn begin<H: Host>(
         world: &World<H>,
         member: Address,
@@ -71,7 +74,8 @@ impl Visit {
         Some(Self { member, process, arrived: world.host.now(), leader, served })
     }
 
-    /// What is known of it by now. None if the process that it came to has ended.
+    /// Returns the member's state at the request's arrival and now. Returns `None` if the process that received the
+    /// request has exited.
     pub fn so_far<H: Host>(&self, world: &World<H>, call: Option<&Call>) -> Option<Served> {
         let handle =
             world.handle(self.member).filter(|_| world.process(self.member) == Some(self.process))?;
@@ -83,7 +87,8 @@ impl Visit {
         if Excuse::LostDisk.applies(world.may_fork() && served.committed > served.before.header.revision.0) {
             served.committed = 0;
         }
-        // A restored cluster has compactions behind it that its world has not seen.
+        // A restored cluster may have compactions from before the restore, which this simulated cluster has not
+        // recorded.
         served.compacted = if world.knobs.members == 0 { i64::MAX } else { world.compacted() };
         Some(served)
     }

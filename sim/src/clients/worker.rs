@@ -1,4 +1,6 @@
-//! What clients do: plans' steps made into calls, with what only the run can know.
+//! Executes the steps of one client in the plan. A step refers to keys, leases and revisions symbolically, and the
+//! `Worker` turns it into a request with the values known at run time, such as current lease ids and the latest
+//! revision seen.
 
 use std::{
     collections::BTreeMap,
@@ -35,34 +37,36 @@ use crate::{
     },
 };
 
-/// Lease ids of the run's slots begin here.
+/// The base and spacing of lease ids: the ids of a plan's lease slot `n` start at `n + 1` times this.
 const LEASES: i64 = 1_000;
 
-/// One client at its work.
+/// The state of one client while it executes its steps of the plan.
 pub struct Worker<H: Host> {
     pub(crate) world: World<H>,
     pub(crate) client: Client<H>,
     pub(crate) rng: Rng,
-    /// Whom it talks to.
+    /// The member to which this client currently sends its calls.
     pub(crate) member: Address,
-    /// The newest revision it has seen.
+    /// The highest revision that this client has seen in a response.
     seen: i64,
-    /// Makes its values unlike all others.
+    /// The number of puts that this client has built. It makes each written value unique.
     written: u64,
     pub(super) shared: Arc<Shared>,
     pub(super) manners: Manners,
-    /// When it stops.
+    /// The end of the fault phase, when this client stops executing steps.
     pub(crate) until: Micros,
 }
 
-/// What the clients of a run share.
+/// The state that all of the plan's clients share: their lease ids, and the old requests and lock keys that misbehaving
+/// clients reuse.
 #[derive(Debug, Default)]
 pub struct Shared {
-    /// The id that each lease slot has now, and how often it was granted.
+    /// For each lease slot of the plan: its current lease id, and the number of ids assigned to it so far.
     leases: Mutex<BTreeMap<u8, (i64, i64)>>,
-    /// What they have sent, if they repeat it.
+    /// The requests that the clients have sent, for replaying later. It is filled only if clients repeat requests in
+    /// this run.
     pub(super) requests: Mutex<Vec<Call>>,
-    /// The places that they have had in queues.
+    /// The lock and election keys that the clients have held, for misbehaving clients to reuse.
     pub(super) places: Mutex<Vec<LeaderKey>>,
 }
 
@@ -75,7 +79,7 @@ impl Shared {
         self.leases().get(&slot).map_or(LEASES * (i64::from(slot) + 1), |(id, _)| *id)
     }
 
-    /// Gives a slot this id, or one that no lease has had.
+    /// Assigns `id` to a lease slot, or a never used id if `id` is `None`. Returns the assigned id.
     fn next_lease(&self, slot: u8, id: Option<i64>) -> i64 {
         let mut leases = self.leases();
         let (now, turn) = leases.entry(slot).or_default();
@@ -86,7 +90,7 @@ impl Shared {
 }
 
 impl<H: Host> Worker<H> {
-    /// The client `number` of a run.
+    /// Creates the worker for one of the plan's clients, connected to a random member.
     pub fn new(world: World<H>, client: Client<H>, plan: &Plan, shared: Arc<Shared>) -> Self {
         let rng = Rng::of(plan.seed, &format!("client {}", client.number));
         let member = world.anywhere(&rng).expect("a cluster has members when its clients begin");
@@ -94,7 +98,7 @@ impl<H: Host> Worker<H> {
         Self { world, client, rng, member, seen: 1, written: 0, shared, manners, until: plan.calm_from }
     }
 
-    /// Does all steps, or as many as there is time for.
+    /// Executes `steps` in order, until they are done or the fault phase ends.
     pub async fn work(mut self, steps: Vec<Step>) {
         for step in steps {
             self.world.host.sleep(step.wait).await;
@@ -184,7 +188,7 @@ impl<H: Host> Worker<H> {
                 }
             }
             Outcome::Refused { .. } => {}
-            // As clients do: what does not answer is left for another.
+            // Like a real client, switch to another member if this one does not respond.
             Outcome::Unknown(_) => self.member = self.world.anywhere(&self.rng).unwrap_or(self.member),
         }
         outcome
@@ -266,12 +270,13 @@ impl<H: Host> Worker<H> {
         pb::Compare { result: step.result, target, key, range_end, target_union: Some(union) }
     }
 
-    /// Watches beside what follows, from another member whenever its own is lost, from where it was.
+    /// Spawns a task that runs the watches of `step` on one stream. If the stream breaks, the task resumes them on a
+    /// random member.
     fn watch(&self, step: &StreamStep) {
         let wanted = step.watches.iter().map(|watch| self.rudely(step, self.wanted(watch))).collect();
         let span = self.rng.chance(self.manners.gives_up).then(|| self.moment()).or(step.span_micros);
         let reading = Reading {
-            // Beyond the end of any run, or after a while.
+            // Without a duration, the stream stays open until the run ends.
             until: span.map_or(Micros::MAX, |span| self.world.host.now() + span),
             slow: step.slow,
             slow_until: self.until,
@@ -282,7 +287,8 @@ impl<H: Host> Worker<H> {
         self.world.host.spawn(Process::WORLD, Box::pin(watching));
     }
 
-    /// A watch may ask for an id that another has, and be canceled soon for others of its stream that take its id.
+    /// Sometimes makes a watch misbehave: it requests a watch id that may be in use, and may soon be canceled so that
+    /// other watches on the stream reuse its id.
     fn rudely(&self, stream: &StreamStep, wanted: Wanted) -> Wanted {
         if !self.rng.chance(self.manners.watch_ids) {
             return wanted;
@@ -301,7 +307,7 @@ impl<H: Host> Worker<H> {
 
     fn wanted(&self, step: &WatchStep) -> Wanted {
         let (key, range_end) = bounds(step.span);
-        // With randomness of its own, so that pinned plans keep theirs.
+        // A separate random generator, so that the random sequences of pinned plans stay the same.
         let odd = Rng::of(self.world.host.now(), "odd watch");
         let (key, range_end) = match odd.below(3) {
             _ if range_end.is_empty() || !odd.chance(self.manners.watch_ids / 4) => (key, range_end),
@@ -322,7 +328,7 @@ impl<H: Host> Worker<H> {
         Wanted::later(create, step.wait, step.cancel, step.again)
     }
 
-    /// Asks all members for the hash at one revision, one after the other.
+    /// Requests `HashKV` at the revision `rev` from each running member in turn.
     async fn hash_all(&mut self, rev: Rev) {
         let revision = self.rev(rev);
         for member in self.world.living() {
@@ -330,7 +336,8 @@ impl<H: Host> Worker<H> {
         }
     }
 
-    /// A change of users or roles, or a question. Whoever changed them wants to know what came of it.
+    /// Executes an auth step, which changes or reads users and roles. If the outcome of a change is unknown, it follows
+    /// up with `AuthStatus`, whose auth revision shows whether the change took effect.
     async fn change_users(&mut self, step: AuthStep) {
         let asks = matches!(
             step,
@@ -393,7 +400,7 @@ impl<H: Host> Worker<H> {
     }
 }
 
-/// A put within so many transactions.
+/// Builds a put of the key `number`, wrapped in `depth` nested transactions.
 fn nested(number: u8, depth: u8) -> pb::TxnRequest {
     let put = pb::PutRequest { key: key(number), ..Default::default() };
     let around =

@@ -1,27 +1,30 @@
-//! The interface between a run and its clients. `run/workloads.rs` lists the workloads, and `docs/simulator.md` adds one.
+//! The `Workload` trait, through which a run starts its groups of clients and collects their checks. `run/workloads.rs`
+//! lists all workloads, and the tutorial in `docs/simulator.md` shows how to add one.
 
 use super::client::Passwords;
 use crate::{base::units::Micros, cluster::world::World, drivers::host::Host, plan::Plan};
 
-/// What a workload is told of its run.
+/// The parameters of a run that each [`Workload`] receives when it starts.
 pub(crate) struct Setup<'a, H: Host> {
     pub world: &'a World<H>,
     pub plan: &'a Plan,
-    /// The users' passwords, which all workloads share.
+    /// The registry of the users' passwords, which all workloads share.
     pub passwords: Passwords,
-    /// When the grace period after the faults ends. From then on, each call has to succeed.
+    /// The end of the grace period after the faults. From then on, each call has to succeed.
     pub settled_at: Micros,
-    /// When the run ends at the earliest, unless it ends early.
+    /// The earliest time at which the run ends, unless it has `Extra::EarlyEnd`.
     pub ends_at: Micros,
 }
 
-/// A group of clients with one purpose. The oracles judge each call that goes through a [`Client`](super::client::Client).
+/// A group of simulated clients with one purpose. The oracles check each call that goes through a
+/// [`Client`](super::client::Client).
 pub(crate) trait Workload<H: Host>: Sized + Send + 'static {
-    /// Spawns the clients' tasks, before the members have started to serve. None if the run does not have this workload.
+    /// Spawns the workload's client tasks, before the members have started to serve. Returns `None` if this run does
+    /// not use the workload.
     fn start(setup: &Setup<'_, H>) -> Option<Self>;
 
-    /// Judges what only this workload knows, and reports violations with [`World::fail`]. The faults have ended, but members
-    /// may still be recovering.
+    /// Runs the workload's own checks, and reports violations with [`World::fail`]. It is called after the faults have
+    /// ended, but members may still be recovering.
     fn check(self) -> impl Future<Output = ()> + Send + 'static {
         async {}
     }

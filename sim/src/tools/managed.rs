@@ -1,4 +1,5 @@
-//! `sim managed`: runs seeds of managed membership.
+//! The `sim managed` command. It runs seeds of the simulation in `crate::managed`, which tests managed membership on
+//! Kubernetes pods, and prints violations and event counts.
 
 use std::{collections::BTreeMap, path::PathBuf, process::ExitCode};
 
@@ -8,16 +9,16 @@ use clap::Args;
 use super::cli::read;
 use crate::managed::{self, Plan};
 
-/// Runs seeds of managed membership, and prints the violations and the counts.
+/// Simulates Kubernetes pods with managed membership, and prints the violations and event counts.
 #[derive(Debug, Args)]
 pub struct Managed {
     /// The first seed. The default is 0, or the seed in the file of `--plan`.
     #[arg(long)]
     seed: Option<u64>,
-    /// Number of seeds.
+    /// The number of consecutive seeds to run.
     #[arg(long, default_value_t = 1)]
     count: u64,
-    /// Take the episodes from this JSON file. The seeds then decide only the timing and the faults.
+    /// Read the operator's actions from this JSON plan file. The seeds then decide only the timing and the faults.
     #[arg(long)]
     plan: Option<PathBuf>,
     /// Print each run's plan and event log.
@@ -26,7 +27,8 @@ pub struct Managed {
 }
 
 impl Managed {
-    /// Runs them. Fails if any has a violation, or with 2 if the plan can't be read.
+    /// Runs the seeds and prints the results. The exit code is 1 if any seed has a violation, and 2 if the plan file
+    /// can't be read.
     pub fn execute(self) -> ExitCode {
         self.run().unwrap_or_else(|error| {
             eprintln!("sim: {error:#}");

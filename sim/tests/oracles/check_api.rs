@@ -1,4 +1,5 @@
-//! Single answers and streams: the right ones pass, and each kind of wrong one is named.
+//! Tests the API oracle, `check::api`, which checks single responses and streams. Hand-written correct responses must
+//! pass, and each kind of incorrect one must be reported under the right rule.
 
 use kontiki::{
     error::Refusal,
@@ -17,7 +18,8 @@ use tonic::Status;
 
 use crate::histories::{Tale, delete, done_delete, done_put, found, get, header, kv, put};
 
-/// Member 1 of cluster 9 follows member 2, and goes from revision 5 to 7.
+/// Returns a member's state around a request: member 1 of cluster 9 follows member 2, and advances from revision 5 to
+/// 7.
 fn served() -> Served {
     let mut served = Served::default();
     let header =

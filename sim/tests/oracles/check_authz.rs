@@ -1,4 +1,5 @@
-//! The oracle for authorization.
+//! Tests the authorization oracle on hand-written histories. It must accept correct decisions, and report requests,
+//! watches and logins that were wrongly served or wrongly denied.
 
 use kontiki::{
     error::Refusal,
@@ -8,7 +9,7 @@ use sim::history::{Applied, Boot, Call, LogFact, Micros, Reply, Up};
 
 use crate::histories::*;
 
-/// A history whose calls come one after the other, ten microseconds each.
+/// Builds a history of sequential calls, each of which lasts 10 µs and does not overlap with the others.
 struct Story {
     tale: Tale,
     at: u64,
@@ -78,7 +79,8 @@ fn status(revision: u64) -> pb::AuthStatusResponse {
     pb::AuthStatusResponse { header: header(1), enabled: true, auth_revision: revision }
 }
 
-/// Revision 8: root, and u1, who may write a to before c, and read a. It is on.
+/// Returns a history that enables auth, at auth revision 8, with the users root and `u1`. `u1` may write the keys in
+/// `[a, c)`, and read and write `aa`.
 fn story() -> Story {
     let mut story = Story { tale: Tale::new(), at: 0 };
     story
@@ -114,7 +116,7 @@ fn right_decisions_pass() {
         .refused(U1, put("a", "2"), Refusal::AuthOldRevision)
         .refused(U1, put("a", "2"), Refusal::PermissionDenied)
         .root(pb::AuthStatusRequest {}, status(9))
-        // Nobody knows whether it was done, until the revision says that it was not.
+        // The outcome of this grant is unknown. The auth revisions that follow show that it takes effect late.
         .open(Some("root"), permit("r1", ("a", "c"), 1))
         .refused(U1, put("a", "2"), Refusal::PermissionDenied)
         .root(pb::AuthStatusRequest {}, status(9))
@@ -168,7 +170,7 @@ fn what_was_taken_away_is_gone() {
     wrong(&story.tale, "authz/permitted", "to write \"a\"");
 }
 
-/// A renewal is judged by what its member has applied: it may not know of the newest keys.
+/// A keep-alive is authorized against the state that its member has applied, which may lack the lease's newest keys.
 #[test]
 fn keys_of_leases_that_are_renewed_are_those_that_the_member_knew() {
     let granted = || pb::LeaseGrantResponse { header: header(1), id: 7, ttl: 9, error: String::new() };
@@ -210,7 +212,7 @@ fn keys_of_leases_are_keys() {
     wrong(&hung.tale, "authz/permitted", "to write \"z\"");
 }
 
-/// The member has applied up to an index.
+/// Returns the record that member 1 has applied its log up to `index` at the time `at`.
 fn applied(at: u64, index: u64) -> Applied {
     let (node, incarnation, term) = (1, 0, 1);
     Applied { at: Micros(at), node, incarnation, index, term, hash: None, revision: None, snapshot: false }
@@ -242,32 +244,33 @@ fn nobody_is_denied_what_is_permitted() {
     token.tale.history.boots.push(Boot::new(Micros(1), 1, 0));
     token.tale.history.applied.push(applied(2, 20));
     wrong(&token.tale, "authz/token", "nothing had ended");
-    // It may have come with one that was given long before, and that its client got in this moment.
+    // The request may have carried an older token, from a slow login that returned at this very moment.
     let now = token.tale.history.ops.last().expect("it is refused").start.0;
     let request = pb::AuthenticateRequest { name: "root".to_owned(), password: "r".to_owned() };
     let reply = pb::AuthenticateResponse { header: header(1), token: "abcdefghijklmnop.11".to_owned() };
     let mut new = token.tale.clone();
     new.ok((0, now), request, reply);
     right(&new);
-    // Another member has taken the place of who knew the token, and answers nothing else.
+    // A new member has replaced the one that knew the token, and has served no other call.
     let mut replaced = token.tale.clone();
     replaced.history.ups.push(Up { at: Micros(token.at - 5), member: 0, node: 2 });
     right(&replaced);
     token.refused(Some("root"), pb::MemberPromoteRequest { id: 3 }, Refusal::UserEmpty);
     wrong(&token.tale, "authz/nobody", "came from root");
-    // A member goes on with its old state until it has built the new one from a snapshot.
+    // A member keeps serving from its old state until it has built the new one from a snapshot.
     token.tale.history.applied = vec![applied(2, 1), Applied { snapshot: true, ..applied(3, 20) }];
     let said = text(&sim::check::all(&token.tale.history).violations);
     assert!(!said.contains("authz/nobody"), "{said}");
 }
 
-/// Who never logged in and is somebody showed a certificate.
+/// A call by a named user who never logged in is taken to carry a client certificate, so it must not be rejected as
+/// anonymous.
 #[test]
 fn a_certificate_has_a_name() {
     let mut story = story();
     story.refused(U1, get("aa"), Refusal::UserEmpty);
     wrong(&story.tale, "authz/nobody", "came from u1");
-    // The member may not have looked at the certificate, if authorization was turned on only then.
+    // If auth was enabled only during the call, the member may not have read the certificate.
     let mut early = Story { tale: Tale::new(), at: 0 };
     early.open(Some("root"), pb::AuthEnableRequest {}).refused(U1, get("aa"), Refusal::UserEmpty);
     right(&early.tale);
@@ -294,7 +297,8 @@ fn watches_are_permitted_as_a_whole() {
     right(&with(&open, denied.clone()));
     wrong(&with(&open, created(1)), "authz/watch", "was not permitted to read \"aa\" and all behind it");
     wrong(&with(&one, denied), "authz/watch", "was permitted it all the time");
-    // A member that knows that authorization is on, and one that a crash has taken back to before it was.
+    // A member that has applied `AuthEnable` must deny the watch, unless a crash has rolled it back to before that
+    // entry.
     let mut known = with(&open, created(1));
     known.history.applied = vec![applied(100, 5), applied(171, 10), applied(172, 11)];
     wrong(&known, "authz/watch", "was not permitted");
@@ -303,7 +307,7 @@ fn watches_are_permitted_as_a_whole() {
     boot.last = LogFact { term: 1, index: 11 };
     crashed.history.boots.push(boot.clone());
     right(&crashed);
-    // The same while the request is on its way.
+    // The watch is also allowed if the member restarts while the request is in flight.
     boot.at = Micros(known.history.watches[0].start.0 + 2);
     known.history.boots.push(boot);
     right(&known);

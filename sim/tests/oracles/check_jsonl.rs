@@ -1,4 +1,5 @@
-//! Histories as files.
+//! Tests the JSON Lines file format of histories, which chaos runs write and `sim check` reads: round trips, errors for
+//! malformed lines, and checking a recorded fixture with the oracles.
 
 use bytes::Bytes;
 use kontiki::wire::{RawKeyValue, etcdserverpb as pb, mvccpb};

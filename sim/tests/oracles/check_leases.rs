@@ -1,4 +1,5 @@
-//! The oracles for leases, locks and elections.
+//! Tests the oracles for leases, locks and elections on hand-written histories. They must accept correct behaviour, and
+//! report leases that expire early or never, wrong TTLs, and locks with two holders.
 
 use kontiki::{
     error::Refusal,
@@ -40,7 +41,7 @@ fn revoked(revision: i64) -> pb::LeaseRevokeResponse {
     pb::LeaseRevokeResponse { header: header(revision) }
 }
 
-/// Lease 7 of 10 s from 0 on, with a key; renewed at 5 s.
+/// Returns a history in which lease 7 is granted at time 0 with a TTL of 10 s, gets the key `a`, and is renewed at 5 s.
 fn tale() -> Tale {
     let mut tale = Tale::new();
     tale.ok((0, 10), grant(7, 10), granted(7, 10)).ok((20, 30), leased("a", "1", 7), done_put(2)).ok(
@@ -51,7 +52,7 @@ fn tale() -> Tale {
     tale
 }
 
-/// The key is seen to be gone at `at`.
+/// Appends a read at the time `at`, which finds that the key `a` has been deleted.
 fn gone(tale: &mut Tale, at: u64) {
     tale.ok((at, at + 10), get("a"), found(3, vec![]));
 }
@@ -115,7 +116,7 @@ fn a_lease_does_not_end_early() {
 fn a_deletion_without_an_answer_excuses_one_end() {
     let mut tale = Tale::new();
     tale.open(0, delete("a"));
-    // Three leases of ten seconds have the key in turn, and each time it is gone at once.
+    // Three 10 s leases own the key in turn, and each time the key disappears at once.
     for turn in 0..3 {
         let (at, lease, revision) = (100 * turn as u64, 7 + turn, 1 + 2 * turn);
         let answer = pb::LeaseGrantResponse { header: header(revision), ..granted(lease, 10) };
@@ -145,8 +146,8 @@ fn what_has_ended_stays_so() {
     let mut renewal = ended();
     renewal.ok((16 * SECOND, 16 * SECOND + 1), renew(7), renewed(7, 10));
     wrong(&renewal, "lease/renewed-after-end", "the lease had ended by 15.");
-    // A deletion that nobody heard of again comes late. What it did is explained by the end of the lease, as it has been
-    // taken for what the end of another one did.
+    // A deletion without a response takes effect late. Its effect must not be mistaken for the end of lease 7, even
+    // though the same deletion could also explain the earlier expiry of lease 8.
     let mut late = Tale::new();
     late.ok((0, 10), grant(8, 1), granted(8, 1)).ok((12, 14), leased("a", "0", 8), done_put(2));
     late.open(20, delete("a")).ok((5 * SECOND, 5 * SECOND + 10), get("a"), found(3, vec![]));
@@ -165,12 +166,13 @@ fn what_has_ended_stays_so() {
     let mut left = tale();
     left.ok((6 * SECOND, 6 * SECOND + 1), revoke(7), revoked(2));
     wrong(&left, "lease/revoked", "\"a\" is still on it at revision 2");
-    // Answered with the revision of what came next.
+    // The revocation's response wrongly has the revision of the next write.
     let mut later = tale();
     later.ok((6 * SECOND, 6 * SECOND + 9), revoke(7), revoked(4));
     later.ok((6 * SECOND, 6 * SECOND + 5), put("b", "1"), done_put(4));
     wrong(&later, "lease/revoked", "was answered at revision 4, and its keys went at 3");
-    // The deletion did it. Only the search for what else does not fit, the last read, asked whether the lease did.
+    // The unanswered deletion removed the key. The last read below is wrong for another reason, and the search for its
+    // explanation must not end up blaming the revocation.
     let mut doubted = tale();
     doubted.open(5 * SECOND + 20, delete("a")).ok((6 * SECOND, 6 * SECOND + 5), put("b", "1"), done_put(4));
     doubted.ok((7 * SECOND, 7 * SECOND + 1), revoke(7), revoked(4));
@@ -180,7 +182,7 @@ fn what_has_ended_stays_so() {
     wrong(&doubted, "linear/read", "at revision 5");
     let said = text(&sim::check::all(&doubted.history).violations);
     assert!(!said.contains("lease/revoked"), "{said}");
-    // Detached by a put without it, and deleted with it all the same.
+    // A put without a lease detaches the key, but the revocation still deletes it.
     let mut detached = tale();
     detached
         .ok((6 * SECOND, 6 * SECOND + 1), put("a", "2"), done_put(3))
@@ -259,7 +261,7 @@ fn numbers_are_the_leases() {
     let mut stray = tale();
     stray.ok((6 * SECOND, 6 * SECOND + 1), ask, answer(9, 10, "z"));
     wrong(&stray, "lease/keys", "never were on it");
-    // Nor may it be told by a replay that was given up.
+    // The rule must not be reported from an incomplete timeline, whose replay was abandoned.
     let lost = Timeline { whole: false, ..linear::timeline(&stray.history) };
     let told = lease::check_with(&stray.history, &lost);
     assert!(told.iter().all(|wrong| wrong.rule != "lease/keys"), "{told:?}");
@@ -282,7 +284,8 @@ fn held(key: &str, lease: i64, created: i64, from: u64, until: Option<u64>) -> H
     }
 }
 
-/// Two clients with leases of 10 s wait for one lock; the first lets go at 2 s.
+/// Returns a history in which two clients with 10 s leases queue for one lock. The first holds it, and releases it at 2
+/// s.
 fn locked() -> Tale {
     let mut tale = Tale::new();
     tale.ok((0, 10), grant(7, 10), granted(7, 10))
@@ -304,12 +307,12 @@ fn one_holds_at_a_time() {
     both.history.held[1].from = Micros(SECOND);
     wrong(&both, "locks/exclusive", "client 8 held it from 1.000000s");
     wrong(&both, "locks/in-turn", "\"l/7\" of revision 2 was there before it");
-    // What a replay that was given up knew last says nothing.
+    // The last known state of an abandoned replay is no evidence of a violation.
     let all = linear::timeline(&both.history);
     let lost = Timeline { whole: false, owners: all.owners[..2].to_vec(), ..all };
     let told = locks::check_with(&both.history, &lost);
     assert!(told.iter().all(|wrong| wrong.rule != "locks/in-turn"), "{told:?}");
-    // Nor does it know who took a key away since.
+    // An abandoned replay also can't tell who deleted a key after the point where it stopped.
     let mut taken = locked();
     taken.history.ops.pop();
     let lost = Timeline { whole: false, sound_until: 3, ..linear::timeline(&taken.history) };
@@ -321,7 +324,7 @@ fn one_holds_at_a_time() {
     assert!(both(&taken));
     taken.ok((SECOND / 2, SECOND / 2 + 10), delete("l/7"), done_delete(4, 1));
     assert!(!both(&taken));
-    // Once its lease may have ended, nobody is sure of it.
+    // Once a holder's lease may have expired, it no longer counts as holding the lock.
     let mut lost = locked();
     lost.history.ops.pop();
     lost.history.held[0].until = None;
@@ -343,7 +346,7 @@ fn leads(kv: kontiki::wire::RawKeyValue, revision: i64) -> electionpb::LeaderRes
     electionpb::LeaderResponse { header: header(revision), kv: Some(kv) }
 }
 
-/// Keys l/1 and l/2 wait for l; the first is deleted at revision 4.
+/// Returns a history in which the keys `l/1` and `l/2` queue for the lock `l`, and `l/1` is deleted at revision 4.
 fn line() -> Tale {
     let mut tale = Tale::new();
     tale.ok((0, 10), put("l/1", ""), done_put(2)).ok((20, 30), put("l/2", ""), done_put(3)).ok(
@@ -400,11 +403,11 @@ fn the_next_leader_knows_how_long_a_lease_still_lasts() {
     right(&says(271));
     right(&says(276));
     wrong(&says(300), "lease/starts-anew", "at most 277 s are left of lease 7");
-    // While one leads, nothing is added.
+    // Without a change of leader, the remaining TTL must not grow.
     let mut stays = says(276);
     stays.history.messages.pop();
     wrong(&stays, "lease/starts-anew", "at most 271 s are left");
-    // Somebody renewed it.
+    // After a renewal, the full TTL is correct.
     let mut renewing = says(300);
     let all = pb::LeaseKeepAliveResponse { header: header(1), ..renewed(7, 300) };
     renewing.ok((29 * SECOND, 29 * SECOND + 1), renew(7), all);

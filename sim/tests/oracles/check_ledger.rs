@@ -1,4 +1,5 @@
-//! The oracles that read the rows which members wrote.
+//! Tests the ledger oracles, which check a history against the backend rows that the members wrote. Each test builds a
+//! history and its rows by hand, and asserts which rules are violated. This file covers leases, locks and auth.
 
 mod responses;
 
@@ -23,7 +24,7 @@ use crate::histories::*;
 
 const SECOND: u64 = 1_000_000;
 
-/// A history of one member, with the batches that it wrote.
+/// Builds the history of a single member, together with the ledger of the backend writes that it applied.
 #[derive(Clone, Default)]
 struct Run {
     tale: Tale,
@@ -38,7 +39,8 @@ impl Run {
         self
     }
 
-    /// A call of ten microseconds, which writes in their middle.
+    /// Adds a successful call that starts at `at` and lasts 10 µs. The member applies `writes` in the middle of the
+    /// call.
     fn ok(&mut self, at: u64, call: impl Into<Call>, reply: impl Into<Reply>, writes: &[Write]) -> &mut Self {
         self.tale.ok((at, at + 10), call, reply);
         self.wrote(at + 5, writes)
@@ -72,7 +74,7 @@ impl Run {
         report
     }
 
-    /// The rules that it breaks when it goes on so.
+    /// Asserts that a copy of this run, once extended by `goes_on`, violates exactly `rules` of the ledger oracles.
     #[track_caller]
     fn breaks(&self, rules: &[&str], goes_on: impl FnOnce(&mut Self) -> &mut Self) {
         let report = goes_on(&mut self.clone()).report();
@@ -93,7 +95,8 @@ fn ended(id: u8) -> Write {
     Write::Delete(Table::Lease, lease_key(id))
 }
 
-/// A key that is created on a lease, or deleted.
+/// Returns the backend write that creates `key` at `revision` with the given lease, or that deletes the key if `lease`
+/// is `None`.
 fn row(key: &str, revision: i64, lease: Option<i64>) -> Write {
     let kv = match lease {
         Some(lease) => Kv { lease, ..kv_of(key, "", (revision, revision, 1)) },
@@ -103,7 +106,8 @@ fn row(key: &str, revision: i64, lease: Option<i64>) -> Write {
     Write::Put(Table::Rev, at.into(), kv.to_raw().0)
 }
 
-/// Lease 7 has 10 s and the key "a", is revoked at 1 s, and granted again for 3 s at 2 s.
+/// Returns a run in which lease 7 is granted for 10 s with the key `a`, revoked at 1 s, and granted again for 3 s at 2
+/// s.
 fn granted_again() -> Run {
     let mut run = Run::default();
     let revoked = pb::LeaseRevokeResponse { header: header(3) };
@@ -118,7 +122,7 @@ fn granted_again() -> Run {
 fn each_generation_of_a_lease_has_its_own_time() {
     let run = granted_again();
     run.breaks(&[], |run| run.renew(3 * SECOND, 3).wrote(6 * SECOND, &[ended(7)]).renew(7 * SECOND, 0));
-    // The revocation of the first one is used up.
+    // The earlier revocation ended the first lease with this id, so it can't explain the end of the second.
     run.breaks(&["lease/early"], |run| run.wrote(4 * SECOND, &[ended(7)]));
     run.breaks(&["lease/early"], |run| run.renew(3 * SECOND, 3).wrote(5 * SECOND + 20, &[ended(7)]));
     run.breaks(&["lease/ttl"], |run| run.renew(3 * SECOND, 10));
@@ -194,7 +198,7 @@ fn a_place_is_changed_only_by_who_names_it() {
         run.ok(at, electionpb::ResignRequest { leader: leader(4) }, resigned(4), &[])
     });
     run.breaks(&["locks/turn"], |run| run.ok(at, lock(8), locked("l/8", 5), &[row("l/8", 5, Some(8))]));
-    // A second call of the same lease fails, and takes the place of the first one along.
+    // A second call with the same lease fails, and deletes the key of the first call.
     run.breaks(&["locks/taken"], |run| {
         run.tale.open(at, lock(7));
         run.wrote(at + 5, &gone)
@@ -236,7 +240,7 @@ fn user(name: &str, hash: &str, roles: &[&str], revision: u64) -> [Write; 2] {
     ]
 }
 
-/// Root has the password "one", authorization is on, and root has logged in at index 4.
+/// Returns a run in which root has the password `one`, auth is enabled, and root has logged in at index 4.
 fn logged_in() -> Run {
     let mut run = Run::default();
     [("#1", "one"), ("#2", "two")].iter().for_each(|(hash, password)| run.ledger.hashed(hash, password));
@@ -302,7 +306,7 @@ fn a_token_ends_with_its_password() {
     with(&run, &["authz/denied"], Some(Outcome::from_refusal(Refusal::PermissionDenied)));
     change_password(&mut run, &user("root", "#2", &["root"], 4));
     with(&run, &["authz/permitted"], None);
-    // A login that runs during the change counts at its own index.
+    // A login that overlaps with the password change is checked against the state at its token's index.
     run.breaks(&[], |run| log_in(run, (90, 130), 4));
     run.breaks(&["authz/password"], |run| log_in(run, (90, 130), 6));
 }

@@ -1,4 +1,5 @@
-//! The oracle for keys and transactions: silent about right histories, and not about wrong ones.
+//! Tests the linearizability oracle for keys and transactions on hand-written histories. It must accept correct
+//! histories, and report stale reads, lost or repeated writes, and wrong responses.
 
 use kontiki::{
     error::Refusal,
@@ -8,7 +9,8 @@ use sim::check::kv::types::Kv;
 
 use crate::histories::*;
 
-/// Two puts, one unanswered, and reads.
+/// Returns a correct history up to revision 4: two puts of `a`, of which the second gets no response, a put of `b`, and
+/// two reads.
 fn tale() -> Tale {
     let mut tale = Tale::new();
     tale.ok((0, 10), put("a", "1"), done_put(2))
@@ -24,7 +26,7 @@ fn right_histories_pass() {
     right(&Tale::new());
     right(&tale());
     let mut later = tale();
-    // An old state for a serializable read, an old revision for any, a deletion of nothing.
+    // All of these are valid: a stale serializable read, a read at an old revision, and a deletion of a missing key.
     let serializable = pb::RangeRequest { serializable: true, ..get("a") };
     let old = pb::RangeRequest { revision: 2, ..all() };
     later
@@ -123,7 +125,7 @@ fn a_revision_needs_an_owner() {
 
 #[test]
 fn the_search_finds_what_fits() {
-    // Three open calls and one revision passed in the dark; only a later read tells which it was.
+    // Any of three unanswered calls could have written revision 3. Only the later reads show which one did.
     let mut dark = Tale::new();
     dark.ok((0, 10), put("a", "1"), done_put(2))
         .open(11, put("b", "1"))
@@ -139,7 +141,7 @@ fn the_search_finds_what_fits() {
     none.ok((80, 90), get("a"), found(4, vec![kv("a", "1", (2, 2, 1))]));
     let rules = sim::check::kv::linear::check(&none.history);
     assert!(!rules.is_empty(), "nothing can have made revision 3");
-    // A watch leaves nothing to search.
+    // A watch reports the event of revision 3, so no search is needed.
     let mut watched = dark.clone();
     let seen = vec![put_event(kv("a", "1", (2, 2, 1)), None), delete_event("a", 3, None)];
     watched.watch(0, watch_all(2), vec![(1, created(1)), (90, events(3, seen))]);
@@ -173,7 +175,8 @@ fn inner(revision: i64) -> Option<pb::ResponseHeader> {
     Some(pb::ResponseHeader { revision, ..Default::default() })
 }
 
-/// If a's version is 2: nested (if b exists: delete b), get a at revision 2, put c.
+/// Returns a transaction that requires version 2 of `a`. It then deletes `b` in a nested transaction if `b` exists,
+/// reads `a` at revision 2, and puts `c`.
 fn txn() -> pb::TxnRequest {
     let guard = |key: &str, target: CompareTarget, union| pb::Compare {
         key: bytes(key),
@@ -274,7 +277,7 @@ fn a_wrong_choice_is_taken_back_for_another_key_of_its_lease() {
     let on = |key, revision, lease| Kv { lease, ..kv_of(key, "1", (revision, revision, 1)) }.to_raw();
     let granted = |id| pb::LeaseGrantResponse { header: header(1), id, ttl: 60, ..Default::default() };
     let revoked = |revision| pb::LeaseRevokeResponse { header: header(revision) };
-    // It never took effect, but fits what a watch tells of the compacted revision 3.
+    // This transaction never took effect, but it matches the watch's events for the compacted revision 3.
     let lost =
         vec![op(Request::RequestDeleteRange(delete("a"))), op(Request::RequestPut(leased("b", "1", 7)))];
     let mut tale = Tale::new();

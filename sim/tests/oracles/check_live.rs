@@ -1,4 +1,5 @@
-//! The rules that are judged while a run goes, or by its end alone: what they object to, and what they leave alone.
+//! Tests the checks that need no recorded history, because they run during a simulation or on its final state:
+//! corruption alarms, liveness, and unexpected exits of members. Each gets both acceptable and violating input.
 
 use kontiki::{error::Refusal, wire::etcdserverpb as pb};
 use sim::{
@@ -54,7 +55,7 @@ fn who_stops_as_removed_was_to_be_removed() {
         let op = Op { id: 1, client: 0, member: 0, user: None, start: Micros(1), end: None, call, outcome };
         History { ops: vec![op], ..History::default() }
     };
-    // An answer is not waited for.
+    // A removal request justifies the exit even if it got no response.
     assert_eq!(members::removed(&asked(9), 3, 9), None);
     for history in [asked(8), History::default()] {
         let wrong = members::removed(&history, 3, 9).expect("nobody asked");
@@ -71,7 +72,8 @@ fn what_can_go_on_ends_and_what_can_not_is_told() {
     }
 }
 
-/// What is said of a member of one whose disk fails under it.
+/// Runs a single-member cluster whose disk fails during a put, and returns the run's violations. With `excuse`, the
+/// member is marked as allowed to exit.
 fn with_a_failed_disk(excuse: bool) -> Vec<String> {
     let mut knobs = Swarm::default().plan(1).knobs;
     knobs.members = 1;

@@ -1,4 +1,5 @@
-//! The oracles for what members do: raft's promises, equal state, headers, and the calm.
+//! Tests, on hand-written histories, the oracles that check the members themselves: Raft's safety invariants, equal
+//! state hashes, response headers, membership, and liveness after the faults.
 
 use kontiki::wire::etcdserverpb as pb;
 use sim::history::{
@@ -18,7 +19,7 @@ fn append(prev: LogFact, entries: &[(u64, u64)]) -> Fact {
     Fact::Append { prev, entries, commit: 0 }
 }
 
-/// Messages as (time, from, to, term, what).
+/// Adds Raft messages to the history, each given as (time, sender, receiver, term, contents).
 fn said(tale: &mut Tale, messages: Vec<(u64, u64, u64, u64, Fact)>) {
     let message = |(at, from, to, term, fact)| MessageFact { at: Micros(at), from, to, term, fact };
     tale.history.messages.extend(messages.into_iter().map(message));
@@ -31,7 +32,8 @@ fn applied(tale: &mut Tale, at: u64, node: u64, index: u64, term: u64) -> &mut A
     tale.history.applied.last_mut().expect("it was just pushed")
 }
 
-/// A member takes to a configuration.
+/// Records that member `node` adopts the Raft configuration of `index`, with these voters and learners, at the time
+/// `at`.
 fn config(tale: &mut Tale, at: u64, node: u64, index: u64, voters: Vec<u64>, learners: Vec<u64>) {
     let config = Configuration { voters, learners, ..Configuration::default() };
     tale.history.configs.push(ConfigFact { at: Micros(at), node, index, config });
@@ -42,7 +44,8 @@ fn boot(at: u64, node: u64, term: u64, vote: u64, last: LogFact) -> Boot {
     Boot { term, vote, last, log, ..Boot::new(Micros(at), node, 1) }
 }
 
-/// Three voters: 1 is elected in term 2 and replicates entry 1; all apply it.
+/// Returns a history of three voters, in which member 1 is elected in term 2 and replicates entry 1, which members 1
+/// and 2 apply.
 fn elected() -> Tale {
     let mut tale = Tale::new();
     let voters = vec![1, 2, 3];
@@ -66,7 +69,7 @@ fn elected() -> Tale {
 fn right_members_pass() {
     let mut tale = elected();
     right(&tale);
-    // 2 comes back with what it promised, is elected, and goes on.
+    // Member 2 restarts with its vote and log intact, is elected, and appends an entry.
     tale.history.boots.push(boot(20, 2, 2, 1, log(2, 1)));
     said(
         &mut tale,
@@ -76,7 +79,7 @@ fn right_members_pass() {
             (23, 2, 3, 3, Fact::Vote { pre: false, last: log(2, 1), transfer: false }),
             (24, 3, 2, 3, Fact::VoteReply { pre: false, granted: true }),
             (25, 2, 3, 3, append(log(2, 1), &[(3, 8)])),
-            // The old leader has not heard of it.
+            // The old leader does not know of the election yet.
             (25, 1, 3, 2, append(log(2, 1), &[(2, 9)])),
             (26, 3, 2, 3, Fact::AppendAccepted { matched: 2 }),
         ],
@@ -163,7 +166,7 @@ fn what_was_promised_is_durable() {
     acknowledged.history.applied.truncate(1);
     acknowledged.history.boots.push(boot(20, 2, 2, 1, log(0, 0)));
     wrong(&acknowledged, "raft/durable", "had acknowledged index 1 in term 2");
-    // A later leader may have cut it off.
+    // A leader of a later term may have truncated the entry.
     acknowledged.history.boots[0].term = 3;
     right(&acknowledged);
 }
@@ -187,7 +190,7 @@ fn a_repair_covers_what_a_leader_may_rely_on() {
     right(&with(&tale, repaired(2, log(2, 3)), vec![]));
     wrong(&with(&tale, repaired(2, log(2, 1)), vec![]), "raft/repaired", "had acknowledged 2");
     wrong(&with(&tale, repaired(2, log(2, 3)), vec![vote(31, 3, 2)]), "raft/one-vote", "in term 2");
-    // It may forget a vote in an election that is lost.
+    // A repaired member may forget its vote for a candidate that lost the election.
     said(&mut tale, vec![vote(22, 3, 5)]);
     right(&with(&tale, repaired(2, log(2, 3)), vec![vote(31, 1, 5)]));
     let won = vec![(31, 3, 1, 5, Fact::Heartbeat { commit: 0, state_hash: None })];
@@ -271,7 +274,7 @@ fn the_calm_demands_answers() {
     wrong(&never, "liveness/calls", "was never answered");
     never.history.settings.calm_members = vec![1];
     right(&never);
-    // Who asks a member that is started again may be left without an answer, and nobody else may.
+    // A call may fail because its own member restarts, but not because another one does.
     let mut cut = tale.clone();
     cut.open(3_000_000, get("a"));
     let op = cut.history.ops.last_mut().expect("it was just pushed");
@@ -290,7 +293,7 @@ fn the_calm_demands_answers() {
     applied(&mut behind, 30, 1, 2, 2);
     said(&mut behind, vec![(29, 2, 1, 2, Fact::AppendAccepted { matched: 2 })]);
     wrong(&behind, "liveness/converge", "2 has applied up to 1 at the end, and others up to 2");
-    // What comes just before the end may not have got around.
+    // An entry that is applied just before the run ends may not have reached all members.
     let mut last = behind.clone();
     let entry = last.history.applied.last_mut().expect("it was applied");
     entry.at = Micros(last.history.settings.ended.0 - 1_000);
@@ -302,7 +305,7 @@ fn the_calm_demands_answers() {
     right(&replays);
     behind.history.settings.calm_nodes = vec![1, 3];
     right(&behind);
-    // Also one that nobody counts on takes a snapshot at last.
+    // Even a member that the liveness checks don't require to serve must eventually install a snapshot.
     for at in 3_000_000..3_000_060 {
         let snapshot = Fact::Snapshot { last: log(2, 2), config: None };
         said(&mut behind, vec![(at, 1, 2, 2, snapshot), (at, 2, 1, 2, Fact::AppendAccepted { matched: 1 })]);
@@ -310,7 +313,7 @@ fn the_calm_demands_answers() {
     wrong(&behind, "liveness/snapshots", "2 has responded to 51 snapshots");
 }
 
-/// An append of one entry that changes the members.
+/// Returns a Raft append message with one entry, which is a membership change.
 fn change(prev: LogFact, term: u64, commit: u64) -> Fact {
     Fact::Append { prev, entries: vec![EntryFact { term, hash: 1, change: true }], commit }
 }
@@ -389,7 +392,8 @@ fn members_are_what_was_asked_for_and_what_raft_counts_by() {
     wrong(&tale, "members/added", "a learner was asked for");
 }
 
-/// Who finds two changes in its log knows that the first is committed.
+/// A member with two membership changes in its log knows that the first is committed, so it must not campaign with the
+/// configuration from before that change.
 #[test]
 fn nobody_campaigns_in_a_configuration_that_was_left() {
     let mut tale = elected();

@@ -1,5 +1,5 @@
-//! The rules for what operators do: backups, histories that are kept for a while, changes of the members; and for what
-//! campaigns rely on.
+//! Tests, on hand-written input, the oracle rules for backups, automatic compaction, membership changes, and the
+//! durable state that a candidate needs before it campaigns.
 
 use kontiki::{error::Refusal, wire::etcdserverpb as pb};
 use sim::{
@@ -24,7 +24,8 @@ fn a_member_compacts_by_itself_only_what_is_old() {
     };
     right(&compacts(2));
     wrong(&compacts(3), "compaction/young", "compacted to 3 by itself");
-    // A client asked for the same, and did it, or was refused because the member had been faster.
+    // A client requested the same compaction. If that may have taken effect, it explains the compaction; if it was
+    // rejected because the member was faster, it does not.
     let asked = pb::CompactionRequest { revision: 3, physical: false };
     let mut client = compacts(3);
     client.open(11 * SECOND, asked);
@@ -39,7 +40,7 @@ fn a_member_compacts_by_itself_only_what_is_old() {
         Refusal::Compacted,
     );
     right(&late);
-    // By a clock that runs so fast ten seconds are five.
+    // With this much clock drift, the retention of ten seconds may pass in five.
     let mut fast = compacts(3);
     fast.history.settings.clock_drift_ppm = 500_000;
     right(&fast);

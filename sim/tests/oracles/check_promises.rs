@@ -1,4 +1,5 @@
-//! The oracle of promises, on a scripted cluster of three voters and a learner.
+//! Tests the invariant oracle, `Promises`, which checks each Raft message, disk sync and response as it happens. The
+//! tests feed it scripted events of a cluster with three voters and a learner.
 
 use bytes::Bytes;
 use kontiki::{
@@ -19,7 +20,7 @@ const TERM: u64 = 2;
 
 struct Cluster {
     promises: Promises,
-    /// All clocks, in milliseconds.
+    /// The current time of all members' clocks, in milliseconds.
     clock: u64,
 }
 
@@ -75,7 +76,7 @@ impl Cluster {
         cluster
     }
 
-    /// Member 2 has elected the leader, which has sent its first entry.
+    /// Returns a cluster in which member 1 has been elected with the vote of member 2, and has sent its first entry.
     fn elected() -> Self {
         let mut cluster = Self { clock: 1_000, ..Self::started() };
         let mut script = || {
@@ -89,14 +90,15 @@ impl Cluster {
         cluster
     }
 
-    /// That entry is committed and applied.
+    /// Returns a cluster whose leader has been elected, and has committed and applied the first entry of its term.
     fn serving() -> Self {
         let mut cluster = Self::elected();
         cluster.commit(entry(TERM, 2)).expect("a commit");
         cluster
     }
 
-    /// The follower `node` is elected by the other follower in the next term, and sends a heartbeat.
+    /// Makes the follower `node`, whose log ends at `last`, win the next term with the other follower's vote and send a
+    /// heartbeat. Returns the first violation, if any.
     fn succeed(&mut self, node: u64, last: LogId) -> Kept {
         let (voter, term) = (if node == 2 { 3 } else { 2 }, TERM + 1);
         self.clock += 1_000;
@@ -148,7 +150,8 @@ impl Cluster {
         self.send(node, LEADER, TERM, Body::HeartbeatReply { context: context.into(), state: None })
     }
 
-    /// The leader renews lease 7 for ten seconds, after a round of heartbeats with this context.
+    /// Makes the leader renew lease 7 for ten seconds, after confirming its leadership by a heartbeat with this
+    /// `context`.
     fn renew(&mut self, context: &'static str) -> Kept {
         let request = self.promises.request(self.now(), LEADER, &pb::LeaseKeepAliveRequest { id: 7 }.into());
         self.confirm(2, context)?;
@@ -220,7 +223,7 @@ fn a_leader_counts_only_for_entries_of_its_own_term() {
 #[test]
 fn a_new_leader_has_all_committed_entries() {
     assert_eq!(Cluster::serving().succeed(2, id(TERM, 2)), Ok(()));
-    // Member 2 can't be blamed for its vote once a later leader may have replaced its entries.
+    // Once a later leader may have replaced the entries of member 2, its vote is no violation by itself.
     let mut cluster = Cluster::serving();
     let later = Message { from: NodeId(3), to: NodeId(2), term: Term(TERM + 1), body: heartbeat(0, "") };
     cluster.promises.received(2, &later, cluster.clock);

@@ -1,4 +1,5 @@
-//! The proxy's oracle on written exchanges: what clients asked, what the cluster said, and what the proxy responded.
+//! Tests the gRPC proxy's oracle on hand-written exchanges. Each consists of a client's request, the cluster's response
+//! to the proxy, if any, and the proxy's response to the client.
 
 use kontiki::wire::etcdserverpb as pb;
 use sim::{
@@ -26,7 +27,8 @@ fn with_token() -> Who {
     Who::of(&metadata)
 }
 
-/// The proxy responds without the cluster. Gives where that has come from, or the rule that it breaks.
+/// Shows the oracle a call that the proxy answers without contacting the cluster. Returns the source to which the
+/// oracle attributes the response, or the name of the violated rule.
 fn alone(
     proxy: &mut Observer,
     who: Who,
@@ -37,7 +39,8 @@ fn alone(
     proxy.end(number, Outcome::Ok(reply.into())).map_err(|wrong| rules::of(&wrong))
 }
 
-/// The proxy passes on a call and its response as they are.
+/// Shows the oracle a call that the proxy forwards to the cluster, with request and response unchanged. Returns the
+/// response's source, or the name of the violated rule.
 fn relay(proxy: &mut Observer, call: impl Into<Call>, reply: impl Into<Reply>) -> Result<Served, String> {
     let (call, outcome) = (call.into(), Outcome::Ok(reply.into()));
     let number = proxy.begin(Who::default(), &call, Micros(0));

@@ -1,4 +1,6 @@
-//! Generated histories: of a store that is right, with calls that overlap and get lost. Then with one thing wrong.
+//! Tests the key-value and watch oracles on large random histories, generated from the reference model with concurrent
+//! calls and lost responses. The oracles must accept these histories, and reject them once a single response is
+//! corrupted.
 use kontiki::wire::etcdserverpb::{self as pb, compare::CompareTarget, request_op::Request};
 use sim::{
     check::{self, kv::model::Model},
@@ -7,7 +9,7 @@ use sim::{
 
 use crate::histories::*;
 
-/// A generator of numbers from a seed (splitmix).
+/// A seeded pseudo-random number generator (SplitMix64).
 struct Dice(u64);
 
 impl Dice {
@@ -24,7 +26,7 @@ struct Storm {
     ops: usize,
     keys: u64,
     clients: u64,
-    /// Of a hundred calls, so many are not answered.
+    /// The percentage of generated calls that get no response.
     lost: u64,
     watched: bool,
 }
@@ -91,11 +93,12 @@ fn execute(model: &mut Model, call: &Call) -> Reply {
     }
 }
 
-/// Each client calls one after another; a call takes effect at a moment within it, or never, or after it was given up.
+/// Generates a correct history in which each client makes one call at a time. A call takes effect between its start and
+/// its end; one without a response may instead take effect later, or never.
 fn generate(storm: &Storm, seed: u64) -> History {
     let mut dice = Dice(seed);
     let mut history = History::default();
-    // (when it takes effect, call); the calls in order of effect are the store's order.
+    // (time of effect, call index, whether it is answered). The model executes the calls in this order.
     let mut effects = Vec::new();
     let mut clocks = vec![0; storm.clients as usize];
     for number in 0..storm.ops {
@@ -168,7 +171,8 @@ fn right_storms_pass() {
     }
 }
 
-/// Makes one answer wrong; false if there is none to make wrong.
+/// Corrupts one successful response, at or after a random position in the history. Returns `false` if there is none to
+/// corrupt.
 fn spoil(history: &mut History, dice: &mut Dice) -> bool {
     let from = dice.roll(history.ops.len() as u64) as usize;
     for op in history.ops.iter_mut().skip(from) {
@@ -223,6 +227,6 @@ fn a_million_calls_are_decided_within_the_search_budget() {
     let report = check::all(&generate(&storm, 7));
     assert!(report.is_clean(), "{}", text(&report.violations));
     assert!(report.undecided.is_empty(), "{:?}", report.undecided);
-    // Each call, and at most one watch response for each.
+    // The oracles examined each call, and at most one watch response per call.
     assert!((storm.ops..=2 * storm.ops).contains(&report.looked_at), "{}", report.looked_at);
 }

@@ -1,4 +1,5 @@
-//! The oracle of the peer transport, on the steps of two members.
+//! Tests the peer transport's oracle by feeding it scripted queue, stream and snapshot events of two members. It must
+//! report messages that are lost, invented, reordered or misdelivered, and wrong reports of snapshot transfers.
 
 use kontiki::{
     raft::{Body, Message},
@@ -26,7 +27,8 @@ fn rule<T>(judged: Judged<T>) -> String {
     rules::of(&judged.err().expect("a violation"))
 }
 
-/// Member 1 has a stream to member 2, with room for two messages, and has queued these.
+/// Returns the oracle's state after member 1 has opened a stream to member 2, with a queue capacity of two messages,
+/// and has queued an `AppendAccepted` for each of `indices`.
 fn queued(indices: &[u64]) -> Ledger {
     let mut ledger = Ledger::default();
     for (me, other) in [(1, 2), (2, 1)] {

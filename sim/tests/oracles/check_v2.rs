@@ -1,4 +1,5 @@
-//! The oracle of the v2 API, on a correct history and on changed copies of it.
+//! Tests the oracle of the v2 API. It must accept one hand-written correct history, and report the right rule for each
+//! of several corrupted copies.
 
 use kontiki::v2::{Action, Error, ErrorCode, Event, KEYS, Method, Node, Request, Timestamp};
 use sim::{
@@ -31,7 +32,8 @@ fn request(method: Method, change: impl FnOnce(&mut Request)) -> Request {
     request
 }
 
-/// Set x, swap it for y with a TTL, fail to create it, read it; then the witness, who also sees it expire.
+/// Returns a correct v2 history of one key: set it to `x`, swap that for `y` with a TTL, fail to create it, and read
+/// it. Three watch calls then report the set, the swap and the key's expiry.
 fn history() -> Vec<V2Op> {
     let (x, y) = (node(Some("x"), 4, 4), node(Some("y"), 4, 5));
     let set = event(Action::Set, x.clone(), None);

@@ -1,4 +1,5 @@
-//! The oracles for watches and compaction.
+//! Tests the oracles for watches and compaction on hand-written histories. They must accept correct ones, and report
+//! missing, repeated or reordered events, wrong progress notifications, and wrong errors about compacted revisions.
 
 use kontiki::{
     error::Refusal,
@@ -11,7 +12,7 @@ use sim::history::Micros;
 
 use crate::histories::*;
 
-/// a=1@2, b=1@3, a=2@4, a deleted@5, b=2@6.
+/// Returns a history of five writes, at revisions 2 to 6: put `a=1`, put `b=1`, put `a=2`, delete `a`, put `b=2`.
 fn tale() -> Tale {
     let mut tale = Tale::new();
     tale.ok((0, 10), put("a", "1"), done_put(2))
@@ -50,7 +51,8 @@ fn progress(revision: i64) -> pb::WatchResponse {
     events(revision, vec![])
 }
 
-/// The tale with one watch that got these responses, one each ten microseconds from 100 on.
+/// Returns the history of five writes with one added watch, which receives `responses` at intervals of 10 µs from time
+/// 100.
 fn seen(create: pb::WatchCreateRequest, responses: Vec<pb::WatchResponse>) -> Tale {
     let mut tale = tale();
     let responses = (10..).map(|n| n * 10).zip(responses).collect();
@@ -65,7 +67,7 @@ fn right_watches_pass() {
     right(&seen(create(3), vec![created(6), b1(), a2(), gone(), b2()]));
     right(&seen(create(9), vec![created(6), progress(6)]));
     right(&seen(create(-1), vec![created(6)]));
-    // From the past all in one.
+    // Past events of several revisions may arrive in one response.
     let whole = [a1(), b1(), a2(), gone(), b2()].into_iter().flat_map(|r| r.events).collect();
     right(&seen(create(1), vec![created(6), events(6, whole)]));
     let one = pb::WatchCreateRequest { key: bytes("b"), range_end: bytes(""), ..create(1) };
@@ -219,7 +221,7 @@ fn right_compactions_pass() {
         .open(140, compact(5))
         .refused((150, 160), at(4), Refusal::Compacted)
         .ok((150, 160), at(4), found(6, vec![kv("a", "2", (2, 4, 2))]));
-    // A watch from what is gone, and prev_kv that is.
+    // A watch from a compacted revision is canceled, and an event may lack a `prev_kv` that was compacted away.
     let canceled = pb::WatchResponse { canceled: true, compact_revision: 4, ..Default::default() };
     tale.watch(120, create(3), vec![(121, created(6)), (122, canceled)]);
     let mut bare = a2();
@@ -275,7 +277,8 @@ fn wrong_compactions_do_not() {
     wrong(&at_start, "watch/compacted", "wants only what is from 4 on");
 }
 
-/// One transaction puts x and deletes it, at revision 7, which is then compacted to.
+/// Returns a history in which one transaction puts and deletes the key `x` at revision 7, followed by a compaction to
+/// revision 7.
 fn put_and_deleted() -> Tale {
     let mut tale = tale();
     let nested = |request| {
@@ -295,7 +298,7 @@ fn op(request: Request) -> pb::RequestOp {
 
 #[test]
 fn a_compaction_leaves_the_last_change_of_its_revision() {
-    // The whole of it was seen before the compaction.
+    // Another watch received both events of the revision before the compaction.
     let x = put_event(kv("x", "1", (7, 7, 1)), None);
     let gone = delete_event("x", 7, None);
     let witness = vec![(94, created(6)), (95, events(7, vec![x.clone(), gone.clone()]))];
@@ -311,11 +314,11 @@ fn a_compaction_leaves_the_last_change_of_its_revision() {
     };
     let last = || events(7, vec![gone.clone()]);
     right(&seen(vec![], vec![created(7), last()], true));
-    // Without deletions nothing is left of it.
+    // After the compaction only the deletion is left, so a watch that filters out deletions gets no event.
     let no_deletes = vec![FilterType::Nodelete.into()];
     right(&seen(no_deletes.clone(), vec![created(7), progress(7)], true));
     wrong(&seen(no_deletes, vec![created(7), progress(7)], false), "watch/reliable", "never of \"x\"");
-    // Two who saw the whole of it can't differ.
+    // Without a compaction, two watches must get the same events for the revision.
     wrong(&seen(vec![], vec![created(7), last()], false), "at_most_once/applied-twice", "revision 7");
     wrong(&seen(vec![], vec![created(7), progress(7)], true), "watch/reliable", "never of \"x\" deleted");
 }
@@ -335,7 +338,7 @@ fn the_calm_demands_answers() {
     wrong(&asked, "watch/progress", "asked for its progress at 0.000400s");
     asked.history.watches[0].responses.push((Micros(420), progress(6)));
     right(&asked);
-    // It waits for one on the same stream that begins later.
+    // A progress request may stay unanswered while another watch on the same stream starts at a future revision.
     asked.history.watches[0].responses.pop();
     asked.watch(95, create(99), vec![(100, created(6))]);
     let stream = asked.history.watches[0].stream;

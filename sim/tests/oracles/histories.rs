@@ -1,4 +1,5 @@
-//! Histories in a few words, for the oracles' tests.
+//! Helpers that the oracles' tests share: short constructors for requests and responses, a builder for histories, and
+//! assertions on the oracles' verdict.
 
 use bytes::Bytes;
 use kontiki::wire::{RawKeyValue, etcdserverpb as pb, mvccpb};
@@ -7,7 +8,7 @@ use sim::{
     history::{Call, History, Micros, Op, Outcome, Reply, WatchLog},
 };
 
-/// A history under way.
+/// A builder for a hand-written history of calls and watches. All times are in microseconds.
 #[derive(Clone, Default)]
 pub struct Tale {
     pub history: History,
@@ -21,7 +22,7 @@ pub fn header(revision: i64) -> Option<pb::ResponseHeader> {
     Some(pb::ResponseHeader { cluster_id: 9, member_id: 1, revision, raft_term: 2 })
 }
 
-/// A key-value, created, modified, version.
+/// Returns an encoded key-value without a lease. `numbers` is (create revision, mod revision, version).
 pub fn kv(key: &str, value: &str, numbers: (i64, i64, i64)) -> RawKeyValue {
     kv_of(key, value, numbers).to_raw()
 }
@@ -97,13 +98,13 @@ impl Tale {
         id
     }
 
-    /// A call that was answered.
+    /// Adds a call that succeeded with `reply`. `span` is its start and end time.
     pub fn ok(&mut self, span: (u64, u64), call: impl Into<Call>, reply: impl Into<Reply>) -> &mut Self {
         self.op((span.0, Some(span.1)), call.into(), Outcome::Ok(reply.into()));
         self
     }
 
-    /// A call that was refused.
+    /// Adds a call that was rejected with the error `why`. `span` is its start and end time.
     pub fn refused(
         &mut self,
         span: (u64, u64),
@@ -114,13 +115,14 @@ impl Tale {
         self
     }
 
-    /// A call without an answer.
+    /// Adds a call that begins at `start` and never gets a response, so that its outcome is unknown.
     pub fn open(&mut self, start: u64, call: impl Into<Call>) -> &mut Self {
         self.op((start, None), call.into(), Outcome::Unknown("time-out".to_owned()));
         self
     }
 
-    /// A watch of its own stream.
+    /// Adds a watch on a stream of its own, with its responses as (arrival time, response) pairs. Watch ids in the
+    /// history begin at 100.
     pub fn watch(
         &mut self,
         start: u64,
@@ -135,7 +137,7 @@ impl Tale {
     }
 }
 
-/// Nobody objects.
+/// Asserts that the oracles find no violation in the history, and leave no search undecided.
 #[track_caller]
 pub fn right(tale: &Tale) {
     let report = check::all(&tale.history);
@@ -146,7 +148,8 @@ pub fn text(violations: &[Violation]) -> String {
     violations.iter().map(|violation| format!("{violation}\n")).collect()
 }
 
-/// Someone objects by this rule, first, and with these words.
+/// Asserts that the oracles report a violation of `rule` whose text contains `words`. Other violations may be reported
+/// too.
 #[track_caller]
 pub fn wrong(tale: &Tale, rule: &str, words: &str) {
     let report = check::all(&tale.history);

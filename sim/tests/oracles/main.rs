@@ -1,5 +1,7 @@
-//! The oracles on written and generated histories: each accepts the correct ones and rejects the wrong ones.
-//! `make sim` builds them optimized and with `--cfg madsim`; without it this binary is empty.
+//! Tests of the simulator's oracles, on hand-written and generated histories. Each oracle must accept correct histories
+//! and reject incorrect ones.
+//!
+//! `make sim` builds these tests with optimizations and `--cfg madsim`. Without that flag, this binary is empty.
 #![cfg(madsim)]
 
 mod check_api;

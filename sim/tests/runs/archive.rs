@@ -1,4 +1,5 @@
-//! The continuous backup in runs that are made for it. Its oracles judge them, as they judge two of nine standard seeds.
+//! Tests the continuous backup with simulations that focus on it: plans with repeated crashes, and backup scenarios
+//! with several clusters. The `archive` oracles check these runs, as they do the standard seeds that have a backup.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +9,8 @@ use sim::{
     run,
 };
 
-/// What happened in some seeds that have an archive, with `fault` every three seconds. The WAL keeps all its segments,
-/// but checkpoints cover most of them.
+/// Runs `seeds`, which must be ones with a continuous backup, with `fault` injected every three seconds. Returns the
+/// summed event counts. The WAL keeps all its segments, although checkpoints cover most of them.
 fn total(members: u32, seeds: &[u64], fault: &Fault) -> BTreeMap<String, u64> {
     run_all(seeds.iter().map(|&seed| {
         let mut plan = Swarm { members, fair_weather: true, steps_max: 150, ..Swarm::default() }.plan(seed);
@@ -24,12 +25,12 @@ fn lives(seeds: impl IntoIterator<Item = u64>) -> BTreeMap<String, u64> {
     run_all(seeds.into_iter().map(|seed| Swarm::default().archive_life(seed)))
 }
 
-/// Demands that all runs are clean, and sums up their events.
+/// Runs the scenarios, asserts that none has a violation, and returns the sum of their event counts.
 fn run_all(scenarios: impl IntoIterator<Item = Scenario>) -> BTreeMap<String, u64> {
     let mut all: BTreeMap<String, u64> = BTreeMap::new();
     for scenario in scenarios {
         let (seed, verdict) = (scenario.plan.seed, run::storm_scenario(&scenario, false));
-        // The simulator's hook for panics keeps their texts.
+        // Print the details here, because the simulator's panic hook captures the message of a failed assertion.
         println!("seed {seed}: {:?} {:?}", verdict.violations, verdict.counts);
         assert!(verdict.is_clean(), "seed {seed}");
         verdict.counts.into_iter().for_each(|(what, count)| *all.entry(what).or_default() += count);

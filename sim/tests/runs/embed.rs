@@ -1,4 +1,5 @@
-//! `kontiki::embed::sim`, the cluster that applications are tested against.
+//! Tests `kontiki::embed::sim`, the simulated cluster against which applications can run their own tests. Each test
+//! drives three members on madsim through partitions, crashes or membership changes, with several seeds.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{sync::Arc, time::Duration};
@@ -12,7 +13,8 @@ use madsim::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Runs `test` in a node of its own, against three members that send snapshots early.
+/// Runs `test` on its own madsim node, against a cluster of three members whose short logs make them send snapshots
+/// early.
 async fn with_cluster<F>(test: impl FnOnce(Arc<Cluster>) -> F)
 where
     F: Future<Output = ()> + Send + 'static,

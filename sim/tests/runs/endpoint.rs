@@ -1,4 +1,5 @@
-//! The scripted checks that an endpoint is one server, on a healthy cluster with default timeouts.
+//! Runs the scripted `endpoint` and `overload` checks, which verify that a member's client endpoint behaves like a
+//! single server. Fixed seeds select each check on a healthy cluster with default timeouts, on both drivers.
 
 use std::process::{Command, Stdio};
 
@@ -11,7 +12,8 @@ fn on_event_loop(scenario: &Scenario) -> Verdict {
     run::storm_scenario(scenario, false)
 }
 
-/// A run on madsim is deterministic only in a process of its own.
+/// Runs a scenario on the madsim driver in a child process, because such a run is deterministic only in a fresh
+/// process.
 fn on_madsim(scenario: &Scenario) -> Verdict {
     let mut sim = Command::new(env!("CARGO_BIN_EXE_sim"));
     let mut child =
@@ -80,7 +82,8 @@ fn a_lock_outlives_its_token() {
     passes(on_event_loop, &Swarm::default().tiny(28), "endpoint/lock-outlives-token");
 }
 
-/// A learner joins, and its apply worker is held before it has applied its own addition.
+/// Regression test: a learner joins, and its apply worker is paused before it has applied the entry that adds it. The
+/// learner must not relay writes meanwhile.
 #[test]
 fn a_learner_that_joins_slowly_relays_no_write() {
     let verdict = on_event_loop(&Swarm::default().tiny(151));

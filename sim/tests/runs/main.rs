@@ -1,4 +1,7 @@
-//! Runs of the simulator. `make sim` builds them optimized and with `--cfg madsim`; without it this binary is empty.
+//! Integration tests that run the simulator, through its library and the `sim` binary. Most assert that the runs have
+//! no violation, and that they reach the situations they are meant to test.
+//!
+//! `make sim` builds these tests with optimizations and `--cfg madsim`. Without that flag, this binary is empty.
 #![cfg(madsim)]
 
 mod archive;

@@ -1,4 +1,5 @@
-//! Regressions: plans that once failed. Each has to stay clean, and to reach the events that make its situation.
+//! Regression tests that replay the plans in `tests/fixtures/pinned`, each of which once exposed a bug. A plan must run
+//! without a violation, and must still reach the events that characterize the bug's situation.
 #![allow(clippy::disallowed_methods, reason = "reads the fixtures")]
 
 use std::{
@@ -22,7 +23,8 @@ fn read<P: DeserializeOwned>(path: &Path) -> P {
     serde_json::from_str(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// A file as `sim shrink --reaching` writes it.
+/// The contents of a pinned plan's file, as `sim shrink --reaching` writes it: a scenario, and the events that its run
+/// must reach.
 #[derive(Deserialize)]
 struct Pinned {
     #[serde(default)]
@@ -31,7 +33,8 @@ struct Pinned {
     scenario: Scenario,
 }
 
-/// Runs each plan of a folder, and reports all that fail.
+/// Runs each pinned plan in the fixture directory `folder`. Fails with a list of all plans that have a violation or
+/// don't reach their events.
 fn stay_clean(folder: &str, run: fn(&Scenario, bool) -> Verdict) {
     let files = std::fs::read_dir(fixtures(folder))
         .expect("the fixtures")
@@ -65,7 +68,8 @@ fn pinned_plans_on_madsim_reach_their_situations_and_stay_clean() {
     stay_clean("pinned/whole", run::whole_scenario);
 }
 
-/// A disaster draws its faults as it runs, so its file has little but a seed and the events to reach.
+/// A disaster simulation generates its faults while it runs, so its pinned file holds little more than a seed and the
+/// events to reach.
 #[test]
 fn pinned_disasters_reach_their_situations_and_stay_clean() {
     stay_clean("pinned/disasters", run::storm_scenario);
@@ -84,7 +88,8 @@ fn a_damaged_leader_lets_a_lagging_follower_catch_up() {
     }
 }
 
-/// Runs a plan of managed membership with several timings, from its own on. Each has to reach `episode`.
+/// Runs a pinned plan of managed membership with `timings` consecutive seeds, starting at the plan's own. Each run must
+/// have no violation, and must reach the event `episode`.
 fn managed_stays_clean(file: &str, timings: u64, episode: &str) {
     let mut plan: managed::Plan = read(&fixtures("pinned/managed").join(file));
     for _ in 0..timings {

@@ -1,11 +1,14 @@
-//! A power loss at each disk operation of the procedures that have a bounded number of them.
+//! Tests crash recovery exhaustively, by simulating a power loss at each disk operation of a snapshot install, a
+//! self-repair, a forced start, a takeover from etcd and a restore.
 
 use sim::{plan::swarm::Swarm, run};
 
-/// Some seeds have repairs off, or need none.
+/// The maximum number of seeds to try for one procedure. Several may be needed, because some seeds disable self-repair
+/// or need none.
 const SEEDS_MAX: u64 = 8;
 
-/// Enumerates the procedure of `turn`, until a seed reaches `event`, and counts more than ten `losses`.
+/// Injects a power loss at each disk operation of the procedure that `turn` selects, and asserts that there is no
+/// violation. Tries seeds until one reaches `event` and counts the event `losses` more than ten times.
 #[track_caller]
 fn enumerate(turn: u64, losses: &str, event: &str) {
     let is_reached = (0..SEEDS_MAX).any(|seed| {

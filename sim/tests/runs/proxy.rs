@@ -1,4 +1,5 @@
-//! Runs with the gRPC proxy: they are clean, repeat exactly, and reach what its oracle judges.
+//! Tests simulations that include the gRPC proxy. They must have no violations, be deterministic, and reach the
+//! situations that the proxy's oracle checks, such as cached responses and shared watches.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ fn clients_are_served_from_caches_and_shared_watches() {
     let mut reached = BTreeSet::new();
     for seed in 0..12 {
         let verdict = run::storm_scenario(&scenario(seed), false);
-        // The simulator's hook for panics keeps their texts.
+        // Print the details here, because the simulator's panic hook captures the message of a failed assertion.
         println!("seed {seed}: {:?} {:?}", verdict.violations, verdict.counts);
         assert!(verdict.is_clean(), "seed {seed}");
         reached.extend(verdict.counts.into_keys());

@@ -1,4 +1,6 @@
-//! The clients use the whole API. These tests run seeds until all is reached, so they hold whatever a seed means.
+//! Tests that the simulated clients cover the whole API: each method, request field and enum value is sent and
+//! answered. The tests run seeds until everything is covered, so they don't depend on the plan that a particular seed
+//! generates.
 #![allow(clippy::disallowed_methods, reason = "runs the command")]
 
 use std::{collections::BTreeSet, process::Command};
@@ -8,12 +10,13 @@ use sim::{
     run,
 };
 
-/// Many times the seeds that it takes.
+/// The maximum number of seeds to run before missing API coverage fails a test. It is many times the number that is
+/// usually needed.
 const SEEDS_MAX: u64 = 1_000;
 
 const BATCH: u64 = 10;
 
-/// How much the report demands of each interface, at least.
+/// For each interface in the `--reach` report, the minimum number of methods or options that the report must track.
 const KINDS: [(&str, u64); 5] = [
     ("methods", 49),
     ("proxy_options", 100),
@@ -22,7 +25,7 @@ const KINDS: [(&str, u64); 5] = [
     ("quota_options", 5),
 ];
 
-/// The report of some cheap runs.
+/// Runs `seeds` on a single member without faults, and returns the API coverage report of `sim run --reach` as JSON.
 fn reach(seeds: &str, arguments: &[&str]) -> serde_json::Value {
     let mut sim = Command::new(env!("CARGO_BIN_EXE_sim"));
     sim.args([

@@ -1,4 +1,6 @@
-//! Members that fail while they recover, are forced into a cluster of their own, or are taken over from etcd.
+//! Tests how simulated members recover: from failures during a recovery, with `--force-new-cluster`, and after a
+//! takeover of etcd's data directory. Some tests script a cluster step by step, and others run short plans with
+//! particular scenario options.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +21,8 @@ use sim::{
 
 const SECOND: u64 = 1_000_000;
 
-/// Plays a scene in a world of members that have yet to start. None of them may end by itself.
+/// Runs the scripted `scene` on a simulated cluster whose members have not been started yet. Asserts that it records no
+/// failure, such as a member's unexpected exit.
 fn play<F>(members: u32, scene: impl FnOnce(World<AnyHost>) -> F)
 where
     F: Future<Output = ()> + Send + 'static,
@@ -90,7 +93,8 @@ fn a_new_leader_waits_for_a_learner_before_it_judges_a_promotion() {
     });
 }
 
-/// Such as the removal of the bootstrap marker, if the member stopped before it had synced that.
+/// A power loss must not undo an unsynced change that an earlier start of the member relied on. An example is the
+/// removal of the bootstrap marker, if the member stopped before syncing it.
 #[test]
 fn a_power_loss_takes_back_nothing_that_a_start_has_acted_on() {
     for operation in 0..32 {
@@ -137,7 +141,8 @@ fn a_newcomer_whose_log_has_lost_its_id_repairs_itself_before_it_has_a_name() {
     });
 }
 
-/// What happens in some short runs of three members with extras, of which one is down for long and another restarts.
+/// Runs `seeds` short three-member plans with the scenario options `extras`, in which a follower is down for a while
+/// and the leader restarts. Asserts that there is no violation, and returns the summed event counts.
 fn counts_with(extras: &[Extra], seeds: u64) -> BTreeMap<String, u64> {
     let mut all = BTreeMap::new();
     for seed in 0..seeds {

@@ -1,4 +1,5 @@
-//! The paths that the simulator's library had at commit eeec38f still resolve. Compiling is the test.
+//! Checks that the public paths which the simulator's library had at commit eeec38f still resolve. The file only
+//! imports them, so the test passes if it compiles.
 #![allow(deprecated, unused_imports)]
 
 use sim::backend::{Brought as _, Change as _, OnBatch as _, SimBackend as _};

@@ -1,4 +1,5 @@
-//! The report page: what it holds, and that a browser shows it.
+//! Tests the HTML report of a run: its contents, its size limit, and that headless Chromium renders it without script
+//! errors.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "writes a page and opens it")]
 
 use std::{path::Path, process::Command};
@@ -13,7 +14,7 @@ use sim::{
     tools::report::{self, EVENTS_MAX},
 };
 
-/// Three members, two clients, one crash of the leader.
+/// Returns a small plan with three members, two clients, and one crash of the leader.
 fn plan() -> Plan {
     let mut plan = Swarm { members: 3, fair_weather: true, ..Swarm::default() }.plan(1);
     plan.knobs = ClusterSettings {
@@ -51,15 +52,16 @@ fn plan() -> Plan {
     plan
 }
 
-/// Runs the plan without extras: their faults and calls would push the crash out of the page's last events.
+/// Runs the test plan with tracing and without scenario options, whose faults and calls would push the crash out of the
+/// report's list of latest events.
 fn verdict() -> run::Verdict {
     run::storm_scenario(&Scenario::new(plan(), []), true)
 }
 
-/// The page of the plan, with a made-up violation of the first call.
+/// Returns the HTML report of the test plan, with a made-up liveness violation whose text contains `</script>`.
 fn page() -> String {
     let mut verdict = verdict();
-    // The violation is placed at the end of the trace, and the page tells only the last events before it.
+    // The violation is placed at the end of the trace, and the page lists only the last events before it.
     verdict.trace.retain(|traced| traced.at < plan().calm_from);
     verdict
         .violations

@@ -1,4 +1,5 @@
-//! Disks that do not give back what was written: members repair themselves, or say so and are replaced, and the cluster keeps everything.
+//! Tests simulated clusters under disk corruption: bit rot, misdirected writes and lost backends. A damaged member must
+//! repair itself, or report the damage and be replaced, and the cluster must lose no data.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,8 @@ use sim::{
     run,
 };
 
-/// Three members in fair weather, with small segments, whose disks are damaged one after the other.
+/// Runs three members with small WAL segments, whose only faults are four successive disk faults built by `fault`.
+/// Asserts that there is no violation, and returns the event counts.
 fn damaged(seed: u64, fault: impl Fn(u64) -> Fault) -> BTreeMap<String, u64> {
     let mut plan =
         Swarm { members: 3, fair_weather: true, steps_max: 200, ..Swarm::default() }.plan(1_000 + seed);
@@ -20,10 +22,12 @@ fn damaged(seed: u64, fault: impl Fn(u64) -> Fault) -> BTreeMap<String, u64> {
     verdict.counts
 }
 
-/// Repairs are off in only one seed of seven.
+/// The maximum number of seeds to run while waiting for the expected events. Many may be needed, because only one seed
+/// in seven disables self-repair.
 const SEEDS_MAX: u64 = 60;
 
-/// Sums the counts of `seeds` runs, and of as many more as it takes to see all that is `expected`.
+/// Runs at least `seeds` seeds with the disk fault `fault`, and more until all `expected` events have occurred. Returns
+/// the summed event counts.
 fn total(seeds: u64, expected: &[&str], fault: impl Fn(u64) -> Fault + Copy) -> BTreeMap<String, u64> {
     let mut all: BTreeMap<String, u64> = BTreeMap::new();
     for seed in 0..SEEDS_MAX {
@@ -67,7 +71,7 @@ fn a_misdirected_write_is_noticed_at_both_ends() {
     });
     let count = |what| all.get(what).copied().unwrap_or(0);
     let noticed = count("member stopped by damage") + count("member repaired");
-    // Some runs end with a member that is made to differ, and repairs itself too.
+    // Some runs end by making a member diverge, which causes a repair too.
     let causes = count("damage in the log") + count("member with another state");
     assert!(noticed > 4 && causes >= noticed, "{all:?}");
 }

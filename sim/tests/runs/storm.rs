@@ -1,20 +1,22 @@
-//! A slice of the storm: some seeds of the standard swarm, some of them twice, and what the command does on a failure.
+//! Tests the simulator on the event-loop driver. A sample of standard seeds must pass and be deterministic, and the
+//! `sim` command must give the right output and exit codes.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "runs the command")]
 
 use std::process::{Command, Output};
 
 use sim::{plan::swarm::Swarm, run};
 
-/// Seeds that must be clean.
+/// The number of standard seeds, counted from 0, that must run without a violation.
 const SEEDS: u64 = 256;
 
-/// The part of all revisions that the oracles have to judge with certainty: that nothing was found in the rest says little.
+/// The minimum fraction of all revisions that the oracles must check with certainty. Finding no violation in the other
+/// revisions proves little.
 const JUDGED_MIN: f64 = 0.9;
 
-/// Seeds of managed membership that must be clean.
+/// The number of seeds of the managed-membership simulation that must run without a violation.
 const MANAGED_SEEDS: u64 = 60;
 
-/// Seeds that are run twice.
+/// The number of seeds that are run twice to check determinism.
 const TWICE: u64 = 10;
 
 fn sim(arguments: &[&str]) -> Output {
@@ -30,7 +32,7 @@ fn seeds_are_clean() {
     assert!(judged >= JUDGED_MIN, "{judged} of all revisions were judged");
 }
 
-/// Runs the command, which has to find no violation, and returns how often each event happened.
+/// Executes `sim run` with `arguments`, asserts that it finds no violation, and returns the event counts as JSON.
 fn events_of(arguments: &str) -> serde_json::Value {
     let done =
         sim(&["run", "--keep-going", "--json"].into_iter().chain(arguments.split(' ')).collect::<Vec<_>>());
@@ -74,7 +76,7 @@ fn v2_clients_are_served_and_judged() {
 fn a_seed_is_the_same_run_every_time() {
     for seed in 0..TWICE {
         let plan = Swarm::default().plan(seed);
-        // Beside it another run, so that anything shared between threads shows.
+        // Run another seed concurrently, to expose any state that threads share.
         let beside = std::thread::spawn(move || run::storm(&Swarm::default().plan(seed + 1), false).hash);
         let hashes = [run::storm(&plan, false).hash, run::storm(&plan, true).hash];
         assert_eq!(hashes[0], hashes[1], "seed {seed}");
@@ -104,7 +106,7 @@ fn managed_membership_is_clean_and_repeatable() {
 
 #[test]
 fn a_failure_ends_with_1_and_names_the_commands() {
-    // Nobody can be alive where members need longer to elect a leader than they are given.
+    // With such long ticks, no leader is elected before the liveness check, so the run must fail.
     let mut plan = Swarm { members: 3, fair_weather: true, ..Swarm::default() }.plan(0);
     plan.clients.clear();
     plan.calm_from = 1_000_000;

@@ -1,4 +1,5 @@
-//! Runs in which members talk through the shipped peer transport.
+//! Tests simulations in which members communicate through the production peer transport. The runs must reach each of
+//! several connection faults, have no violations, and be deterministic.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +8,7 @@ use sim::{
     run,
 };
 
-/// The transport has to reach all of [`REACHED`] within so many seeds.
+/// The maximum number of seeds within which the runs must reach all events in [`REACHED`].
 const SEEDS_MAX: u64 = 100;
 
 const REACHED: [&str; 6] = [

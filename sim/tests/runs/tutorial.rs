@@ -1,4 +1,5 @@
-//! Follows the tutorial in `docs/simulator.md`: its code is the simulator's, and its command reaches what it has added.
+//! Keeps the tutorial in `docs/simulator.md` correct. Its code blocks must match the simulator's sources, its command
+//! must run the fault and workload that it adds, and its oracle must catch a wrong read.
 #![allow(clippy::disallowed_methods, reason = "reads the sources, and runs the command")]
 
 use std::{path::Path, process::Command};
@@ -15,7 +16,7 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The tutorial's code blocks in `language`.
+/// Returns the contents of the tutorial's fenced code blocks that are marked as `language`.
 fn blocks(language: &str) -> Vec<String> {
     let page = read("docs/simulator.md");
     let (_, tutorial) = page.split_once("\n## Tutorial").expect("the page has a tutorial");

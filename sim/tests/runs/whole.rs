@@ -1,4 +1,5 @@
-//! The whole server on madsim, over HTTP and simulated TCP: seeds of the standard swarm, each twice.
+//! Tests the madsim driver, which runs the whole server over HTTP and simulated TCP. Standard seeds must pass and be
+//! deterministic, and the `sim` subcommands must work with this driver.
 #![allow(clippy::disallowed_methods, reason = "looks at what the simulator wrote")]
 
 use std::process::Command;
@@ -18,7 +19,7 @@ fn seeds_are_clean_and_give_the_same_run_again() {
     );
 }
 
-/// The tools take the driver, too.
+/// `sim report`, `run --coverage` and `shrink` also work with `--driver whole`.
 #[test]
 fn a_run_is_drawn_and_its_coverage_told() {
     let folder = std::env::temp_dir().join(format!("kontiki-whole-{}", std::process::id()));

@@ -1,8 +1,8 @@
-//! A client for the corners of the API that a plan's steps leave out: streams of ranges, backups and leaders,
-//! maintenance calls, metadata, hashed passwords, and requests that are odd or must be refused.
+//! A workload for the parts of the API that a plan's client steps don't cover: `RangeStream`, `Snapshot` and `Observe`
+//! streams, maintenance calls, request metadata, hashed passwords, and unusual or invalid requests.
 //!
-//! It is drawn from the seed, and is not part of the plan. Each of its steps is a task of its own, so that a short
-//! fault phase has them all.
+//! Its steps are generated from the seed, and are not stored in the plan. Each step runs as a separate task, so that
+//! all of them fit into a short fault phase.
 
 mod observers;
 mod passwords;
@@ -29,15 +29,17 @@ use crate::{
     plan::Extra,
 };
 
-/// The client's number in traces. The users whom it adds have the next two.
+/// The client number of this workload in traces and the history. The next two numbers are for the clients that log in
+/// as the users it adds.
 const NUMBER: u32 = 870;
 
 const PATIENCE: Micros = 3_000_000;
 
-/// How many steps it takes: between these.
+/// The minimum and maximum number of steps that this workload runs.
 const STEPS: (u64, u64) = (12, 60);
 
-/// Keys and bytes.
+/// Response chunk limits, as (keys, bytes). If either limit of the run is at most this, the workload sends more
+/// `RangeStream` requests.
 const SMALL_CHUNK: (usize, usize) = (8, 256);
 
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +53,7 @@ enum Step {
     Idle,
 }
 
-/// Each kind of step, and its greatest weight.
+/// Each kind of step, with the upper bound of its randomly chosen weight.
 const WEIGHTS: [(Step, u64); 7] = [
     (Step::Odd, 16),
     (Step::Refused, 12),
@@ -62,7 +64,7 @@ const WEIGHTS: [(Step, u64); 7] = [
     (Step::Idle, 2),
 ];
 
-/// The workload of a run with [`Extra::WholeApi`].
+/// The workload that covers rarely used RPCs and invalid requests, in runs with [`Extra::WholeApi`].
 pub(crate) struct WholeApi;
 
 impl<H: Host> Workload<H> for WholeApi {
@@ -82,7 +84,7 @@ impl<H: Host> Workload<H> for WholeApi {
             .iter()
             .flat_map(|(step, most)| std::iter::repeat_n(*step, rng.between(1, *most) as usize));
         let mut steps: Vec<Step> = steps.collect();
-        // Only with small chunks has a range several parts.
+        // A streamed range has several chunks only if the chunk limits are small.
         if plan.knobs.tuning.chunk_keys_max <= SMALL_CHUNK.0
             || plan.knobs.tuning.chunk_bytes_max <= SMALL_CHUNK.1
         {
@@ -109,11 +111,11 @@ impl<H: Host> Workload<H> for WholeApi {
 
 struct ApiClient<H: Host> {
     world: World<H>,
-    /// It is root.
+    /// The client that sends this workload's requests, as the root user.
     client: Client<H>,
     rng: Rng,
     requests: Requests,
-    /// No call begins later.
+    /// The end of the fault phase, after which this workload starts no more steps.
     until: Micros,
 }
 
@@ -132,12 +134,13 @@ impl<H: Host> ApiClient<H> {
         }
     }
 
-    /// Any member; none when the client's time is over.
+    /// Picks a random member to call. Returns `None` once the fault phase has ended.
     fn member(&self) -> Option<Address> {
         self.world.anywhere(&self.rng).filter(|_| self.world.host.now() < self.until)
     }
 
-    /// A member's revision, so that requests can aim just before and behind it.
+    /// Returns the current revision of `member`, or 1 if it is down, so that requests can use revisions close to the
+    /// current one.
     fn revision(&self, member: Address) -> i64 {
         self.world.handle(member).map_or(1, |handle| handle.header().revision.0)
     }
@@ -150,12 +153,13 @@ impl<H: Host> ApiClient<H> {
         }
     }
 
-    /// How long a reader takes for each part of a stream.
+    /// Picks a random delay for a slow client to wait after each message of a stream. Half of the time it is zero.
     fn pause(&self) -> Micros {
         if self.rng.chance(500_000) { 0 } else { self.rng.log_between(1_000, self.until / 8) }
     }
 
-    /// Changes what a reader is about to get, or compacts it away.
+    /// Overwrites keys, and sometimes compacts to the latest revision, to interfere with a `RangeStream` that is in
+    /// flight.
     async fn disturb(&self, member: Address) {
         if self.world.host.now() >= self.until {
             return;

@@ -1,5 +1,5 @@
-//! Observes elections. `Observe` only looks at the keys below a name, so the candidates of this client's own election
-//! are plain keys that come and go quickly.
+//! Tests the election service's `Observe` stream, as part of the `WholeApi` workload. `Observe` only reads the keys
+//! under an election's name, so this module simulates candidates by quickly putting and deleting plain keys.
 
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
@@ -19,13 +19,14 @@ use crate::{
 
 const ELECTION: &str = "observed";
 
-/// The candidates, and two keys just outside of the election.
+/// Three candidate keys of the observed election, and two keys just outside of its prefix.
 const KEYS: [&str; 5] = ["observed/a", "observed/b", "observed/c", "observed", "observed0"];
 
-/// How long streams stay open in the liveness phase: less than the shortest one lasts.
+/// How long `Observe` streams stay open after the fault phase. This is less than the shortest liveness phase.
 const LINGER: Micros = 400_000;
 
-/// What one stream brought.
+/// The responses that one `Observe` stream delivered, with the election's name and the time at which the stream was
+/// opened.
 struct Observed {
     name: Bytes,
     start: history::Micros,
@@ -33,7 +34,8 @@ struct Observed {
 }
 
 impl<H: Host> ApiClient<H> {
-    /// Observes this client's election and one of the plan's, and judges what came.
+    /// Runs an election with simulated candidates, observes it and one election of the plan's clients, and checks the
+    /// reported leaders against the history.
     pub(super) async fn hold_an_election(&self) {
         let names = [ELECTION.into(), ELECTION.into(), turn_name(true, self.rng.below(2) as u8)];
         let observing = join_all(names.map(|name| self.observe(name)));
@@ -48,7 +50,8 @@ impl<H: Host> ApiClient<H> {
         }
     }
 
-    /// Gives `work` up when it is time to judge.
+    /// Runs `work`, and cancels it `LINGER` after the end of the fault phase, when the observed responses must be
+    /// checked.
     async fn in_time(&self, work: impl Future) {
         tokio::select! {
             biased;
@@ -57,7 +60,8 @@ impl<H: Host> ApiClient<H> {
         }
     }
 
-    /// Candidates come, proclaim and go, often several at once.
+    /// Simulates candidates that campaign, proclaim and resign, by putting and deleting their keys until the fault
+    /// phase ends. Several calls often run concurrently.
     async fn stand(&self) {
         let rounds = self.rng.log_between(4, 16);
         while let Some(member) = self.member() {
@@ -77,7 +81,8 @@ impl<H: Host> ApiClient<H> {
         }
     }
 
-    /// Observes an election, at another member whenever the stream ends.
+    /// Observes the election `name` until the fault phase ends, and reopens the stream on a random member whenever it
+    /// closes. Returns the responses of each stream.
     async fn observe(&self, name: Bytes) -> Vec<Observed> {
         let mut all = Vec::new();
         while let Some(member) = self.member() {

@@ -1,6 +1,7 @@
-//! Users whose password is given as a hash, or who have none; and what a user without roles must not do.
+//! Tests users with a pre-hashed password or no password, and checks that a user without roles is denied privileged
+//! RPCs. This is part of the `WholeApi` workload.
 //!
-//! The history has the password that a call amounts to, so that the oracle of authorization judges each login.
+//! The history records the equivalent plain-text password, so that the authorization oracle can check each login.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kontiki::{
@@ -24,20 +25,22 @@ use crate::{
 const HASHED: &str = "hashed";
 const WITHOUT: &str = "passwordless";
 
-/// A password as a client hashes it.
+/// Returns the base64-encoded bcrypt hash of `password`, as a client sends it in `hashed_password`.
 fn hash(password: &str) -> String {
     STANDARD.encode(Bcrypt(4).hash(password, [7; 16]))
 }
 
 impl<H: Host> ApiClient<H> {
-    /// Adds the users and logs in as them. None if a step failed, or the time ran out.
+    /// Adds either a user without a password or one with a hashed password, and tries to log in as that user. Returns
+    /// `None` if a step failed or the fault phase has ended.
     pub(super) async fn add_users(&self) -> Option<()> {
-        // By then most plans have turned authorization on.
+        // By this time, most plans have enabled authentication.
         self.world.until(self.rng.between(self.until / 3, self.until * 3 / 4)).await;
         if self.rng.chance(400_000) { self.add_without_password().await } else { self.add_with_hash().await }
     }
 
-    /// Sends one call, and records another that must have the same effect.
+    /// Sends the request `sent`, but records the equivalent request `recorded` in the history. Returns `None` unless
+    /// the call succeeded.
     async fn change(&self, sent: impl Into<Call>, recorded: impl Into<Call>) -> Option<()> {
         let member = self.member()?;
         // This also gets a token, if one is needed.
@@ -75,7 +78,7 @@ impl<H: Host> ApiClient<H> {
     }
 
     async fn add_with_hash(&self) -> Option<()> {
-        // As in etcd, a hash counts only in a change of password that has no plain one.
+        // As in etcd, `hashed_password` is used only by a password change whose plain password is empty.
         let (name, ignored, last) = (HASHED.to_owned(), hash("ignored"), Passwords::first(HASHED));
         let options = self.rng.chance(500_000).then(authpb::UserAddOptions::default);
         let add = pb::AuthUserAddRequest {
@@ -97,7 +100,8 @@ impl<H: Host> ApiClient<H> {
         self.trespass().await
     }
 
-    /// Asks for what needs a role, as a user who has none. The oracle of authorization sees none of these requests.
+    /// Sends privileged requests as a user without roles, and checks that they are denied. They are not recorded in the
+    /// history, so the authorization oracle does not see them.
     async fn trespass(&self) -> Option<()> {
         let (client, member) = (Client::new(self.world.clone(), NUMBER + 1, PATIENCE), self.member()?);
         client.become_user(Some(HASHED.to_owned()));

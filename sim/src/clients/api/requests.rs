@@ -1,4 +1,5 @@
-//! Draws requests at the edges of what the API takes. The oracles say which of them are valid.
+//! Generates random requests with boundary values and unusual combinations of options, for the `WholeApi` workload. The
+//! oracles decide which of them are valid.
 
 use bytes::Bytes;
 use kontiki::wire::{
@@ -14,12 +15,13 @@ use crate::{
     history::{Call, Settings},
 };
 
-/// Limits of requests up to this are also approached from below; a larger value would be costly to store.
+/// The largest request size limit, in bytes, for which a put just below the limit is generated. Larger values would be
+/// expensive to store.
 const STORED_BYTES_MAX: usize = 200_000;
 
 pub(super) struct Requests {
     rng: Rng,
-    /// How many of the plan's keys are used.
+    /// The number of distinct keys that the generated requests use. They are the same keys that the plan's clients use.
     keys: u64,
     request_bytes_max: usize,
 }
@@ -49,7 +51,7 @@ impl Requests {
         if self.rarely() { Bytes::new() } else { key(self.rng.below(self.keys) as u8) }
     }
 
-    /// A key and a range's end, which may be before the key or equal to it.
+    /// Returns a random `(key, range_end)` pair. The end may be equal to the key, or sort before it.
     fn span(&self) -> (Bytes, Bytes) {
         match self.rng.below(5) {
             0 => (self.key(), Bytes::new()),
@@ -59,22 +61,23 @@ impl Requests {
         }
     }
 
-    /// One that no other write has.
+    /// Returns a unique value for a put, so that the oracles can tell writes apart.
     pub fn value(&self) -> Bytes {
         format!("api {:x}", self.rng.bits()).into()
     }
 
-    /// A number near `now`, or at an end of its type.
+    /// Returns a random number that is either close to `now` or a boundary value: 1, -1, `i64::MIN` or `i64::MAX`.
     fn near(&self, now: i64) -> i64 {
         *self.rng.pick(&[now, now, now - 1, now - 3, now + 1, 1, -1, i64::MIN, i64::MAX])
     }
 
-    /// One of the `known` values of an enum, or rarely another.
+    /// Returns a random value of a protobuf enum that has `known` variants. Rarely, the value is invalid.
     fn variant(&self, known: u64) -> i32 {
         if self.rarely() { *self.rng.pick(&[known as i32, 99, -1]) } else { self.rng.below(known) as i32 }
     }
 
-    /// A range of a member that is at revision `now`. Each filter and order comes in `special` of a million.
+    /// Generates a range request for a member at revision `now`. `special` is the probability, per million, of each
+    /// revision filter; arbitrary sort options are twice as likely.
     pub fn range(&self, now: i64, special: u32) -> pb::RangeRequest {
         let (rng, (key, range_end)) = (&self.rng, self.span());
         let filter = || if rng.chance(special) { self.near(now) } else { 0 };
@@ -114,7 +117,7 @@ impl Requests {
         pb::DeleteRangeRequest { key, range_end, prev_kv: self.rng.chance(500_000) }
     }
 
-    /// Its operand may be missing, or be of another kind than its target.
+    /// Generates a transaction's comparison, whose operand may be missing or may not match the comparison's target.
     fn compare(&self, now: i64) -> pb::Compare {
         let (key, range_end) = self.span();
         let target = self.variant(5);
@@ -142,7 +145,7 @@ impl Requests {
         pb::TxnRequest { compare, success: branch(), failure: branch() }
     }
 
-    /// A transaction that only reads, often without a read barrier.
+    /// Generates a read-only transaction. Often all its ranges are serializable, so that it needs no read index.
     fn reads(&self, now: i64) -> pb::TxnRequest {
         let serializable = self.rng.chance(600_000);
         let read = |_| {
@@ -157,7 +160,8 @@ impl Requests {
         pb::TxnRequest { compare, success: branch(), failure: branch() }
     }
 
-    /// A transaction with as many operations as are allowed, or one more; a nested one may have some of them.
+    /// Generates a transaction with the maximum allowed number of operations, or one more. Some of the operations may
+    /// be in a nested transaction.
     fn long(&self) -> pb::TxnRequest {
         let list = |length: usize| {
             let compare = pb::Compare { key: key(0), ..Default::default() };
@@ -180,7 +184,8 @@ impl Requests {
         outer
     }
 
-    /// A request of the KV service that ordinary clients don't send.
+    /// Generates an unusual KV request, of a kind that the plan's clients don't send. `now` is the member's current
+    /// revision.
     pub fn odd(&self, now: i64) -> Call {
         match self.rng.below(32) {
             0..6 => self.range(now, 150_000).into(),
@@ -201,7 +206,7 @@ impl Requests {
         pb::PutRequest { key: key(0), value: value.into(), ..Default::default() }
     }
 
-    /// Writes many keys at once, so that ranges have several parts.
+    /// Generates a transaction that puts many keys, so that a streamed range needs several chunks.
     pub fn fill(&self) -> pb::TxnRequest {
         let put =
             |number| pb::PutRequest { key: key(number as u8), value: self.value(), ..Default::default() };
@@ -209,7 +214,7 @@ impl Requests {
         then(some.map(|number| op(Request::RequestPut(put(number)))).collect())
     }
 
-    /// A maintenance call, or a list of the members. None of them changes anything.
+    /// Generates a maintenance or `MemberList` request that does not change the cluster's state.
     pub fn query(&self, now: i64) -> Call {
         let alarm = |action: AlarmAction, kinds| pb::AlarmRequest {
             action: action.into(),
@@ -227,7 +232,7 @@ impl Requests {
         }
     }
 
-    /// A request that can never succeed.
+    /// Generates an invalid request, which every member must reject.
     pub fn refused(&self) -> Call {
         let (rng, id) = (&self.rng, STRANGER);
         let urls = |urls: &[&str]| urls.iter().map(|url| (*url).to_owned()).collect();

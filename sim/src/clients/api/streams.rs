@@ -1,4 +1,5 @@
-//! Reads streams from members: ranges in parts, backups, and streams on which nothing happens.
+//! Opens and checks response streams: `RangeStream`, `Snapshot` (backups), and idle watch and keep-alive streams. The
+//! `WholeApi` workload uses all of them, and other parts of the simulator take backups through this module.
 
 use std::path::Path;
 
@@ -34,27 +35,28 @@ use crate::{
     history::{Call, Reply},
 };
 
-/// A trace shows so much of a part.
+/// The maximum number of characters of a stream message that the trace shows.
 const TRACED_CHARS_MAX: usize = 2_000;
 
-/// About when a real member closes the connection of a stalled reader that keeps others waiting.
+/// Approximately how long a real member waits before it closes the connection of a stalled reader that blocks other
+/// clients.
 const EVICTED_AFTER: Micros = 2_500_000;
 
-/// The client's end of a stream.
+/// The client's end of a response stream from a member.
 pub(crate) struct Incoming<H: Host> {
     client: Client<H>,
     member: Address,
     opening: Opening,
     parts: mpsc::Receiver<Result<Part, Status>>,
     visit: Option<Visit>,
-    /// Whether a part has come.
+    /// Whether the stream has delivered its first message or error.
     admitted: bool,
 }
 
 impl<H: Host> Incoming<H> {
     /// Opens a stream. None if the member can't be reached.
     pub async fn open(client: &Client<H>, member: Address, opening: Opening) -> Option<Self> {
-        // Who the client is when it sends the request: it may log in while that travels.
+        // Read the credentials at the time of sending, since the client may log in while the request is in flight.
         let (world, proof) = (&client.world, client.shown().0);
         let (process, api) = client.within(client.reach(member)).await?.ok()?;
         let call = if let Opening::RangeStream(range) = &opening { Some(range.clone().into()) } else { None };
@@ -64,7 +66,8 @@ impl<H: Host> Incoming<H> {
         Some(Self { client: client.clone(), member, opening, parts, visit, admitted: false })
     }
 
-    /// The next part, as it leaves the member. There is none after an end or an error.
+    /// Receives, traces and checks the next message at the moment it leaves the member, without network delay. Don't
+    /// call it again after the stream's end or an error.
     pub async fn leaving(&mut self) -> Result<Part, Status> {
         let part = self.parts.recv().await.unwrap_or_else(|| Err(connection_reset()));
         let (probe, client) = (&self.client.world.probe, self.client.number);
@@ -83,7 +86,7 @@ impl<H: Host> Incoming<H> {
         part
     }
 
-    /// The next part, as it reaches the client. None if the client gives up.
+    /// Receives the next message of the stream, including the network delay. Returns `None` if the client times out.
     pub async fn next(&mut self) -> Option<Result<Part, Status>> {
         let client = self.client.clone();
         let next = async {
@@ -94,12 +97,13 @@ impl<H: Host> Incoming<H> {
         client.within(next).await
     }
 
-    /// The member's state around the stream so far, unless its process has ended.
+    /// Returns the member's state at the opening of the stream and now, for the API oracle. Returns `None` if the
+    /// member's process has exited since.
     pub fn served(&self) -> Option<Served> {
         self.visit.as_ref()?.so_far(&self.client.world, None)
     }
 
-    /// Fails the run if something is wrong with the stream.
+    /// Fails the run with a violation of `rule` if `wrong` contains the description of a problem with this stream.
     pub fn fail_if(&self, rule: &str, wrong: Option<String>) {
         let (world, opening, member) = (&self.client.world, &self.opening, self.member);
         world.fail_if(
@@ -107,7 +111,7 @@ impl<H: Host> Incoming<H> {
         );
     }
 
-    /// Gets a token for the next time, if the stream failed for want of one.
+    /// Logs in if `status` reports a missing or outdated auth token, so that the next request can succeed.
     pub async fn learn_from(&self, status: &Status) {
         if asks_who(status.message()) {
             self.client.log_in(self.member).await;
@@ -116,7 +120,8 @@ impl<H: Host> Incoming<H> {
 }
 
 impl<H: Host> ApiClient<H> {
-    /// Reads a range in parts. In the history it is a `Range`, with the parts joined.
+    /// Sends a random `RangeStream` request and checks the response. The history records it as a `Range` call, with the
+    /// chunks joined.
     pub(super) async fn stream_a_range(&self, client: &Client<H>, member: Address) {
         if self.rng.chance(300_000) {
             self.client.call(member, self.requests.fill()).await;
@@ -149,7 +154,7 @@ impl<H: Host> ApiClient<H> {
         request: &pb::RangeRequest,
     ) -> Option<Result<pb::RangeResponse, Status>> {
         let (pause, mut parts) = (self.pause(), Vec::new());
-        // A reader that never comes back must not hold up compactions.
+        // A reader that stalls forever must not block compactions.
         let (disturbed, stalls) = (self.rng.chance(400_000), self.rng.chance(100_000));
         let failed = loop {
             match stream.next().await? {
@@ -189,7 +194,7 @@ impl<H: Host> ApiClient<H> {
         Some(Ok(joined))
     }
 
-    /// Keeps a stream open on which nothing is asked, to see how it ends.
+    /// Opens a watch or keep-alive stream, sends no request on it, and checks that it delivers nothing but an error.
     pub(super) async fn idle(&self, client: &Client<H>, member: Address) {
         let opening = self.rng.pick(&[Opening::IdleWatch, Opening::IdleKeepAlive]).clone();
         let Some(mut stream) = Incoming::open(client, member, opening).await else { return };
@@ -202,12 +207,14 @@ impl<H: Host> ApiClient<H> {
     }
 }
 
-/// Takes a backup, with a pause after each part. Returns whether all of it came.
+/// Downloads a backup from `member`, and waits for `pause` after each chunk. Returns whether the backup arrived
+/// complete and valid.
 pub(crate) async fn back_up<H: Host>(client: &Client<H>, member: Address, pause: Micros) -> bool {
     fetch_backup(client, member, pause).await.is_some()
 }
 
-/// Like [`back_up`], but returns the file.
+/// Downloads and verifies a backup from `member`, and waits for `pause` after each chunk. Returns the database file, or
+/// `None` if the download failed.
 pub(crate) async fn fetch_backup<H: Host>(
     client: &Client<H>,
     member: Address,
@@ -228,7 +235,7 @@ pub(crate) async fn fetch_backup<H: Host>(
         client.world.host.sleep(pause).await;
     }
     let file = join_backup(&parts);
-    // The stream ends early, without an error, when its member stops or has lost the leader that the client wants.
+    // The stream ends early, without an error, if the member stops, or loses its leader while the client requires one.
     if file.is_err()
         && Excuse::BackupInterrupted.applies(stream.served().is_none_or(|served| served.leader_changed))
     {

@@ -1,6 +1,8 @@
-//! An operator who sets, changes and removes quotas by prefix, and a client that writes until it meets them.
+//! The workload for prefix quotas: an operator sets, changes and removes quotas, while a client writes until it exceeds
+//! one.
 //!
-//! Both are drawn from the seed. Some prefixes cover the keys of the plan's clients, too.
+//! Their actions are generated from the seed, and are not stored in the plan. Some prefixes also cover the keys of the
+//! plan's clients.
 
 mod oracles;
 
@@ -26,18 +28,19 @@ use crate::{
     plan::Extra,
 };
 
-/// The client's number in traces.
+/// The number that identifies the quota workload's client in traces and the history.
 const NUMBER: u32 = 880;
 
 const TIMEOUT: Micros = 2_000_000;
 
-/// The prefix whose quota never changes. Each write under it creates a key.
+/// The key prefix whose quota is set once and never changes. Each put under this prefix creates a new key.
 const STEADY: &str = "q/steady/";
 
-/// Prefixes whose quotas can be reached.
+/// The key prefixes that get quotas low enough for clients to exceed.
 const TIGHT: [&str; 5] = ["q/", "q/steady/1", "k0", "k00", "k001"];
 
-/// Prefixes whose quotas only count, since the liveness phase writes under them.
+/// The key prefixes that get quotas too high to reach, because the liveness checks write under them. They only test the
+/// usage accounting.
 const LOOSE: [&str; 3] = ["", "k", "lock"];
 
 const NO_LIMITS: QuotaLimits = [None, None];
@@ -51,7 +54,8 @@ struct Quotas<H: Host> {
     record: Mutex<Record>,
 }
 
-/// The workload of a run with [`Extra::Quotas`]. Its oracles run all the time.
+/// The workload that changes and fills prefix quotas, in runs with [`Extra::Quotas`]. Its oracles run periodically
+/// throughout the run.
 pub(crate) struct QuotaClients;
 
 impl<H: Host> Workload<H> for QuotaClients {
@@ -77,12 +81,12 @@ impl<H: Host> Workload<H> for QuotaClients {
 }
 
 impl<H: Host> Quotas<H> {
-    /// Draws a limit of keys, of bytes, or both.
+    /// Returns quota limits that randomly contain the key limit, the byte limit, or both.
     fn limits(&self, keys: u64, bytes: u64) -> QuotaLimits {
         *self.rng.pick(&[[Some(keys), None], [None, Some(bytes)], [Some(keys), Some(bytes)]])
     }
 
-    /// Waits for a drawn time in the rest of the fault phase.
+    /// Sleeps until a random moment in the rest of the fault phase.
     async fn wait(&self) {
         self.world.until(self.rng.between(self.world.host.now(), self.calm_from)).await;
     }
@@ -94,12 +98,13 @@ impl<H: Host> Quotas<H> {
         let tight = if self.world.has(Extra::Proxy) { &TIGHT[..2] } else { &TIGHT };
         let (prefix, least) = *rng.pick(&[(*rng.pick(tight), 0), (*rng.pick(&LOOSE), 1 << 40)]);
         let limits = self.limits(least + rng.log_between(1, 100) - 1, least + rng.log_between(50, 200_000));
-        // Limits never come back, so a quota that is the same before and after a backup was there throughout.
+        // Limits are never reused, so a quota that is equal before and after a backup was in force throughout it.
         let is_repeated = lock(&self.record).changes.iter().any(|change| change.limits == limits);
         self.change(prefix, if is_repeated || rng.chance(300_000) { NO_LIMITS } else { limits }).await;
     }
 
-    /// Requests a change from any member. None unless it is acknowledged.
+    /// Sets the quota of `prefix` through a random member, and records the change for the oracles. Returns `None`
+    /// unless the change is acknowledged.
     async fn change(&self, prefix: &'static str, limits: QuotaLimits) -> Option<()> {
         let (world, member) = (&self.world, self.world.anywhere(&self.rng)?);
         let mut number = 0;
@@ -121,7 +126,7 @@ impl<H: Host> Quotas<H> {
         Some(())
     }
 
-    /// Sets the steady quota, and sends about twice as much as fits, in bursts to all members.
+    /// Sets the quota of `STEADY`, and then sends about twice as many puts as it allows, in bursts to random members.
     async fn fill(&self) {
         let (keys, burst) = (self.rng.log_between(2, 100), self.rng.between(2, 24));
         let limits = self.limits(keys, keys * 70);
@@ -135,7 +140,8 @@ impl<H: Host> Quotas<H> {
         join_all((0..2 + 2 * keys / burst).map(send)).await;
     }
 
-    /// Puts the key of a number, or now and then deletes an earlier key.
+    /// Puts the key `number` under `STEADY` on a random member, or occasionally deletes an earlier key instead. Returns
+    /// `None` unless the call succeeded.
     async fn write(&self, number: u64) -> Option<()> {
         let world = &self.world;
         let member = world.anywhere(&self.rng).filter(|_| world.host.now() < self.calm_from)?;

@@ -1,11 +1,12 @@
-//! Judges quotas while the run goes on. That a refused write has no effect is the rule `linear/refused-but-done`.
+//! The oracles of the quota workload, which run periodically during the run. That a rejected write has no effect is
+//! checked elsewhere, by the rule `linear/refused-but-done`.
 //!
-//! | rule | demands |
+//! | rule | requirement |
 //! |---|---|
-//! | `quota/kept` | a backend has the quotas that were acknowledged up to its index, or later ones |
-//! | `quota/used` | a member's limits and use are what its backend's rows give |
-//! | `quota/refusal` | a refusal names a limit that was in force during the call, over one of the call's puts |
-//! | `quota/exceeded` | acknowledged writes exceed a steady quota by at most one write, and each other member's share |
+//! | `quota/kept` | a backend stores the quotas that were acknowledged up to its applied index, or later ones |
+//! | `quota/used` | the limits and usage that a member reports match its backend rows |
+//! | `quota/refusal` | a quota error names a limit that was in force during the call and covers one of the call's puts |
+//! | `quota/exceeded` | acknowledged writes exceed an unchanging quota by at most one write, plus each other member's share |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,16 +41,17 @@ use crate::{
     plan::Extra,
 };
 
-/// The keys and bytes that one write under [`STEADY`] adds at most.
+/// The maximum quota usage that one put under [`STEADY`] adds, as `[keys, bytes]`.
 const WRITE_MAX: [u64; 2] = [1, 44 + ROW_BYTES];
 
-/// The key and the header of a revision's row. A tombstone's key has one byte more.
+/// The size in bytes of the key and header of a revision's backend row, which counts towards a quota. A tombstone's key
+/// is one byte longer.
 const ROW_BYTES: u64 = 33;
 
 #[derive(Clone, Copy)]
 pub(super) struct Acknowledged {
     pub at: Micros,
-    /// The change's entry is at this index or before.
+    /// An upper bound on the log index of the acknowledged quota change.
     pub index: u64,
 }
 
@@ -63,14 +65,16 @@ pub(super) struct Change {
 #[derive(Default)]
 pub(super) struct Record {
     pub changes: Vec<Change>,
-    /// The keys of acknowledged puts whose member had the steady quota.
+    /// The keys of the acknowledged puts that were sent to a member that had already applied the quota of `STEADY`.
     pub admitted: BTreeSet<Bytes>,
-    /// The members that have applied the steady quota. It binds them after a restart, too, while they replay their logs.
+    /// The members that have ever applied the quota of `STEADY`. They must enforce it after a restart, too, while they
+    /// replay their logs.
     pub bound: BTreeSet<NodeId>,
 }
 
 impl Record {
-    /// The limits that a prefix may have until `end`, for an observer who `has_seen` some changes.
+    /// Returns all limits that `prefix` may have at some time up to `end`. `has_seen` selects the acknowledged changes
+    /// that must already be visible, which rules out the limits that they replaced.
     fn possible(
         &self,
         prefix: &str,
@@ -101,12 +105,13 @@ impl Record {
     }
 }
 
-/// For each key: 1 if it exists, and the bytes of its rows. Tombstones count only if their row's key is beyond `tombstones_after`.
+/// Computes each key's quota usage from the backend, as `[1 if the key exists, bytes of its rows]`. A tombstone counts
+/// only if its row key sorts after `tombstones_after`.
 fn use_by_key(tables: &MemBackend, tombstones_after: &[u8]) -> Result<BTreeMap<Bytes, [u64; 2]>, Fault> {
     let mut keys = BTreeMap::<_, [u64; 2]>::new();
     tables.scan(Table::Rev, b"", None, &mut |row_key, row| {
         let kv = Kv::decode(row).map_err(|error| Fault::corrupt(error.to_string()))?;
-        // Large sizes keep 11 significant bits.
+        // Large sizes are rounded down to 11 significant bits.
         let cut = if row.len() < 32 << 10 { 0 } else { row.len().ilog2() - 10 };
         let used = keys.entry(kv.key).or_default();
         let bytes = ROW_BYTES + u64::from(kv.version == 0) + (row.len() >> cut << cut) as u64;
@@ -122,7 +127,7 @@ fn sum(keys: &BTreeMap<Bytes, [u64; 2]>, counts: impl Fn(&Bytes) -> bool) -> [u6
 }
 
 impl<H: Host> Quotas<H> {
-    /// Runs the oracles at growing intervals, until `end` or the first failure.
+    /// Runs the quota oracles at growing intervals, until `end` or the run's first failure.
     pub(super) async fn judge(&self, end: Micros) {
         let (world, mut judged) = (&self.world, BTreeSet::new());
         while world.host.now() < end && world.failures().is_empty() {
@@ -173,9 +178,9 @@ impl<H: Host> Quotas<H> {
         }
         let Some(compacted) = finished_compaction(&tables) else { return Ok(()) };
         let (keys, members) = (use_by_key(&tables, &compacted)?, world.addresses().len() as u64);
-        // Deletions always pass, so no tombstone counts here.
+        // Deletions are never rejected, so tombstones don't count here.
         let admitted = sum(&use_by_key(&tables, &[u8::MAX])?, |key| record.admitted.contains(key));
-        // A member's share follows from the voters that it knows.
+        // A member's share of a quota depends on the number of voters that it knows.
         let parts = if self.changes_members { 1 } else { 2 * members - 1 };
         for ((limit, used), write) in limits_of(STEADY).into_iter().zip(admitted).zip(WRITE_MAX) {
             if let Some(limit) =
@@ -184,7 +189,7 @@ impl<H: Host> Quotas<H> {
                 fail("exceeded", format!("{used} of {limit} are used under {STEADY:?}"));
             }
         }
-        // While entries are applied, the counts are ahead of the rows.
+        // While entries are being applied, the usage counters are ahead of the backend rows.
         let (status, may_be_held) = (handle.status(), world.has(Extra::Holds) && now <= self.calm_from);
         if !Excuse::ChangingUse
             .applies(may_be_held || status.applied.0 != index || status.committed.0 > index)

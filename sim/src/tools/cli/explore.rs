@@ -1,4 +1,5 @@
-//! `explore`.
+//! The `sim explore` command, a coverage-guided search for failing plans. It runs fresh seeds and mutations of the
+//! plans in a `Corpus` on several threads, and writes failing plans to files.
 #![allow(clippy::disallowed_methods, reason = "threads and files of the command, not of a run")]
 
 use std::{
@@ -27,22 +28,23 @@ use crate::{
     tools::explore::{Corpus, cost, features},
 };
 
-/// Runs seeds, keeps the plans that reach something new, and runs mutants of them.
+/// Searches for bugs by coverage: runs seeds, keeps the plans that reach new behaviour, and runs mutations of those
+/// plans.
 #[derive(Debug, Args)]
 pub struct Explore {
     /// Stop after this many CPU seconds.
     #[arg(long, default_value_t = 600)]
     cpu_seconds: u64,
-    /// The first seed.
+    /// The first seed to run.
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// How many of 100 runs are mutants; the others are fresh seeds.
+    /// The percentage of runs that are mutations of kept plans; the others are fresh seeds.
     #[arg(long, default_value_t = 70, value_parser = clap::value_parser!(u32).range(..=100))]
     mutants: u32,
-    /// Start with the plans in this folder, and leave the kept ones there.
+    /// Run the plans in this folder first, and save the plans that reach new behaviour there.
     #[arg(long)]
     corpus: Option<PathBuf>,
-    /// The folder for the plans that fail.
+    /// The folder to which failing plans are written.
     #[arg(long, default_value = ".")]
     out: PathBuf,
     /// Number of parallel runs.
@@ -58,7 +60,7 @@ pub struct Explore {
 #[derive(Default)]
 struct Search {
     corpus: Corpus,
-    /// Plans of the folder that have not run yet.
+    /// The plans from the `--corpus` folder that have not been run yet.
     stored: Vec<Scenario>,
     runs: u64,
     fresh: u64,
@@ -67,7 +69,7 @@ struct Search {
     stopped: bool,
 }
 
-/// One run of an exploration.
+/// One finished run of an exploration: its scenario, its verdict, and the coverage features that it reached.
 pub(super) struct Trial<'a> {
     scenario: &'a Scenario,
     pub verdict: Verdict,
@@ -85,14 +87,14 @@ impl<'a> Trial<'a> {
         self.verdict.took.0 + self.verdict.took.1
     }
 
-    /// Returns whether `corpus` keeps the plan.
+    /// Offers this run's plan to `corpus`. Returns whether it was kept, because it reached new features.
     pub fn add_to(self, corpus: &mut Corpus) -> bool {
         corpus.add(self.scenario, self.reached, cost(&self.verdict))
     }
 }
 
 impl Explore {
-    /// Does it.
+    /// Runs the exploration and prints a summary. The exit code is 1 if any plan failed.
     pub fn execute(self) -> anyhow::Result<ExitCode> {
         anyhow::ensure!(self.swarm.driver() == Driver::Storm, "explore runs only on --driver storm");
         let stored = self.corpus.as_deref().map(read_plans).transpose()?.unwrap_or_default();
@@ -156,7 +158,8 @@ impl Explore {
     }
 }
 
-/// Writes a plan into a file that is named by its contents.
+/// Writes a plan as JSON to a file in `folder` that is named by `prefix` and a hash of the contents. Returns the file's
+/// path.
 fn save(folder: &Path, prefix: &str, scenario: &Scenario) -> anyhow::Result<PathBuf> {
     let json = serde_json::to_string(scenario)?;
     let file = folder.join(format!("{prefix}-{:016x}.json", xxh3_64(json.as_bytes())));

@@ -1,32 +1,36 @@
-//! Which kind of world a seed stands for. Each costly kind has a fixed share of the seeds, and so of the CPU time.
+//! Maps each seed to a kind of simulation for `--worlds mixed`, the default. Each expensive kind gets a fixed share of
+//! the seeds, which bounds its share of the CPU time.
 
-/// A kind of simulated cluster.
+/// A kind of simulation, as selected by `--worlds`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(super) enum Worlds {
     /// All kinds, each with a fixed share of the seeds.
     Mixed,
-    /// Very short runs of the state machine and the API, in which consensus costs little.
+    /// Very short runs that exercise MVCC, watches, leases and auth, and spend little time on consensus.
     Dense,
-    /// Short runs of Raft, membership and storage under frequent faults, in which clients cost little.
+    /// Short runs that exercise Raft, membership and storage under frequent faults, with a light client load.
     Consensus,
-    /// Short runs in which all clients use the same few things, under any fault.
+    /// Short runs under any kind of fault, in which all clients use one feature and the same few keys.
     Tiny,
     /// Long runs with many keys and features.
     Large,
-    /// Faults that hit any number of members: the cluster may stop, but destroys no copy.
+    /// Faults that hit any number of members, even a majority. The cluster may stop, but must not destroy a surviving
+    /// copy of the data.
     Disasters,
-    /// Lives of a backup's archive, with several clusters.
+    /// Backup scenarios, in which several clusters write to and restore from one continuous backup archive.
     Lives,
-    /// Pods with managed membership.
+    /// Kubernetes pods with managed membership, which scale, restart and lose volumes.
     Managed,
-    /// A tiny world and eleven mutants of it.
+    /// A short coverage-guided search: one `tiny` run and eleven mutations of it.
     Explored,
-    /// A power loss at each disk operation of a snapshot install, a repair, a forced start, a takeover or a restore.
+    /// Repeats a snapshot install, a repair, a forced start, a takeover or a restore, with a power loss at each of its
+    /// disk operations.
     PowerLosses,
 }
 
-/// A seed is of the first kind with `seed % period == remainder`, or else dense. The periods give each kind the share of the CPU time
-/// that `docs/reference/simulator.md` states; `sim run` prints the shares.
+/// The seeds of each kind of simulation, as (kind, period, remainder). A seed belongs to the first kind with
+/// `seed % period == remainder`, or else to `Dense`. The periods give each kind the share of CPU time that
+/// `docs/reference/simulator.md` states and `sim run` prints.
 const MIX: [(Worlds, u64, u64); 8] = [
     (Worlds::PowerLosses, 1_024, 509),
     (Worlds::Lives, 512, 253),
@@ -38,12 +42,14 @@ const MIX: [(Worlds, u64, u64); 8] = [
     (Worlds::Consensus, 4, 2),
 ];
 
-/// The same on madsim, where the others are tiny. That driver adds the network, which a dense world hardly uses.
+/// The seeds of each kind of simulation on the madsim driver, as (kind, period, remainder). The remaining seeds are
+/// `Tiny` rather than `Dense`, because this driver adds the network stack, which a dense run hardly uses.
 const MIX_ON_MADSIM: [(Worlds, u64, u64); 3] =
     [(Worlds::Disasters, 32, 31), (Worlds::Large, 8, 0), (Worlds::Tiny, 1, 0)];
 
 impl Worlds {
-    /// The kind of a mixed `seed`, among the kinds that `is_possible`, and how many seeds of that kind come before it.
+    /// Returns the kind of simulation that `seed` has under `--worlds mixed`, and the seed's index among the seeds of
+    /// that kind. Kinds that `is_possible` rejects are skipped.
     pub fn of_mixed(seed: u64, on_madsim: bool, is_possible: impl Fn(Self) -> bool) -> (Self, u64) {
         let mix: &[_] = if on_madsim { &MIX_ON_MADSIM } else { &MIX };
         let found =
@@ -51,7 +57,7 @@ impl Worlds {
         found.map_or((Self::Dense, seed), |(kind, period, _)| (*kind, seed / period))
     }
 
-    /// The value of `--worlds`.
+    /// Returns the name of this kind as a value of `--worlds`.
     pub fn name(self) -> String {
         clap::ValueEnum::to_possible_value(&self).map(|value| value.get_name().to_owned()).unwrap_or_default()
     }

@@ -1,6 +1,6 @@
-//! The simulator's commands.
+//! The subcommands of the `sim` binary, with their arguments and output.
 //!
-//! Exit codes: 0 for nothing wrong, 1 for a violation, 2 for a command that could not be carried out.
+//! The exit code is 0 if no violation was found, 1 for a violation, and 2 if the command could not run.
 
 mod explore;
 mod mix;
@@ -18,7 +18,7 @@ use clap::Subcommand;
 pub use self::explore::Explore;
 pub(super) use self::source::read;
 
-/// What the simulator can do.
+/// The subcommands of `sim` that run, debug and check simulations.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Runs seeds and checks each history with the oracles.
@@ -31,7 +31,7 @@ pub enum Command {
     Report(report::Report),
     /// Checks a recorded history with the oracles.
     Check(run::Check),
-    /// Runs one plan on madsim: what `run --driver whole` starts for each seed.
+    /// Runs one plan on madsim. `run --driver whole` starts this internal command for each seed.
     #[command(hide = true)]
     One(run::One),
     /// Applies known bugs as patches, and counts how many the simulator catches.
@@ -39,7 +39,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Does it.
+    /// Runs the subcommand, and returns the exit code of the process.
     pub fn execute(self) -> anyhow::Result<ExitCode> {
         match self {
             Self::Run(run) => run.execute(),

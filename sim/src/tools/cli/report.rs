@@ -1,4 +1,5 @@
-//! `report`.
+//! The `sim report` command. It runs one seed or plan with tracing, and writes the HTML page that `tools::report`
+//! renders from the trace.
 
 use std::{path::PathBuf, process::ExitCode};
 
@@ -10,7 +11,7 @@ use super::{
 };
 use crate::tools::report;
 
-/// Writes one self-contained page that shows a run.
+/// Writes a self-contained HTML page that shows a run.
 #[derive(Debug, Args)]
 pub struct Report {
     #[command(flatten)]
@@ -24,7 +25,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Does it.
+    /// Runs the plan, writes its HTML report, and prints the file's path and the first violation.
     pub fn execute(self) -> anyhow::Result<ExitCode> {
         let scenario = self.source.scenario()?;
         let verdict = alone(self.source.driver(), &scenario, true)?;

@@ -1,4 +1,5 @@
-//! `run` and `replay`.
+//! The commands `sim run`, `replay`, `check` and the internal `one`. It also has the functions with which the other
+//! commands execute a plan in a fresh thread or process.
 #![allow(clippy::disallowed_types, reason = "a person waits: a run itself never looks at this clock")]
 
 use std::{
@@ -35,20 +36,21 @@ use crate::{
     },
 };
 
-/// How many kinds of faults the progress line has.
+/// The maximum number of fault kinds that the progress line shows.
 const FAULTS_SHOWN_MAX: usize = 4;
 
-/// Searches that the oracles may give up: so many always, and one in so many runs.
+/// The number of inconclusive oracle searches that `sim run` always tolerates. With many runs, it tolerates one per
+/// `UNDECIDED_EACH` runs.
 const UNDECIDED_ALWAYS: u64 = 3;
 const UNDECIDED_EACH: u64 = 50;
 
-/// Set for the process of one run, if its requests are to be counted.
+/// The environment variable that tells a run's child process to count the API requests that it sends, for `--reach`.
 const COUNT_REQUESTS: &str = "SIM_COUNT_REQUESTS";
 
 /// Runs seeds and checks each history with the oracles.
 #[derive(Debug, Args)]
 pub struct Run {
-    /// One seed.
+    /// Run only this seed.
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
     /// The seeds A..B, excluding B; A.. runs until interrupted.
@@ -72,7 +74,8 @@ pub struct Run {
     /// Print which methods, request fields and enum values of the API the clients sent.
     #[arg(long)]
     reach: bool,
-    /// Name each seed that reaches all these events or excuses of the summary, on standard error.
+    /// Print to standard error each seed whose run has all of these events or exemptions ("excuses"), named as in the
+    /// summary.
     #[arg(long, value_name = "EVENT")]
     reaching: Vec<String>,
     /// Stop after this many CPU seconds.
@@ -82,7 +85,7 @@ pub struct Run {
     swarm: SwarmArguments,
 }
 
-/// Runs one seed and prints what happened.
+/// Runs one seed and prints its trace.
 #[derive(Debug, Args)]
 pub struct Replay {
     #[command(flatten)]
@@ -93,7 +96,7 @@ pub struct Replay {
     /// Omit messages between members.
     #[arg(long)]
     quiet: bool,
-    /// Print what the members log, before the trace.
+    /// Print the members' logs before the trace.
     #[arg(long)]
     log: bool,
 }
@@ -106,7 +109,7 @@ fn seeds(text: &str) -> Result<(u64, u64), String> {
     if from < to { Ok((from, to)) } else { Err(format!("{text:?} is empty")) }
 }
 
-/// Runs a plan on a thread of its own, so that nothing of an earlier run is left in it.
+/// Runs a plan on a fresh thread of this process, so that no thread-local state of an earlier run affects it.
 ///
 /// # Errors
 /// If the thread can't be started.
@@ -126,7 +129,7 @@ pub fn alone(driver: Driver, scenario: &Scenario, keep_trace: bool) -> anyhow::R
     })
 }
 
-/// Gives the run of a seed a new thread with a large stack.
+/// Calls `run` on a new thread that has a large stack and is named after `seed`, and waits for its verdict.
 ///
 /// # Errors
 /// If the thread can't be started.
@@ -137,7 +140,8 @@ pub fn on_own_thread(seed: u64, run: impl FnOnce() -> Verdict + Send + 'static) 
     run.join().map_err(|_| anyhow::anyhow!("the run's thread panicked outside the run"))
 }
 
-/// Runs a plan, such that it gives the same again wherever it is run.
+/// Runs a plan reproducibly, without a trace: on a fresh thread for the event-loop driver, and in a child process for
+/// madsim.
 ///
 /// # Errors
 /// If the run's thread or process can't be started.
@@ -148,8 +152,9 @@ pub fn once(driver: Driver, scenario: &Scenario) -> anyhow::Result<Verdict> {
     }
 }
 
-/// Runs a plan on madsim in a process of its own, as `replay` does: tokio draws the order in which it wakes those who
-/// watch a value from a generator that counts the threads of the process.
+/// Runs a plan on madsim in a child process, so that the result matches `replay`. A fresh thread is not enough: tokio
+/// wakes the receivers of a `watch` channel in a random order, whose seed depends on the number of threads that the
+/// process has started.
 fn elsewhere(scenario: &Scenario) -> anyhow::Result<Verdict> {
     let own = std::env::current_exe().context("find the simulator's executable")?;
     let mut child = Command::new(own)
@@ -168,12 +173,13 @@ fn elsewhere(scenario: &Scenario) -> anyhow::Result<Verdict> {
     Ok(verdict)
 }
 
-/// Runs the plan that comes in, on madsim, and prints the verdict and the requests that it reached; all as JSON.
+/// Reads a plan from standard input, runs it on madsim, and prints the verdict and the API coverage. Input and output
+/// are JSON.
 #[derive(Debug, Args)]
 pub struct One {}
 
 impl One {
-    /// Does it.
+    /// Runs the plan on standard input with the madsim driver, and prints the result as JSON.
     pub fn execute(&self) -> anyhow::Result<ExitCode> {
         let plan = serde_json::from_reader(std::io::stdin()).context("stdin is not a valid plan")?;
         if std::env::var_os(COUNT_REQUESTS).is_some() {
@@ -185,15 +191,15 @@ impl One {
     }
 }
 
-/// Judges a recorded history: one of a real cluster, say.
+/// Checks a recorded history with the oracles, for example one from a real cluster.
 #[derive(Debug, Args)]
 pub struct Check {
-    /// The file, in the format of `sim::history::jsonl`.
+    /// The history file, in the JSON Lines format that `sim::history::jsonl` describes.
     file: std::path::PathBuf,
 }
 
 impl Check {
-    /// Does it.
+    /// Checks the history file, and prints its violations. The exit code is 1 unless the history is clean.
     pub fn execute(&self) -> anyhow::Result<ExitCode> {
         let report = crate::check::check_file(&self.file)?;
         for violation in &report.violations {
@@ -207,23 +213,23 @@ impl Check {
     }
 }
 
-/// Totals over many runs.
+/// The statistics and failures that `sim run` accumulates over all its runs.
 #[derive(Debug, Default)]
 struct Totals {
     runs: u64,
     simulated: Duration,
     ran: Duration,
     judged: Duration,
-    /// The seeds and the CPU time of each kind of world.
+    /// For each kind of simulation: the number of seeds run, and their total CPU time.
     kinds: BTreeMap<Worlds, (u64, Duration)>,
     counts: BTreeMap<String, u64>,
     excuses: BTreeMap<Excuse, u64>,
     outcomes: BTreeMap<String, u64>,
     undecided: u64,
-    /// Revisions that were judged with certainty, and all.
+    /// The number of revisions whose contents the oracles could check with certainty, and the number of all revisions.
     revisions: (u64, u64),
     coverage: Coverage,
-    /// Of all that happened in all of them, in whatever order they ended.
+    /// A combined hash of all runs' hashes, which does not depend on the order in which they finished.
     hash: u64,
     failed: Vec<(u64, Verdict)>,
 }
@@ -254,12 +260,12 @@ impl Totals {
         }
     }
 
-    /// Which part of all revisions was judged with certainty.
+    /// Returns the fraction of all revisions that the oracles could check with certainty.
     fn judged_share(&self) -> f64 {
         self.revisions.0 as f64 / self.revisions.1.max(1) as f64
     }
 
-    /// Whether so many searches were given up that it does not tell much that nothing was found.
+    /// Returns whether the oracles gave up so many searches that the absence of violations is inconclusive.
     fn is_blind(&self) -> bool {
         self.undecided > UNDECIDED_ALWAYS.max(self.runs / UNDECIDED_EACH)
     }
@@ -268,7 +274,7 @@ impl Totals {
         self.ran + self.judged
     }
 
-    /// Prints each kind of world with its speed and its share of the CPU time.
+    /// Prints each kind of simulation with its seeds per CPU second and its share of the CPU time.
     fn print_kinds(&self) {
         let describe = |(kind, (seeds, cpu)): (&Worlds, &(u64, Duration))| {
             let (share, speed) =
@@ -281,7 +287,7 @@ impl Totals {
         text::table("worlds", self.kinds.iter().map(describe));
     }
 
-    /// Prints the excuses that were used: first the relaxed checks, then the withheld faults.
+    /// Prints the exemptions that the runs used: first the relaxed checks, then the withheld faults.
     fn print_excuses(&self) {
         for (title, withholds_fault) in
             [("excuses: relaxed checks", false), ("excuses: withheld faults", true)]
@@ -294,12 +300,12 @@ impl Totals {
         }
     }
 
-    /// Simulated seconds for each second of a processor.
+    /// Returns the simulated seconds per CPU second, not counting the oracles' time.
     fn speed(&self) -> f64 {
         self.simulated.as_secs_f64() / self.ran.as_secs_f64().max(1e-9)
     }
 
-    /// For who waits: how fast it goes, and which faults there were.
+    /// Formats the progress line: the simulation speed, the number of failed runs, and the most frequent faults.
     fn line(&self) -> String {
         let mut faults: Vec<(&String, &u64)> =
             self.counts.iter().filter(|(name, _)| coverage::is_fault(name)).collect();
@@ -311,7 +317,7 @@ impl Totals {
     }
 }
 
-/// Shows how far it is; without an end, how far it has come.
+/// Creates the progress bar for the seeds `from..to`, or a spinner with a count if the range is unbounded.
 fn bar(from: u64, to: u64) -> anyhow::Result<ProgressBar> {
     let template = "{pos} seeds, {per_sec}, {elapsed}: {msg}";
     if to == u64::MAX {
@@ -325,7 +331,8 @@ fn bar(from: u64, to: u64) -> anyhow::Result<ProgressBar> {
 }
 
 impl Run {
-    /// Does it.
+    /// Runs the seeds on `jobs` threads, and prints a summary. The exit code is 1 if a run failed or the oracles gave
+    /// up too many searches.
     #[allow(clippy::disallowed_methods)]
     pub fn execute(self) -> anyhow::Result<ExitCode> {
         let (from, to) = self.seed.map_or(self.seeds, |seed| (seed, seed + 1));
@@ -334,7 +341,7 @@ impl Run {
             reach::enable();
         }
         let stop = Arc::new(AtomicBool::new(false));
-        // A second Ctrl-C ends it at once, the first when the runs under way are over.
+        // The first Ctrl-C lets the runs in progress finish. A second one exits at once.
         signal_hook::flag::register_conditional_default(signal_hook::consts::SIGINT, stop.clone())?;
         signal_hook::flag::register(signal_hook::consts::SIGINT, stop.clone())?;
         let began = Instant::now();
@@ -478,13 +485,13 @@ impl Run {
     }
 }
 
-/// Two runs of a seed that are not the same, by their hashes.
+/// Returns a determinism violation if the hashes of two runs of the same seed differ.
 fn differ(one: u64, other: u64) -> Option<String> {
     (one != other).then(|| format!("determinism: two runs differ: {one:016x} and {other:016x}"))
 }
 
 impl Replay {
-    /// Does it.
+    /// Runs the seed or plan, and prints its trace and violations. The exit code is 1 if the run failed.
     pub fn execute(self) -> anyhow::Result<ExitCode> {
         let scenario = self.source.scenario()?;
         if self.log {

@@ -1,4 +1,5 @@
-//! `shrink`.
+//! The `sim shrink` command. It minimizes a plan with `tools::shrink` within a time limit, and writes the result to a
+//! file that `replay` and `report` can read.
 #![allow(clippy::disallowed_types, reason = "a person waits: a run itself never looks at this clock")]
 
 use std::{
@@ -21,7 +22,7 @@ use crate::{
     tools::shrink,
 };
 
-/// Minimizes a failing run, or a clean one that reaches a situation.
+/// Minimizes the plan of a failing run, or of a passing run that reaches certain events.
 #[derive(Debug, Args)]
 pub struct Shrink {
     #[command(flatten)]
@@ -32,13 +33,15 @@ pub struct Shrink {
     /// Time limit in seconds.
     #[arg(long, default_value_t = 300)]
     budget: u64,
-    /// Keep this event or excuse of `run`'s summary in a clean run, instead of a violation. The file names it, as a pinned plan must.
+    /// Shrink only as long as the run still has this event or exemption ("excuse"), named as in the summary of `run`.
+    /// This also works for a passing run. The output file lists the event, as a pinned plan must.
     #[arg(long, value_name = "EVENT")]
     reaching: Vec<String>,
 }
 
 impl Shrink {
-    /// Does it.
+    /// Minimizes the plan and writes it to a file. The exit code is 2 if there is neither a violation nor an event to
+    /// preserve.
     #[allow(clippy::disallowed_methods, reason = "a person waits")]
     pub fn execute(self) -> anyhow::Result<ExitCode> {
         let scenario = self.source.scenario()?;

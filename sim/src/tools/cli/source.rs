@@ -1,4 +1,5 @@
-//! Where a command's plan comes from: a seed of the swarm, or a file.
+//! The arguments that select the plan to run, which the `sim` subcommands share. A plan is either generated from a seed
+//! and some options, or read from a JSON file.
 
 use std::{
     path::{Path, PathBuf},
@@ -17,25 +18,26 @@ use crate::{
     tools::explore::Corpus,
 };
 
-/// What runs the server.
+/// The executor that runs the simulated cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Driver {
-    /// The simulator's own event loop, without gRPC: fast.
+    /// The simulator's own event loop. It is fast, because requests go straight to the gRPC router, without HTTP/2 or
+    /// TCP.
     Storm,
-    /// madsim, with gRPC: thorough.
+    /// madsim. It is slower, but also runs the production HTTP/2 and gRPC stack over simulated TCP.
     Whole,
 }
 
-/// How many runs the exploration of a seed has.
+/// The maximum number of runs in the short coverage-guided search of one `Worlds::Explored` seed.
 const EXPLORED_RUNS: usize = 12;
 
-/// What kind of runs.
+/// The options that determine which plan a seed generates, and which driver runs it.
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub struct SwarmArguments {
     /// The executor that runs the server.
     #[arg(long, value_enum, default_value_t = Driver::Storm)]
     driver: Driver,
-    /// The kind of simulated cluster.
+    /// The kind of simulation to generate from each seed.
     #[arg(long, value_enum, default_value_t = Worlds::Mixed)]
     worlds: Worlds,
     /// Maximum length of the fault phase, in virtual seconds.
@@ -50,12 +52,12 @@ pub struct SwarmArguments {
     /// Inject no faults.
     #[arg(long)]
     fair_weather: bool,
-    /// Give each world these extras, besides those that its seed draws.
+    /// Enable these scenario options ("extras") in every run, in addition to those that its seed selects.
     #[arg(long, value_delimiter = ',', value_parser = extra, value_name = "EXTRA")]
     with: Vec<Extra>,
 }
 
-/// Parses the name that an extra has in a plan's file.
+/// Parses a value of `--with`: the name of a scenario option, as it is written in a plan file.
 fn extra(name: &str) -> serde_json::Result<Extra> {
     serde_json::from_value(name.into())
 }
@@ -75,12 +77,12 @@ impl Default for SwarmArguments {
 }
 
 impl SwarmArguments {
-    /// What runs the server.
+    /// Returns the driver that `--driver` selects.
     pub const fn driver(&self) -> Driver {
         self.driver
     }
 
-    /// Whether a kind of world can run with the other arguments.
+    /// Checks that simulations of `kind` are compatible with the other options. The error explains the conflict.
     fn is_possible(&self, kind: Worlds) -> Result<(), &'static str> {
         let is_fixed = self.fair_weather || self.members > 0;
         match kind {
@@ -97,7 +99,7 @@ impl SwarmArguments {
         }
     }
 
-    /// The kind of a seed's world, and how many seeds of that kind come before it.
+    /// Returns the kind of simulation that `seed` generates, and the seed's index among the seeds of that kind.
     pub(super) fn kind(&self, seed: u64) -> (Worlds, u64) {
         match self.worlds {
             Worlds::Mixed => {
@@ -107,8 +109,9 @@ impl SwarmArguments {
         }
     }
 
-    /// What a seed means under them, and the CPU time that it took to find out. An explored seed means the first mutant of its
-    /// plan that fails, or else the last.
+    /// Returns the scenario to run for `seed`, and the CPU time spent on finding it. For a `Worlds::Explored` seed,
+    /// this runs a short search, and returns the first plan that fails, or else the last mutation. Other seeds need no
+    /// search.
     pub(super) fn explored(&self, seed: u64) -> anyhow::Result<(Scenario, Duration)> {
         self.is_possible(self.worlds).map_err(anyhow::Error::msg)?;
         let (mut scenario, mut cpu) = (self.scenario(seed), Duration::ZERO);
@@ -125,7 +128,7 @@ impl SwarmArguments {
         Ok((scenario, cpu))
     }
 
-    /// The plan that a seed draws under them.
+    /// Generates the scenario of `seed` under these options.
     pub fn scenario(&self, seed: u64) -> Scenario {
         let swarm = self.swarm();
         let mut scenario = match self.kind(seed) {
@@ -150,7 +153,7 @@ impl SwarmArguments {
         scenario
     }
 
-    /// The swarm that they ask for.
+    /// Returns the plan generator that these options configure.
     fn swarm(&self) -> Swarm {
         Swarm {
             stormy: self.stormy * 1_000_000,
@@ -160,7 +163,8 @@ impl SwarmArguments {
         }
     }
 
-    /// What of them must be said again for the same plans, with a blank before each.
+    /// Formats the options that differ from their defaults, each with a leading space, for a printed command that
+    /// reproduces the same plans.
     pub fn again(&self) -> String {
         let usual = Self::default();
         let mut said = String::new();
@@ -189,10 +193,10 @@ impl SwarmArguments {
     }
 }
 
-/// Which plan.
+/// The arguments that select one plan: a seed with its options, or a plan file.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Source {
-    /// The seed.
+    /// The seed from which to generate the plan.
     #[arg(required_unless_present = "plan", conflicts_with = "plan")]
     pub(super) seed: Option<u64>,
     /// Read the plan from a JSON file instead of generating it from a seed.
@@ -203,7 +207,7 @@ pub struct Source {
 }
 
 impl Source {
-    /// The plan, with its extras.
+    /// Returns the selected plan with its scenario options, read from the file or generated from the seed.
     ///
     /// # Errors
     /// If the file can't be read or holds no plan.
@@ -214,12 +218,12 @@ impl Source {
         }
     }
 
-    /// What runs the server.
+    /// Returns the driver that `--driver` selects.
     pub const fn driver(&self) -> Driver {
         self.swarm.driver()
     }
 
-    /// The same source as arguments.
+    /// Formats the command-line arguments that select this plan again, for a printed command.
     pub fn again(&self) -> String {
         match &self.plan {
             Some(path) => self.with_plan(path),
@@ -227,19 +231,20 @@ impl Source {
         }
     }
 
-    /// Another plan on the same driver, as arguments. What else swarms are told matters to seeds alone.
+    /// Formats the command-line arguments that run the plan file `path` on the same driver. The other options are
+    /// omitted, because they only affect plans generated from seeds.
     pub fn with_plan(&self, path: &Path) -> String {
         let swarm = SwarmArguments { driver: self.driver(), ..SwarmArguments::default() };
         format!("--plan {}{}", path.display(), swarm.again())
     }
 }
 
-/// How this program was called, for commands that a reader can run again.
+/// Returns the name by which this program was invoked, for printing commands that the user can copy.
 pub fn program() -> String {
     std::env::args().next().unwrap_or_else(|| "sim".into())
 }
 
-/// The plan in a file.
+/// Reads a plan and its scenario options from a JSON file.
 ///
 /// # Errors
 /// If the file can't be read or holds no plan.
@@ -247,19 +252,19 @@ pub fn read_plan(path: &Path) -> anyhow::Result<Scenario> {
     serde_json::from_str(&read(path)?).with_context(|| format!("{} is not a valid plan", path.display()))
 }
 
-/// A file as text.
+/// Reads a file into a string.
 ///
 /// # Errors
-/// If it can't be read.
+/// If the file can't be read. The error names the path.
 #[allow(clippy::disallowed_methods)]
 pub fn read(path: &Path) -> anyhow::Result<String> {
     std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
 }
 
-/// Writes a file.
+/// Writes `text` to a file, replacing its contents.
 ///
 /// # Errors
-/// If it can't be written.
+/// If the file can't be written. The error names the path.
 #[allow(clippy::disallowed_methods)]
 pub fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     std::fs::write(path, text).with_context(|| format!("write {}", path.display()))

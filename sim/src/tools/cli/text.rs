@@ -1,4 +1,4 @@
-//! Runs as text.
+//! The text output that the `sim` subcommands share: failure summaries, tables of counts, and the lines of a trace.
 
 use super::source::program;
 use crate::{
@@ -6,15 +6,17 @@ use crate::{
     run::Verdict,
 };
 
-/// How many violations of one run are shown.
+/// The maximum number of violations that are printed for one failing run.
 const SHOWN_MAX: usize = 5;
 
-/// Tells of a failing seed; `again` are the arguments that its swarm needs besides.
+/// Prints the violations of a failing seed, and the commands to debug it. `again` holds the options that those commands
+/// need after the seed.
 pub fn failure(seed: u64, again: &str, verdict: &Verdict) {
     failed(&format!("seed {seed}"), &format!("{seed}{again}"), verdict);
 }
 
-/// Tells of a failing run; `source` are the arguments that name it.
+/// Prints the violations of the failing run `name`, and the commands to debug it. `source` holds the command-line
+/// arguments that select its plan.
 pub fn failed(name: &str, source: &str, verdict: &Verdict) {
     println!("{name} fails:");
     for violation in verdict.violations.iter().take(SHOWN_MAX) {
@@ -27,13 +29,13 @@ pub fn failed(name: &str, source: &str, verdict: &Verdict) {
     what_next(source);
 }
 
-/// What else can be done with a failing run.
+/// Prints the `shrink` and `report` commands for the failing run that the arguments `source` select.
 pub fn what_next(source: &str) {
     println!("  shrink: {} shrink {source}", program());
     println!("  report: {} report {source}", program());
 }
 
-/// Counts in columns.
+/// Prints a titled table with one line for each (label, count) row.
 pub fn table(title: &str, rows: impl Iterator<Item = (String, u64)>) {
     println!("{title}:");
     for (what, count) in rows {
@@ -41,7 +43,8 @@ pub fn table(title: &str, rows: impl Iterator<Item = (String, u64)>) {
     }
 }
 
-/// Whether an event is shown.
+/// Returns whether `replay` prints this trace event. `only` restricts the output to one member, and `quiet` omits
+/// messages between members.
 pub fn concerns(traced: &Traced, only: Option<u32>, quiet: bool) -> bool {
     match &traced.event {
         Event::Send { from, to, .. } => !quiet && only.is_none_or(|m| m == *from || m == *to),
@@ -58,7 +61,7 @@ pub fn concerns(traced: &Traced, only: Option<u32>, quiet: bool) -> bool {
     }
 }
 
-/// One event as a line.
+/// Formats a trace event as one line of text, beginning with its virtual time in seconds.
 pub fn line(traced: &Traced) -> String {
     let at = format!("{:>6}.{:06}", traced.at / 1_000_000, traced.at % 1_000_000);
     let what = match &traced.event {

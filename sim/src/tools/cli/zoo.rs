@@ -1,4 +1,5 @@
-//! `zoo`.
+//! The `sim zoo` command, which measures how well the simulator finds bugs. It builds the simulator with each known bug
+//! of `sim/zoo` applied, runs seeds until one fails, and prints a table of the results.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +13,7 @@ use clap::Args;
 use super::source;
 use crate::tools::zoo::{Catch, End, Patch, Row, Scratch, score};
 
-/// Plants historic bugs, one after the other, and counts how many the simulator catches with its standard settings.
+/// Applies known bugs as patches, one at a time, and counts how many the simulator catches with its default settings.
 #[derive(Debug, Args)]
 pub struct Zoo {
     /// Run only these patches, by id.
@@ -27,22 +28,24 @@ pub struct Zoo {
     /// Number of parallel runs.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
-    /// The first seed.
+    /// The first seed to run for each patch.
     #[arg(long, default_value_t = 0)]
     seeds: u64,
-    /// Write the table to sim/zoo/SCORE.md too; rows that are not run now stay there as they are.
+    /// Also write the results to sim/zoo/SCORE.md. The rows of patches that are not run are kept.
     #[arg(long)]
     write: bool,
-    /// Where the scratch copy and its builds are; $KONTIKI_CACHE/zoo or ~/.cache/kontiki/zoo by default.
+    /// The directory for the scratch copy of the sources and its builds. The default is $KONTIKI_CACHE/zoo, or
+    /// ~/.cache/kontiki/zoo.
     #[arg(long)]
     scratch: Option<PathBuf>,
 }
 
-/// The id of the run without a patch.
+/// The id of the score table's row for the control run, which has no patch applied.
 const CONTROL: &str = "control";
 
 impl Zoo {
-    /// Does it.
+    /// Tests each selected patch, and prints the score table. The exit code is 1 if a bug was not caught, a patch is
+    /// broken, or the control run failed.
     pub fn execute(self) -> anyhow::Result<ExitCode> {
         let scratch = Scratch::new(self.scratch.clone().map_or_else(cache, Ok)?)?;
         let patches = scratch.patches()?;
@@ -86,7 +89,8 @@ impl Zoo {
         Ok(if clean && rows.iter().all(caught) { ExitCode::SUCCESS } else { ExitCode::from(1) })
     }
 
-    /// One bug. The scratch copy is as it was afterwards.
+    /// Tests one bug, and returns its row of the score table. It uses the prebuilt program `woven` if there is one, and
+    /// otherwise patches and builds the scratch copy, which it restores afterwards.
     fn row(
         &self,
         scratch: &Scratch,
@@ -102,7 +106,8 @@ impl Zoo {
         Ok(Row { id, tier, oracle, end })
     }
 
-    /// Runs seeds until one fails that does not fail without the bug: a false alarm is no catch.
+    /// Runs seeds on the buggy `program` until one fails that passes on the unpatched `control`, or the CPU budget is
+    /// spent. A seed that fails on both does not count as catching the bug.
     fn hunt(&self, scratch: &Scratch, program: &Path, control: &Path) -> anyhow::Result<Catch> {
         let mut all = Catch::default();
         let mut from = self.seeds;
@@ -130,14 +135,15 @@ fn cache() -> anyhow::Result<PathBuf> {
     Ok(cache.context("no cache directory: set KONTIKI_CACHE or HOME, or pass --scratch")?.join("zoo"))
 }
 
-/// The table in sim/zoo/SCORE.md, which is written anew after each row: a full run takes long.
+/// The score table in `sim/zoo/SCORE.md`. The file is rewritten after each row, because a full run takes a long time.
 struct Table {
     rows: BTreeMap<String, Row>,
     file: PathBuf,
 }
 
 impl Table {
-    /// What is there of these rows, and of the control run.
+    /// Reads the existing score table from `file`, keeping the rows of the patches in `names` and of the control run. A
+    /// missing file gives an empty table.
     fn read(file: PathBuf, names: &[&str]) -> Self {
         let rows = source::read(&file).unwrap_or_default();
         let rows = rows.lines().filter_map(Row::parse).map(|row| (row.id.clone(), row));

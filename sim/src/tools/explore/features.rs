@@ -1,4 +1,5 @@
-//! What a run has reached, as a set of hashes.
+//! Computes the coverage of a run as a set of hashes, called features. The exploration corpus keeps a plan if its run
+//! has a feature that no earlier run had.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +14,7 @@ use crate::{
     run::Verdict,
 };
 
-/// With how many of the calls that began next a call may be paired.
+/// The maximum number of later calls that each call is compared with, to find pairs of concurrent calls.
 const OVERLAPS_MAX: usize = 8;
 
 fn hash(what: impl Hash) -> u64 {
@@ -22,11 +23,12 @@ fn hash(what: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// The features of a run whose verdict has its history:
+/// Returns the coverage features of a run. `verdict` must include the history. There is one feature for:
 ///
-/// - each counted event, with the magnitude of its count;
-/// - each method with each of its outcomes, alone and while another such call was under way at the same member;
-/// - each order of three different things that a member did: kinds of messages, starts and crashes.
+/// - each counted event, with the order of magnitude of its count;
+/// - each RPC method with each of its outcomes, both alone and paired with another call in flight at the same member;
+/// - each sequence of three different actions of a member, where an action is a start, a crash, or sending a kind of
+///   message.
 pub(crate) fn features(verdict: &Verdict) -> BTreeSet<u64> {
     let mut all: BTreeSet<u64> =
         verdict.counts.iter().map(|(what, count)| hash((what, count.checked_ilog(4)))).collect();
@@ -42,7 +44,8 @@ pub(crate) fn features(verdict: &Verdict) -> BTreeSet<u64> {
     all
 }
 
-/// A call's method and how it ended, without the numbers in an error's text.
+/// Hashes a call's method and outcome. Words with digits in an error message are ignored, so that similar errors have
+/// the same hash.
 fn kind(op: &Op) -> u64 {
     let error = match &op.outcome {
         Outcome::Ok(_) => "",

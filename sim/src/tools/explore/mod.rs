@@ -1,12 +1,13 @@
-//! Keeps the plans that reach something new, and mutates them, as a fuzzer does.
+//! The corpus for coverage-guided exploration, which `sim explore` uses. Like a fuzzer's corpus, it keeps the plans
+//! that reach new coverage features, and picks the ones to mutate.
 //!
 //! ```text
 //!   fresh seed ─────────────┬─▶ run ─▶ features ─▶ any new? ─▶ corpus ─┐
 //!                           └──────────────── mutate ◀─────────────────┘
 //! ```
 //!
-//! A run is a function of its plan, so a mutant does what its parent did up to the first change, and goes on from the
-//! rare state that the parent had reached.
+//! A run is a pure function of its plan. So a mutated plan behaves like its parent up to the first change, and
+//! continues from the rare state that the parent reached.
 
 mod features;
 
@@ -15,35 +16,38 @@ use std::collections::BTreeMap;
 pub(crate) use self::features::features;
 use crate::{base::rng::Rng, plan::Scenario, run::Verdict};
 
-/// How many plans are kept. Beyond it, the one goes that is the least rare.
+/// The maximum number of plans in the corpus. When it is full, the least promising plan is evicted.
 const CORPUS_MAX: usize = 2_000;
 
-/// Of so many drawn plans, the most promising is mutated.
+/// The number of plans that are sampled from the corpus to choose the next one to mutate. The most promising of them is
+/// chosen.
 const CANDIDATES: usize = 8;
 
-/// How many calls and messages a run had: what a mutant of its plan will cost.
+/// Estimates the cost of running a mutation of a plan, as the number of client calls and peer messages in the plan's
+/// own run.
 pub(crate) fn cost(verdict: &Verdict) -> u64 {
     (verdict.history.ops.len() + verdict.history.messages.len()) as u64
 }
 
 struct Entry {
     scenario: Scenario,
-    /// What it was the first to reach.
+    /// The coverage features that this plan was the first to reach.
     found: Vec<u64>,
     cost: u64,
     mutants: u64,
 }
 
-/// The plans that have reached something first.
+/// The plans that were the first to reach some coverage feature, and are candidates for mutation.
 #[derive(Default)]
 pub(crate) struct Corpus {
     entries: Vec<Entry>,
-    /// How many runs have had each feature.
+    /// For each coverage feature, the number of runs that have reached it.
     seen: BTreeMap<u64, u64>,
 }
 
 impl Corpus {
-    /// Notes a run. Says whether its plan is kept.
+    /// Counts the coverage features of a finished run, and keeps its plan if any of them is new. Returns whether the
+    /// plan was kept.
     pub fn add(&mut self, scenario: &Scenario, features: impl IntoIterator<Item = u64>, cost: u64) -> bool {
         let is_new =
             |feature: &u64| *self.seen.entry(*feature).and_modify(|runs| *runs += 1).or_insert(1) == 1;
@@ -60,14 +64,15 @@ impl Corpus {
         true
     }
 
-    /// What speaks against a plan: other runs reach what it found, it costs much, or it has had its turns.
+    /// Scores the plan at index `at`; a lower score is more promising. The score grows with the plan's cost, the number
+    /// of times it was mutated, and the number of runs that reach its rarest feature.
     fn burden(&self, at: usize) -> u64 {
         let entry = &self.entries[at];
         let rarest = entry.found.iter().map(|feature| self.seen[feature]).min().unwrap_or(1);
         (rarest + entry.mutants).saturating_mul(entry.cost.max(1))
     }
 
-    /// A plan to mutate next; none while there is none.
+    /// Picks a promising plan to mutate next. Returns `None` if the corpus is empty.
     pub fn pick(&mut self, rng: &Rng) -> Option<Scenario> {
         let kept = self.entries.len();
         let drawn = (0..CANDIDATES.min(kept)).map(|_| rng.below(kept as u64) as usize);
@@ -76,7 +81,7 @@ impl Corpus {
         Some(self.entries[best].scenario.clone())
     }
 
-    /// How many plans are kept, and how many features were reached.
+    /// Returns the number of plans in the corpus, and the number of distinct coverage features reached.
     pub fn size(&self) -> (usize, usize) {
         (self.entries.len(), self.seen.len())
     }

@@ -1,4 +1,5 @@
-//! Makes a run's trace and history into what the page shows.
+//! Converts a run's trace and history into the `Story` that the HTML report displays. It also chooses the initial time
+//! window, and drops events if there are too many.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,13 +16,14 @@ use crate::{
     run::Verdict,
 };
 
-/// How many violations are told of.
+/// The maximum number of violations that a report shows.
 const FINDINGS_MAX: usize = 20;
 
-/// The window that the page opens on: at least and at most this wide.
+/// The minimum and maximum length of the time span before a violation that the report initially shows.
 const WINDOW: (Micros, Micros) = (100_000, 3_000_000);
 
-/// The run for the page.
+/// Builds the data of a run's HTML report. `again` holds the arguments of `sim replay` for this run, and `events_max`
+/// limits the number of events.
 pub fn story(plan: &Plan, verdict: &Verdict, again: &str, events_max: usize) -> Story {
     let history = &verdict.history;
     let findings = findings(verdict);
@@ -79,7 +81,8 @@ fn watch(log: &crate::history::WatchLog) -> Watch {
     }
 }
 
-/// What is wrong, with all that the oracles know of it.
+/// Returns the run's violations for the report, earliest first. It runs the oracles again to learn each violation's
+/// time and the calls and watches involved.
 fn findings(verdict: &Verdict) -> Vec<Finding> {
     let judged: BTreeMap<String, check::Violation> = check::all(&verdict.history)
         .violations
@@ -103,12 +106,12 @@ fn findings(verdict: &Verdict) -> Vec<Finding> {
         },
     };
     let mut findings: Vec<Finding> = verdict.violations.iter().take(FINDINGS_MAX).map(find).collect();
-    // What could be seen first is nearest to the cause. What is seen at once stays in the oracles' order.
+    // The earliest violation is closest to the cause. The sort is stable, so ties keep the oracles' order.
     findings.sort_by_key(|finding| finding.at);
     findings
 }
 
-/// Why a member ended by itself is not told twice in nearly the same words.
+/// Removes the reason from a member's exit mark if the failure mark at the same moment repeats it.
 fn shorten_exits(story: &mut Story) {
     for at in 1..story.marks.len() {
         let (exit, failure) = (&story.marks[at - 1], &story.marks[at]);
@@ -118,7 +121,8 @@ fn shorten_exits(story: &mut Story) {
     }
 }
 
-/// A reader knows members by their lanes, not by their raft ids.
+/// Replaces Raft member ids in the report's texts with `member N`, the label of that member's lane in the diagram. Also
+/// notes which members each violation mentions.
 fn name_members(story: &mut Story, trace: &[Traced]) {
     let ids: BTreeMap<&str, u32> = trace
         .iter()
@@ -141,7 +145,7 @@ fn name_members(story: &mut Story, trace: &[Traced]) {
     }
 }
 
-/// When the run itself noticed a failure.
+/// Returns the time at which the trace records the failure `text`, or the end of the trace if it has no such entry.
 fn failed_at(trace: &[Traced], text: &str) -> Micros {
     let noted = trace.iter().find(
         |traced| matches!(&traced.event, Event::Fault { text: t, .. } if t.strip_prefix("FAILURE: ") == Some(text)),
@@ -149,20 +153,20 @@ fn failed_at(trace: &[Traced], text: &str) -> Micros {
     noted.or(trace.last()).map_or(0, |traced| traced.at)
 }
 
-/// The members that a text names.
+/// Returns each number `N` that occurs as `member N` in `text`.
 fn named_members(text: &str) -> Vec<u32> {
     let number = |behind: &str| behind.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok();
     text.split("member ").skip(1).filter_map(number).collect()
 }
 
-/// A trace being read.
+/// The state that is kept while a run's trace is converted into the report's data.
 #[derive(Default)]
 struct Reading {
-    /// Where a message's number is.
+    /// Maps each peer message's number in the trace to its index in `Story::messages`.
     places: BTreeMap<u64, usize>,
     kinds: BTreeMap<String, usize>,
     members: BTreeSet<u32>,
-    /// Faults of the plan that have not begun yet.
+    /// The plan's faults that have not yet appeared in the trace.
     due: Vec<Timed<Fault>>,
 }
 
@@ -231,7 +235,7 @@ fn take_event(story: &mut Story, reading: &mut Reading, traced: &Traced, calm_fr
             story.applied.push(Applied(at, *member, *index, *term, format!("{hash:016x}")));
         }
         Event::Phase { name } => story.phases.push((at, name.clone())),
-        // The history has them.
+        // Calls and watches are taken from the history instead.
         Event::Call { .. } | Event::Return { .. } | Event::Watch { .. } => {}
     }
 }
@@ -240,7 +244,8 @@ fn ended(how: &str) -> &'static str {
     if how == "Power" { "loses its power: what was not synced may be gone" } else { "is killed" }
 }
 
-/// A fault begins; how long it lasts is in the plan.
+/// Adds a fault that begins at `at` to the report. The trace has only its description `text`, so its duration is looked
+/// up in the plan.
 fn take_fault(
     story: &mut Story,
     reading: &mut Reading,
@@ -257,7 +262,8 @@ fn take_fault(
     story.faults.push(Band { from: at, to, member, name, text: text.to_owned() });
 }
 
-/// Those who called or watched, with names for the simulator's own.
+/// Returns the number and display name of each client that made a call or had a watch. The simulator's own clients get
+/// descriptive names.
 fn clients(story: &Story) -> Vec<(u32, String)> {
     let calls = story.calls.iter().map(|call| call.client);
     let all: BTreeSet<u32> = calls.chain(story.watches.iter().map(|watch| watch.client)).collect();
@@ -270,7 +276,8 @@ fn clients(story: &Story) -> Vec<(u32, String)> {
     all.into_iter().map(|client| (client, name(client))).collect()
 }
 
-/// From the first call involved to the moment of the violation, with something around it.
+/// Returns the time range that the report initially shows: from the earliest call involved in the first violation to
+/// that violation, with a margin on both sides.
 fn window(story: &Story) -> (Micros, Micros) {
     let Some(finding) = story.findings.first() else {
         return (0, story.end.min(WINDOW.1));
@@ -282,7 +289,8 @@ fn window(story: &Story) -> (Micros, Micros) {
     ((finding.at.saturating_sub(width)).saturating_sub(width / 4), end.max(WINDOW.0))
 }
 
-/// Leaves out what is too much: heartbeats first, then what is far from the window.
+/// Drops events until the report has at most `events_max`: first heartbeats, then other messages, then applied batches.
+/// Of each kind, those farthest from the initial window are dropped first.
 fn limit(story: &mut Story, events_max: usize) {
     let (from, to) = story.window;
     let far = |at: Micros| if at < from { from - at } else { at.saturating_sub(to) };

@@ -1,89 +1,91 @@
-//! What the page is given: the run as plain data. Times are microseconds since the run's start.
+//! The data model of the HTML report, which is embedded in the page as JSON and drawn by its script. All times are
+//! virtual microseconds since the start of the run.
 
 use serde::{Serialize, Serializer, ser::SerializeSeq};
 
 use crate::base::units::Micros;
 
-/// A run for the page.
+/// All the data that the HTML report shows about one run.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Story {
     /// The page's title.
     pub title: String,
-    /// The first violation's rule; empty if nothing is wrong.
+    /// The name of the rule that the first violation breaks, or empty if the run passed.
     pub rule: String,
-    /// What the rule promises.
+    /// A plain-language explanation of the violated rule.
     pub words: String,
-    /// What is wrong, by the time at which it could be seen.
+    /// The run's violations, ordered by the time at which each became observable.
     pub findings: Vec<Finding>,
-    /// The command that runs it again.
+    /// The `sim replay` command that reproduces the run.
     pub replay: String,
-    /// The cluster's knobs, for a reader.
+    /// The main settings of the cluster, as (label, formatted value) pairs.
     pub knobs: Vec<(String, String)>,
-    /// Addresses of members.
+    /// The addresses of all members in the run. Each member has a lane in the diagram.
     pub members: Vec<u32>,
-    /// Clients by number and name.
+    /// The clients of the run, as (client number, display name) pairs.
     pub clients: Vec<(u32, String)>,
     /// When the run ended.
     pub end: Micros,
-    /// What is shown first.
+    /// The start and end of the time range that the diagram initially shows.
     pub window: (Micros, Micros),
-    /// Phases by their begin.
+    /// The phases of the run, as (start time, name) pairs.
     pub phases: Vec<(Micros, String)>,
-    /// Kinds of messages, which messages name by place.
+    /// The names of the kinds of peer messages. `Message::kind` is an index into this list.
     pub kinds: Vec<String>,
-    /// Messages between members.
+    /// The Raft messages between members, in the order in which they were sent.
     pub messages: Vec<Message>,
-    /// What a member did or suffered.
+    /// The point events on the members' lanes, such as starts, crashes and changes of leadership.
     pub marks: Vec<Mark>,
-    /// Batches that members' tables took.
+    /// The batches of log entries that members applied to their backends.
     pub applied: Vec<Applied>,
-    /// Faults.
+    /// The injected faults, each with its start and end.
     pub faults: Vec<Band>,
-    /// Clients' calls.
+    /// All calls that clients made during the run.
     pub calls: Vec<Call>,
-    /// Clients' watches.
+    /// All watches that clients created during the run.
     pub watches: Vec<Watch>,
-    /// What was left out for the page's size, one sentence each.
+    /// Sentences that tell the reader which events were omitted to keep the page small.
     pub left_out: Vec<String>,
 }
 
-/// Something wrong.
+/// One violation of a rule, as the report shows it.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Finding {
-    /// The rule.
+    /// The name of the violated rule, such as `linear/stale`.
     pub rule: String,
-    /// What was seen.
+    /// The description of the violation.
     pub text: String,
-    /// When it could first be seen.
+    /// The earliest time at which the violation was observable.
     pub at: Micros,
-    /// Calls involved.
+    /// The ids of the client calls that are involved in the violation.
     pub calls: Vec<u64>,
-    /// Watches involved.
+    /// The ids of the watches that are involved in the violation.
     pub watches: Vec<u64>,
-    /// Members named.
+    /// The addresses of the members that the violation's description mentions.
     pub members: Vec<u32>,
 }
 
-/// A message. Written as an array, since there are many.
+/// A Raft message between two members. It is serialized as an array rather than an object, because a report has many of
+/// them.
 #[derive(Clone, Debug, Default)]
 pub struct Message {
-    /// Its number in the run.
+    /// The message's sequence number in the run's trace.
     pub number: u64,
-    /// Who sent it.
+    /// The address of the member that sent the message.
     pub from: u32,
-    /// To whom.
+    /// The address of the member that the message was sent to.
     pub to: u32,
-    /// Its kind, by place.
+    /// The kind of the message, as an index into `Story::kinds`.
     pub kind: usize,
-    /// The sender's term.
+    /// The Raft term in the message.
     pub term: u64,
-    /// What it says.
+    /// A short description of the message's contents.
     pub detail: String,
-    /// When it was sent.
+    /// The time at which the message was sent.
     pub sent: Micros,
-    /// When it arrived; more than once if it came twice.
+    /// The times at which the message was delivered. There are several if the network duplicated it.
     pub arrived: Vec<Micros>,
-    /// When it was lost, if it was.
+    /// The time at which the network dropped the message, if it did.
     pub lost: Option<Micros>,
 }
 
@@ -103,112 +105,114 @@ impl Serialize for Message {
     }
 }
 
-/// What kind of thing a member did.
+/// The kind of a point event on a member's lane in the report's diagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MarkKind {
-    /// Its process starts.
+    /// The member's process started.
     Start,
-    /// It serves.
+    /// The member finished starting, and began to serve.
     Up,
-    /// It ended by itself.
+    /// The member's process exited on its own.
     Exit,
-    /// It was ended.
+    /// The member was killed, or lost power.
     Crash,
-    /// It leads from now on.
+    /// The member became the leader.
     Lead,
-    /// It follows from now on.
+    /// The member became a follower.
     Follow,
-    /// A check of the run itself failed.
+    /// A check that runs during the simulation reported a violation.
     Failure,
 }
 
-/// Something at a moment on a member's lane; member 0 is the whole cluster.
+/// A point event on a member's lane in the report's diagram, such as a start, a crash or an election win.
 #[derive(Clone, Debug, Serialize)]
 pub struct Mark {
-    /// When.
+    /// The time of the event.
     pub at: Micros,
-    /// Whose.
+    /// The address of the member, or 0 for an event of the whole cluster.
     pub member: u32,
-    /// What.
+    /// The kind of the event.
     pub kind: MarkKind,
-    /// The term, where it has one.
+    /// The Raft term for a `Lead` or `Follow` event, otherwise 0.
     pub term: u64,
-    /// In words.
+    /// The description of the event that the page displays.
     pub text: String,
 }
 
-/// A batch that tables took: when, whose, the index, its term, the state hash.
+/// A batch of log entries that a member applied to its backend, as (time, member address, applied index, term of that
+/// entry, state hash in hex).
 #[derive(Clone, Debug, Serialize)]
 pub struct Applied(pub Micros, pub u32, pub u64, pub u64, pub String);
 
-/// A fault from its begin to its end.
+/// An injected fault, which the report's diagram draws as a band from its start to its end.
 #[derive(Clone, Debug, Serialize)]
 pub struct Band {
-    /// When it began.
+    /// The time at which the fault began.
     pub from: Micros,
-    /// When it ended.
+    /// The time at which the fault ended.
     pub to: Micros,
-    /// Whose; 0 for one of the network or of all.
+    /// The address of the affected member, or 0 for a fault of the network or of all members.
     pub member: u32,
-    /// Its kind.
+    /// The name of the fault's kind.
     pub name: String,
-    /// All of it.
+    /// The full description of the fault, with its parameters.
     pub text: String,
 }
 
-/// What came of a call.
+/// The outcome of a client's call, as the report classifies it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum How {
-    /// It was answered.
+    /// The call succeeded.
     Ok,
-    /// It was refused and did nothing.
+    /// The call was rejected, and had no effect.
     Refused,
-    /// Nobody knows.
+    /// The call may or may not have taken effect, as after a timeout.
     Unknown,
 }
 
-/// A client's call.
+/// A client's call, as the report shows it.
 #[derive(Clone, Debug, Serialize)]
 pub struct Call {
-    /// Its number.
+    /// The call's id in the history.
     pub id: u64,
-    /// Whose.
+    /// The number of the client that made the call.
     pub client: u32,
-    /// To which member.
+    /// The address of the member that the call was sent to.
     pub member: u32,
-    /// When it began.
+    /// The time at which the client started the call.
     pub from: Micros,
-    /// When it ended; none if it never did.
+    /// The time at which the call returned, or `None` if it never did.
     pub to: Option<Micros>,
-    /// What it asks, in a few words.
+    /// A short description of the request.
     pub asks: String,
-    /// What came of it.
+    /// Whether the call succeeded, was rejected, or has an unknown outcome.
     pub how: How,
-    /// In a few words.
+    /// A short description of the response or error.
     pub got: String,
-    /// Request and answer in full, up to a limit.
+    /// The `Debug` output of the request and its outcome, each truncated to a maximum length.
     pub full: String,
 }
 
-/// A watch on one stream.
+/// A client's watch on one stream, as the report shows it. A watch that is resumed on another stream gets a separate
+/// entry.
 #[derive(Clone, Debug, Serialize)]
 pub struct Watch {
-    /// Its number.
+    /// The watch's id in the history, which is not its id on the wire.
     pub id: u64,
-    /// Whose.
+    /// The number of the client that created the watch.
     pub client: u32,
-    /// At which member.
+    /// The address of the member that served the watch.
     pub member: u32,
-    /// When it began.
+    /// The time at which the client requested the watch.
     pub from: Micros,
-    /// When its stream ended, if it did.
+    /// The time at which the watch's stream ended, if it did.
     pub to: Option<Micros>,
-    /// What it asks.
+    /// A short description of the watch's keys, start revision and options.
     pub asks: String,
-    /// The watch that it carries on.
+    /// The id of the watch on an earlier stream that this watch resumes, if any.
     pub resumes: Option<u64>,
-    /// What came: when, and what.
+    /// The responses that the watch received, as (arrival time, short description) pairs.
     pub heard: Vec<(Micros, String)>,
 }

@@ -1,14 +1,15 @@
-//! A run as one page: what rule it broke, in plain words, and a space-time diagram around that moment.
+//! Renders a run as one HTML page, for `sim report`. The page explains the violated rule in plain words, and shows a
+//! space-time diagram around the moment of the violation.
 //!
 //! ```text
 //!   Plan, Verdict ─▶ collect ─▶ Story (data) ─▶ page.html + page.css + page.js + the data as JSON ─▶ one file
 //! ```
 //!
-//! The page asks for nothing from outside, so it can be sent around and opened years later. It holds all that happened
-//! up to [`EVENTS_MAX`] events; of a longer run heartbeats go first, then what is far from the violation, and the page
-//! says how many.
+//! The page loads no external resources, so it can be shared and opened years later. It holds up to [`EVENTS_MAX`]
+//! events. For a longer run it omits heartbeats first, then the events far from the violation, and says how many are
+//! missing.
 //!
-//! Left out: the bytes of messages and the contents of disks, which `replay` of the same plan has at hand.
+//! The page has neither the bytes of messages nor the contents of disks. To inspect those, `replay` the same plan.
 
 mod collect;
 mod data;
@@ -20,15 +21,17 @@ use crate::{plan::Plan, run::Verdict};
 
 pub use self::data::Story;
 
-/// How many messages, batches and watch responses a page holds: some 10 MB.
+/// The default limit on the number of peer messages, applied batches and watch responses in a report. It keeps the page
+/// at about 10 MB.
 pub const EVENTS_MAX: usize = 60_000;
 
 const HTML: &str = include_str!("page.html");
 const CSS: &str = include_str!("page.css");
-/// What the run was, then how it is shown.
+/// The JavaScript that is embedded in the report: the data model of the run, followed by the code that draws it.
 const JS: &str = concat!(include_str!("model.js"), include_str!("page.js"));
 
-/// The page of a run, whose trace was kept. `again` are the arguments that replay it.
+/// Renders the HTML report of a run. `verdict` must include the trace, and `again` holds the arguments of `sim replay`
+/// that reproduce the run.
 ///
 /// # Errors
 /// If the run can't be written as JSON.
@@ -38,9 +41,10 @@ pub fn page(plan: &Plan, verdict: &Verdict, again: &str, events_max: usize) -> a
     Ok(fill(&story.title, &data))
 }
 
-/// The template with its parts. No part's text is looked at again for marks.
+/// Fills the placeholders of the HTML template with the title, the CSS, the JSON `data` and the script. Inserted text
+/// is not searched for further placeholders.
 fn fill(title: &str, data: &str) -> String {
-    // In a script a page reads on until it sees `</`, and a comment's begin confuses it too.
+    // Escape `<`, because `</` would close the script element, and `<!--` would confuse the HTML parser.
     let data = data.replace('<', "\\u003c");
     let title = title.replace('&', "&amp;").replace('<', "&lt;");
     let parts = [("{{title}}", title.as_str()), ("{{css}}", CSS), ("{{data}}", &data), ("{{js}}", JS)];

@@ -1,4 +1,4 @@
-//! Calls, watches and knobs in a few words.
+//! Formats calls, watches and cluster settings as the short descriptions that the HTML report displays.
 
 use kontiki::wire::etcdserverpb as pb;
 
@@ -12,13 +12,13 @@ use crate::{
     plan::ClusterSettings,
 };
 
-/// How much of a request or an answer is shown.
+/// The maximum number of bytes of a request's or outcome's `Debug` output that the report shows.
 const FULL_MAX: usize = 1_200;
 
-/// How many keys are listed.
+/// The maximum number of keys that the description of a range or watch response lists.
 const KEYS_MAX: usize = 3;
 
-/// At most so many bytes of a text, and a sign if there is more.
+/// Truncates `text` to at most `max` bytes at a character boundary, and appends an ellipsis if anything was removed.
 pub fn cut(mut text: String, max: usize) -> String {
     if text.len() > max {
         let end = (0..=max).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
@@ -28,14 +28,14 @@ pub fn cut(mut text: String, max: usize) -> String {
     text
 }
 
-/// What a call asks.
+/// Returns a short description of a call's request.
 pub fn asks(op: &Op) -> String {
     let all = request::describe(op);
     let all = all.strip_prefix(&format!("client {}'s ", op.client)).unwrap_or(&all);
     cut(all.split(" (call ").next().unwrap_or(all).to_owned(), 200)
 }
 
-/// What came of it.
+/// Returns the class of a call's outcome, and a short description of its response or error.
 pub fn got(op: &Op) -> (How, String) {
     match &op.outcome {
         Outcome::Ok(reply) => {
@@ -68,12 +68,12 @@ fn found(range: &pb::RangeResponse) -> String {
     format!("{} of {} keys: {}{more}", range.kvs.len(), range.count, shown.join(", "))
 }
 
-/// Request and answer in full.
+/// Returns the `Debug` output of a call's request and outcome on two lines, each truncated to `FULL_MAX` bytes.
 pub fn full(op: &Op) -> String {
     format!("{}\n{}", cut(format!("{:?}", op.call), FULL_MAX), cut(format!("{:?}", op.outcome), FULL_MAX))
 }
 
-/// What a watch asks.
+/// Returns a short description of a watch's keys, start revision and options.
 pub fn watches(watch: &WatchLog) -> String {
     let create = &watch.create;
     let span = Span::of_watch(&create.key, &create.range_end);
@@ -95,7 +95,7 @@ pub fn watches(watch: &WatchLog) -> String {
     text
 }
 
-/// What a watch hears.
+/// Returns a short description of a watch response.
 pub fn hears(response: &pb::WatchResponse) -> String {
     let revision = response.header.as_ref().map_or(0, |header| header.revision);
     if response.created && !response.canceled {
@@ -117,7 +117,7 @@ pub fn hears(response: &pb::WatchResponse) -> String {
     cut(format!("{} events: {}{more}", response.events.len(), shown.join(", ")), 400)
 }
 
-/// The knobs that a reader may want to know.
+/// Returns the main settings of the cluster as (label, formatted value) pairs, for the report.
 pub fn knobs(knobs: &ClusterSettings) -> Vec<(String, String)> {
     [
         ("members", knobs.members.to_string()),

@@ -1,12 +1,13 @@
-//! Cutting a list: chunks go as long as what is left still fails.
+//! Delta debugging on a list: removes ever smaller chunks as long as the rest still fails. The shrinker applies it to a
+//! plan's clients, faults and steps.
 
-/// Leaves out of `items` what it can, in chunks that get smaller, as long as `fails` holds of the rest; `fails` gives
-/// none when there is no time left. At the end, without a lack of time, no single item can be left out.
+/// Removes as many of `items` as possible, in chunks of decreasing size, while `fails` stays true for the rest. `fails`
+/// returns `None` when the time budget is spent. Unless that happens, no single item can be removed from the result.
 pub fn ddmin<T: Clone>(mut items: Vec<T>, mut fails: impl FnMut(&[T]) -> Option<bool>) -> Vec<T> {
     let mut chunk = items.len();
     while chunk > 0 {
         let mut cut = false;
-        // From the end on: what is late rarely matters to what is early.
+        // Start at the end, since late items rarely affect early ones.
         let mut end = items.len();
         while end > 0 {
             let begin = end.saturating_sub(chunk);

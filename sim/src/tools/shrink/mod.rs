@@ -1,15 +1,17 @@
-//! Cuts a failing plan down to the few events that matter: delta debugging over faults, clients and steps.
+//! Minimizes a failing plan to the few events that matter, by delta debugging over its faults, clients and steps.
+//! `sim shrink` is its command.
 //!
-//! A plan names what only the run can know, so whatever is left out of one leaves a plan. A cut is kept if the same
-//! rule is still broken; whether by the same cause is for the reader to see, and rarely is it not.
+//! A plan refers to its targets by role, such as "the leader", so it stays valid when any part is removed. A removal is
+//! kept if the run still violates the same rule. The cause is nearly always the same too, but the user has to confirm
+//! that.
 //!
 //! ```text
-//!  end sooner  ─▶ fewer clients ─▶ fewer faults ─▶ fewer steps ─▶ plain knobs ─▶ plain steps ─┐
-//!       ▲                                                                                     │
-//!       └──────────────────────────── as long as something goes ◀─────────────────────────────┘
+//!  shorter fault phase ─▶ fewer clients ─▶ fewer faults ─▶ fewer steps ─▶ default settings ─┬─▶ simpler events
+//!           ▲                                                                               │
+//!           └──────────────────────────── as long as the plan shrinks ◀─────────────────────┘
 //! ```
 //!
-//! Left out: other seeds for the draws of a run (the order of tasks, delays). A plan's own seed stays.
+//! The plan's seed never changes, so no other task orders or delays are tried.
 
 mod ddmin;
 mod plain;
@@ -21,36 +23,36 @@ use crate::{
 
 pub use self::ddmin::ddmin;
 
-/// How many events a plan has: faults, and steps of clients.
+/// Returns the size of a plan: the number of its faults plus the number of its client steps.
 pub fn events(plan: &Plan) -> usize {
     plan.faults.len() + plan.clients.iter().map(Vec::len).sum::<usize>()
 }
 
-/// What a plan has become, for who waits.
+/// The state of a shrink after each trial run, for a progress display.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress<'a> {
-    /// Which cuts are tried.
+    /// The name of the kind of simplification that is being tried, such as `fewer faults`.
     pub pass: &'a str,
-    /// Runs so far.
+    /// The number of trial runs so far.
     pub runs: u64,
-    /// Faults left.
+    /// The number of faults in the smallest failing plan so far.
     pub faults: usize,
-    /// Steps left.
+    /// The number of client steps in the smallest failing plan so far.
     pub steps: usize,
 }
 
-/// Shrinks one plan.
+/// The state of minimizing one plan, including the smallest failing plan found so far.
 pub struct Shrinker<'a> {
     plan: Plan,
-    /// Whether a plan still breaks the rule; none if there is no time left to try.
+    /// Runs a candidate plan, and returns whether it still violates the rule, or `None` if the time budget is spent.
     fails: &'a mut dyn FnMut(&Plan) -> Option<bool>,
     tell: &'a mut dyn FnMut(Progress<'_>),
     runs: u64,
     out_of_time: bool,
 }
 
-/// The smallest plan found that still fails. `fails` runs a plan and gives none when the time is over; `tell` hears of
-/// each step.
+/// Minimizes `plan`, and returns the smallest plan found that still fails. `fails` runs a candidate, and returns `None`
+/// once the time budget is spent. `tell` receives the progress after each run.
 pub fn shrink(
     plan: Plan,
     fails: &mut dyn FnMut(&Plan) -> Option<bool>,
@@ -72,7 +74,8 @@ pub fn shrink(
     shrinker.plan
 }
 
-/// Likewise for a plan with extras, which go first, and once more at the end.
+/// Minimizes a scenario. It removes the scenario options that the failure does not need, shrinks the plan with
+/// [`shrink`], and then tries to remove options again.
 pub(crate) fn shrink_scenario(
     scenario: Scenario,
     fails: &mut dyn FnMut(&Scenario) -> Option<bool>,
@@ -94,7 +97,8 @@ fn fewer_extras(mut scenario: Scenario, fails: &mut dyn FnMut(&Scenario) -> Opti
 }
 
 impl Shrinker<'_> {
-    /// Whether this plan fails too; it is kept then.
+    /// Runs the candidate `plan`, and keeps it as the current plan if it still fails. Returns whether it failed, or
+    /// `None` if the time budget is spent.
     fn take(&mut self, pass: &str, plan: Plan) -> Option<bool> {
         if self.out_of_time {
             return None;
@@ -112,7 +116,7 @@ impl Shrinker<'_> {
         verdict
     }
 
-    /// The storm ends sooner, and with it what would have come after.
+    /// Shortens the fault phase by binary search, dropping the faults and steps that would begin after its end.
     fn calm_sooner(&mut self) {
         let mut low = 0;
         while let Some(calm_from) = middle(low, self.plan.calm_from) {
@@ -124,7 +128,8 @@ impl Shrinker<'_> {
         }
     }
 
-    /// Clients keep their numbers, on which their draws depend: one that is left out does nothing.
+    /// Removes the clients that the failure does not need. A removed client keeps its position, with no steps, because
+    /// the other clients' random choices depend on their numbers.
     fn fewer_clients(&mut self) {
         let busy: Vec<usize> =
             (0..self.plan.clients.len()).filter(|n| !self.plan.clients[*n].is_empty()).collect();
@@ -172,7 +177,7 @@ impl Shrinker<'_> {
         }
     }
 
-    /// Options of faults and steps go, where it does without them.
+    /// Simplifies each remaining fault and client step, by removing the options that the failure does not need.
     fn plain_events(&mut self) {
         for at in 0..self.plan.faults.len() {
             self.plainer(|plan| &mut plan.faults[at]);
@@ -209,17 +214,18 @@ impl Shrinker<'_> {
     }
 }
 
-/// The middle between two times, until they are close.
+/// Returns the midpoint of two times for a binary search, or `None` once they are too close for further steps to be
+/// worthwhile.
 fn middle(low: Micros, high: Micros) -> Option<Micros> {
     (high > low + 200_000 && high > low + high / 16).then(|| low + (high - low) / 2)
 }
 
-/// The plan with its storm ending at a time: what would have begun later is left out.
+/// Returns a copy of `plan` whose fault phase ends at `calm_from`, without the faults and steps that would begin later.
 fn ends_at(plan: &Plan, calm_from: Micros) -> Plan {
     let mut plan = Plan { calm_from, ..plan.clone() };
     plan.faults.retain(|fault| fault.at < calm_from);
     for steps in &mut plan.clients {
-        // Waits alone take as long; calls take longer still.
+        // The sum of the waits is a lower bound on a step's start time, since calls take time too.
         let mut at = 0;
         steps.retain(|step| {
             at += step.wait;
@@ -229,7 +235,8 @@ fn ends_at(plan: &Plan, calm_from: Micros) -> Plan {
     plan
 }
 
-/// The plan with these steps of its clients alone. What stays begins as late as before: it waits for those before it.
+/// Returns a copy of `plan` with only the `kept` steps, given as (client index, step index). The wait of a removed step
+/// is added to the next kept one, so that it starts at about the same time.
 fn with_steps(plan: &Plan, kept: &[(usize, usize)]) -> Plan {
     let mut plan = plan.clone();
     for (client, steps) in plan.clients.iter_mut().enumerate() {
@@ -255,7 +262,8 @@ mod tests {
         plan::{Action, Fault},
     };
 
-    /// A bug that needs a crash, a later compaction and a put by another client, and at least three members.
+    /// A fake bug for the shrinker's tests. It needs at least three members, a crash, a later compaction, and a put by
+    /// another client.
     fn buggy(plan: &Plan) -> bool {
         let crash = plan.faults.iter().find(|fault| matches!(fault.what, Fault::Crash { .. }));
         let starts = |steps: &[Step], wanted: fn(&Action) -> bool| {

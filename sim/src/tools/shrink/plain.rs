@@ -1,4 +1,5 @@
-//! Making what is left of a plan plain: knobs as anybody would set them, steps without their options.
+//! The simplifications that the shrinker tries on the remainder of a plan: resetting cluster settings to ordinary
+//! values, and removing options from faults and client steps.
 
 use kontiki::server::settings::Tuning;
 use serde::{Serialize, de::DeserializeOwned};
@@ -6,10 +7,11 @@ use serde_json::Value;
 
 use crate::plan::{ClusterSettings, USUAL_DISK, link::Link};
 
-/// Something to try on the knobs.
+/// A simplification of the cluster's settings, which the shrinker keeps if the plan still fails.
 pub type Change = fn(&mut ClusterSettings);
 
-/// Makes one knob plain each, the most telling first.
+/// The simplifications of the cluster's settings, each with its name for the progress display. Each resets one setting
+/// to an ordinary value, and the most significant come first.
 pub const CHANGES: [(&str, Change); 32] = [
     ("1 member", |knobs| knobs.members = 1),
     ("3 members", |knobs| knobs.members = knobs.members.min(3)),
@@ -45,7 +47,8 @@ pub const CHANGES: [(&str, Change); 32] = [
     ("production's limits", |knobs| knobs.tuning = Tuning::default()),
 ];
 
-/// Things like `thing` with one thing less each: an option that is off, a list without one of its items.
+/// Returns all variants of `thing` that are simpler in exactly one place, such as a flag turned off, a number set to 1,
+/// or a list item removed.
 pub fn simpler<T: Serialize + DeserializeOwned + PartialEq>(thing: &T) -> Vec<T> {
     let Ok(value) = serde_json::to_value(thing) else { return Vec::new() };
     let mut tries = Vec::new();
@@ -53,7 +56,7 @@ pub fn simpler<T: Serialize + DeserializeOwned + PartialEq>(thing: &T) -> Vec<T>
     tries.into_iter().filter_map(|value| serde_json::from_value(value).ok()).filter(|t| t != thing).collect()
 }
 
-/// Calls `found` with each value that is simpler in one place.
+/// Calls `found` with each variant of the JSON `value` that is simpler in exactly one place.
 fn simpler_values(value: &Value, found: &mut dyn FnMut(Value)) {
     match value {
         Value::Bool(true) => found(Value::Bool(false)),
@@ -74,7 +77,7 @@ fn simpler_values(value: &Value, found: &mut dyn FnMut(Value)) {
         }
         Value::Object(fields) => {
             for (name, field) in fields {
-                // Times hold a run together, and a bit pattern is as plain as any.
+                // Leave times alone: a failure depends on them, and no time is simpler than another.
                 if matches!(
                     name.as_str(),
                     "at" | "wait" | "span" | "down" | "sync" | "delay" | "echo_after" | "span_micros"
@@ -86,7 +89,8 @@ fn simpler_values(value: &Value, found: &mut dyn FnMut(Value)) {
                     changed.insert(name.clone(), simple);
                     found(Value::Object(changed));
                 };
-                // What is optional can be none; elsewhere that is no plan, and is passed over.
+                // Try null for each field. If the field is not optional, the result fails to deserialize and is
+                // skipped.
                 if !field.is_null() {
                     change(Value::Null);
                 }

@@ -1,23 +1,25 @@
-//! A patch's header: what is planted, and who should see it.
+//! Parses a patch file of the zoo of known bugs. Its header gives the bug's id, its difficulty, and the oracle that is
+//! expected to catch it.
 
-/// A planted bug.
+/// A patch from `sim/zoo` that introduces one known bug into the server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Patch {
-    /// Its row in the zoo.
+    /// The bug's id, such as `R01`, which names the patch file and its row in the score table.
     pub id: String,
-    /// How hard it is to find: T1 to T4.
+    /// How hard the bug is to find, from `T1` (easiest) to `T4`.
     pub tier: String,
-    /// Which oracle is meant to see it.
+    /// The name of the oracle that is expected to catch the bug.
     pub oracle: String,
-    /// All of the file, which `git apply` reads.
+    /// The whole text of the patch file, for `git apply`.
     pub text: String,
 }
 
 impl Patch {
-    /// Reads a patch. A header's line that begins with blanks goes on with the one before.
+    /// Parses the text of a patch file. A header line that begins with spaces continues the previous line, and is not
+    /// read as a field.
     ///
     /// # Errors
-    /// If a line that it needs is missing, or there is no diff.
+    /// If the `Id`, `Tier` or `Oracle` line is missing, or the file has no diff.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (header, diff) = text.split_once("diff --git ").ok_or("it has no diff")?;
         if diff.is_empty() {

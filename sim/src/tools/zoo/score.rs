@@ -1,33 +1,34 @@
-//! The score as a table.
+//! Formats the results of the zoo of known bugs as the Markdown table in `sim/zoo/SCORE.md`, and parses its rows back,
+//! so that a partial run can update the table.
 
 use std::{collections::BTreeMap, fmt::Write};
 
 use super::Catch;
 
-/// How a row ended.
+/// The result of testing the simulator against one bug patch.
 #[derive(Clone, Debug, PartialEq)]
 pub enum End {
-    /// The simulator was built and run.
+    /// The patched simulator was built and run. The `Catch` says whether it found the bug.
     Ran(Catch),
-    /// It was not, and why.
+    /// The patch could not be parsed, applied, built or run. Holds the error message.
     Broken(String),
 }
 
-/// A planted bug and what came of it.
+/// One row of the zoo's score table: a known bug, and whether the simulator caught it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Row {
-    /// Its id; `control` for the run without a patch.
+    /// The id of the bug's patch, or `control` for the run without a patch.
     pub id: String,
-    /// Its tier.
+    /// How hard the bug is to find, from `T1` (easiest) to `T4`.
     pub tier: String,
-    /// The oracle that should see it.
+    /// The name of the oracle that is expected to catch the bug.
     pub oracle: String,
-    /// What came of it.
+    /// The result of running the simulator with this bug.
     pub end: End,
 }
 
 impl Row {
-    /// One line of the table.
+    /// Formats the row as one line of the Markdown score table.
     pub fn line(&self) -> String {
         let Self { id, tier, oracle, end } = self;
         match end {
@@ -45,7 +46,7 @@ impl Row {
         }
     }
 
-    /// Reads what [`Row::line`] wrote; none if it is no such line.
+    /// Parses a line that [`Row::line`] produced. Returns `None` for any other line.
     pub fn parse(line: &str) -> Option<Self> {
         let cells: Vec<&str> =
             line.strip_prefix("| ")?.strip_suffix(" |")?.split('|').map(str::trim).collect();
@@ -67,7 +68,8 @@ impl Row {
     }
 }
 
-/// The table of all rows, the control run, and the score by tier.
+/// Formats the zoo's score as Markdown: the table of `rows` and the control run, the number of bugs caught per tier,
+/// the median time to catch one, and the bugs that were not caught.
 pub fn score(rows: &[Row], control: Option<&Row>) -> String {
     let mut text = String::from(
         "| Id | Tier | | Seeds | CPU s | Rule that fired | Oracle meant | Seed |\n| --- | --- | --- | ---: | ---: | --- | --- | ---: |\n",

@@ -1,4 +1,5 @@
-//! A copy of the checkout to plant bugs in, and what is built from it.
+//! Manages the scratch copy of the git checkout in which `sim zoo` applies bug patches. It builds the simulator from
+//! that copy and runs seeds with it, so the checkout's own sources stay unchanged.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "files and programs of the checkout")]
 
 use std::{
@@ -17,29 +18,29 @@ use serde::Deserialize;
 use super::{Patch, weave};
 use crate::run::stuck;
 
-/// How much of a failed build's words is kept.
+/// The maximum number of characters of a failed build's or run's standard error that an error message includes.
 const WORDS_MAX: usize = 1_500;
 
-/// The copy.
+/// A scratch copy of the git checkout, in which bug patches are applied and built.
 #[derive(Debug)]
 pub struct Scratch {
     checkout: PathBuf,
-    /// Holds `tree` and `target`.
+    /// The directory that contains the copied sources in `tree`, and cargo's build output in `target`.
     root: PathBuf,
 }
 
-/// What a built simulator found.
+/// The result of running seeds on one build of the simulator: the effort spent, and the first failing seed, if any.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Catch {
-    /// Seeds that were run.
+    /// The number of seeds that were run.
     pub runs: u64,
-    /// Processor seconds that they and the oracles took.
+    /// The CPU seconds that the runs and their oracles took.
     pub cpu_seconds: f64,
-    /// The seed that failed, if one did, and the rules that it broke.
+    /// The lowest seed that failed and the names of the rules that it violated, or `None` if all seeds passed.
     pub failed: Option<(u64, Vec<String>)>,
 }
 
-/// The part of `run --json` that is read.
+/// The fields of the output of `sim run --json` that the zoo needs.
 #[derive(Deserialize)]
 struct Result_ {
     runs: u64,
@@ -60,10 +61,10 @@ struct Failed {
 }
 
 impl Scratch {
-    /// A copy below `root` of the checkout that the current folder is in.
+    /// Creates or updates a scratch copy under `root` of the git checkout that contains the current directory.
     ///
     /// # Errors
-    /// If there is no checkout here, or the copy can't be made.
+    /// If the current directory is not in a checkout, `root` is inside the checkout, or copying fails.
     pub fn new(root: PathBuf) -> anyhow::Result<Self> {
         let top = Command::new("git").args(["rev-parse", "--show-toplevel"]).output().context("run git")?;
         ensure!(top.status.success(), "not in a checkout: {}", String::from_utf8_lossy(&top.stderr).trim());
@@ -79,10 +80,11 @@ impl Scratch {
         self.root.join("tree")
     }
 
-    /// The patches of the checkout, by name, with what can't be read of them.
+    /// Reads the patches in the checkout's `sim/zoo`, sorted by name. Each name comes with the parsed patch, or with
+    /// its parse error.
     ///
     /// # Errors
-    /// If the zoo can't be listed.
+    /// If the directory or one of its patch files can't be read.
     pub fn patches(&self) -> anyhow::Result<Vec<(String, Result<Patch, String>)>> {
         let zoo = self.checkout.join("sim/zoo");
         let mut found = Vec::new();
@@ -97,12 +99,13 @@ impl Scratch {
         Ok(found)
     }
 
-    /// Where the score is written.
+    /// Returns the path of `sim/zoo/SCORE.md` in the checkout.
     pub fn score_file(&self) -> PathBuf {
         self.checkout.join("sim/zoo/SCORE.md")
     }
 
-    /// Makes the copy what the checkout is. A file that is the same is not touched, so that cargo builds little.
+    /// Resets the scratch copy to the checkout's tracked files, which undoes any patch. Unchanged files are not
+    /// rewritten, so that cargo rebuilds as little as possible.
     ///
     /// # Errors
     /// If a file can't be read or written.
@@ -126,7 +129,8 @@ impl Scratch {
         self.remove_others(&self.tree(), &names)
     }
 
-    /// What is not in the checkout goes: a patch may have made it.
+    /// Recursively deletes the files in `folder` of the scratch copy that are not among the tracked files `names`,
+    /// since a patch may have created them.
     fn remove_others(&self, folder: &Path, names: &BTreeSet<PathBuf>) -> anyhow::Result<()> {
         for entry in fs::read_dir(folder)? {
             let path = entry?.path();
@@ -139,7 +143,7 @@ impl Scratch {
         Ok(())
     }
 
-    /// Plants a bug.
+    /// Applies a bug patch to the scratch copy with `git apply`.
     ///
     /// # Errors
     /// If the patch does not apply.
@@ -147,7 +151,7 @@ impl Scratch {
         let mut git = Command::new("git")
             .args(["apply", "-"])
             .current_dir(self.tree())
-            // The copy is no checkout; one around it is none of its business.
+            // The copy is not a git repository, and git must not use one in a parent directory.
             .env("GIT_CEILING_DIRECTORIES", &self.root)
             .stdin(Stdio::piped())
             .stderr(Stdio::piped())
@@ -163,10 +167,10 @@ impl Scratch {
         Ok(())
     }
 
-    /// Builds the simulator from the copy as it is, and gives the program.
+    /// Builds the simulator from the scratch copy in its current state, and returns the path of the executable.
     ///
     /// # Errors
-    /// If it does not compile.
+    /// If cargo can't be run, or the build fails.
     pub fn build(&self) -> anyhow::Result<PathBuf> {
         let target = self.root.join("target");
         let built = Command::new("cargo")
@@ -189,18 +193,19 @@ impl Scratch {
         Ok(target.join("sim/sim"))
     }
 
-    /// Builds the simulator from the checkout as it is, and gives the program, which stays as it is.
+    /// Builds the simulator from the scratch copy, which should have no active bug, for the control run. Returns the
+    /// path of a copy of the executable that later builds don't overwrite.
     ///
     /// # Errors
-    /// If it does not compile.
+    /// If the build fails, or the executable can't be copied.
     pub fn build_control(&self) -> anyhow::Result<PathBuf> {
         let control = self.root.join("control");
         fs::copy(self.build()?, &control).context("keep the program without a patch")?;
         Ok(control)
     }
 
-    /// Builds one simulator with all of these patches that fit into one, none of which is on. Gives the program, and for
-    /// each of those patches a script that starts it with this patch on.
+    /// Builds one simulator that contains all `patches` that can share a build, each disabled by default. Returns the
+    /// executable's path and, by patch id, the path of a script that runs it with that bug enabled.
     pub(crate) fn build_woven(
         &self,
         patches: &[&Patch],
@@ -214,7 +219,7 @@ impl Scratch {
             let patched: anyhow::Result<Vec<(&str, String)>> =
                 self.plant(patch).and_then(|()| files.map(read).collect());
             self.restore()?;
-            // Why one does not apply is told when it is planted alone.
+            // If a patch does not apply, the error is reported later, when it is built on its own.
             let Ok(patched) = patched else { continue };
             if patched.iter().all(|(file, text)| weave::fits(&source(file), text)) {
                 patched
@@ -243,7 +248,7 @@ impl Scratch {
         Ok(script)
     }
 
-    /// Whether one seed fails.
+    /// Runs one seed with the simulator executable `program`, and returns whether it fails.
     ///
     /// # Errors
     /// If the simulator can't be run, or gives no result.
@@ -251,7 +256,8 @@ impl Scratch {
         Ok(self.ask(program, seed, &["--seed", &seed.to_string()])?.failed.is_some())
     }
 
-    /// Runs seeds from `from` on until one fails or the budget is spent.
+    /// Runs consecutive seeds with the simulator executable `program`, starting at `from`, until one fails or
+    /// `cpu_seconds` are spent.
     ///
     /// # Errors
     /// If the simulator can't be run, or gives no result.
@@ -261,7 +267,8 @@ impl Scratch {
         self.ask(program, from, &["--seeds", &seeds, "--cpu-seconds", &budget, "--jobs", &jobs])
     }
 
-    /// `from` is the first seed that `which` names.
+    /// Executes `program run --json` with the further arguments `which`, and parses the result. `from` must be the
+    /// first seed that those arguments select.
     fn ask(&self, program: &Path, from: u64, which: &[&str]) -> anyhow::Result<Catch> {
         let began = Instant::now();
         let run = Command::new(program)
@@ -271,7 +278,7 @@ impl Scratch {
             .output()
             .context("run the simulator")?;
         let (said, words) = (String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
-        // A task that never yields ends the process, without a result.
+        // If a task never yields, the process exits without printing a result.
         if let Some(seed) = stuck::seed_in(&words) {
             let failed = Some((seed, vec!["a task never yields".into()]));
             return Ok(Catch { runs: seed - from + 1, cpu_seconds: began.elapsed().as_secs_f64(), failed });

@@ -1,18 +1,21 @@
-//! Puts many patches into one program, which is told at its start which of them is on (mutant schemata).
+//! Merges many bug patches of the zoo into one build, in which an environment variable selects the active patch (the
+//! technique of mutant schemata).
 //!
 //! ```text
-//!   fn vote(..) { match crate::planted() { 3 => { as patch 3 has it } 8 => { as patch 8 has it } _ => { as it is } } }
+//!   fn vote(..) { match crate::planted() { 3 => { body in patch 3 } 8 => { body in patch 8 } _ => { original body } } }
 //! ```
 //!
-//! A build takes longer than most patches need to be caught. This works for a patch that only changes the bodies of
-//! functions, or adds one behind another; any other gets a build of its own. Source is read as rustfmt leaves it.
+//! This saves time, because a build takes longer than catching most bugs. It works for patches that only change
+//! function bodies, or add a function after another one; any other patch gets its own build. The parser is line-based,
+//! and expects source that is formatted by rustfmt.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
-/// The variable that holds the number of the patch that is on.
+/// The environment variable that selects, by number, the active bug patch in a build that contains many.
 pub const SWITCH: &str = "ZOO_PLANTED";
 
-/// What the crate's root gets, to read it.
+/// Returns the source code of `planted()`, which reads the number of the active patch from [`SWITCH`]. It is appended
+/// to the root of the patched crate.
 pub fn switch() -> String {
     format!(
         "pub(crate) fn planted() -> usize {{
@@ -23,19 +26,20 @@ pub fn switch() -> String {
     )
 }
 
-/// A file, cut at the braces of its functions.
+/// A Rust source file, split into function bodies and the text between them.
 struct Parts<'a> {
-    /// What is before each body, and behind the last.
+    /// The text outside of function bodies: one piece before each body, ending with the function's signature, and one
+    /// after the last body.
     frames: Vec<&'a str>,
     bodies: Vec<&'a str>,
-    /// Whole functions that a patch has added, by the frame that they stand before.
+    /// The source of the functions that a patch adds, keyed by the index of the element of `frames` that they precede.
     added: BTreeMap<usize, String>,
 }
 
 impl<'a> Parts<'a> {
     fn of(source: &'a str) -> Self {
         let (mut frames, mut bodies, mut from, mut at) = (Vec::new(), Vec::new(), 0, 0);
-        // The indentation of the function whose head or body is read, and whether it is its body.
+        // The indentation of the current function, and whether this line is in its body rather than its signature.
         let mut within: Option<(usize, bool)> = None;
         for line in source.split_inclusive('\n') {
             let (text, indent) = (line.trim(), line.len() - line.trim_start().len());
@@ -60,7 +64,8 @@ impl<'a> Parts<'a> {
         Self { frames, bodies, added: BTreeMap::new() }
     }
 
-    /// The same for a patched file. A function whose frame is not the next one of `own` counts as added.
+    /// Splits the `patched` version of a file so that its functions line up with those of the original, `own`. A
+    /// function whose preceding text and signature don't match the next one of `own` counts as added.
     fn beside(own: &Self, patched: &'a str) -> Self {
         let all = Self::of(patched);
         let mut parts = Self { frames: Vec::new(), bodies: Vec::new(), added: BTreeMap::new() };
@@ -77,14 +82,16 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// A `const fn` can't read the switch, and counts as part of the frame.
+/// Returns whether `line` starts a function whose body can be switched at run time. A `const fn` does not count,
+/// because it can't read the environment.
 fn begins_function(line: &str) -> bool {
     let mut words = line.split(' ').skip_while(|word| word.starts_with("pub") || *word == "async");
     words.next() == Some("fn")
 }
 
-/// Whether `patched` differs from `source` only in new functions, and in bodies that can stand side by side. Two bodies
-/// of a function that returns an `impl Trait` have different types.
+/// Returns whether a patched file can be part of the shared build: `patched` may differ from `source` only in added
+/// functions and in function bodies. A changed function must not return `impl Trait`, because its two bodies would have
+/// different types.
 pub fn fits(source: &str, patched: &str) -> bool {
     let own = Parts::of(source);
     let other = Parts::beside(&own, patched);
@@ -93,7 +100,8 @@ pub fn fits(source: &str, patched: &str) -> bool {
     own.frames == other.frames && bodies.all(|((own, other), frame)| own == other || !opaque(frame))
 }
 
-/// One file with all versions of its functions. `patched` has the whole file for each patch that [`fits`], by its number.
+/// Merges patched versions into the file `source`, so that each changed function selects its body by the active patch.
+/// `patched` maps each patch's number to the whole patched file, which must satisfy [`fits`].
 pub fn weave(source: &str, patched: &BTreeMap<usize, String>) -> String {
     let own = Parts::of(source);
     let others: Vec<(&usize, Parts<'_>)> =

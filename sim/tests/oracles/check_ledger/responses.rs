@@ -1,4 +1,5 @@
-//! What a history alone has to excuse, and the ledger decides.
+//! Tests, on hand-written runs, that the ledger oracles catch wrong responses which the oracles must tolerate when they
+//! have only the history. The ledger of written backend rows shows what calls without a response really did.
 
 use kontiki::wire::etcdserverpb::{AlarmType, alarm_request::AlarmAction, request_op::Request};
 use sim::{
@@ -9,7 +10,7 @@ use sim::{
 use super::*;
 
 impl Run {
-    /// A call without a response, which writes at once.
+    /// Adds a call that starts at `at` and never gets a response, but whose `writes` the member applies at once.
     fn unanswered(&mut self, at: u64, call: impl Into<Call>, writes: &[Write]) -> &mut Self {
         self.tale.open(at, call);
         self.wrote(at + 1, writes)
@@ -20,7 +21,8 @@ impl Run {
         self
     }
 
-    /// The run breaks `rule` when it goes on so, and only the ledger shows that.
+    /// Asserts that this run is clean, and that its extension by `goes_on` violates `rule` when checked with the
+    /// ledger, but not when checked by its history alone.
     #[track_caller]
     fn hides(&self, rule: &str, goes_on: impl FnOnce(&mut Self) -> &mut Self) {
         let found = |run: &Self| check::with_ledger(&run.tale.history, &run.ledger).violations;
@@ -31,7 +33,8 @@ impl Run {
     }
 }
 
-/// Revisions 2 and 3 create "a" and "b". No client has seen revision 3.
+/// Returns a run in which revisions 2 and 3 create the keys `a` and `b`. The second put got no response, so no client
+/// has seen revision 3.
 fn two_keys() -> Run {
     let mut run = Run::default();
     run.ok(0, put("a", ""), done_put(2), &[row("a", 2, Some(0))]).unanswered(
