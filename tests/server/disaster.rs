@@ -1,4 +1,5 @@
-//! New clusters from old data: from a learner, with alarms, and without the v2 keys.
+//! Tests disaster recovery with real processes: starting a cluster from a learner's data, inheriting alarms from old
+//! data, and reporting the v2 keys that snapshots omit.
 
 use std::path::Path;
 
@@ -17,12 +18,13 @@ fn member(name: &str) -> Member {
         .line("--heartbeat-interval=20 --election-timeout=200 --strict-reconfig-check=false")
 }
 
-/// Repeats a command of `ctl` until it succeeds.
+/// Retries the `ctl` command `line` against `server` until it succeeds, and returns its output as one line.
 async fn ctl(server: &Server, line: &str) -> String {
     eventually(line, async || server.ctl().line(line).run().await.one_line()).await
 }
 
-/// Adds a learner to the cluster of `voter` alone. Returns the learner, which has caught up, and its id.
+/// Adds a learner to the cluster whose only member is `voter`. Returns the running learner, once it has caught up, and
+/// its member id.
 async fn add_learner(voter: &Server, name: &str) -> (Server, String) {
     let new = member(name).flag("--initial-cluster-state=existing");
     let added = ctl(voter, &format!("member add {name} --learner --peer-urls={}", new.peer_url)).await;

@@ -1,4 +1,5 @@
-//! `kontiki::embed`: members in this process.
+//! Tests `kontiki::embed` by running members inside the test process: they start, serve, fail and stop without leaking
+//! resources or affecting the host program.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{fs, net::TcpListener, path::Path, time::Duration};
@@ -12,7 +13,7 @@ use support::{
 use tokio::sync::Mutex;
 use tonic::Code;
 
-/// These tests count the threads of the process, so they take turns.
+/// Serializes the tests in this file, because they count the threads of the whole process.
 static SERIAL: Mutex<()> = Mutex::const_new(());
 
 async fn ready(config: Config) -> Member {
@@ -48,7 +49,8 @@ fn open_files(dir: &Path) -> usize {
     fds.filter_map(|fd| fs::read_link(fd.path()).ok()).filter(|file| file.starts_with(dir)).count()
 }
 
-/// The umask, the limits, and whether SIGINT and SIGTERM have handlers.
+/// Returns the process-wide state that an embedded member must not change: the umask, the resource limits, and a bit
+/// mask of whether SIGINT and SIGTERM have handlers.
 fn process_state() -> (String, String, u64) {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim();
@@ -86,7 +88,7 @@ async fn a_member_serves_and_its_stop_frees_all_that_it_held() {
 
     member.stop().await.unwrap();
     assert_eq!(open_files(dir.path()), 0);
-    // The connection's own error comes first.
+    // The first call may fail with the closed connection's error instead.
     let refused = async || client.get("a").await.unwrap_err().code() == Code::Unavailable;
     until("calls fail as unavailable", refused).await;
     until("the threads end", async || member_threads().is_empty()).await;

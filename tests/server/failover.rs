@@ -1,10 +1,12 @@
-//! Changes of the leader, as the clients of the other members see them.
+//! Tests leader changes in a cluster of real processes: writes sent to followers survive the loss of the leader, and
+//! leadership follows `--leader-priority`.
 
 use futures_util::future::join_all;
 use kontiki::wire::etcdserverpb::{self as pb, kv_client::KvClient};
 use support::{cluster::Cluster, process::Signal, server::Server, wait::until};
 
-/// A put of a client that requires a leader. Returns its revision.
+/// Sends a put that requires a leader (`hasleader` metadata), and returns the revision of the write. Panics if the put
+/// fails.
 async fn put(server: &Server) -> i64 {
     let mut request = tonic::Request::new(pb::PutRequest { key: "k".into(), ..Default::default() });
     request.metadata_mut().insert("hasleader", "true".try_into().expect("text"));
@@ -12,7 +14,8 @@ async fn put(server: &Server) -> i64 {
     response.get_ref().header.expect("a header").revision
 }
 
-/// Sends writes to the followers while the leader gets a signal. Each must be applied exactly once.
+/// Sends `signal` to the leader while clients write through the followers, and asserts that each write is applied
+/// exactly once.
 async fn write_across(cluster: &Cluster, leader: usize, signal: Signal) {
     let writers = (0..8).map(async |writer| {
         for round in 0..10 {

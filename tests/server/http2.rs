@@ -1,4 +1,5 @@
-//! Clients whose frames h2 would not take as they are, at a member and at a `grpc-proxy`.
+//! Tests the HTTP/2 layer of a real member and of a `grpc-proxy`, mostly with hand-built frames. It covers client
+//! behaviour that the `h2` crate alone would reject, as well as flow control, pings, deadlines and limits.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +38,8 @@ fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
 }
 
-/// The HEADERS frame of a gRPC call. `authority` is the field in HPACK.
+/// Encodes the HEADERS frame of a gRPC call to `path`. `authority` holds the HPACK encoding of the `:authority` field
+/// or of any other extra field, and may be empty.
 fn call(stream: u8, path: &str, authority: &[u8]) -> Vec<u8> {
     let path = [&[0x04, path.len() as u8], path.as_bytes()].concat();
     let block = [&b"\x83\x86"[..], &path, authority, b"\x0f\x10\x10application/grpc"].concat();
@@ -48,10 +50,10 @@ fn message(stream: u8, flags: u8, message: &[u8]) -> Vec<u8> {
     frame(DATA, flags, stream, &[&[0, 0, 0, 0, message.len() as u8], message].concat())
 }
 
-/// A connection, and what it has received.
+/// A raw HTTP/2 client connection that counts the gRPC messages and PING frames it receives.
 struct Client {
     connection: Stream,
-    /// By stream: the bytes of a message that has begun, and how many are complete.
+    /// For each stream id: the bytes of a partly received gRPC message, and the number of complete messages.
     responses: BTreeMap<u8, (Vec<u8>, usize)>,
     pongs: usize,
 }
@@ -85,7 +87,7 @@ impl Client {
             if kind == DATA {
                 let (bytes, count) = self.responses.entry(stream).or_default();
                 bytes.extend(payload);
-                // All are shorter than 256 bytes.
+                // All response messages are shorter than 256 bytes.
                 while let Some(end) = bytes.get(4).map(|length| 5 + usize::from(*length))
                     && end <= bytes.len()
                 {
@@ -116,7 +118,7 @@ async fn any_authority_is_served_on_every_kind_of_port() {
     for (security, url) in [(&plain, member.url()), (&plain, &unix), (&trusting, &tls), (&plain, &proxy.url)]
     {
         let mut client = Client::connect(security, url).await;
-        // Literals that become entries, the first two entries again, and no field at all.
+        // Literals that enter the HPACK table, references to the first two of them, and no field at all.
         let authorities: [&[u8]; 7] = [
             b"\x41\x17#initially=[http://a:1]",
             b"\x41\x00",
@@ -135,13 +137,15 @@ async fn any_authority_is_served_on_every_kind_of_port() {
     }
 }
 
-/// All but the first of these get an error, which costs nothing.
+/// Builds a request that creates a watch on `key` with the fixed id 1. Repeating it on a stream gets a duplicate-id
+/// error, which makes the server respond without keeping another watch.
 fn create(key: Vec<u8>) -> WatchRequest {
     let create = WatchCreateRequest { key: key.into(), watch_id: 1, ..WatchCreateRequest::default() };
     WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
-/// The client takes no responses at first, so the handlers stop reading.
+/// The client starts with a flow-control window of zero, so the server's handlers block on their responses and stop
+/// reading requests.
 #[tokio::test]
 async fn thousands_of_small_messages_may_wait_unread() {
     const MESSAGES: usize = 8_000;
@@ -153,7 +157,7 @@ async fn thousands_of_small_messages_may_wait_unread() {
         let mut client = Client::connect(&Security::default(), url).await;
         let calls =
             [call(1, "/etcdserverpb.Lease/LeaseKeepAlive", b""), call(3, "/etcdserverpb.Watch/Watch", b"")];
-        // The server's windows count once its settings are acknowledged.
+        // The server's flow-control windows apply once its settings are acknowledged.
         client.send(&[window(0), frame(PING, 0, 0, &[0; 8])]).await;
         client.read_until(|client| client.pongs == 1).await;
         let acknowledged = frame(SETTINGS, ACK, 0, &[]);
@@ -217,7 +221,7 @@ async fn the_keepalive_takes_any_frame_for_life_and_closes_a_full_socket() {
     }
     let mut client = Client::connect(&Security::default(), server.url()).await;
     client.send(&[frame(SETTINGS, 0, 0, b"\0\x04\x10\0\0\0"), call(1, WATCH, b"")]).await;
-    // It never responds to the server's ping.
+    // The client never responds to the server's ping.
     client.read_until(|client| client.pongs == 1).await;
     for _ in 0..16 {
         client.send(&[frame(WINDOW_UPDATE, 0, 0, b"\x01\0\0\0")]).await;

@@ -1,4 +1,5 @@
-//! A member joins while the others disagree about it.
+//! Tests, with real processes, how a new member joins when its peers have different member lists, because one of them
+//! missed the member's addition or removal.
 
 use std::{convert::identity, fs, net::TcpStream};
 
@@ -25,7 +26,7 @@ async fn takes_a_write(member: &Member) {
     eventually("a write", async || member.ctl().line("put k v").run().await.result()).await;
 }
 
-/// Adds a fourth member through member 1, and returns its id.
+/// Adds a fourth member through member 1 without starting it, and returns its member id.
 async fn add(cluster: &mut Cluster) -> u64 {
     takes_a_write(&cluster.members[1]).await;
     cluster.add(|member| member.flag("--initial-cluster-state=existing"));
@@ -34,7 +35,8 @@ async fn add(cluster: &mut Cluster) -> u64 {
     serde_json::from_str::<Value>(&added).expect("JSON")["member"]["ID"].as_u64().expect("an id")
 }
 
-/// Member 2 is lost. Members 0 and 1 start without a leader, so neither learns from the other.
+/// Takes member 2 down for good, and restarts members 0 and 1 with `flags`. They have no leader, so neither catches up
+/// from the other.
 async fn restart_two(cluster: &mut Cluster, flags: &[&str]) {
     cluster[1].stop().await;
     cluster[2].kill();

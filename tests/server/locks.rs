@@ -1,4 +1,5 @@
-//! Lock and Campaign calls that share a lease, and so a key.
+//! Tests, with real processes, concurrent `Lock` and `Campaign` calls that use the same lease and therefore share one
+//! key. Canceling one call must not cost the other its position in the queue.
 
 use kontiki::{
     types::KeyValue,
@@ -37,7 +38,7 @@ async fn acquired(call: Call) {
     within("the call returns", call).await.expect("no panic").expect("the call succeeds");
 }
 
-/// Grants both leases, and lets `HOLDER` acquire both names.
+/// Grants the leases `HOLDER` and `WAITER`, and acquires both the lock and the election with `HOLDER`.
 async fn occupy(server: &Server) {
     for id in [HOLDER, WAITER] {
         let request = pb::LeaseGrantRequest { id, ttl: 600 };
@@ -66,7 +67,8 @@ async fn reaches_version(server: &Server, name: &str, version: i64) {
     .await;
 }
 
-/// Starts a call of `WAITER` at each server, in this order.
+/// Starts two calls that wait for `name` with the lease `WAITER`, one at each server in order. Returns them once both
+/// have written the shared key.
 async fn wait_twice(servers: [&Server; 2], name: &'static str) -> [Call; 2] {
     let earlier = call(servers[0], name, WAITER);
     reaches_version(servers[0], name, 1).await;

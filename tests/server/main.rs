@@ -1,4 +1,5 @@
-//! The server, mostly as a process: its flags, ports, API, TLS, proxies, and what it does with bad input.
+//! Integration tests of the server: its flags, listeners, API, TLS, proxies and handling of bad input. Most tests run
+//! `kontiki` as a real process and connect to it over sockets.
 #![cfg(not(madsim))]
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "these are processes and sockets")]
 
@@ -32,14 +33,15 @@ mod v2_proxy;
 mod v2v3;
 mod waiters;
 
-/// Runs `kontiki ctl` with a client's flags. Returns its output as one line, or its error.
+/// Runs `kontiki ctl` with the flags in `client` and the command in `line`. Returns its output as one line, or its
+/// error message.
 async fn ctl(endpoints: &str, client: Vec<String>, line: &str) -> Result<String, String> {
     let patient = support::process::ctl(endpoints).line("--dial-timeout=30s --command-timeout=30s");
     patient.args(client).line(line).run().await.one_line()
 }
 
-/// The error of a `kontiki ctl get` whose TLS handshake must fail. `ctl` retries until its timeouts end, so they are short,
-/// and it is run again with longer ones if a busy machine left no time for a handshake.
+/// Runs a `kontiki ctl get` whose TLS handshake must fail, and returns the error message. `ctl` retries until its
+/// timeouts expire, so they start short, and are doubled if a busy machine left no time for a handshake.
 async fn handshake_error(endpoints: &str, client: Vec<String>) -> String {
     let mut millis = 250;
     support::wait::eventually("a failed handshake", async || {

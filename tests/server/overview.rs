@@ -1,4 +1,5 @@
-//! The service `Overview`, through the JSON gateway: what members that are healthy, down, hung, full or new look like.
+//! Tests the `Overview` service of real members through the JSON gateway: how it reports members that are healthy,
+//! down, hung, out of space or newly added.
 
 use rcgen::date_time_ymd;
 use serde_json::{Value, json};
@@ -11,7 +12,7 @@ use support::{
     wait::eventually,
 };
 
-/// A busy machine must cause neither a slow disk nor elections.
+/// Flags that keep a busy test machine from causing slow-disk problems or leader elections.
 const CALM: &str = "--unsafe-no-fsync --election-timeout=2000";
 
 async fn post(server: &Server, path: &str, token: &str, body: Value) -> Value {
@@ -26,7 +27,8 @@ fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Without those that a busy machine can cause, and that last longer than a test waits.
+/// Returns the problems in `overview`, except leader changes and backup failures. A busy machine can cause those, and
+/// they stay listed for longer than a test waits.
 fn problems(overview: &Value) -> impl Iterator<Item = &Value> {
     let lasting = ["leader_changes", "backup_failures"];
     items(&overview["problems"])
@@ -42,7 +44,7 @@ fn summary(overview: &Value) -> &str {
     problems(overview).find_map(|problem| problem["summary"].as_str()).expect("a problem")
 }
 
-/// The first overview that `holds`.
+/// Polls the cluster overview until the predicate `holds` accepts it, and returns that overview.
 async fn overview_when(server: &Server, token: &str, holds: impl Fn(&Value) -> bool) -> Value {
     eventually("the overview", async || {
         let overview = post(server, "kontiki/overview/get", token, json!({"history_seconds": 600})).await;
@@ -51,12 +53,12 @@ async fn overview_when(server: &Server, token: &str, holds: impl Fn(&Value) -> b
     .await
 }
 
-/// The first overview with just these problems.
+/// Polls the cluster overview until its problem kinds are exactly `expected`, and returns that overview.
 async fn overview_with(server: &Server, token: &str, expected: &[&str]) -> Value {
     overview_when(server, token, |overview| kinds(overview) == expected).await
 }
 
-/// The number of the leader.
+/// Returns the position of the leader in the overview's member list.
 fn leader(overview: &Value) -> usize {
     items(&overview["members"]).iter().position(|member| member["is_leader"] == true).expect("a leader")
 }
@@ -156,7 +158,7 @@ async fn a_learner_is_followed_until_it_can_lead_and_a_follower_moves_the_leader
     })
     .await;
     overview_with(&cluster[1], "", &[]).await;
-    // First as a follower, then as the leader.
+    // Member 1 handles the request first as a follower, then as the leader.
     for target in [second, first] {
         let moved = move_leader(&cluster[1], "", target).await;
         assert!(moved["header"].is_object(), "{moved}");
@@ -221,7 +223,7 @@ async fn only_root_gets_names_and_urls_and_anybody_learns_of_a_lost_quorum() {
     assert_eq!(move_leader(&cluster[0], "", follower).await["message"], "etcdserver: user name is empty");
 
     for expected in [&[][..], &["no_quorum", "unreachable", "unreachable"]] {
-        // The last token is from far ahead in the log, which never gets there.
+        // The last token claims a log index far ahead, which the member never reaches.
         for token in ["", &reader, "expired.1", "early.999999999"] {
             let overview = overview_with(&cluster[0], token, expected).await;
             assert_eq!((&overview["restricted"], items(&overview["members"]).len()), (&json!(true), 3));

@@ -1,4 +1,5 @@
-//! Quotas by prefix, on real members.
+//! Tests per-prefix quotas on real members: enforcement under concurrent writes, usage accounting, permissions, and
+//! survival through backups and restores.
 
 use std::path::Path;
 
@@ -47,7 +48,7 @@ async fn writers_on_all_members_stop_within_a_twentieth_of_the_quota_and_others_
                 ..Default::default()
             };
             let Err(status) = kv.put(put).await else { continue };
-            // On a busy machine, the turns of all writers may outlast the request timeout.
+            // On a busy machine, a write may wait behind the other writers for longer than the request timeout.
             if status.message() == "etcdserver: too many requests" {
                 continue;
             }
@@ -122,7 +123,7 @@ async fn only_root_sees_and_changes_quotas() {
     assert!(!http::get(server.url(), "/metrics").await.contains("/secret/"));
 }
 
-/// Starts a member on what `restore` makes.
+/// Runs the restore command `restore` into a new member's data directory, and starts that member from `binary`.
 async fn restored(restore: Program, binary: &Path) -> Server {
     let member = Member::new().binary(binary);
     restore.arg("--data-dir").arg(&member.data_dir).succeed().await;
@@ -250,7 +251,7 @@ async fn a_quota_counts_as_the_store_does_and_its_advice_frees_all() {
 async fn a_light_client_passes_the_queue_of_a_heavy_one() {
     let server = Server::start().await;
     run(&server, &["quota set / --keys 2"]).await;
-    // Each of these may create both keys, and so takes the whole share. None does.
+    // Each transaction could create both keys, so it reserves the whole available quota. None actually creates them.
     let put = |key: &'static str| PutRequest { key: key.into(), ..Default::default() };
     let op = |key| RequestOp { request: Some(request_op::Request::RequestPut(put(key))) };
     let txn =

@@ -1,4 +1,5 @@
-//! Snapshots as table files between two processes, over a link that counts, breaks and damages their bytes.
+//! Tests the transfer of a snapshot as RocksDB table files between two real processes, through a TCP proxy that can
+//! count, stall and corrupt the bytes.
 
 use std::{
     fs, io,
@@ -30,16 +31,18 @@ const VALUE_BYTES: usize = 128 << 10;
 const KEYS: usize = 48;
 const STORE_BYTES: usize = KEYS * VALUE_BYTES;
 
-/// A proxy in front of the learner's peer port. It touches only transfers of table files.
+/// A TCP proxy in front of the learner's peer port. It counts and disturbs only transfers of snapshot table files, and
+/// passes other traffic unchanged.
 #[derive(Default)]
 struct Link {
     bytes: AtomicUsize,
-    /// If not 0, a transfer stalls after so many bytes, and breaks when the link is `repaired`.
+    /// If nonzero, a transfer stalls once the proxy has counted this many bytes. Its connection is then closed when
+    /// `repaired` is notified.
     stall_at: AtomicUsize,
     repaired: Notify,
-    /// If not 0, this byte is damaged.
+    /// If nonzero, the offset in the transferred bytes at which the proxy flips a bit.
     flip_at: AtomicUsize,
-    /// Whether to answer as a release without these requests.
+    /// Whether the proxy responds to table file transfers with 404, as a release that does not support them would.
     not_found: AtomicBool,
 }
 
@@ -86,7 +89,8 @@ impl Link {
     }
 }
 
-/// A leader whose log no longer has its keys, and a learner that has not started.
+/// A leader that has compacted its Raft log, and a learner that has been added but not started, so the learner will
+/// need a snapshot.
 struct Pair {
     leader: Server,
     learner: Member,
@@ -125,7 +129,8 @@ impl Pair {
         }
     }
 
-    /// Waits until the learner has the leader's keys, and no member has a transfer's files.
+    /// Waits until the learner has the leader's keys, and neither member has temporary files left from a snapshot
+    /// transfer.
     async fn converge(&self) {
         let read = async |member: &Member| {
             let (key, range_end) = ("\0".into(), "\0".into());
@@ -143,7 +148,7 @@ impl Pair {
     }
 }
 
-/// The names in a member's backend directory.
+/// Returns the names of the entries in the member's backend directory, `member/kontiki`.
 fn backend(member: &Member) -> Vec<String> {
     let entries = fs::read_dir(member.data_dir.join("member/kontiki")).expect("a backend");
     entries.map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned()).collect()

@@ -1,4 +1,5 @@
-//! What a process of the server keeps on its disk, and what it tells of itself, while an operator looks after it.
+//! Tests routine operation of real members: restarts, checkpoint cleanup, compaction, the backend quota, token
+//! invalidation and learners. The tests inspect the members' files, status, metrics and logs.
 
 use std::fs;
 
@@ -18,7 +19,8 @@ const CHECKPOINTS: &str = "etcd_debugging_snap_save_total_duration_seconds_count
 
 const ENDED: &str = "etcdserver: invalid auth token";
 
-/// A member, and what an operator does with it.
+/// A test fixture for one member's configuration, with helpers to start the member and to send it an operator's
+/// requests.
 struct Site(Member);
 
 impl Site {
@@ -38,7 +40,7 @@ impl Site {
         self.0.channel()
     }
 
-    /// Puts the keys 0, 1 and so on.
+    /// Puts `keys` keys named `0`, `1` and so on, with empty values.
     async fn fill(&self, keys: usize) {
         let mut kv = KvClient::new(self.channel());
         for key in 0..keys {
@@ -48,7 +50,7 @@ impl Site {
         }
     }
 
-    /// Adds a learner. Returns its flags.
+    /// Adds `learner` to this member's cluster, and returns the flags with which the learner must start.
     async fn add(&self, learner: &Self) -> String {
         self.ctl(&format!("member add new --learner --peer-urls={}", learner.0.peer_url)).await;
         let cluster = format!("default={},new={}", self.0.peer_url, learner.0.peer_url);
@@ -60,7 +62,7 @@ impl Site {
         AuthClient::new(self.channel()).authenticate(root).await.expect("root").into_inner().token
     }
 
-    /// Reads what this member has. The error is the text of a refusal.
+    /// Sends this member a serializable read with `token`. Returns the gRPC error message if the read is rejected.
     async fn read(&self, token: &str) -> Result<(), String> {
         let range = pb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
         let mut request = Request::new(range);
@@ -94,7 +96,8 @@ async fn a_restart_counts_the_keys_and_begins_a_term() {
     assert_eq!(site.metric("etcd_server_leader_changes_seen_total").await, 1);
 }
 
-/// The tables know the first URL, and only the log knows the second.
+/// The member changes its client URL and then changes it back, at a time when the backend still has the original URL
+/// and only the Raft log has the other one.
 #[tokio::test]
 async fn a_client_url_can_be_taken_back() {
     let site = Site::new();
@@ -165,7 +168,7 @@ async fn tokens_differ_and_end_with_authorization() {
     site.ctl("user add root:secret").await;
     site.ctl("auth enable").await;
     let (token, other) = (site.log_in().await, site.log_in().await);
-    // What follows the dot can be guessed.
+    // The part after the dot is predictable, so compare the part before it.
     assert_ne!(token.split('.').next(), other.split('.').next());
     assert_eq!(site.read(&token).await, Ok(()));
     site.ctl("--user=root:secret auth disable").await;
@@ -173,7 +176,7 @@ async fn tokens_differ_and_end_with_authorization() {
     assert_eq!(site.read(&token).await, Err(ENDED.into()));
 }
 
-/// The learner knows the token from its log. Of the new password it hears only by a snapshot.
+/// The learner learns the token from the Raft log, but receives the password change only through a snapshot.
 #[tokio::test]
 async fn a_token_does_not_outlive_its_password_in_a_member_that_was_behind() {
     let (voter, learner) = (Site::new(), Site::new());
@@ -183,7 +186,7 @@ async fn a_token_does_not_outlive_its_password_in_a_member_that_was_behind() {
     voter.ctl("user add root:secret").await;
     voter.ctl("auth enable").await;
     let token = voter.log_in().await;
-    // With a later entry, its log notes that the token is committed.
+    // A later entry makes the learner's log record that the token's entry is committed.
     let later = voter.log_in().await;
     until("it knows the tokens", async || learner.read(&later).await.is_ok()).await;
     behind.kill();
@@ -197,7 +200,7 @@ async fn a_token_does_not_outlive_its_password_in_a_member_that_was_behind() {
         voter.metric(CHECKPOINTS).await >= 2
     })
     .await;
-    // After a start it sends no entry from before that.
+    // After a restart, the leader can't send entries from before its checkpoint.
     leader.kill();
     let _voter = voter.start("").await;
     let _learner = learner.start(&flags).await;

@@ -1,5 +1,5 @@
-//! What of the v2 API takes time or a cluster: waits, expiry, members and statistics. `tests/compat/v2` compares its
-//! responses with etcd's.
+//! Tests the parts of the v2 API that need time or a cluster, with real processes: waits, key expiry, membership
+//! changes and statistics. `tests/compat/v2` compares the API's responses with etcd's.
 
 use std::path::Path;
 
@@ -19,7 +19,8 @@ use tokio::{
 
 const FLAGS: [&str; 2] = ["--enable-v2", "--unsafe-no-fsync"];
 
-/// Returns the status, and the body if it is JSON.
+/// Sends the HTTP request `line` (method and path) to `server`. Returns the status code and the JSON body, which is
+/// `Null` if the body is not JSON.
 async fn send(server: &Server, line: &str, content_type: &str, body: &str) -> (u16, Value) {
     let response =
         http::request_with(server.url(), line, &[("Content-Type", content_type)], body.as_bytes()).await;
@@ -32,7 +33,7 @@ async fn call(server: &Server, line: &str) -> (u16, Value) {
     send(server, line, "", "").await
 }
 
-/// Returns the connection of a wait, after the head of its response.
+/// Sends the v2 wait request `GET target`, and returns the open connection once the response headers have been read.
 async fn wait(server: &Server, target: &str) -> TcpStream {
     let mut stream = TcpStream::connect(server.address()).await.expect("it listens");
     let request = format!("GET {target} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");

@@ -1,5 +1,5 @@
-//! `--proxy` and `--discovery-fallback`, on the shipped binary: before members, and before a stand-in that shows what it
-//! receives.
+//! Tests the v2 proxy (`--proxy` and `--discovery-fallback`) as a real process, in front of real members and of a fake
+//! member that echoes the requests it receives.
 
 use std::{
     convert::Infallible,
@@ -35,7 +35,7 @@ use crate::{ctl, discovery::directory};
 
 const LISTENING: &str = "v2 proxy started listening on client requests";
 
-/// A proxy of the cluster at `peer_url`.
+/// Configures a v2 proxy for the cluster that has a member at `peer_url`, without starting it.
 fn proxy_of(peer_url: &str) -> Member {
     Member::new()
         .without("--advertise-client-urls")
@@ -49,7 +49,7 @@ async fn start(proxy: Member) -> Server {
     proxy
 }
 
-/// The status and the body of a response.
+/// Sends the HTTP request `line` (method and path) to the proxy, and returns the response's status code and body.
 async fn send(proxy: &Server, line: &str, body: &str) -> (u16, String) {
     let response = http::request(proxy.url(), line, body.as_bytes()).await.expect(line);
     let (head, body) = response.split_once("\r\n\r\n").expect("a response");
@@ -65,12 +65,13 @@ fn error(status: u16, text: &str) -> (u16, String) {
     (status, format!(r#"{{"message":"httpproxy: {text}"}}"#))
 }
 
-/// Stands in for a member, at one URL for peers and clients.
+/// A fake member for the v2 proxy to forward to, with one URL for both peers and clients. It serves `/members`, a
+/// streaming `/wait` and a `/hang` that never responds, and echoes all other requests.
 struct StandIn {
     url: String,
-    /// The client URLs that it lists.
+    /// The client URLs that the fake member advertises in its `/members` response.
     listed: Arc<Mutex<Vec<String>>>,
-    /// For each request to `/wait`, what sends its body.
+    /// Yields, for each request to `/wait`, a sender through which the test writes that request's response body.
     waits: mpsc::UnboundedReceiver<mpsc::UnboundedSender<&'static str>>,
 }
 
@@ -176,7 +177,7 @@ async fn requests_fail_over_unless_a_write_may_have_arrived() {
     let proxy = start(proxy_of(&first.url).line(flags)).await;
     let (status, body) = send(&proxy, "POST /hang", "").await;
     assert_eq!(status, 502, "{body}");
-    // Whatever their order is, one that works is left.
+    // Whatever the order of the endpoints, a working one remains.
     let (status, body) = send(&proxy, "POST /v2/keys/queue", "value=1").await;
     assert!(status == 200 && body.ends_with(r#"b"value=1""#), "{body}");
     let left = endpoints(&proxy).await.as_array().unwrap().len();
@@ -215,7 +216,7 @@ async fn the_data_directory_remembers_the_role_and_the_peers() {
         assert_eq!(buffer[..length], *state.as_bytes());
     }
 
-    // The flags of a member alone.
+    // Restart with only the flags of an ordinary member.
     let again = Member::new().data_dir(&data);
     assert_eq!(endpoints(&start(again.clone()).await).await, json!([member.url]));
     let refusal = async || again.program().run().await.result().expect_err("it must not start");
@@ -237,7 +238,7 @@ async fn srv_records_name_the_peers() {
 async fn a_member_that_comes_too_late_becomes_a_proxy_or_exits() {
     let discovery = format!("--discovery=http://{}/token", directory::serve("1").await);
     let seeker = |name: &str| Member::new().name(name).without("--initial-cluster").flag(&discovery);
-    // A proxy waits for the members, and does not take the place of one.
+    // An explicit proxy waits for the members, and does not register as one.
     let early = seeker("early").flag("--proxy=on").spawn();
     early.logged("waiting for peers from discovery service").await;
     let mut member = seeker("first").start().await;

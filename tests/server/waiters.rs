@@ -1,4 +1,5 @@
-//! Calls that wait for a lock while their member stops, or while their user loses its token or its permission.
+//! Tests, with real processes, what happens to a waiting `Lock` call and its key when the member stops or is removed,
+//! or when the user's token expires or permission is revoked.
 
 use kontiki::wire::{
     etcdserverpb::{AuthenticateRequest, auth_client::AuthClient},
@@ -10,12 +11,13 @@ async fn three() -> Cluster {
     Cluster::new(3, |_, member| member.flag("--strict-reconfig-check=false")).start().await
 }
 
-/// How many keys the lock `l` has.
+/// Returns the number of keys of the lock `l`: one for its holder and one for each waiter.
 async fn queued(cluster: &Cluster) -> usize {
     cluster[0].ctl().line("get l/ --prefix --keys-only").succeed().await.matches("l/").count()
 }
 
-/// A call waits for the lock `l` at member 2, until `end` makes that member unavailable.
+/// Acquires the lock `l` at member 2, queues a second call for it, and runs `end`, which must make that member
+/// unavailable. Asserts that the waiting call fails with "server stopped".
 async fn wait_for_lock(cluster: &Cluster, end: impl Future<Output = ()>) {
     let url = &cluster.members[2].client_url;
     let lock = async || http::request(url, "POST /v3/lock/lock", br#"{"name":"bA=="}"#).await;
@@ -79,7 +81,8 @@ async fn a_stopping_member_sends_the_deletions_of_its_waiters_over_its_streams()
     tokio::join!(futures_util::future::join_all((0..200).map(lock)), stop);
 }
 
-/// Alice waits for the lock `l` while `meanwhile` runs as root. Returns her error, if any, and the keys that are left.
+/// Queues a call of the user `alice` for the lock `l`, sleeps for `pause`, and then runs the `ctl` commands in
+/// `meanwhile` as root. Returns the call's error message, if any, and the listing of the lock's remaining keys.
 async fn wait_as_alice(meanwhile: &[&str], pause: std::time::Duration) -> (Option<String>, String) {
     let server = Server::start_with(&["--auth-token-ttl=3", "--bcrypt-cost=4"]).await;
     for line in [

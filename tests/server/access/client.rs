@@ -1,4 +1,5 @@
-//! Certificates, and gRPC clients that show chosen credentials.
+//! Helpers for the access control tests: they issue certificates, and provide a gRPC client that presents a chosen
+//! certificate or token.
 
 use std::time::Duration;
 
@@ -20,7 +21,8 @@ use tonic::{Request, client::Grpc, transport::Channel};
 
 pub const PASSWORD: &str = "open-sesame";
 
-/// The flags with which a member asks its clients for certificates of `ca`, which gets the member's and some clients'.
+/// Returns the flags that make a member require client certificates signed by `ca`. Also issues the member's
+/// certificate and the client certificates `root`, `alice` and `nameless` (which has no common name).
 pub fn client_tls(ca: &Authority) -> String {
     ca.issue("server", &["127.0.0.1", "localhost"]);
     ca.issue("root", &[]);
@@ -32,12 +34,14 @@ pub fn client_tls(ca: &Authority) -> String {
     format!("{} --client-cert-auth", server_tls(ca, ""))
 }
 
-/// The flags for the certificate `server` of `ca`, and for trusting `ca`.
+/// Returns the flags that make a server use the certificate named `server` and trust `ca`. `prefix` starts each flag
+/// name: `peer-` for peer TLS, or empty for client TLS.
 pub fn server_tls(ca: &Authority, prefix: &str) -> String {
     ca.server(prefix, "server").join(" ")
 }
 
-/// TLS with a certificate of `ca`, or with none if `name` is empty. Any server is trusted.
+/// Returns client TLS settings that present the certificate `name` issued by `ca`, or no certificate if `name` is
+/// empty. The server's certificate is not verified.
 pub fn showing(ca: &Authority, name: &str) -> Security {
     let file = |end| if name.is_empty() { String::new() } else { ca.file(&format!("{name}.{end}")) };
     let (cert, key, server_name) = (file("pem"), file("key"), "localhost".into());
@@ -45,7 +49,8 @@ pub fn showing(ca: &Authority, name: &str) -> Security {
     Security::of_files(files, true).expect("the files are sound")
 }
 
-/// A gRPC connection, and the metadata of its requests. Errors are texts.
+/// A gRPC test client that adds fixed metadata, such as a token, to each request. Its methods return errors as message
+/// strings.
 #[derive(Clone)]
 pub struct Client {
     pub channel: Channel,
@@ -65,7 +70,7 @@ impl Client {
         Ok(Self { channel: reach.dial(url).await?, metadata: Vec::new() })
     }
 
-    /// Waits until the member serves.
+    /// Connects to `url`, retrying until the server accepts the connection.
     pub async fn of(url: &str, security: &Security) -> Self {
         eventually(url, async || Self::dial(url, security).await).await
     }
@@ -76,7 +81,7 @@ impl Client {
         client
     }
 
-    /// A request with this client's metadata.
+    /// Wraps `message` in a gRPC request that carries this client's metadata.
     pub fn request<M>(&self, message: M) -> Request<M> {
         let mut request = Request::new(message);
         for (key, value) in &self.metadata {
@@ -85,13 +90,14 @@ impl Client {
         request
     }
 
-    /// Sends one message, and returns the first answer. A path without a package is of `etcdserverpb`.
+    /// Sends one message to the gRPC method at `path`, and returns the first response. A path without a package, such
+    /// as `KV/Put`, refers to `etcdserverpb`.
     pub async fn call<M, A>(&self, path: &str, message: M) -> Result<A, String>
     where
         M: Message + Send + 'static,
         A: Message + Default + Send + 'static,
     {
-        // A proxy ends a stream when its requests end.
+        // A proxy closes a stream when the client closes its sending side.
         let stays_open = ["Watch/Watch", "Lease/LeaseKeepAlive"].contains(&path);
         let rest = stream::pending().take(usize::from(stays_open));
         let request = self.request(stream::iter([message]).chain(rest));
@@ -113,7 +119,7 @@ impl Client {
         timeout(PATIENCE, call).await.unwrap_or_else(|_| panic!("{path} is not answered"))
     }
 
-    /// The same where only success matters.
+    /// Sends one message to the gRPC method at `path`, and discards a successful response.
     pub async fn send(&self, path: &str, message: impl Message + 'static) -> Result<(), String> {
         self.call(path, message).await
     }
@@ -134,7 +140,7 @@ impl Client {
         self.send("Lease/LeaseGrant", pb::LeaseGrantRequest { id, ttl: 3_600 }).await
     }
 
-    /// Returns the lease's time to live.
+    /// Renews the lease `id` once, and returns its TTL in seconds.
     pub async fn keep_alive(&self, id: i64) -> Result<i64, String> {
         let answer: pb::LeaseKeepAliveResponse =
             self.call("Lease/LeaseKeepAlive", pb::LeaseKeepAliveRequest { id }).await?;
@@ -150,12 +156,12 @@ impl Client {
         self.call("Auth/Authenticate", request).await.map(|answer: pb::AuthenticateResponse| answer.token)
     }
 
-    /// The same connection with a token of this user.
+    /// Logs in as the user `name`, and returns a client that shares this connection and sends the user's token.
     pub async fn as_user(&self, name: &str) -> Self {
         self.with("token", &eventually("a login", async || self.log_in(name, PASSWORD).await).await)
     }
 
-    /// Adds `root`, and `alice` who has no permissions, and turns authorization on.
+    /// Adds the users `root` and `alice`, who has no permissions, and enables authentication.
     pub async fn enable_auth(&self) {
         eventually("a leader", async || self.put("ready", "").await).await;
         for name in ["root", "alice"] {

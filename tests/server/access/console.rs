@@ -1,4 +1,5 @@
-//! What keeps other sites out of the console. `listeners.rs` has its ports and credentials, and `console/tests` its pages.
+//! Tests how a real member serves the web console, and that other web sites can't use it. `listeners.rs` covers the
+//! console's listeners and credentials, and `console/tests` covers its pages.
 
 use support::{
     http::request_with,
@@ -10,7 +11,8 @@ type Headers<'a> = [(&'a str, &'a str)];
 const MARK: (&str, &str) = ("Kontiki-Console", "1");
 const PUT: &str = "POST /console/api/kv/put";
 
-/// The response with its head, in lower case. The body of the request is that of a put.
+/// Sends the HTTP request `line` (method and path), and returns the whole response, headers included, in lower case. A
+/// POST carries the JSON body of a put.
 async fn send(server: &Server, line: &str, headers: &Headers<'_>) -> String {
     let body = if line.starts_with("POST") { r#"{"key":"YQ=="}"# } else { "" };
     request_with(server.url(), line, headers, body.as_bytes()).await.expect("a response").to_lowercase()
@@ -89,7 +91,7 @@ async fn only_its_own_page_can_call_its_api() {
     }
     assert_eq!(server.ctl().line("get a").succeed().await, "");
 
-    // The second is how a reverse proxy that changes the Host header passes a request on.
+    // The second set of headers is what a reverse proxy sends if it rewrites the Host header.
     for headers in [&[MARK, ("Origin", server.url())][..], &[MARK, other, ("Sec-Fetch-Site", "same-origin")]]
     {
         let response = send(&server, PUT, headers).await;

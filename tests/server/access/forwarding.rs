@@ -1,4 +1,5 @@
-//! Requests that a follower forwards to the leader, with authorization on: promotions, renewals and times to live.
+//! Tests the requests that a follower forwards to the leader while authentication is enabled: learner promotions, lease
+//! renewals and lease TTL queries. The members are real processes, and the ignored tests mix Kontiki with etcd.
 
 use std::path::Path;
 
@@ -23,10 +24,11 @@ enum Proof {
     Certificate,
 }
 
-/// Returns the result of root's promotion through the follower. All else must work as at the leader.
+/// Starts a leader and a follower from the given binaries, and asserts that lease requests sent to the follower succeed
+/// for `root` and are denied to `alice`. Returns the result of promoting a learner through the follower as `root`.
 async fn through_a_follower(leader: &Path, follower: &Path, proof: Proof) -> Result<(), String> {
     let ca = Authority::new();
-    // A long election timeout keeps the leader where it is put, on a busy machine too.
+    // A long election timeout prevents unwanted leader changes, even on a busy machine.
     let flags = format!("{} --strict-reconfig-check=false --election-timeout=2000", client_tls(&ca));
     let configure = |member, binary: &Path| running(member, binary).client_scheme("https").line(&flags);
     let mut cluster = Cluster::new(2, |at, member| configure(member, [leader, follower][at]));
@@ -114,7 +116,7 @@ async fn with_a_token_from_etcd() {
     assert_eq!(through_a_follower(&kontiki(), &etcd("etcd"), Proof::Token).await, Ok(()));
 }
 
-/// etcd's leader takes a forwarded promotion only with a token, from its own followers too.
+/// An etcd leader accepts a forwarded promotion only with a token, even from an etcd follower.
 #[tokio::test]
 #[ignore = "needs etcd (ETCD_BIN)"]
 async fn with_a_certificate_to_etcd() {

@@ -1,8 +1,9 @@
-//! Every listener of every command × every route × every kind of credential, with authorization off and on.
-//! A member that requires client certificates is protected, even while it has no users.
+//! Tests the access matrix with real processes: every listener of every command × every route × every kind of
+//! credential, with authentication off and on. A member that requires client certificates counts as protected, even
+//! while it has no users.
 //!
-//! [`Cell::is_served`] is the table. Kontiki must do exactly what it says, and so must real etcd, except in the cells
-//! that [`Cell::differs_in_etcd`] names.
+//! [`Cell::is_served`] defines the expected result of each combination. Kontiki must match it exactly, and so must real
+//! etcd, except where [`Cell::differs_in_etcd`] is true.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -24,35 +25,35 @@ use super::{
     running,
 };
 
-/// What a listener is for.
+/// The purpose of a listener, which determines the routes that it serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
     Client,
-    /// A client listener beside `--listen-client-http-urls`.
+    /// A client listener that serves only gRPC, because `--listen-client-http-urls` moves HTTP to other listeners.
     ClientGrpc,
     ClientHttp,
     Metrics,
     Peer,
-    /// The peer listener where peers have no TLS and clients need no certificate.
+    /// The peer listener of a member that has no peer TLS and requires no client certificates.
     OpenPeer,
     Proxy,
     ProxyMetrics,
 }
 
-/// What a caller shows in the handshake.
+/// The certificate, if any, that a caller presents when it connects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shown {
     Plaintext,
     NoCertificate,
-    /// `CN=root` from a CA that nobody trusts.
+    /// A certificate with `CN=root` from a CA that no listener trusts.
     Foreign,
-    /// `CN=root` from the peers' CA.
+    /// A certificate with `CN=root` from the CA that the peer listener trusts.
     Peer,
-    // The others are from the clients' CA.
+    // The remaining certificates are from the clients' CA.
     Nameless,
     Alice,
     Root,
-    /// `CN=root`, valid for another address than the caller's.
+    /// A client certificate with `CN=root` whose SAN is an IP address other than the caller's.
     RootElsewhere,
 }
 
@@ -84,12 +85,12 @@ const CREDENTIALS: [(Shown, Token); 17] = [
     (Shown::RootElsewhere, Token::None),
 ];
 
-/// How the flags say that a listener is spoken to.
+/// Whether a listener's URLs configure it for plaintext, TLS or both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Transport {
     Plain,
     Tls,
-    /// An `http://` and an `https://` URL with one address.
+    /// Plaintext and TLS, configured as an `http://` and an `https://` URL with the same address.
     Both,
 }
 
@@ -97,7 +98,7 @@ struct Listener {
     name: &'static str,
     role: Role,
     transport: Transport,
-    /// `host:port`, or the path of a unix socket.
+    /// The listen address: `host:port`, or the path of a unix socket.
     address: String,
 }
 
@@ -115,7 +116,7 @@ impl Listener {
         format!("{scheme}{}://{}", if tls { "s" } else { "" }, self.address)
     }
 
-    /// As the flags name it.
+    /// Returns the listener's URLs, comma-separated, for a flag such as `--listen-client-urls`.
     fn urls(&self) -> String {
         match self.transport {
             Transport::Plain => self.url(false),
@@ -134,7 +135,8 @@ struct Cell<'a> {
     auth: bool,
     /// Whether the member requires client certificates.
     certificates: bool,
-    /// Whether the member has `--client-cert-auth`, and not only `--trusted-ca-file`.
+    /// Whether a certificate's common name identifies a user. That needs `--client-cert-auth`; `--trusted-ca-file`
+    /// alone is not enough.
     names_are_users: bool,
 }
 
@@ -158,7 +160,7 @@ impl Cell<'_> {
             }
             Kind::Json | Kind::DebugVars | Kind::LogLevel => &[Client, ClientHttp],
             Kind::ConsolePage | Kind::ConsoleApi => &[Client, ClientHttp],
-            // These members have the console on, and a proxy has none.
+            // These members have the console enabled, and a proxy has no console.
             Kind::OtherOrigin if !self.certificates && self.route.contains("pprof") => &[Proxy],
             Kind::OtherOrigin => &[],
             Kind::Monitoring | Kind::Prefixes => &[Client, ClientHttp, Metrics, Proxy, ProxyMetrics],
@@ -171,7 +173,8 @@ impl Cell<'_> {
         roles.contains(&self.listener.role)
     }
 
-    /// The user that the certificate names. Only a client listener takes one, and never a proxy or a peer listener.
+    /// Returns the user that the server should derive from the caller's certificate. Only a member's client listeners
+    /// derive one; proxies and peer listeners never do.
     fn common_name(&self) -> Option<&'static str> {
         let counts = matches!(self.listener.role, Role::Client | Role::ClientGrpc | Role::ClientHttp);
         match self.shown {
@@ -182,7 +185,8 @@ impl Cell<'_> {
         }
     }
 
-    /// A token counts before a certificate, even a wrong one.
+    /// Returns the user that the request should be authenticated as. A token, even an invalid one, takes precedence
+    /// over a certificate.
     fn user(&self) -> Option<&'static str> {
         match self.token {
             Token::None => self
@@ -198,7 +202,8 @@ impl Cell<'_> {
         match self.kind {
             Kind::Prefixes => !self.auth && !self.certificates,
             _ if !self.auth => true,
-            // The gateway can't pass a certificate's name on, and refuses rather than ignore it.
+            // The JSON gateway can't forward a certificate's common name, so it rejects the request rather than ignore
+            // the name.
             Kind::Json if self.common_name().is_some() => false,
             Kind::Grpc
             | Kind::GrpcOfGateway
@@ -215,7 +220,8 @@ impl Cell<'_> {
         self.connects() && self.has_route() && self.is_permitted()
     }
 
-    /// The cells in which etcd 3.7 is no judge.
+    /// Returns true if etcd 3.7 is known to behave differently for this combination of listener, route and credential,
+    /// so that its result is not checked.
     fn differs_in_etcd(&self) -> bool {
         match (self.listener.role, self.kind) {
             // etcd 3.4 had the first, and etcd never had the others.
@@ -224,9 +230,10 @@ impl Cell<'_> {
             (_, Kind::OtherOrigin | Kind::Prefixes) => true,
             // etcd 3.5 serves gRPC there.
             (Role::OpenPeer, Kind::Grpc | Kind::GrpcOfGateway | Kind::GrpcOfUser | Kind::GrpcHealth) => true,
-            // etcd's proxy has no health service. Ours forwards it to a member, which answers anybody.
+            // etcd's proxy has no health service. Kontiki's forwards the call to a member, which serves any caller.
             (Role::Proxy, Kind::GrpcHealth) => true,
-            // etcd takes a certificate without a name for a user, where any user will do. A proxy shows such a one.
+            // Where any user is permitted, etcd accepts a certificate without a common name as a user. The proxy
+            // presents such a certificate.
             (role, Kind::GrpcOfUser) => {
                 let nameless = self.shown == Shown::Nameless || role == Role::Proxy;
                 nameless && self.auth && self.names_are_users && self.token == Token::None
@@ -236,7 +243,8 @@ impl Cell<'_> {
     }
 }
 
-/// The CAs of clients, of peers and of strangers, and the cells that are not as the table says.
+/// The fixture for one run of the access matrix. It holds the CAs for clients, peers and untrusted callers, and
+/// collects the results that differ from the expected ones.
 struct Table<'a> {
     program: &'a Path,
     is_etcd: bool,
@@ -280,12 +288,13 @@ impl<'a> Table<'a> {
         member.env("ETCD_ENABLE_CONSOLE", "true").flag("--enable-pprof").line(more).start().await
     }
 
-    /// Starts a proxy or a gateway.
+    /// Starts the program under test with the arguments in `line`, to run a gRPC proxy or a gateway.
     fn spawn(&self, line: &str) -> Process {
         command(self.program, self.folder.path(), line).spawn()
     }
 
-    /// A proxy in front of `member`, to which it shows a certificate without a name.
+    /// Starts a gRPC proxy in front of `member`. If the member uses TLS, the proxy presents a client certificate
+    /// without a common name.
     async fn proxy(&self, member: &Listener, port: &Listener, metrics: &Listener) -> Process {
         let ca = &self.clients;
         let mut line = format!(
@@ -306,7 +315,8 @@ impl<'a> Table<'a> {
         process
     }
 
-    /// Tries all cells of a member's listeners. The first one serves gRPC.
+    /// Probes every route of `listeners` with every credential, with authentication off and then on, and records
+    /// unexpected results. The first listener must serve gRPC, because the setup uses it.
     async fn check(&mut self, listeners: &[&Listener], names_are_users: bool) {
         let certificates = listeners[0].transport == Transport::Tls;
         let security = self.security(if certificates { Shown::Root } else { Shown::Plaintext });
@@ -332,8 +342,8 @@ impl<'a> Table<'a> {
                 };
                 let (security, tls) = (self.security(shown), shown != Shown::Plaintext);
                 for listener in listeners.iter().filter(|one| !tls || one.transport != Transport::Plain) {
-                    // etcd's proxy sends all watches over one stream, with the token of the first. It never answers one
-                    // that the member refuses there.
+                    // etcd's proxy sends all watches over one stream, with the token of the first watch. It never
+                    // responds to a watch that the member rejects on that stream.
                     let watches = !(self.is_etcd && listener.role == Role::Proxy);
                     let probed = probe(&listener.url(tls), &security, text.as_deref(), watches).await;
                     for (kind, route, served) in probed {
@@ -371,7 +381,8 @@ impl<'a> Table<'a> {
     }
 }
 
-/// Clients need certificates, and peers have no TLS. The operator has asked for some plain client URLs besides.
+/// Checks the access matrix for a member that requires client certificates and has no peer TLS. The member also has
+/// some plaintext client URLs.
 async fn with_client_certificates(program: &Path) {
     use Transport::{Both, Plain, Tls};
     let mut table = Table::new(program);
@@ -403,7 +414,8 @@ async fn with_client_certificates(program: &Path) {
     table.finish();
 }
 
-/// Clients and peers need certificates of their own CAs, and HTTP has its own listeners.
+/// Checks the access matrix for a member that requires certificates from clients and peers, with a separate CA for
+/// each, and serves HTTP on separate listeners.
 async fn with_peer_certificates(program: &Path) {
     use Transport::{Plain, Tls};
     let mut table = Table::new(program);
@@ -423,7 +435,8 @@ async fn with_peer_certificates(program: &Path) {
     table.finish();
 }
 
-/// `--trusted-ca-file` alone asks for certificates, too, but their names are no users.
+/// Checks the access matrix for a member with `--trusted-ca-file` but no `--client-cert-auth`. It requires client
+/// certificates, but does not treat their common names as users.
 async fn with_a_trusted_ca(program: &Path) {
     let mut table = Table::new(program);
     let client = Listener::new("https client", Role::Client, Transport::Tls);
@@ -448,7 +461,7 @@ async fn without_tls(program: &Path) {
     table.finish();
 }
 
-/// A proxy does not start with an `https://` metrics URL that it has no certificate for.
+/// Asserts that a gRPC proxy fails to start if it has an `https://` metrics URL but no certificate.
 async fn with_missing_certificate(program: &Path) {
     let server = running(Member::new(), program).start().await;
     let (port, metrics) = (free_address(), free_address());
@@ -481,7 +494,8 @@ macro_rules! on_both {
 
 on_both!(with_client_certificates with_peer_certificates with_a_trusted_ca without_tls with_missing_certificate);
 
-/// Over TLS etcd decodes a path before it routes, so this spelling would be a range past the proxy's namespace.
+/// Over TLS, etcd percent-decodes a path before routing it. If the proxy forwarded `%4bV/Range`, a client could read
+/// keys outside the proxy's namespace.
 #[tokio::test]
 #[ignore = "needs etcd (ETCD_BIN)"]
 async fn a_proxy_forwards_only_the_services_of_the_api() {

@@ -1,4 +1,5 @@
-//! What the log says about failed logins and invalid tokens.
+//! Tests how a real member logs failed logins and invalid tokens: with etcd's fields, without secrets, and at a bounded
+//! rate.
 
 use std::path::Path;
 
@@ -33,7 +34,8 @@ fn lines(process: &Process, message: &str) -> Vec<Value> {
     lines.filter(|line| line["msg"] == message).collect()
 }
 
-/// The fields that etcd's lines have, after a wrong password, an unknown user and a wrong token.
+/// Tries a wrong password, an unknown user and an invalid token. Returns the `level`, `user` and `token-fingerprint`
+/// fields of the resulting log lines.
 async fn logged(program: &Path) -> Vec<[Value; 3]> {
     let (process, client) = start(program).await;
     client.log_in("root", PASSWORD).await.expect("a token");

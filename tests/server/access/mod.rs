@@ -1,5 +1,6 @@
-//! Who may reach what: listeners, tokens between members, the log of failed logins, and the modes of files. Real etcd
-//! judges each of them in the ignored tests.
+//! Tests access control with real processes: which listener serves which caller, the credentials of requests that
+//! members forward, the logging of failed logins, and file permissions. The ignored tests check the same expectations
+//! against real etcd.
 
 mod client;
 mod console;
@@ -17,16 +18,17 @@ use std::path::Path;
 
 use support::{process::Program, server::Member};
 
-/// Runs a command with the usual umask.
+/// A command prefix that runs the rest of the command line with the usual umask, 022.
 const UMASK: [&str; 3] = ["/bin/sh", "-c", "umask 022 && exec \"$0\" \"$@\""];
 
-/// Makes a member run `binary` in its own directory, with quick logins and writes.
+/// Configures `member` to run `binary` in the member's own directory with umask 022. A low bcrypt cost and no fsync
+/// keep logins and writes fast.
 fn running(member: Member, binary: &Path) -> Member {
     let dir = member.dir().to_owned();
     member.binary(binary).prefix(UMASK).current_dir(dir).line("--bcrypt-cost=4 --unsafe-no-fsync")
 }
 
-/// A command that runs in `folder`. `line` is split at white space.
+/// Builds a command that runs `binary` in `folder` with umask 022. `line` is split into arguments at white space.
 fn command(binary: &Path, folder: &Path, line: &str) -> Program {
     Program::new(binary).prefix(UMASK).current_dir(folder).line(line)
 }

@@ -1,4 +1,5 @@
-//! The modes of all that the commands create, under the umask 022.
+//! Tests the permission bits of the files and directories that the server, the proxy and the tools create under
+//! umask 022. An ignored test compares them with etcd's.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +18,8 @@ use support::{
 
 use super::{client::Client, command, running};
 
-/// The modes of the files and directories in each thing that was created. Formats differ, so their names are left out.
+/// Maps each created path to the set of octal modes found at or below it, with a `d` prefix for directories. The names
+/// of nested files are omitted, because they differ between Kontiki and etcd.
 type Modes = BTreeMap<&'static str, BTreeSet<String>>;
 
 fn modes_in(path: &Path) -> BTreeSet<String> {
@@ -32,7 +34,8 @@ fn modes_in(path: &Path) -> BTreeSet<String> {
     modes
 }
 
-/// Runs a member, a proxy and the tools. A tool is a program and the first word of its line.
+/// Runs a member, a proxy and the command-line tools, and returns the member and the modes of the files they created.
+/// `ctl` and `utl` are each a binary and its subcommand, which is empty for etcd's tools.
 async fn created(server: &Path, ctl: (&Path, &str), utl: (&Path, &str)) -> (Member, Modes) {
     let member = running(Member::new(), server).peer_scheme("https");
     let flags = format!(

@@ -1,5 +1,5 @@
-//! Which requests count as those of another origin's page, and what certificates protect without users. `listeners.rs`
-//! has the ports.
+//! Tests which cross-origin requests a real member rejects, and what client certificates protect while authentication
+//! is off. `listeners.rs` repeats these checks for each kind of listener.
 
 use std::fmt::Write as _;
 
@@ -19,7 +19,8 @@ use super::{
     command,
 };
 
-/// The response, in lower case, to a request for the host `own.test:2379`. Commas separate the `headers`.
+/// Sends the HTTP request `line` (method and path) with `Host: own.test:2379` and the comma-separated `headers`.
+/// Returns the response in lower case.
 async fn send(url: &str, security: &Security, line: &str, headers: &str) -> String {
     let mut head = format!("{line} HTTP/1.0\r\nHost: own.test:2379\r\n");
     for header in headers.split_terminator(", ").chain([""]) {

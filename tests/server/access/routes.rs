@@ -1,5 +1,6 @@
-//! The routes of all listeners, and how to find out whether one is served. Each gRPC service stands here with at least one
-//! method; `tests/compat/contract` has the permissions of all methods.
+//! Lists the routes of all listeners, and probes which of them are served, for the access matrix in `listeners.rs`.
+//! Each gRPC service is represented by at least one method; `tests/compat/contract` tests the permissions of all
+//! methods.
 
 use bytes::Bytes;
 use futures_util::{SinkExt as _, StreamExt as _};
@@ -19,24 +20,24 @@ use tokio_tungstenite::{
 
 use super::client::Client;
 
-/// Routes that are served to the same callers.
+/// A group of routes that share one access rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// gRPC methods that need root.
+    /// gRPC methods that are permitted to `root` but not to a user without permissions.
     Grpc,
-    /// The same as a JSON gateway in front of the member sends them.
+    /// gRPC methods that need `root`, called with the metadata that a JSON gateway in front of the member adds.
     GrpcOfGateway,
-    /// gRPC methods that need any user.
+    /// gRPC methods that any authenticated user may call.
     GrpcOfUser,
     GrpcHealth,
-    /// The JSON gateway and its websockets, with requests that need root.
+    /// The routes of the JSON gateway, including its websockets, probed with requests that need `root`.
     Json,
     ConsolePage,
-    /// The console's API, with requests that need root.
+    /// The web console's API routes, probed with requests that need `root`.
     ConsoleApi,
-    /// Requests that a browser sends for a page of another origin.
+    /// HTTP routes probed with a foreign `Origin` header, as a browser sends for another site's page.
     OtherOrigin,
-    /// The metrics that name key prefixes.
+    /// The metrics whose labels reveal key prefixes.
     Prefixes,
     Monitoring,
     Probes,
@@ -46,16 +47,17 @@ pub enum Kind {
     LogLevel,
     ProxyMonitoring,
     Peer,
-    /// The peer route that checks a token.
+    /// The peer route that promotes a learner. Unlike the other peer routes, it checks an auth token.
     Promotion,
-    /// The peer routes that only Kontiki has.
+    /// The peer routes under `/kontiki/`, which etcd does not have.
     KontikiPeer,
 }
 
-/// The key `secret/1`, which must exist.
+/// The JSON body of a range request for the key `secret/1`, which must exist before the routes are probed.
 const RANGE: &str = r#"{"key":"c2VjcmV0LzE="}"#;
 
-/// Each with its request, its body, and a text that only the route itself answers with.
+/// The HTTP routes to probe. Each tuple has the route's group, the method and path, the request body, and a string that
+/// appears in the response only if the route was served.
 const HTTP: [(Kind, &str, &str, &str); 28] = [
     (Kind::Json, "POST /v3/kv/range", RANGE, "\"kvs\""),
     (Kind::Json, "POST /v3beta/kv/range", RANGE, "\"kvs\""),
@@ -87,15 +89,16 @@ const HTTP: [(Kind, &str, &str, &str); 28] = [
     (Kind::KontikiPeer, "GET /kontiki/promotable/1", "", "412 "),
 ];
 
-/// A route, and whether it was served.
+/// The result of probing one route: its group, its name, and whether it was served.
 pub type Probed = (Kind, &'static str, bool);
 
-/// Tries all routes at `url`; that of gRPC's watches only if `watches` is set.
+/// Probes all routes at `url`, and returns which of them were served. The gRPC `Watch` route is skipped unless
+/// `watches` is true.
 pub async fn probe(url: &str, security: &Security, token: Option<&str>, watches: bool) -> Vec<Probed> {
     let probes = async {
         let mut probed = grpc(Client::dial(url, security).await.ok(), token, watches).await;
         let mut http = Http { url, security, token, origin: None, connection: None };
-        // A connection that is refused is so for every route.
+        // If the connection is refused, no route is served.
         let is_open = http.request("GET /", "").await.is_some();
         for (kind, request, body, mark) in HTTP {
             let answer = if is_open { http.request(request, body).await } else { None };
@@ -177,9 +180,10 @@ struct Http<'a> {
 }
 
 impl Http<'_> {
-    /// Returns the status and the body; None if the connection is refused.
+    /// Sends an HTTP request, reconnecting if necessary. Returns the status code and the body as one string, or `None`
+    /// if the connection is refused.
     async fn request(&mut self, line: &str, body: &'static str) -> Option<String> {
-        // The server may have closed the connection after its last answer.
+        // The server may have closed the connection after its last response.
         if self.connection.is_some()
             && let Some(answer) = self.send(line, body).await
         {
@@ -208,7 +212,7 @@ impl Http<'_> {
             connection.send_request(request.body(Full::from(body)).expect("a request")).await.ok()?;
         let status = answer.status().as_u16();
         let body = answer.into_body().collect().await.ok()?.to_bytes();
-        // Only the status may be followed by a space, so that no mark for one is found in a body.
+        // Some probes search for a status code and a space, so remove such strings from the body.
         let text = String::from_utf8_lossy(&body).replace("200 ", "").replace("204 ", "").replace("412 ", "");
         Some(format!("{status} {text}"))
     }

@@ -1,4 +1,5 @@
-//! Simple tokens between members of both kinds, and `ctl` where endpoints refuse each other's tokens.
+//! Tests simple auth tokens with real processes: that they work across a mixed cluster of etcd and Kontiki members, and
+//! that `ctl` works when its endpoints reject each other's tokens.
 
 use std::path::Path;
 
@@ -17,7 +18,8 @@ use super::{
 
 const LEASE: i64 = 7;
 
-/// A cluster of one member of etcd and two of Kontiki. Each member's tokens must work at each member.
+/// Starts a cluster of one etcd member and two Kontiki members, and asserts that a token issued by any member is
+/// accepted by every member.
 async fn tokens_work_at_all_members(etcd: &Path) {
     let ours = kontiki();
     let mut cluster = Cluster::new(3, |at, member| running(member, if at == 0 { etcd } else { &ours }));
@@ -29,7 +31,8 @@ async fn tokens_work_at_all_members(etcd: &Path) {
     clients[0].enable_auth().await;
     let root = clients[0].as_user("root").await;
     root.grant(LEASE).await.expect("a lease");
-    // A member learns what a peer runs when their streams open, which a write through it does not prove.
+    // A member learns whether a peer runs etcd when their streams open. A successful write does not prove that they
+    // have.
     for client in &clients {
         eventually("a token that etcd accepts", async || {
             clients[0].with("token", &client.log_in("root", PASSWORD).await?).put("k", "v").await
@@ -40,7 +43,7 @@ async fn tokens_work_at_all_members(etcd: &Path) {
         for (to, target) in clients.iter().enumerate().cycle().take(15) {
             let token = issuer.log_in("root", PASSWORD).await.expect("a token");
             if to == 0 {
-                // etcd 3.7 does not wait for the entry of a token, whoever issued it.
+                // etcd 3.7 does not wait until it has applied a token's login entry, whichever member issued the token.
                 root.put("k", "v").await.expect("etcd has caught up");
             }
             let client = target.with("token", &token);
@@ -52,7 +55,8 @@ async fn tokens_work_at_all_members(etcd: &Path) {
     ctl_works(&cluster.endpoints()).await;
 }
 
-/// Puts, watches and keep-alives with a password, through all endpoints.
+/// Asserts that `ctl` can put, watch and renew a lease with password authentication when it is given all of
+/// `endpoints`.
 async fn ctl_works(endpoints: &str) {
     let flags = format!("--user=root:{PASSWORD} --dial-timeout=30s --command-timeout=30s");
     let ctl = |line: &str| process::ctl(endpoints).line(&flags).line(line);
@@ -81,7 +85,7 @@ async fn with_etcd_3_5_1() {
     tokens_work_at_all_members(&etcd("etcd-3.5.1")).await;
 }
 
-/// Members of release 0.1.0 accept only this form.
+/// Members of release 0.1.0 accept a simple token only if it ends with the Raft index of its own login entry.
 #[tokio::test]
 async fn without_etcd_a_token_has_the_index_of_its_own_entry() {
     let cluster = Cluster::new(2, |_, member| running(member, &kontiki())).start().await;
@@ -96,8 +100,8 @@ async fn without_etcd_a_token_has_the_index_of_its_own_entry() {
     .await;
 }
 
-/// Two clusters stand for members that know nothing of each other's tokens. A client that takes turns between them would
-/// always log in at one and send its request to the other.
+/// Two separate clusters stand in for members that reject each other's tokens. A client that alternated between the
+/// endpoints would always log in at one and send its request to the other.
 #[tokio::test]
 async fn ctl_uses_a_new_token_where_it_got_it() {
     let servers = [(); 2].map(|()| running(Member::new(), &kontiki()).spawn());

@@ -1,4 +1,5 @@
-//! Who may use the v2 API: its listeners, users by certificate, and what v3 authentication keeps from it.
+//! Tests access control for the v2 API with real processes: which listeners serve it, users identified by certificate,
+//! and the v2 requests that v3 authentication blocks. An ignored test runs the user checks against etcd 3.5.1.
 
 use http_body_util::{BodyExt as _, Full};
 use hyper::{Request, client::conn::http1};
@@ -20,7 +21,8 @@ use super::{
 
 const ROOT: &str = r#"{"user":"root","password":"pw"}"#;
 
-/// The status, a space and the body.
+/// Sends the HTTP request `line` (method and path) with a JSON body. Returns the status code, a space and the response
+/// body.
 async fn send(security: &Security, url: &str, line: &str, body: &str) -> String {
     let (method, target) = line.split_once(' ').expect("a method and a target");
     let stream = security.open(url).await.expect("a connection");

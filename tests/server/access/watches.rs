@@ -1,4 +1,5 @@
-//! Streams of keys end with their user's permission, and not before.
+//! Tests with real processes that watches and election observers are closed when their user loses read permission, and
+//! not before.
 
 use futures_util::{StreamExt as _, stream};
 use kontiki::{
@@ -28,14 +29,14 @@ use super::{
     command, running,
 };
 
-/// Runs commands of `ctl` as root.
+/// Runs each of `lines` as a `ctl` command of the user `root`, and asserts that it succeeds.
 async fn run(server: &Server, lines: &[&str]) {
     for line in lines {
         server.ctl().arg(format!("--user=root:{PASSWORD}")).line(line).succeed().await;
     }
 }
 
-/// A stream with one watch for each key, numbered from 0.
+/// Opens a watch stream with one watch for each key, and waits until all are created. The watch ids count from 0.
 async fn watch(client: &Client, keys: &'static [&'static str]) -> Streaming<pb::WatchResponse> {
     let create = |key: &&'static str| pb::WatchCreateRequest { key: (*key).into(), ..Default::default() };
     let requests = keys
@@ -50,7 +51,7 @@ async fn watch(client: &Client, keys: &'static [&'static str]) -> Streaming<pb::
     responses
 }
 
-/// The next response's watch and kind.
+/// Waits for the next watch response, and returns its watch id followed by `created`, `event` or the cancel reason.
 async fn next(responses: &mut Streaming<pb::WatchResponse>) -> String {
     let response = within("a response", responses.message()).await.expect("no error").expect("no end");
     let kind = match &response {
@@ -123,7 +124,8 @@ async fn a_snapshot_does_not_hide_that_a_user_was_replaced() {
     client.enable_auth().await;
     run(&cluster[2], &["role add a", "role grant-permission a read a", "user grant-role alice a"]).await;
     let mut stream = watch(&client.as_user("alice").await, &["a"]).await;
-    // Without their connections to it, no entry waits in a buffer for the frozen member.
+    // Restart the other members to drop their connections, so that no entry waits in a socket buffer for the frozen
+    // member.
     cluster[2].signal(Signal::STOP);
     (0..2).for_each(|n| cluster[n].kill());
     cluster.spawn(1);
@@ -180,7 +182,7 @@ async fn a_v2_watch_ends_in_place_of_a_forbidden_event() {
     put("auth/roles/r", r#"{"role":"r","permissions":{"kv":{"read":["/a"]}}}"#).await;
     put("auth/enable", "").await;
     put("auth/users/u", r#"{"user":"u","password":"p"}"#).await;
-    // A user with another password may have been deleted and made again.
+    // A changed password may mean that the user was deleted and recreated.
     for change in [r#"{"user":"u","revoke":["r"]}"#, r#"{"user":"u","password":"other"}"#] {
         put("auth/users/u", r#"{"user":"u","grant":["r"]}"#).await;
         let mut watch = BufReader::new(TcpStream::connect(server.address()).await.expect("a connection"));

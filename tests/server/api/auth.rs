@@ -1,4 +1,5 @@
-//! Who may do what at the API, before anything reaches the log.
+//! Tests the permission checks that the API layer makes before a request is proposed to Raft, over real gRPC
+//! connections to a fake member.
 
 use kontiki::auth::{Access, Action, AuthStore, Password, Permission, Who, password};
 use kontiki::wire::etcdserverpb::{auth_client::AuthClient, cluster_client::ClusterClient};
@@ -6,7 +7,8 @@ use kontiki::{table::Batch, types::Index};
 
 use super::*;
 
-/// Turns authorization on: `root`, and `u` who may read `[a, c)`; each has a token of that name and `.1`.
+/// Enables authentication on the fake member with two users: `root`, and `u`, who may read `[a, c)`. Their tokens are
+/// `root.1` and `u.1`.
 fn enable_auth(fake: &Fake) {
     let password = || Password::hashed(&password::hash("pw", password::COST_MIN, [1; 16]));
     let add = |user: &str| Action::UserAdd { user: user.into(), password: password(), no_password: None };
@@ -27,12 +29,12 @@ fn enable_auth(fake: &Fake) {
     }
 }
 
-/// A message with a token, or without one.
+/// Wraps `message` in a request that carries `token`, or no token if `token` is empty.
 fn by<T>(token: &'static str, message: T) -> Request<T> {
     if token.is_empty() { Request::new(message) } else { with("token", token, message) }
 }
 
-/// What an answer comes to, as text.
+/// Formats the result of a gRPC call as `ok`, or as its error code and message.
 fn said<T>(answer: Result<T, tonic::Status>) -> String {
     answer.map_or_else(|status| format!("{:?}: {}", status.code(), status.message()), |_| "ok".into())
 }
@@ -41,7 +43,7 @@ const EMPTY: &str = "InvalidArgument: etcdserver: user name is empty";
 const BAD: &str = "Unauthenticated: etcdserver: invalid auth token";
 const DENIED: &str = "PermissionDenied: etcdserver: permission denied";
 
-/// Nobody, a token that is none, a user, root.
+/// The tokens that each method is called with: none, an invalid one, an ordinary user's, and root's.
 const TOKENS: [&str; 4] = ["", "bad", "u.1", "root.1"];
 
 macro_rules! says {
@@ -117,7 +119,7 @@ async fn each_method_asks_for_what_it_needs() {
 async fn what_is_proposed_says_who_asked() {
     let served = serve().await;
     let mut kv = KvClient::new(served.channel.clone());
-    // While it is off, a token is nothing.
+    // Tokens are ignored while authentication is disabled.
     kv.put(by("bad", put_of("k"))).await.expect("it is off");
     enable_auth(&served.fake);
     kv.put(by("u.1", put_of("k"))).await.expect("it is the state machine's to refuse");
@@ -137,11 +139,11 @@ async fn a_watch_that_is_not_permitted_is_created_and_canceled() {
         let create = pb::WatchCreateRequest { key: key.into(), range_end: end.into(), ..Default::default() };
         pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) }
     };
-    // All from `a` on is more than what `u` may read, though `a` is not.
+    // `u` may read `a`, but not all keys from `a` onwards.
     let requests = [create("z", b""), create("a", b"\0"), create("a", b"c")];
     let requests = stream::iter(requests).chain(stream::pending());
     let _answers = client.watch(by("u.1", requests)).await.expect("a stream");
-    // The hub answers in the order of the requests.
+    // The hub responds in the order of the requests.
     for _ in 0..2 {
         let refused = "0 refused: rpc error: code = PermissionDenied desc = etcdserver: permission denied";
         assert_eq!(heard(&mut served).await, refused);
@@ -168,7 +170,7 @@ async fn keep_alives_are_for_who_may_write_the_keys() {
     assert_eq!(first("u.1", 5).await, DENIED);
     assert_eq!(first("u.1", 9).await, "ok");
     assert_eq!(first("root.1", 6).await, "ok");
-    // What comes before the one that is refused is renewed.
+    // The leases before the rejected one are renewed.
     let requests = stream::iter([9, 9, 5, 9].map(|id| pb::LeaseKeepAliveRequest { id }));
     let answers = client.lease_keep_alive(by("u.1", requests)).await.expect("a stream").into_inner();
     assert_eq!(answers.map(said).collect::<Vec<_>>().await, ["ok", "ok", DENIED]);

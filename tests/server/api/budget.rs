@@ -1,4 +1,5 @@
-//! Answers to ranges share a budget until their clients have taken them. Who asks for little always has room.
+//! Tests the memory budget that range responses share until their clients have read them, over real gRPC connections to
+//! a fake member. A small range is served even when the budget is exhausted.
 
 use kontiki::wire::etcdserverpb::kv_client::KvClient;
 use support::{
@@ -14,16 +15,16 @@ async fn an_answer_that_nobody_takes_leaves_no_room_for_another_large_one() {
     let mut served = serve().await;
     let mut kv = KvClient::new(served.channel.clone()).max_decoding_message_size(usize::MAX);
     std::future::poll_fn(|cx| served.channel.poll_ready(cx)).await.expect("connected");
-    // The body of its answer is left where it is: the connection holds 64 KiB of it, the server the rest.
+    // Leave the response body unread: the connection buffers 64 KiB of it, and the server holds the rest.
     let unread = served.channel.call(call("Range", &range_of(LARGE))).await.expect("an answer");
     assert_eq!(unread.headers().get("grpc-status"), None, "it has a body");
     let too_many = (Code::Unknown, "etcdserver: too many requests".to_owned());
     assert_eq!(refused(kv.range(range_of(LARGE)).await), too_many);
     kv.range(range_of("k")).await.expect("there is room for little");
     drop(unread);
-    // The server hears of it when it can, which nobody tells us of.
+    // Nothing signals when the server has noticed the dropped response, so poll.
     let read = async {
-        // What stands for the answer is no message: a client that has it says so.
+        // The fake's large response is not a valid message, so an admitted request fails too, with a decoding error.
         while kv.range(range_of(LARGE)).await.is_err_and(|status| status.message() == too_many.1) {
             tokio::task::yield_now().await;
         }

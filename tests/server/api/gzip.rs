@@ -1,4 +1,5 @@
-//! Compressed messages, as etcd takes and sends them.
+//! Tests that the API layer accepts and sends gzip-compressed gRPC messages as etcd does, over real connections to a
+//! fake member.
 
 use kontiki::wire::etcdserverpb::kv_client::KvClient;
 use tonic::{Code, Request, codec::CompressionEncoding::Gzip};

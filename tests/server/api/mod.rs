@@ -1,4 +1,4 @@
-//! The API over real gRPC connections, in front of a member that answers by script.
+//! Tests the API layer over real gRPC connections. The member behind it is a fake that returns scripted results.
 
 mod auth;
 mod budget;
@@ -28,7 +28,7 @@ fn with<T>(key: &'static str, value: &'static str, message: T) -> Request<T> {
     request
 }
 
-/// Code and text of what must have been refused.
+/// Returns the gRPC code and message of a failed call. Panics if the call succeeded.
 fn refused<T: std::fmt::Debug>(answer: Result<T, tonic::Status>) -> (Code, String) {
     let status = answer.expect_err("it is refused");
     (status.code(), status.message().to_owned())
@@ -39,7 +39,7 @@ async fn reads_ask_the_quorum_unless_they_are_serializable() {
     let served = serve().await;
     let mut kv = KvClient::new(served.channel.clone());
     let barriers = || served.fake.inner.barriers.load(Ordering::Relaxed);
-    // The member's bytes of a key-value come back as they were.
+    // The member's encoding of a key-value is passed through unchanged.
     let found = kv.range(range_of("k")).await.expect("found").into_inner();
     let header = found.header.expect("a header");
     assert_eq!((header.cluster_id, header.member_id, header.revision, header.raft_term), (3, 7, 41, 2));
@@ -117,7 +117,7 @@ async fn the_quota_refuses_writes_and_raises_the_alarm_once() {
     inner.alarms.lock().expect("no panic").push(alarm);
     assert_eq!(refused(kv.put(put_of("kk")).await), no_space);
     assert_eq!(proposals(), 2, "it is raised already");
-    // The quota comes before the request itself is looked at.
+    // The quota is checked before the request is validated.
     assert_eq!(refused(kv.put(pb::PutRequest { value: "vv".into(), ..put_of("") }).await), no_space);
     kv.txn(pb::TxnRequest::default()).await.expect("what puts nothing passes");
     let lease = LeaseClient::new(served.channel.clone()).lease_grant(pb::LeaseGrantRequest::default()).await;
@@ -163,7 +163,8 @@ async fn keep_alives_that_wait_are_renewed_together_and_answered_in_order() {
     assert_eq!(renewed, [1, 2, 404, 2, 3].map(LeaseId));
 }
 
-/// What the hub hears next of a stream, as text. Takes requests off its hands.
+/// Receives the next input that the API layer sends to the watch hub, and returns it as text that starts with the
+/// stream id. Dropping the input lets the stream accept another request.
 async fn heard(served: &mut Served) -> String {
     match served.hub.recv().await.expect("the hub is held by the member") {
         WatchInput::Asked { stream, request, .. } => match request {
@@ -200,7 +201,7 @@ async fn a_watch_stream_carries_requests_and_frames_until_its_client_leaves() {
     assert_eq!((frame.watch_id, frame.created), (5, true));
     assert_eq!(frame.header.map(|h| (h.member_id, h.revision)), Some((7, 33)));
     assert_eq!(heard(&mut served).await, "0 drained 1");
-    // Its client leaves: it sends no more, and takes no more.
+    // The client disconnects: it closes both directions of the stream.
     drop((sender, frames));
     assert_eq!(heard(&mut served).await, "0 closed");
 }
@@ -211,7 +212,7 @@ async fn a_client_that_floods_waits_and_still_gets_its_frames() {
     let requests = tokio_stream::iter((1..=200).map(creating)).chain(tokio_stream::pending());
     let mut client = WatchClient::new(served.channel.clone());
     let mut frames = client.watch(requests).await.expect("open").into_inner();
-    // The hub hears them but takes none: it holds what they come with.
+    // Keep the requests that the hub receives, so that their permits are not released.
     let mut held = Vec::new();
     for _ in 0..64 {
         held.push(served.hub.recv().await.expect("a request"));
@@ -230,7 +231,8 @@ async fn a_client_that_floods_waits_and_still_gets_its_frames() {
     assert_eq!(heard(&mut served).await, "0 create 65");
 }
 
-/// Awaits an answer while there is no leader. The wait for one is over as soon as it has begun.
+/// Removes the fake member's leader and awaits `answer`. Meanwhile the fake's sleeps are woken at once, so that the
+/// timeout for finding a leader expires without delay.
 async fn leaderless<T>(served: &Served, answer: impl Future<Output = T>) -> T {
     served.fake.inner.leader.send_replace(None);
     let waits = async {
@@ -245,7 +247,7 @@ async fn leaderless<T>(served: &Served, answer: impl Future<Output = T>) -> T {
     }
 }
 
-/// The client asks another member then, before the lease is over.
+/// Failing the keep-alive stream lets the client try another member before the lease expires.
 #[tokio::test]
 async fn a_renewal_is_given_up_without_a_leader() {
     let served = serve().await;

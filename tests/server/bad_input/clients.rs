@@ -1,4 +1,5 @@
-//! Clients that ask for much, and what others get meanwhile. Times say nothing on a machine that is busy: these count.
+//! Tests that a greedy or misbehaving client does not starve the other clients of a real server. The tests count
+//! completed requests, because timings are unreliable on a busy machine.
 
 use std::{
     sync::{
@@ -24,7 +25,7 @@ fn get(key: &str) -> pb::RangeRequest {
     pb::RangeRequest { key: key.to_owned().into(), ..Default::default() }
 }
 
-/// One thread serves all here: whatever keeps it for long, keeps all others waiting.
+/// The server runs with one Tokio worker thread, so a long read on that thread would delay all other requests.
 #[tokio::test]
 async fn small_reads_do_not_wait_for_long_ones() {
     const READS: usize = 30;
@@ -73,7 +74,8 @@ async fn small_reads_do_not_wait_for_long_ones() {
     running.kill();
 }
 
-/// A password takes long to compare. Whoever tries many does not keep out who knows the right one.
+/// Checking a password is slow by design. A client that sends many wrong passwords must not hold up another client's
+/// correct login.
 #[tokio::test]
 async fn a_right_login_does_not_wait_for_all_wrong_ones() {
     const WRONG: usize = 60;
@@ -109,7 +111,7 @@ async fn a_right_login_does_not_wait_for_all_wrong_ones() {
     running.kill();
 }
 
-/// Whatever connections there are, the log, the tables and the peers have files to open.
+/// However many connections are opened, enough file descriptors must remain for the WAL, the backend and the peers.
 #[tokio::test]
 async fn connections_leave_the_member_its_files() {
     let site = Site::with(&["--snapshot-count", "10"]);
@@ -120,7 +122,7 @@ async fn connections_leave_the_member_its_files() {
     let mut idle = Vec::new();
     let ports = [site.member.port(), port_of(site.peer_url())];
     for number in 0..400 {
-        // One that is refused takes nothing either.
+        // A refused connection is fine too: it uses no file descriptor.
         idle.extend(TcpStream::connect(("127.0.0.1", ports[number % 2])).await.ok());
     }
     for number in 0..KEYS {
@@ -147,10 +149,10 @@ async fn clients_that_never_end_their_requests_are_cut_off() {
     assert_eq!(read.unwrap_or_default(), 0);
 }
 
-/// What a client of HTTP/2 says first.
+/// The HTTP/2 client connection preface, including an empty SETTINGS frame.
 const HELLO: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-/// A frame of HTTP/2. Stream 0 is the connection itself.
+/// Encodes an HTTP/2 frame whose payload is shorter than 256 bytes. Stream 0 is the connection itself.
 fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
     [&[0, 0, payload.len() as u8, kind, flags, 0, 0, 0, stream], payload].concat()
 }
@@ -165,13 +167,13 @@ async fn a_client_that_pings_too_often_is_told_to_calm_down() {
         client.write_all(&frame(6, 0, 0, &[0; 8])).await.expect("it is taken");
     }
     let mut told = Vec::new();
-    // Whether the connection ends or is reset after that does not matter.
+    // It does not matter whether the connection is then closed or reset.
     let _ = timeout(PATIENCE, client.read_to_end(&mut told)).await.expect("it is cut off");
     assert!(told.windows(14).any(|words| words == b"too_many_pings"), "{told:?}");
     running.kill();
 }
 
-/// h2 would end a connection with some 2,000 small frames that were not read yet.
+/// Left to itself, the `h2` crate would close a connection on which about 2,000 small frames are still unread.
 #[tokio::test]
 async fn a_client_may_renew_thousands_of_leases_at_once() {
     const RENEWALS: usize = 9_000;
@@ -202,7 +204,7 @@ async fn a_client_may_renew_thousands_of_leases_at_once() {
             _ => {}
         }
     }
-    // All answers are equal: five bytes before each, of which the last is the length.
+    // All responses are equal, and each has a five-byte gRPC prefix whose last byte is its length.
     assert_eq!(answers.len(), RENEWALS * (5 + usize::from(answers[4])));
     running.kill();
 }

@@ -1,4 +1,5 @@
-//! What an operator can get wrong, or a disk: one clear sentence, etcd's exit code, and nothing damaged.
+//! Tests how a real server process handles operator mistakes, damaged files and signals. If it can't start, it must
+//! print one clear message, exit with etcd's exit code, and leave the data unchanged.
 
 mod clients;
 
@@ -23,10 +24,10 @@ use support::{
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
-/// How many keys a member gets before it is mistreated.
+/// The number of keys that a test writes to a member before it damages the member's files or changes its flags.
 const KEYS: usize = 40;
 
-/// A member, its files and its keys.
+/// A test fixture for one member, with helpers to locate its files and to write and count its keys.
 struct Site {
     member: Member,
 }
@@ -56,7 +57,7 @@ impl Site {
         &self.member.peer_url
     }
 
-    /// The member with some flags replaced or added.
+    /// Returns a copy of the member's configuration with each `(flag, value)` in `changes` replaced or added.
     fn but(&self, changes: &[(&str, &str)]) -> Member {
         self.member.clone().flags(changes.iter().flat_map(|(flag, value)| [flag, value]))
     }
@@ -85,7 +86,7 @@ impl Site {
         self.kv().range(request).await.expect("a member that runs is read").into_inner().count
     }
 
-    /// A member with [`KEYS`] keys, killed.
+    /// Starts a member with `flags`, writes [`KEYS`] keys, and kills it, leaving a populated data directory.
     async fn filled(flags: &[&str]) -> Self {
         let site = Self::with(flags);
         let running = site.start().await;
@@ -96,7 +97,7 @@ impl Site {
         site
     }
 
-    /// It starts, has its keys, and takes another.
+    /// Starts the member, asserts that it has all its keys and accepts a write, and kills it.
     async fn is_whole(&self) {
         let running = self.start().await;
         assert_eq!(self.count().await, KEYS as i64, "{}", running.log());
@@ -105,7 +106,8 @@ impl Site {
     }
 }
 
-/// Runs a server that must end by itself with `code`, and with one line of a log or of usage that says `text`.
+/// Runs `member`, and asserts that it exits with `code` without panicking, and that exactly one line of its stderr
+/// contains `text`.
 async fn refused(member: &Member, code: i32, text: &str) {
     let output = member.program().run().await;
     let log = output.err;
@@ -115,7 +117,7 @@ async fn refused(member: &Member, code: i32, text: &str) {
     assert!(!log.contains("panicked"), "{log}");
 }
 
-/// All files below a directory, with what is in them.
+/// Returns the path and contents of every file below `dir`. The map is empty if `dir` can't be listed.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     let Ok(entries) = fs::read_dir(dir) else { return files };
@@ -165,7 +167,7 @@ async fn ports_in_use_write_nothing() {
     }
 }
 
-/// Like etcd, it goes on as the member that the directory is of; unlike etcd, it says so.
+/// As in etcd, the data directory overrides the bootstrap flags. Unlike etcd, Kontiki logs a warning if they differ.
 #[tokio::test]
 async fn flags_of_another_cluster_do_not_count_but_are_warned_of() {
     let site = Site::filled(&[]).await;
@@ -182,14 +184,14 @@ async fn flags_of_another_cluster_do_not_count_but_are_warned_of() {
     assert!(!running.log().contains(r#""msg":"the data directory"#), "{}", running.log());
     running.kill();
 
-    // Who does not give them is not told that they are ignored, whatever their defaults are.
+    // There is no warning if the flags are not given, whatever their defaults are.
     let running = site.member.clone().name("default").without("--initial-cluster").start().await;
     assert!(!running.log().contains("the data directory is already initialized"), "{}", running.log());
     running.kill();
     site.is_whole().await;
 }
 
-/// Two members of one cluster, their directories mixed up.
+/// Starts a member with the data directory of another member of the same cluster.
 #[tokio::test]
 async fn the_directory_of_another_member_is_warned_of() {
     let mut cluster = Cluster::new(2, |_, member| member).start().await;
@@ -199,7 +201,7 @@ async fn the_directory_of_another_member_is_warned_of() {
     mixed_up.logged("--name does not match the member in the data directory").await;
 }
 
-/// What `etcdutl snapshot restore` leaves has all keys in etcd's tables, and none in the log.
+/// A directory from `etcdutl snapshot restore` has all keys in etcd's database file and none in the WAL.
 #[tokio::test]
 async fn a_directory_of_etcd_is_refused_and_stays_as_it_is() {
     let site = Site::new();
@@ -211,7 +213,8 @@ async fn a_directory_of_etcd_is_refused_and_stays_as_it_is() {
     assert!(!site.wal().exists());
 }
 
-/// It would vote as if it had promised nothing, and an acknowledged write could be lost.
+/// An initial member that restarts with an empty disk would vote as if it had never acknowledged an entry, so an
+/// acknowledged write could be lost.
 #[tokio::test]
 async fn a_founder_that_lost_its_disk_is_refused() {
     let mut cluster = Cluster::new(3, |_, member| member).start().await;
@@ -219,13 +222,14 @@ async fn a_founder_that_lost_its_disk_is_refused() {
     cluster[1].kill();
     fs::remove_dir_all(&cluster.members[1].data_dir).expect("it can be removed");
     refused(&cluster.members[1], 1, "has already been bootstrapped").await;
-    // Whoever restarts it for ever changes nothing.
+    // Restarting it again gives the same result.
     refused(&cluster.members[1], 1, "has already been bootstrapped").await;
     cluster.spawn(2).ready().await;
     Site { member: cluster.members[2].clone() }.put(0).await;
 }
 
-/// As long as it has not taken part, a founder may start again with other flags, also after a start that failed.
+/// An initial member that has not yet participated in the cluster may restart with different flags, even after a failed
+/// start.
 #[tokio::test]
 async fn a_founder_that_waits_is_free_to_change_its_flags() {
     let mut cluster = Cluster::new(2, |_, member| member.flag("--initial-cluster-state=new"));
@@ -266,7 +270,7 @@ async fn a_rotten_byte_of_the_log_is_told_and_nothing_is_cut_off() {
     site.is_whole().await;
 }
 
-/// A write that a crash cut short was never acknowledged.
+/// A WAL write that a crash interrupted was never acknowledged, so it is safe to discard.
 #[tokio::test]
 async fn a_torn_end_of_the_log_is_cut_off() {
     const PAGE: usize = 4096;
@@ -279,7 +283,7 @@ async fn a_torn_end_of_the_log_is_cut_off() {
                 + 1;
         let written = &bytes[..bytes.len().min(pages * PAGE)];
         let used = written.iter().rposition(|b| *b != 0).expect("it has records") + 1;
-        // In the last record: what comes after the last key is a commit index at most.
+        // Damage the last record. At most a commit index follows the last key.
         bytes[used - 3..used].fill(0);
         if cut_file {
             bytes.truncate(used - 3);
@@ -305,7 +309,7 @@ fn tables(site: &Site, extension: &str) -> Vec<PathBuf> {
 #[tokio::test]
 async fn a_rotten_table_is_told() {
     let site = Site::filled(&["--snapshot-count", "10"]).await;
-    // One that had just been begun when the member was killed is empty, and none of the tables.
+    // An SST file that was just being created when the member was killed is empty, and is not part of the backend.
     let written = |file: &PathBuf| fs::metadata(file).is_ok_and(|file| file.len() > 0);
     let files: Vec<PathBuf> = tables(&site, "sst").into_iter().filter(written).collect();
     assert!(!files.is_empty(), "checkpoints write tables");
@@ -324,8 +328,8 @@ async fn a_rotten_table_is_told() {
     site.is_whole().await;
 }
 
-/// A member that was stopped leaves its index; one that was killed goes on from there. Without it, or with a broken one,
-/// all is there as well.
+/// A member saves its key index when it stops gracefully, and a restart after a kill continues from that saved index.
+/// No key is lost if the saved index is corrupt or missing.
 #[tokio::test]
 async fn a_broken_saved_index_costs_nothing() {
     let site = Site::filled(&[]).await;
@@ -376,12 +380,13 @@ async fn lost_tables_are_rebuilt_from_a_log_that_has_everything() {
     }
 }
 
-/// Containers may have the one right without the other.
+/// A container may be allowed to lock memory (`CAP_IPC_LOCK`) without being allowed to raise the limit on locked
+/// memory.
 #[tokio::test]
 #[ignore = "needs root"]
 async fn who_may_lock_memory_need_not_raise_its_limit() {
     let rights = rustix::thread::capabilities(None).expect("its rights").effective;
-    // In a user namespace of its own, the process only seems to have the right.
+    // In a nested user namespace, the capability is listed but has no effect.
     let users = fs::read_to_string("/proc/self/uid_map").expect("it is there");
     let is_first = users.split_whitespace().eq(["0", "0", "4294967295"]);
     assert!(rights.contains(rustix::thread::CapabilitySet::IPC_LOCK) && is_first, "no right to lock memory");
@@ -389,7 +394,7 @@ async fn who_may_lock_memory_need_not_raise_its_limit() {
     site.start().await.kill();
 }
 
-/// Go's runtime catches them, so they do nothing to etcd.
+/// Go's runtime catches SIGUSR1, SIGUSR2 and SIGALRM, so these signals don't terminate etcd either.
 #[tokio::test]
 async fn signals_that_mean_nothing_do_not_end_it() {
     let site = Site::new();
@@ -401,7 +406,8 @@ async fn signals_that_mean_nothing_do_not_end_it() {
     assert_eq!(ended.signal(), Some(Signal::TERM.as_raw()));
 }
 
-/// In a container the server is the first process, which no signal ends unless it ends by itself.
+/// In a container the server is PID 1, which a signal's default action can't terminate, so the server must exit by
+/// itself.
 #[tokio::test]
 #[ignore = "needs root"]
 async fn the_first_process_of_a_container_ends_with_0_when_it_is_asked_to_stop() {
@@ -413,12 +419,13 @@ async fn the_first_process_of_a_container_ends_with_0_when_it_is_asked_to_stop()
 #[ignore = "needs root"]
 async fn the_first_process_of_a_container_can_be_stopped_while_it_starts() {
     let site = Site::new();
-    // It waits for DNS to know this name. No server is asked: a name has no empty parts.
+    // The member waits for this name to resolve. No DNS server is queried, because a name with an empty label is
+    // invalid.
     let member = site.but(&[("--initial-cluster", "one=http://not..yet:2380")]);
     stop_as_first_process(member, "failed to resolve URL Host").await;
 }
 
-/// Starts a server as process 1, and sends it SIGTERM when it has logged `text`.
+/// Starts `member` as PID 1 of a new PID namespace, and sends it SIGTERM once it has logged `text`.
 async fn stop_as_first_process(member: Member, text: &str) {
     const UNSHARE: [&str; 3] = ["--pid", "--fork", "--kill-child"];
     let may = std::process::Command::new("unshare").args(UNSHARE).arg("true").stderr(Stdio::null()).status();
@@ -432,7 +439,7 @@ async fn stop_as_first_process(member: Member, text: &str) {
     assert_eq!(ended.code(), Some(0));
 }
 
-/// A disk of its own, where we may mount one.
+/// A small tmpfs that a test can fill, mounted at this path and unmounted on drop. Mounting it needs root.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
@@ -491,7 +498,8 @@ async fn a_full_disk_stops_the_member_and_loses_nothing() {
     running.kill();
 }
 
-/// On a disk that is still full a start may fail, but says why.
+/// Starts the member on a disk that is still full. Asserts that it either becomes ready, or exits with code 1 and
+/// reports "no space left".
 async fn refused_or_ready(site: &Site) {
     let server = site.member.spawn();
     let Err(log) = server.try_logged(&[READY]).await else { return };

@@ -1,4 +1,5 @@
-//! A discovery service of etcd's v2 API, as far as members use it: entries below a token, and who waits for more.
+//! A fake of etcd's v2 discovery service, for the discovery tests. It implements only what members use: reading and
+//! creating entries below a token, and waiting for further entries.
 
 use std::sync::{Arc, Mutex};
 
@@ -13,12 +14,12 @@ use tokio::{net::TcpListener, sync::Notify};
 
 #[derive(Default)]
 struct Directory {
-    /// Keys below the token, with their values.
+    /// The stored keys, relative to the discovery token, with their values, in order of creation.
     entries: Mutex<Vec<(String, String)>>,
     changed: Notify,
 }
 
-/// Serves the token `/token` for a cluster of `size`; returns the service's address.
+/// Starts a fake discovery service that has the token `/token` for a cluster of `size` members. Returns its address.
 pub async fn serve(size: &str) -> String {
     let directory = Directory::default();
     directory.entries.lock().expect("nobody panicked").push(("_config/size".into(), size.into()));
@@ -38,7 +39,8 @@ fn refused(status: StatusCode, code: u32, message: &str, key: &str) -> (StatusCo
     (status, HeaderMap::new(), error.to_string())
 }
 
-/// A request may name the whole URL, as it does on the way through a proxy.
+/// Handles a v2 request that reads, creates or waits for an entry. The request target may be an absolute URL, so the
+/// service can also act as `--discovery-proxy`.
 async fn answer(
     State(directory): State<Arc<Directory>>,
     method: Method,

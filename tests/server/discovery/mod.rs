@@ -1,5 +1,5 @@
-//! Members that find each other, on the shipped binary: by SRV records, in another cluster, and in a discovery service
-//! of the v2 API.
+//! Tests cluster bootstrap by discovery, with real processes: through DNS SRV records, through another cluster (v3
+//! discovery), and through a v2 discovery service.
 
 pub mod directory;
 
@@ -13,12 +13,12 @@ use support::{
 
 use crate::ctl;
 
-/// A member that has to find the others.
+/// Configures a member that finds its peers through the `discovery` flags instead of `--initial-cluster`.
 fn seeker(name: &str, discovery: &[String]) -> Member {
     Member::new().name(name).without("--initial-cluster").flags(discovery)
 }
 
-/// Three members that have to find each other. None is started.
+/// Configures three members that find each other through the `discovery` flags, without starting them.
 fn three(discovery: &[String]) -> Cluster {
     Cluster::new(3, |at, _| seeker(&format!("m{}", at + 1), discovery))
 }
@@ -34,7 +34,7 @@ async fn srv_records_name_members_and_endpoints() {
     };
     let dns = dns::serve(cluster.members.iter().flat_map(records).collect()).await;
     for at in 0..3 {
-        // They may call themselves by their addresses: DNS has other names for them.
+        // The members may advertise IP addresses although the SRV records give host names.
         cluster.spawn_with(at, |member| member.env("KONTIKI_DNS", &dns));
     }
     cluster.ready().await;
@@ -45,7 +45,8 @@ async fn srv_records_name_members_and_endpoints() {
     let patient = format!("{by_name} --dial-timeout=30s --command-timeout=30s");
     assert_eq!(ask(&format!("{patient} put a 1")).await, Ok("OK".into()));
     let members = ask(&format!("{patient} member list")).await.expect("it answers");
-    // Their first entries name nobody: each knows its own name only. They are to agree all the same.
+    // Each member knows only its own name at bootstrap, so their first log entries contain no names. The members must
+    // still agree.
     let named = ["m1", "m2", "m3", "localhost"].into_iter().all(|text| members.contains(text));
     assert!(named, "{members}");
     assert_eq!(ask(&format!("{patient} alarm list")).await, Ok(String::new()));
@@ -62,7 +63,7 @@ async fn srv_records_name_members_and_endpoints() {
 #[tokio::test]
 async fn a_member_may_be_given_by_name_and_advertise_its_address() {
     let peer = free_url("http");
-    // The system looks up this spelling of 127.0.0.1 as it does a name.
+    // The system resolves this spelling of 127.0.0.1 like a host name.
     let name = format!("http://127.1:{}", port_of(&peer));
     for (given, advertised) in [(&name, &peer), (&peer, &name)] {
         let member = Member::new().peer_url(&peer).initial_cluster(format!("default={given}"));
@@ -109,7 +110,7 @@ async fn a_member_logs_in_at_the_registry_and_waits_for_one_that_comes_late() {
 #[tokio::test]
 async fn members_register_in_a_discovery_service() {
     let service = directory::serve("3").await;
-    // Nobody can look up that name but the proxy.
+    // This host name does not resolve, so the service is reachable only through the proxy.
     let discovery =
         ["--discovery=http://discovery.invalid/token".to_owned(), format!("--discovery-proxy={service}")];
     let cluster = three(&discovery).start().await;

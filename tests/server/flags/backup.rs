@@ -1,4 +1,5 @@
-//! The flags of backups. `tests/cli/utl` has their effects.
+//! Tests how the backup flags are parsed and validated, by calling the flag parser. `tests/cli/utl` tests their
+//! effects.
 
 use std::time::Duration;
 

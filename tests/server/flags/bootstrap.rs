@@ -1,4 +1,5 @@
-//! The flags that bootstrap a cluster: advertised URLs, `--initial-cluster` and discovery.
+//! Tests how the bootstrap flags are parsed and validated, without starting a server: the advertised URLs,
+//! `--initial-cluster` and discovery.
 
 use std::net::Ipv4Addr;
 
@@ -77,7 +78,7 @@ fn a_new_cluster_must_fit_what_is_advertised() {
     let missing = config("--name ''").initial_roster();
     assert_eq!(missing.unwrap_err(), ConfigError::LocalName(String::new()));
 
-    // The name alone makes a cluster of one; but not the default name, since etcd does not do that either.
+    // `--name` alone yields a one-member cluster. As in etcd, the default name does not.
     assert_eq!(roster("").unwrap().members().count(), 1);
     let unnamed = config("--initial-advertise-peer-urls http://127.0.0.1:1").initial_roster();
     assert!(matches!(unnamed, Err(ConfigError::NotAdvertised { .. })), "{unnamed:?}");
@@ -86,7 +87,7 @@ fn a_new_cluster_must_fit_what_is_advertised() {
     let three = roster(&format!("{three} --initial-cluster-token tok3")).unwrap();
     let names: std::collections::BTreeSet<_> = three.members().map(|member| member.name.as_str()).collect();
     assert!(names.into_iter().eq(["x", "y", "z"]));
-    // Who joins has announced its URLs before.
+    // A joining member's URLs were registered when it was added, so they are not checked here.
     let joining = "--initial-cluster x=http://127.0.0.1:3 --initial-cluster-state existing";
     assert_eq!(roster(joining).unwrap().members().count(), 1);
 }

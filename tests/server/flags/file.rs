@@ -1,4 +1,5 @@
-//! The configuration file (`--config-file`).
+//! Tests how the flag parser reads the YAML configuration file (`--config-file`), including the YAML features that etcd
+//! accepts.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -101,7 +102,7 @@ fn what_is_empty_in_a_file_has_its_default() {
     assert!(run_file("logger: ''").is_err());
 }
 
-/// etcd reads YAML 1.1, and takes a key in capitals.
+/// etcd parses its configuration file as YAML 1.1, and matches keys case-insensitively.
 #[test]
 fn a_file_may_be_of_an_older_kind() {
     let file = tempfile::NamedTempFile::new().unwrap();

@@ -1,4 +1,5 @@
-//! `--help` beside etcd's.
+//! Compares `--help` with a recorded list of etcd's flags and defaults: each flag must be listed once, and accepted
+//! with etcd's default value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +7,7 @@ use kontiki::cli::server::{Stop, parse};
 
 use super::{config, run};
 
-/// `--name=default`, or `--name` if etcd prints no default.
+/// Returns the flags in etcd's recorded help, each as `--name=default`, or as `--name` if etcd prints no default.
 fn etcds_flags() -> impl Iterator<Item = &'static str> {
     include_str!("../../fixtures/etcd-help-defaults.txt").lines().filter(|line| !line.starts_with('#'))
 }

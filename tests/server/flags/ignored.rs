@@ -1,10 +1,10 @@
-//! Feature gates, and etcd's flags that are accepted without an effect.
+//! Tests how the flag parser handles feature gates, and the etcd flags that Kontiki accepts but ignores.
 
 use kontiki::cli::server::Stop;
 
 use super::{config, field, run};
 
-/// The messages that a command line logs at startup.
+/// Parses the command line `line`, and returns the messages that the server would log about it at startup.
 fn logged(line: &str) -> Vec<String> {
     let start = run(line).unwrap_or_else(|stop| panic!("{line}: {stop:?}"));
     start.notes.into_iter().map(|note| note.message).collect()

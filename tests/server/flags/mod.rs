@@ -1,4 +1,5 @@
-//! The server's flags: how they are parsed and refused, as by etcd 3.5.1, and what they do to a running server.
+//! Tests the server's flags: that they are parsed and rejected as in etcd 3.5.1, and what they do to a running server.
+//! Most tests call the parser directly; those in `effects` start real processes.
 #![allow(clippy::unwrap_used)]
 
 mod backup;
@@ -20,7 +21,8 @@ use kontiki::{
     server::settings::{Config, Extensions},
 };
 
-/// Splits a command line at spaces; variables come first, as in a shell. `''` is an empty word.
+/// Splits a command line at spaces into arguments and environment variables. As in a shell, leading `ETCD...=value`
+/// words are variables, and `''` is an empty argument.
 fn split(line: &str) -> (Vec<String>, BTreeMap<String, String>) {
     let mut env = BTreeMap::new();
     let mut args = Vec::new();

@@ -1,4 +1,5 @@
-//! Which command a command line selects, and what is printed when it starts no server.
+//! Tests which program (server, `ctl`, `utl`, proxy or benchmark) a command line selects, and what the flag parser
+//! prints when no server starts, as for `--version` or an error.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Command lines that are refused, with etcd's messages and exit codes.
+//! Tests that the flag parser rejects invalid command lines with etcd's error messages and exit codes.
 
 use kontiki::cli::server::Stop;
 

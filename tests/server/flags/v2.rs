@@ -1,4 +1,4 @@
-//! The flags of the v2 API and its proxy.
+//! Tests how the flags of the v2 API and the v2 proxy are parsed and validated, by calling the flag parser.
 
 use std::time::Duration;
 

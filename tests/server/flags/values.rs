@@ -1,4 +1,5 @@
-//! Defaults, spellings, and the settings that flags and environment variables become.
+//! Tests how the flag parser turns flags and environment variables into a `Config`, including etcd's defaults and the
+//! accepted spellings of flags and values.
 
 use std::{path::PathBuf, time::Duration};
 

@@ -1,4 +1,5 @@
-//! Zero, negative and empty values, as flags, as variables and in the configuration file.
+//! Tests what zero, negative and empty values mean in flags, environment variables and the configuration file. Some
+//! tests call the parser, and others check that real processes work with such values.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::{config, file::run_file, run};
 
-/// The flags for which these values mean the default.
+/// Flag names, each with the zero, negative or empty values that select the flag's default.
 const DEFAULTS: [(&str, &[&str]); 23] = [
     ("snapshot-count", &["0"]),
     ("snapshot-catchup-entries", &["0"]),
@@ -49,7 +50,8 @@ const DEFAULTS: [(&str, &[&str]); 23] = [
     ("distributed-tracing-address", &[""]),
 ];
 
-/// The options, whichever flags were given.
+/// Returns the parsed `Config` without its record of which flags were given, so that configs compare by value alone.
+/// Panics, naming `what`, if parsing failed.
 fn options(what: &str, parsed: Result<Start, Stop>) -> Config {
     let config = parsed.unwrap_or_else(|stop| panic!("{what}: {stop:?}")).config;
     Config { given: Default::default(), ..config }
@@ -114,7 +116,8 @@ fn these_values_have_a_meaning_of_their_own() {
     assert!(notes[0].line("").contains("open /nowhere.yml"), "{notes:?}");
 }
 
-/// Puts a key with a lease under a watch, and revokes the lease.
+/// Asserts that the server behind `channel` works: watches a key, puts it with a lease, revokes the lease, and expects
+/// both events.
 async fn assert_serves(channel: Channel) {
     let create = pb::WatchCreateRequest { key: "k".into(), progress_notify: true, ..Default::default() };
     let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };

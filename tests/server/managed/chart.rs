@@ -1,4 +1,5 @@
-//! The chart, as Helm renders it.
+//! Tests the Helm chart in `deploy/chart` by rendering it with `helm template` and inspecting the StatefulSet. One test
+//! also starts real processes with the rendered flags.
 
 use std::{env, process::Command};
 
@@ -11,7 +12,7 @@ use support::{
 
 use super::set::Set;
 
-/// The StatefulSet with some values set, or Helm's error.
+/// Renders the chart with `--set values`, and returns the StatefulSet's `spec`, or Helm's error message.
 fn render(values: &str) -> Result<Value, String> {
     let mut helm = Command::new(env::var_os("HELM").unwrap_or_else(|| "helm".into()));
     helm.args(["template", "db", concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/chart"), "--set", values]);
@@ -99,7 +100,8 @@ fn a_drill_can_read_the_archive_and_does_not_write_it() {
     assert!(render("drill=true,flags={--backup-url=s3://b}").unwrap_err().contains("a drill must not"));
 }
 
-/// The rendered flags that a restore depends on, with `archive` in place of the claim.
+/// Renders the chart with `values`, and returns the backup flags and `--initial-cluster-state`, which a restore depends
+/// on. The mount path `/backup` is replaced by `archive`.
 fn restore_flags(values: &str, archive: &str) -> Vec<String> {
     let set = render(values).unwrap();
     let args = set["template"]["spec"]["containers"][0]["args"].as_sequence().unwrap();
@@ -134,7 +136,7 @@ async fn the_pods_are_restored_from_the_archive_once() {
     set.until(1, "put later kept", |_| true).await;
     assert!(first.run().await.result().unwrap_err().contains("not empty"));
 
-    // The value is still set.
+    // `existing=true` is still set, and the member rejoins without another restore.
     set.lose_volume(1).await;
     set.start(1, 3);
     assert_eq!(set.until(1, "get later", |_| true).await, "later kept");

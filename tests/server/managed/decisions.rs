@@ -1,7 +1,10 @@
-//! The pure decisions.
+//! Table-driven tests of the pure decision logic of managed membership: when a process bootstraps, joins, adds or
+//! removes a member, or leaves.
 //!
-//! A list is written `1,2,3`. Members are written the same, with marks: `*` has published, `~` is a learner, `?` has no name
-//! yet, and `@9` gives it id 9. The reports of a round are `PEER=KIND/MEMBERS/LIST`, with spaces between.
+//! The tables use a short notation. An `--initial-cluster` list is written `1,2,3`. A set of members is written the
+//! same way, with optional marks after a number: `*` has published its client URLs, `~` is a learner, `?` has no name
+//! yet, and `@9` has the id 9. The peers' reports in one round are separated by spaces, and each is
+//! `PEER=KIND/MEMBERS/LIST`.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +19,7 @@ use kontiki::{
     types::{ClusterId, Instant, NodeId},
 };
 
-/// The id that a process without data has drawn.
+/// The member id that every process without data has chosen for itself in these tests.
 const DRAWN: NodeId = NodeId(9);
 
 fn urls(number: u64) -> Vec<String> {
@@ -42,7 +45,7 @@ fn members(text: &str) -> Vec<Member> {
     text.split(',').map(member).collect()
 }
 
-/// The id of the cluster that members 1 to 3 bootstrap.
+/// Returns the id of the cluster that members 1 to 3 would bootstrap.
 fn cluster() -> ClusterId {
     Roster::initial(&list("1,2,3"), "token").unwrap().initial_cluster_id()
 }
@@ -83,7 +86,7 @@ fn reports(text: &str) -> Reports {
 #[test]
 fn a_process_without_data() {
     for (me, listed, round, expected) in [
-        // A new cluster needs the word of all.
+        // Bootstrapping needs a report from every listed peer.
         (1, "1", "", "bootstraps with 1"),
         (3, "1,2,3", "1=empty 2=empty", "bootstraps with 3"),
         (3, "1,2,3", "1=early 2=empty", "listening"),
@@ -94,14 +97,14 @@ fn a_process_without_data() {
         (3, "1,2,3", "1=runs/1,2,3 2=down", "cannot reach"),
         (3, "1,2,3", "1=other/1,2,3 2=empty", "--initial-cluster-token"),
         (4, "1,2,3", "1=empty 2=empty 3=empty", "m4 is not in --initial-cluster"),
-        // Lists that differ.
+        // Peers with different lists.
         (3, "1,2,3,4", "1=empty 2=empty 4=empty//1,2,3,4", "bootstraps with 3"),
         (4, "1,2,3,4", "1=empty 2=empty 3=empty", "to bootstrap the cluster"),
         (3, "1,2,3", "1=empty 2=empty//1,2,3,4", "cannot reach http://m4.set:2380"),
         (1, "1,2", "2=empty//2,3 3=empty//2,3", "contradicts"),
         (1, "1", "2=down", "cannot reach http://m2.set:2380"),
         (1, "1", "2=runs/1*,2*,3* 3=runs/1*,2*,3*", "applies"),
-        // A cluster that exists.
+        // An existing cluster.
         (3, "1,2,3", "1=runs/1* 2=down", "applies"),
         (3, "1,2,3", "1=runs/1*,2*,3 2=runs/1*,2*,3", "applies"),
         (3, "1,2,3", "1=runs/1*,2*,3?~@8 2=runs/1*,2*,3?~@8", "applies"),
@@ -135,7 +138,8 @@ fn a_process_without_data() {
     assert!(matches!(told.decide(&Reports::new()), Decision::Wait(why) if why.contains("is existing")));
 }
 
-/// Member `me` with the list `listed`, after a run with the list `before`; after one without a list if that is empty.
+/// Returns the reconciler and local state of member `me`, which knows the members `known` and runs with the
+/// `--initial-cluster` list `listed`. `before` is the list of its previous run, or empty if that run had none.
 fn running(me: u64, known: &str, before: &str, listed: &str) -> (Reconciler, Local) {
     let (id, members) = (NodeId(me), members(known));
     let local =
@@ -161,20 +165,21 @@ fn describe(step: Step) -> String {
 #[test]
 fn a_running_member() {
     let (three, four, five) = ("1*,2*,3*", "1*,2*,3*,4*", "1*,2*,3*,4*,5*");
-    // Its members and its earlier list; the reports; what it does at once, and when nothing has changed for long.
+    // Each row has the known members, the previous list, the reports, the first step, and the step after
+    // `UNREACHABLE_MS` without a change.
     for (known, before, round, first, later) in [
         (three, "1,2,3", "2=runs/1 3=down", "Idle", "Idle"),
         // Scaling down.
         (four, "1,2,3,4", "2=runs/1/1,2,3,4 3=runs/1/1,2,3,4", "removes 4", "removes 4"),
         (four, "1,2,3,4", "2=runs/1 3=runs/1 4=runs/1", "Idle", "Idle"),
         (five, "1,2,3,4,5", "2=runs/1", "scale it up again", "scale it up again"),
-        // Its list may be older than member 4.
+        // This member's list may predate the addition of member 4.
         (four, "1,2,3", "2=runs/1 3=runs/1 4=runs/1", "Idle", "Idle"),
         (four, "1,2,3", "2=runs/1 3=runs/1/1,2,3,4", "Idle", "Idle"),
         (four, "1,2,3", "2=runs/1 3=etcd/1", "Idle", "Idle"),
         (five, "1,2,3", "2=runs/1 4=runs/1", "Idle", "Idle"),
         (four, "1,2,3", "2=runs/1 3=runs/1", "Idle", "removes 4"),
-        // Its first start with a list.
+        // The member's first start with a list.
         (five, "", "2=etcd/1 3=etcd/1", "removes 4", "removes 4"),
         (five, "", "2=etcd/1 3=etcd/1 5=etcd/1", "Idle", "Idle"),
         // Joins and replacements.
@@ -187,7 +192,7 @@ fn a_running_member() {
         ("1*,2*,3?~@9", "1,2,3", "2=runs/1 3=applies", "Idle", "Idle"),
         ("1*,2*~", "1,2,3", "2=runs/1 3=applies", "--max-learners", "--max-learners"),
         ("1*,2*~", "1,2,3", "3=applies", "--max-learners", "removes 2"),
-        // Itself.
+        // Steps that concern this member itself.
         ("1*~,2*", "1,2,3", "2=runs/1", "Promote", "Promote"),
         ("1?~,2*", "1,2,3", "2=runs/1", "Idle", "Idle"),
         (three, "1,2,3", "2=removed/2*,3*", "Idle", "Retire"),
@@ -211,7 +216,7 @@ fn nothing_is_removed_on_doubt() {
     assert_eq!(late(reconciler.clone(), &local), "removes 4");
     assert_eq!(late(reconciler.clone(), &Local { confirmed: false, ..local.clone() }), "Idle");
     assert_eq!(late(reconciler, &Local { connected: [NodeId(4)].into(), ..local }), "Idle");
-    // Somebody added it by hand.
+    // A member that an operator added manually is not removed.
     let (reconciler, mut local) = running(1, "1*,2*,3*,4*", "", "1,2,3");
     local.members[3].name = "offsite".into();
     assert_eq!(late(reconciler, &local), "Idle");

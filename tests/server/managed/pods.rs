@@ -1,4 +1,6 @@
-//! What happens to a StatefulSet, with real processes. None of them has a client's credentials.
+//! Tests managed membership through the life cycle of a StatefulSet, with real processes as pods: scaling, lost
+//! volumes, and requests to force a new cluster (a `force-new-cluster` file in the data directory). The pods have no
+//! client credentials.
 
 use std::{fs, os::unix::fs::symlink, path::Path};
 
@@ -14,7 +16,8 @@ async fn write(set: &Set) {
     set.until(1, "put key value", |_| true).await;
 }
 
-/// Lets a pod start that waits after a request to force.
+/// Waits until `pod` logs that a `force-new-cluster` request keeps it from rejoining, and cancels the request with
+/// `utl force-new-cluster --cancel`.
 async fn cancel_force(set: &Set, pod: usize) {
     set.until_logged(pod, "To let this member rejoin").await;
     utl(["force-new-cluster", "--cancel", "--data-dir"]).arg(set.data(pod)).succeed().await;
@@ -46,7 +49,7 @@ async fn scales_up_and_down_with_tls_and_auth() {
     set.stop(&[2, 3], Signal::TERM).await;
     set.converge(1).await;
 
-    // The old volumes come back.
+    // Scale up again, with the old volumes of the removed pods.
     (2..=3).for_each(|pod| set.start(pod, 3));
     set.converge(3).await;
     for data in [set.data(2), set.data(3)] {
@@ -153,7 +156,8 @@ async fn take_peer_port(set: &Set, pod: usize) -> TcpListener {
     TcpListener::bind(set.member(pod).peer_url.trim_start_matches("http://")).await.unwrap()
 }
 
-/// Pods 1 and 2 of four run. Pod 2 has missed the addition of pod 4, and a later write.
+/// Returns a four-member set without a quorum, in which only pods 1 and 2 run. Pod 2 has missed the addition of pod 4
+/// and a later write.
 async fn with_a_lagging_pod() -> Set {
     let mut set = Set::new(4);
     (1..=3).for_each(|pod| set.start(pod, 3));
@@ -248,7 +252,8 @@ async fn a_refused_request_to_force_is_not_kept() {
     assert!(!set.data(3).join("force-new-cluster").exists());
 }
 
-/// Pod 3 is down, was removed, and is forced at its next start.
+/// Returns a three-pod set in which pod 3 is stopped, has been removed from the cluster, and has a `force-new-cluster`
+/// file for its next start.
 async fn with_a_removed_pod() -> Set {
     let mut set = Set::new(3);
     set.more_flags.push("--strict-reconfig-check=false".into());
@@ -262,7 +267,8 @@ async fn with_a_removed_pod() -> Set {
     set
 }
 
-/// Starts a pod twice. It must exit, and keep its data in place.
+/// Starts `pod` twice, and asserts that each time it exits because it belongs to another history, and that its data is
+/// not moved aside.
 async fn stays_down(set: &mut Set, pod: usize) {
     for _ in 0..2 {
         set.start(pod, 3);
@@ -276,7 +282,7 @@ async fn stays_down(set: &mut Set, pod: usize) {
 async fn a_pod_that_a_running_one_has_removed_is_not_forced() {
     let mut set = with_a_removed_pod().await;
     set.until(1, "put later write", |_| true).await;
-    // Pod 1 does not lead then.
+    // Restart pod 1 alone, so that it is not the leader.
     set.stop(&[1, 2], Signal::TERM).await;
     set.start(1, 3);
     set.until_logged(1, "the cluster has no quorum").await;
@@ -324,13 +330,14 @@ async fn no_second_cluster_is_bootstrapped() {
     }
     set.start(1, 1);
     set.converge(3).await;
-    // Its list names nobody to ask.
+    // Pod 1's list contains no other member to query.
     set.lose_volume(1).await;
     set.start(1, 1);
     set.converge(3).await;
 }
 
-/// Of four members without managed membership, one is replaced by a pod after the fourth was scaled away.
+/// Runs four members of the binary `server` without managed membership, and replaces the third with a managed pod that
+/// has no data. Then scales down to three, and asserts that the fourth member is removed.
 async fn among_unmanaged(server: &Path) {
     let mut set = Set::new(4);
     (1..=4).for_each(|pod| set.start_unmanaged(server, pod, 4));

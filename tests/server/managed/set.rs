@@ -1,4 +1,5 @@
-//! The pods of a StatefulSet as processes on loopback. Each is started once, through `deploy/member`.
+//! A fixture for the managed membership tests that runs the pods of a StatefulSet as processes on loopback. Pods are
+//! started through the script `deploy/member`, and are not restarted automatically.
 
 use std::{
     fs,
@@ -16,16 +17,16 @@ use support::{
     wait::eventually,
 };
 
-/// Pods are numbered from 1.
+/// A StatefulSet whose pods are local processes. Pods are numbered from 1.
 pub struct Set {
     cluster: Cluster,
     metrics_urls: Vec<String>,
     authority: Option<Authority>,
-    /// Whether pods have a `--wal-dir`.
+    /// Whether each pod keeps its WAL in a separate `--wal-dir`.
     pub separate_logs: bool,
-    /// `--user` of the test's client.
+    /// The `name:password` that the test's `ctl` commands pass as `--user`, if any.
     pub user: Option<&'static str>,
-    /// Further flags of each pod.
+    /// Extra flags for each pod that is started.
     pub more_flags: Vec<String>,
 }
 
@@ -34,7 +35,7 @@ impl Set {
         Self::of(pods, "http", None)
     }
 
-    /// With certificates that clients and peers must show.
+    /// Creates a set of `pods` pods that use TLS and require certificates from both clients and peers.
     pub fn with_tls(pods: usize) -> Self {
         let authority = Authority::new();
         authority.issue("pod", &["127.0.0.1"]);
@@ -59,7 +60,8 @@ impl Set {
         self.member(pod).data_dir.clone()
     }
 
-    /// The flags that don't depend on how a pod is started.
+    /// Returns the flags that `pod` gets both with and without managed membership: the metrics URL, TLS, the WAL
+    /// directory and `more_flags`.
     fn flags(&self, pod: usize) -> Vec<String> {
         let metrics = format!("--listen-metrics-urls={}", self.metrics_urls[pod - 1]);
         let mut flags = vec![metrics, "--bcrypt-cost=4".into()];
@@ -76,7 +78,7 @@ impl Set {
         flags
     }
 
-    /// Starts a pod as the chart does with so many replicas.
+    /// Starts `pod` as the Helm chart would in a StatefulSet of `replicas` replicas.
     pub fn start(&mut self, pod: usize, replicas: usize) {
         let (own, listed) = (self.member(pod), &self.cluster.members[..replicas]);
         let clients: Vec<&str> = listed.iter().map(|member| member.client_url.as_str()).collect();
@@ -96,7 +98,8 @@ impl Set {
         self.cluster.spawn_with(pod - 1, |_| member);
     }
 
-    /// `kontiki-restore`, as `kubectl exec` runs it in a pod.
+    /// Returns the command that runs the `kontiki-restore` script for `pod`, as `kubectl exec` would run it in that
+    /// pod.
     pub fn restore(&self, pod: usize) -> Program {
         let own = self.member(pod);
         Program::new(concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/restore"))
@@ -106,13 +109,13 @@ impl Set {
             .env("CLUSTER", initial_cluster(&self.cluster.members))
     }
 
-    /// Starts an initial member without managed membership.
+    /// Starts `pod` from `binary` as an initial member of a cluster of `replicas` members, without managed membership.
     pub fn start_unmanaged(&mut self, binary: &Path, pod: usize, replicas: usize) {
         let (list, flags) = (initial_cluster(&self.cluster.members[..replicas]), self.flags(pod));
         self.cluster.spawn_with(pod - 1, |member| member.binary(binary).initial_cluster(list).flags(flags));
     }
 
-    /// Sends all of them a signal at once, and waits until they have ended.
+    /// Sends `signal` to all of `pods` at once, and waits until they have exited.
     pub async fn stop(&self, pods: &[usize], signal: Signal) {
         pods.iter().for_each(|pod| self.cluster[pod - 1].signal(signal));
         for pod in pods {
@@ -129,7 +132,8 @@ impl Set {
         fs::remove_dir_all(self.data(pod)).unwrap();
     }
 
-    /// A rolling update of pods 1 to `pods` to a list of `listed`.
+    /// Performs a rolling update: restarts the first `pods` pods one by one, highest first, with a member list of the
+    /// first `listed` pods.
     pub async fn roll(&mut self, pods: usize, listed: usize) {
         for pod in (1..=pods).rev() {
             self.stop(&[pod], Signal::TERM).await;
@@ -138,7 +142,8 @@ impl Set {
         }
     }
 
-    /// Repeats a command of `ctl` until it succeeds with output that `is_right`.
+    /// Retries the `ctl` command `words` against `pod` until it succeeds and `is_right` accepts its output. Returns
+    /// that output as one line.
     pub async fn until(&self, pod: usize, words: &str, is_right: impl Fn(&str) -> bool) -> String {
         let command = ctl(&self.member(pod).client_url)
             .args(self.authority.iter().flat_map(|authority| authority.client("root")))
@@ -151,7 +156,8 @@ impl Set {
         .await
     }
 
-    /// Waits until pods 1 to `replicas` are the voters, and all have `key`. Returns the member list.
+    /// Waits until pods 1 to `replicas` are the cluster's voters, and each can read the test key `key`. Returns the
+    /// output of `ctl member list`.
     pub async fn converge(&self, replicas: usize) -> String {
         for pod in 1..=replicas {
             assert_eq!(self.until(pod, "get key", |_| true).await, "key value", "m{pod}");
@@ -163,7 +169,8 @@ impl Set {
         self.until(1, "member list", voters).await
     }
 
-    /// The response to a request over plain HTTP, to the peer port (1) or the metrics port (2).
+    /// Sends the plain HTTP request `line` (method and path) to `pod`, and returns the response. `port` is 1 for the
+    /// peer port, or 2 for the metrics port.
     pub async fn http(&self, pod: usize, port: usize, line: &str, body: &str) -> Result<String, String> {
         let url = if port == 1 { &self.member(pod).peer_url } else { &self.metrics_urls[pod - 1] };
         http::request(url, line, body.as_bytes()).await.map_err(|error| error.to_string())

@@ -1,4 +1,5 @@
-//! Clients that send the same request by any protocol, and read the response at their own pace.
+//! Client helpers for the memory tests. They build gRPC and HTTP requests, send each on its own connection, and let the
+//! test decide how much of the response to read.
 
 use std::sync::LazyLock;
 
@@ -25,7 +26,8 @@ static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
         .expect("descriptors")
 });
 
-/// With the smallest budget, and the allocator's own options.
+/// Configures `member` with the minimum memory budget and the v2 API. It also clears `MALLOC_CONF`, so that the
+/// allocator runs with the binary's built-in options.
 pub fn small(member: Member) -> Member {
     member.line(&format!("--memory-budget-bytes={BUDGET} --enable-v2")).env("MALLOC_CONF", "")
 }
@@ -34,13 +36,14 @@ pub fn base64(text: impl AsRef<[u8]>) -> String {
     BASE64_STANDARD.encode(text)
 }
 
-/// The keys under `name/`, with further fields.
+/// Returns the JSON request `more` with `key` and `range_end` set to select all keys under `name/`.
 pub fn under(name: &str, mut more: Value) -> Value {
     (more["key"], more["range_end"]) = (json!(base64(format!("{name}/"))), json!(base64(format!("{name}0"))));
     more
 }
 
-/// Puts keys that are `prefix` and a number, with values that the number fills.
+/// Puts `keys` keys, named `prefix` plus a five-digit number and attached to `lease` (0 for none). Each value has
+/// `bytes` bytes, all equal to the low byte of the key's number.
 pub async fn fill(server: &Server, prefix: &str, keys: usize, bytes: usize, lease: i64) {
     let mut kv = KvClient::new(server.channel());
     let put = |n: &usize| {
@@ -61,7 +64,7 @@ pub async fn fill(server: &Server, prefix: &str, keys: usize, bytes: usize, leas
 
 pub type Call = Request<Full<Bytes>>;
 
-/// `method` is as `etcdserverpb.KV/Range`.
+/// Builds a gRPC request from the JSON form of its message. `method` is a full name such as `etcdserverpb.KV/Range`.
 pub fn grpc(method: &str, request: &Value) -> Call {
     let (service, name) = method.split_once('/').expect("a method");
     let found = DESCRIPTORS
@@ -82,7 +85,7 @@ pub fn http(method: &str, path: &str, body: String) -> Call {
     head.header("content-type", "application/x-www-form-urlencoded").body(body.into()).expect("a request")
 }
 
-/// Sends a call on a new connection, and waits for the head of its response.
+/// Sends `call` on a new connection, asserts that the response headers report no error, and returns the unread body.
 pub async fn send(address: String, call: Call) -> Incoming {
     let io = TokioIo::new(TcpStream::connect(address).await.expect("a connection"));
     let response = if call.uri().scheme().is_some() {
@@ -104,7 +107,7 @@ pub async fn send(address: String, call: Call) -> Incoming {
     response.into_body()
 }
 
-/// Reads at least so many bytes.
+/// Reads and discards at least `bytes` bytes of a response body.
 pub async fn read(body: &mut Incoming, mut bytes: usize) {
     while bytes > 0 {
         let frame = within("a frame", body.frame()).await.expect("more").expect("no error");

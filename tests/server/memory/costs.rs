@@ -1,4 +1,6 @@
-//! Writes that only look expensive share their fsyncs, as small ones do. Those that are expensive take turns.
+//! Tests how real members estimate the cost of a write for the write window, which limits the writes in flight. Writes
+//! that only look expensive must be batched into shared fsyncs like small ones, and expensive writes must be admitted a
+//! few at a time.
 
 use futures_util::future::join_all;
 use kontiki::wire::etcdserverpb::{self as pb, kv_client::KvClient, request_op::Request};
@@ -56,7 +58,7 @@ async fn long_range_ends_and_names_count_as_values_do() {
     let proposed = async {
         let pending = async || metric(leader.url(), "etcd_server_proposals_pending").await;
         until("all are proposed", async || pending().await >= Some(60.0)).await;
-        // Two fit into the window, and leave it after 60 ms, since they only wait.
+        // Two writes fit into the write window, and free their slots after 60 ms because they are only waiting.
         assert!(begun.elapsed().as_millis() >= 1_500, "they did not wait for the window");
     };
     tokio::select! { _ = join_all((0..60).map(heavy)) => panic!("writes have ended without a quorum"), () = proposed => {} }

@@ -1,7 +1,9 @@
-//! A member that runs within a limit also starts, recovers, receives a snapshot, repairs itself and takes over etcd's data within it.
+//! Tests that a real member that can run within a memory limit also stays within it while it starts, recovers, receives
+//! a snapshot, repairs itself and takes over etcd's data.
 //!
-//! The store has ten times the budget. `RLIMIT_DATA` enforces a limit, but it counts reserved addresses, such as stacks. So the
-//! anonymous memory is also held against the limit of a container that would get this budget.
+//! The store is ten times as large as the memory budget. `RLIMIT_DATA` enforces a limit, but it also counts reserved
+//! address space, such as stacks. So the tests additionally compare the anonymous memory with the limit of a container
+//! that would get this budget.
 
 use std::{collections::BTreeSet, fs, os::unix::fs::FileExt as _, path::PathBuf, time::Duration};
 
@@ -18,14 +20,15 @@ use super::{
 
 const VALUES: usize = 10 * BUDGET / MB;
 
-/// Each try waits up to 30 s. An unoptimized member needs minutes to read so much.
+/// The maximum number of attempts to count the keys of a starting member. Each attempt waits up to 30 s, and an
+/// unoptimized member needs minutes to load the test's data.
 const TRIES_MAX: usize = 30;
 
 fn limited(member: Member) -> Member {
     small(member).prefix(["sh", "-c", &format!(r#"ulimit -d {}; exec "$0" "$@""#, (8 * BUDGET) >> 10)])
 }
 
-/// The files of the WAL, the oldest first.
+/// Returns the paths of the member's WAL segments, oldest first.
 fn segments(member: &Member) -> BTreeSet<PathBuf> {
     let files = fs::read_dir(member.data_dir.join("member/wal")).expect("the WAL");
     files
@@ -34,7 +37,8 @@ fn segments(member: &Member) -> BTreeSet<PathBuf> {
         .collect()
 }
 
-/// Waits until a member that was just spawned has all values.
+/// Waits until a newly spawned member has all the test's keys, and asserts that its anonymous memory meanwhile stays
+/// within twice the budget. `what` names the scenario in messages.
 async fn comes_up(what: &str, server: &Server) {
     let count = async || server.ctl().line("get a/ --prefix --count-only -w fields").run().await.out;
     let mut is_whole = Box::pin(async {

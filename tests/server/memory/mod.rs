@@ -1,4 +1,5 @@
-//! The memory budget of a real member: its parts keep to their shares, and clients lose nothing by that.
+//! Tests the memory budget (`--memory-budget-bytes`) of a real member: each cache and buffer stays within its share,
+//! and clients still get complete and correct results.
 
 mod clients;
 mod costs;
@@ -33,7 +34,8 @@ async fn part(server: &Server, family: &str, part: &str) -> f64 {
     metric(server.url(), &series).await.unwrap_or_else(|| panic!("{series} is missing"))
 }
 
-/// Lists all objects by pages at one revision, while each page is followed by a new key in the range.
+/// Lists all test objects page by page at one revision, and writes to the listed range after each page. Asserts that
+/// the counts and values are unaffected.
 async fn list_while_writing(server: &Server, round: usize) {
     let mut kv = KvClient::new(server.channel());
     let (mut seen, mut revision) = (0, 0);
@@ -73,7 +75,7 @@ async fn a_store_larger_than_its_caches_keeps_to_the_budget() {
     }
     assert!(part(&server, "used", "values").await > 0.0);
 
-    // Each of these wants 20 MB, and reads nothing for now.
+    // Each of these watchers has 20 MB of events to receive, and does not read them yet.
     let mut watchers = Vec::new();
     for _ in 0..6 {
         let (key, range_end) = (key(0).into(), key(OBJECTS).into());

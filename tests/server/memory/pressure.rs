@@ -1,4 +1,5 @@
-//! When memory is short, requests wait and are served. Only a client that holds it and does not go on loses anything.
+//! Tests a real member under memory pressure: requests wait for memory and are then served. Only a client that holds
+//! memory without making progress is disconnected.
 
 use futures_util::future::join_all;
 use http_body_util::BodyExt as _;
@@ -46,7 +47,8 @@ async fn paused_lists_delay_no_compaction_and_end_with_the_values_of_their_revis
     assert!(!server.log().contains(EVICTED));
 }
 
-/// Sends 155 puts at once on one connection to each member. Returns the errors of each.
+/// Starts `members` members with the minimum memory budget, and sends each of them 155 concurrent puts on one
+/// connection. Returns the cluster and, for each member, the error messages of its failed puts.
 async fn flood_with_writes(members: usize) -> (Cluster, Vec<Vec<String>>) {
     let cluster =
         Cluster::new(members, |_, member| small(member).flag("--election-timeout=10000")).start().await;
@@ -66,14 +68,14 @@ async fn flood_with_writes(members: usize) -> (Cluster, Vec<Vec<String>>) {
     (cluster, errors)
 }
 
-/// Of two members, neither can fall behind.
+/// In a two-member cluster every commit needs both members, so neither can fall behind and need a snapshot.
 #[tokio::test]
 async fn floods_of_writes_on_one_connection_to_each_member_are_served() {
     assert_eq!(flood_with_writes(2).await.1.concat(), Vec::<String>::new());
 }
 
-/// Of three, one may fall behind the short log of a small budget. A snapshot does not say which proposals it includes, so these time
-/// out, as in etcd.
+/// In a three-member cluster, a follower may fall behind the short Raft log that a small budget keeps. A snapshot does
+/// not say which proposals it includes, so that follower's puts time out although they were applied, as in etcd.
 #[tokio::test]
 async fn floods_of_writes_are_applied_even_if_a_follower_needs_a_snapshot() {
     let (cluster, errors) = flood_with_writes(3).await;

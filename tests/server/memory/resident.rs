@@ -1,5 +1,6 @@
-//! Each request that can return or gather much, by each protocol, with fast, slow and idle clients. The kernel's count of the
-//! member's anonymous memory judges, and in each case the clients ask for several times the budget.
+//! Tests that a real member's resident memory stays near its budget for each request that can return or buffer much
+//! data, over each protocol, with fast, slow and idle clients. The clients request several times the budget, and memory
+//! is measured by the kernel's count of anonymous pages (`RssAnon`).
 
 use std::{fs, time::Duration};
 
@@ -36,7 +37,8 @@ pub(super) fn anonymous(server: &Server) -> usize {
     kib.expect("a number") << 10
 }
 
-/// A member, and what it took before its first request.
+/// A running member and its anonymous memory in bytes before the measured requests, which is the baseline for its
+/// memory growth.
 struct Measured<'s>(&'s Server, usize);
 
 impl<'s> Measured<'s> {
@@ -57,7 +59,9 @@ impl<'s> Measured<'s> {
         }
     }
 
-    /// Idle and slow clients send a call whose response has at least `bytes`. After `then`, a fast client gets all of it.
+    /// Sends `call`, whose response has at least `bytes` bytes, from many idle and slow clients and one fast client.
+    /// Asserts that the fast client can read that much while `then` runs, and that the member's memory grows by at most
+    /// 1.25 times the budget.
     async fn crowd(&self, call: &Call, bytes: usize, then: impl Future<Output = ()>) {
         let (mut tasks, address) = (JoinSet::new(), self.0.address());
         let work = async {
@@ -143,7 +147,7 @@ async fn uploads_of_json_and_forms() {
             .during(call.uri().path(), join_all((0..40).map(|_| send(server.address().into(), call.clone()))))
             .await;
     }
-    // The history has its values, though not in memory.
+    // The v2 event history still has the values, although it does not keep them in memory.
     read(
         &mut send(server.address().into(), http("GET", "/v2/keys/k?wait=true&waitIndex=20", String::new()))
             .await,
@@ -281,7 +285,7 @@ async fn floods_of_lease_calls_at_a_follower() {
     };
     member.during("renewals", join_all((0..60).map(renew))).await;
 
-    // A closed connection stays in this table for a minute.
+    // A closed connection stays in `/proc/net/tcp` for a minute.
     let port: u16 =
         cluster.members[0].peer_url.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
     let sockets = || {

@@ -1,4 +1,5 @@
-//! Names, addresses and proxies, on the shipped binary. The tables of etcd's verdicts are in `tests/fixtures/names`.
+//! Tests, with real processes, how host names, address spellings and proxy environment variables are handled. etcd's
+//! recorded results for such inputs are in `tests/fixtures/names`.
 
 mod proxies;
 mod relay;
@@ -22,7 +23,7 @@ async fn a_member_joins_with_other_spellings_than_the_cluster_has() {
     let wrong = format!("default=http://127.1:{},second=http://127.2:{}", ports.0, ports.1);
     second.clone().initial_cluster(wrong).spawn().logged("error validating peerURLs").await;
 
-    // The system looks up `127.1` as it does a name.
+    // The system resolves `127.1` like a host name.
     let right = format!("default=http://127.1:{},second=HTTP://[::FFFF:127.0.0.1]:0{}", ports.0, ports.1);
     let second = second.initial_cluster(right).start().await;
     assert_eq!(ctl(second.url(), Vec::new(), "put a 1").await, Ok("OK".into()));

@@ -1,4 +1,5 @@
-//! Connections go through the proxies that the environment names. Only the proxy knows the hosts below `.test`.
+//! Tests that real members and `ctl` connect through the HTTP or SOCKS proxy named by `HTTP_PROXY` or `HTTPS_PROXY`.
+//! Only the test's proxy can resolve the hosts under `.test`, so a direct connection would fail.
 
 use std::sync::Arc;
 
@@ -37,7 +38,7 @@ async fn grpc_goes_through_https_proxy_with_tls_or_without() {
         assert!(relay.requests().contains(&format!("CONNECT store.test:{port} HTTP/1.1")));
     }
 
-    // 0.0.0.0 is this machine, but is not exempt as the loopback addresses are.
+    // 0.0.0.0 reaches this machine, but unlike a loopback address it does not bypass the proxy by default.
     let (all, relayed) = (format!("0.0.0.0:{}", plain.port()), relay.requests().len());
     for direct in [
         process::ctl(plain.url()).env("HTTPS_PROXY", &proxy),
@@ -84,7 +85,8 @@ async fn the_v2_client_and_the_v2_proxy_send_their_requests_to_http_proxy() {
     }
 }
 
-/// Runs two members that know each other by names. Returns what they have asked the proxy for.
+/// Runs two members that reach each other by host name through `relay`, which is set in the environment variable
+/// `variable`. Returns the requests that the proxy relayed.
 async fn peers_through(relay: &Relay, variable: &str, proxy_scheme: &str, scheme: &str) -> Vec<String> {
     let mut cluster = Cluster::new(2, |_, member| member.peer_scheme(scheme).flag("--peer-auto-tls"));
     let url = |member: &Member| format!("{scheme}://peer.test:{}", port_of(&member.peer_url));

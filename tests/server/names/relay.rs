@@ -1,4 +1,5 @@
-//! A proxy that speaks HTTP and SOCKS 5, wants a password, and finds every host at 127.0.0.1.
+//! An HTTP and SOCKS 5 proxy for the tests in `proxies.rs`. It requires a password, connects every host name to
+//! 127.0.0.1, and records the requests that it relays.
 
 use std::{
     io,
@@ -11,20 +12,20 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-/// The login that the proxy wants, as a part of its URL.
+/// The user and password that the test proxy requires, percent-encoded for use in a proxy URL.
 pub const LOGIN: &str = "me:se%2Fcret";
 const AUTHORIZATION: &str = "Proxy-Authorization: Basic bWU6c2UvY3JldA==";
 
 pub struct Relay {
     pub address: String,
-    /// The first line of each connection that it has relayed.
+    /// One entry for each relayed connection: its HTTP request line, or `SOCKS host:port`.
     requests: Mutex<Vec<String>>,
 }
 
 type Client = BufReader<Stream>;
 
 impl Relay {
-    /// Serves until the test ends; with `secure`, over TLS.
+    /// Starts the proxy on a free loopback port, where it serves until the test ends. It uses TLS if `secure` is given.
     pub async fn start(secure: Option<Secure>) -> Arc<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("it is bound").to_string();
@@ -79,7 +80,8 @@ async fn http(client: &mut Client) -> io::Result<(String, TcpStream)> {
     Ok((request.to_owned(), server))
 }
 
-/// RFC 1928, with RFC 1929's login and a host's name.
+/// Performs the server side of a SOCKS 5 handshake (RFC 1928) with a password login (RFC 1929) and a host name as the
+/// target. Returns `SOCKS host:port` and the connection to the target.
 async fn socks(client: &mut Client) -> io::Result<(String, TcpStream)> {
     async fn counted(client: &mut Client, skipped: usize) -> io::Result<String> {
         client.read_exact(&mut vec![0; skipped]).await?;

@@ -1,11 +1,12 @@
-//! The lines that scripts wait for. The table of them is the one in `docs/reference/log.md`.
+//! Tests that real members write the log lines that scripts wait for, with the documented levels and fields. The
+//! expected lines are read from the table in `docs/reference/log.md`.
 
 use serde_json::Value;
 use support::{cluster::Cluster, http, process::Process, server::Member};
 
 use super::{KvClient, put};
 
-/// The rows of the table that no line has been checked against yet.
+/// The log lines documented in `docs/reference/log.md` that the test has not yet checked.
 struct Table(Vec<Row>);
 
 #[derive(Debug)]
@@ -29,7 +30,8 @@ impl Table {
         Self(include_str!("../../../docs/reference/log.md").lines().filter_map(row).collect())
     }
 
-    /// Waits for the line of the row whose message begins so, and checks its level and its fields.
+    /// Waits until `process` logs the documented message that starts with `begin`, and checks the line's level and
+    /// fields. Marks the message as checked, and returns the line as JSON.
     async fn expect(&mut self, process: &Process, begin: &str) -> Value {
         let at = self.0.iter().position(|row| row.message.starts_with(begin));
         let row = self.0.remove(at.unwrap_or_else(|| panic!("the table has no {begin:?}")));
@@ -87,7 +89,7 @@ async fn each_line_of_the_table_is_logged_when_it_is_true() {
     http::request_with(&cluster.members[0].peer_url, &stream, &headers, &[]).await.expect("a response");
     assert_eq!(table.expect(&cluster[0], "ignored streaming").await["remote-peer-id-header"], "abc");
 
-    // Another cluster takes the place of the second member for a while.
+    // A member of another cluster takes over the second member's peer URL for a while.
     cluster[second].stop().await;
     table.expect(&cluster[second], "closed etcd server").await;
     table.expect(&cluster[0], "lost TCP").await;
@@ -109,7 +111,7 @@ async fn each_line_of_the_table_is_logged_when_it_is_true() {
     .await;
     table.expect(&cluster[0], "removed member").await;
     assert!(cluster[second].exited().await.success());
-    // It says so at each start with this data directory.
+    // A removed member logs this error at each start with its old data directory.
     cluster.spawn(second);
     let removed = table.expect(&cluster[second], "server error").await;
     assert_eq!(removed["error"], "the member has been permanently removed from the cluster");

@@ -1,11 +1,12 @@
-//! What an operator finds in the log at night.
+//! Tests the log lines that an operator needs to diagnose a real member: startup, leader changes, lost peers and slow
+//! requests. It also tests the debug level and log rotation.
 
 use serde_json::Value;
 use support::{cluster::Cluster, process::Process, server::Member, wait::eventually};
 
 use super::{KvClient, Server, put};
 
-/// Waits for a line whose message begins so, and returns it.
+/// Waits until `process` logs a message that starts with `begin`, and returns that line as JSON.
 async fn line(process: &Process, begin: &str) -> Value {
     serde_json::from_str(&process.logged(&format!(r#""msg":"{begin}"#)).await).expect("the log is JSON")
 }

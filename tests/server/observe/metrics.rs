@@ -1,4 +1,5 @@
-//! etcd's dashboard and its alert rules (`contrib/mixin` in etcd's repository) ask for these metrics, with these labels.
+//! Tests the `/metrics` page of real members. It must have the metrics and labels that etcd's dashboard and alert rules
+//! (`contrib/mixin` in etcd's repository) query, and their values must follow the member's activity.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ use tonic::Streaming;
 
 use super::{Server, ask, put, text};
 
-/// The metrics that the rules and the panels name, with the labels that they select or group by.
+/// The metrics that etcd's alert rules and dashboard panels query, with the labels that they select or group by.
 const ASKED_FOR: [&str; 23] = [
     "etcd_disk_backend_commit_duration_seconds_bucket{le}",
     "etcd_disk_wal_fsync_duration_seconds_bucket{le}",
@@ -41,7 +42,8 @@ const ASKED_FOR: [&str; 23] = [
     "process_resident_memory_bytes",
 ];
 
-/// Whether a line of a page is what is asked for: `name{label="value",…} number`.
+/// Returns true if `line`, a sample such as `name{label="value",…} number`, has the metric name and all labels of the
+/// pattern `asked`. A label without a value in the pattern matches any value.
 fn is(line: &str, asked: &str) -> bool {
     let parts = |text: &str| -> (String, BTreeSet<String>) {
         let (name, labels) = text.split_once('{').unwrap_or((text, ""));
@@ -56,7 +58,8 @@ fn is(line: &str, asked: &str) -> bool {
         })
 }
 
-/// Waits until each of `asked` is a line of the page, as `is` sees it.
+/// Waits until, for each pattern in `asked`, the `/metrics` page on `port` has a line for which `is(line, pattern)` is
+/// true.
 async fn wait_for(port: u16, asked: &[&str], is: fn(&str, &str) -> bool) {
     eventually("metrics are missing", async || {
         let page = ask(port, "GET /metrics", "").await;
@@ -76,7 +79,7 @@ async fn etcds_dashboard_and_alerts_find_their_metrics() {
     wait_for(pair[0].port(), &ASKED_FOR, is).await;
 }
 
-/// What etcd 3.7 measures of requests and watches, once each has happened.
+/// The request and watch latency series that etcd 3.7 exports once each kind of operation has happened.
 const MEASURED: [&str; 9] = [
     r#"etcd_server_request_duration_seconds_count{success="true",type="Put"}"#,
     r#"etcd_server_request_duration_seconds_count{success="true",type="Range"}"#,
@@ -138,7 +141,7 @@ async fn storage_work_elections_and_failures_are_counted() {
 async fn watch(server: &Server, key: Vec<u8>) -> Streaming<WatchResponse> {
     let create = WatchCreateRequest { key: key.into(), ..Default::default() };
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    // The requests end, or dropping the responses would not reset the stream.
+    // End the request stream; otherwise dropping the responses would not reset the HTTP/2 stream.
     WatchClient::new(server.channel()).watch(tokio_stream::once(create)).await.expect("a stream").into_inner()
 }
 
@@ -148,7 +151,7 @@ async fn events_are_pending_until_a_slow_client_goes() {
     let server = Server::start().await;
     let mut frames = watch(&server, b"k".into()).await;
     frames.message().await.expect("it is created");
-    // More than the windows of HTTP/2 hold.
+    // Write more than fits into the HTTP/2 flow-control windows.
     let mut client = KvClient::new(server.channel());
     for _ in 0..10 {
         client.put(PutRequest { value: vec![0; 1 << 20].into(), ..put("k") }).await.expect("a put");
@@ -158,7 +161,7 @@ async fn events_are_pending_until_a_slow_client_goes() {
     wait_for(server.port(), &PENDING, |line, gauge| line == format!("{gauge} 0")).await;
 }
 
-/// A client may go before its stream is open.
+/// A client may disconnect before its watch stream has been opened, and the stream must not leak.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_watch_stream_is_left_of_clients_that_went() {
     let server = Server::start().await;
@@ -175,7 +178,8 @@ async fn no_watch_stream_is_left_of_clients_that_went() {
     wait_for(server.port(), &one, |line, asked| line == asked).await;
 }
 
-/// Each label is a series that Prometheus has to keep.
+/// Each label value creates a time series that Prometheus has to store, so clients must not be able to add arbitrary
+/// values.
 #[tokio::test]
 async fn clients_cannot_make_up_labels() {
     let server = Server::start().await;

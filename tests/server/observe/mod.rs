@@ -1,4 +1,4 @@
-//! What operators look at: profiles, traces, metrics, and the log's level, on a process of the server.
+//! Tests the observability features of a real server process: profiles, traces, metrics, debug variables and the log.
 
 mod awaited;
 mod log;
@@ -17,17 +17,19 @@ use support::{ports::free_port, server::Server, wait::PATIENCE};
 use tokio::{net::TcpStream, time::timeout};
 use tonic::transport::{Channel, Endpoint};
 
-/// Asks a member over HTTP: `GET /path`.
+/// Sends an HTTP request to the member on `port`, and returns the uncompressed response. `what` is the method and path,
+/// such as `GET /metrics`.
 async fn ask(port: u16, what: &str, body: &'static str) -> Response<Bytes> {
     ask_for(port, what, body, "identity").await
 }
 
-/// The same, for an answer in some encoding.
+/// Sends the HTTP request `what` (method and path) to `port` with `encoding` as its `Accept-Encoding`, and returns the
+/// response without decoding it.
 async fn ask_for(port: u16, what: &str, body: &'static str, encoding: &str) -> Response<Bytes> {
     ask_with(port, what, body, (header::ACCEPT_ENCODING, encoding)).await
 }
 
-/// The same, with any header.
+/// Sends the HTTP request `what` (method and path) to `port` with one extra header, and returns the complete response.
 async fn ask_with(
     port: u16,
     what: &str,
@@ -66,7 +68,7 @@ fn unzipped(response: &Response<Bytes>) -> Vec<u8> {
     bytes
 }
 
-/// Whether a file holds a text.
+/// Returns true if the bytes of `file` contain `text`.
 fn holds(file: &[u8], text: &str) -> bool {
     file.windows(text.len()).any(|part| part == text.as_bytes())
 }
@@ -81,7 +83,7 @@ async fn a_profile_names_what_takes_the_time() {
             client.put(put("k")).await.expect("a put");
         }
     });
-    // There is one profiler. Whoever comes while it is at work is refused.
+    // Only one CPU profile can run at a time, so a concurrent request is rejected.
     let both = async {
         loop {
             let look = || ask(port, "GET /debug/pprof/profile?seconds=2", "");
@@ -175,12 +177,12 @@ async fn http_has_ports_of_its_own_if_asked_for() {
     assert!(KvClient::new(channel(free)).put(put("k")).await.is_err());
 }
 
-/// The fields of a page of JSON.
+/// Parses the response body as a JSON object, and returns its top-level fields.
 fn fields(page: &Response<Bytes>) -> BTreeMap<String, serde_json::Value> {
     serde_json::from_slice(page.body()).expect("it is JSON")
 }
 
-/// A page takes 200 kB, and Prometheus asks for it again and again.
+/// Compression matters because the `/metrics` page is about 200 kB and Prometheus scrapes it repeatedly.
 #[tokio::test]
 async fn metrics_come_packed_if_asked_for() {
     let server = Server::start().await;
@@ -190,7 +192,7 @@ async fn metrics_come_packed_if_asked_for() {
     assert!(text(&ask(server.port(), "GET /metrics", "").await).contains("etcd_server_has_leader 1"));
 }
 
-/// A base URL often ends with a slash.
+/// A doubled slash is common, because clients append a path to a base URL that ends with a slash.
 #[tokio::test]
 async fn a_path_with_two_slashes_leads_to_the_clean_one() {
     let server = Server::start().await;
@@ -210,7 +212,7 @@ async fn the_variables_tell_of_raft() {
     assert_eq!(raft["vote"], raft["id"]);
     let progress = &raft["progress"][raft["id"].as_str().expect("an id")];
     assert_eq!(progress["state"], "StateReplicate");
-    // All is of one moment: a sole member commits what its log holds, if not at once.
+    // All values are from the same instant. A sole member commits all entries in its log, though not immediately.
     let index = |value: &serde_json::Value| value.as_u64().expect("an index");
     assert!(index(&raft["applied"]) <= index(&raft["commit"]));
     assert!(index(&raft["commit"]) <= index(&progress["match"]));

@@ -1,4 +1,5 @@
-//! Streams of the JSON gateway over websockets. etcd 3.5.1 answered the same requests with the same frames.
+//! Tests the JSON gateway's streams over websockets, against a real member. etcd 3.5.1 responded to the same requests
+//! with the same frames.
 
 use futures_util::{SinkExt, StreamExt};
 use kontiki::wire::etcdserverpb::kv_client::KvClient;
@@ -22,7 +23,7 @@ async fn open(port: u16, path: &str, headers: &[(&'static str, &str)]) -> Result
     timeout(PATIENCE, client_async(request, stream)).await.expect("it answers in time")
 }
 
-/// The next frame as text; None if the server has closed the socket.
+/// Returns the next websocket message as text, or `None` if the server has closed the socket.
 async fn next(socket: &mut Socket) -> Option<String> {
     match timeout(PATIENCE, socket.next()).await.expect("it answers in time") {
         Some(Ok(Message::Text(text))) => Some(text.to_string()),

@@ -1,4 +1,5 @@
-//! `--enable-distributed-tracing`: a collector hears of each request, and how long each of its stages took.
+//! Tests `--enable-distributed-tracing` with a real member and a fake OpenTelemetry collector. The collector must
+//! receive a span for each traced request, with a child span for each of its stages.
 
 use kontiki::wire::etcdserverpb::{RangeRequest, kv_client::KvClient};
 use opentelemetry_proto::tonic::{
@@ -15,7 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::{PATIENCE, Server, put};
 
-/// A collector that hands on what it hears.
+/// A fake OpenTelemetry collector that forwards each export request to the test over a channel.
 struct Collector(mpsc::UnboundedSender<ExportTraceServiceRequest>);
 
 #[tonic::async_trait]
@@ -30,7 +31,7 @@ impl TraceService for Collector {
     }
 }
 
-/// Starts a collector. Returns its address and what it hears.
+/// Starts a fake OpenTelemetry collector. Returns its address and a channel of the export requests that it receives.
 async fn collector() -> (String, mpsc::UnboundedReceiver<ExportTraceServiceRequest>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("it is bound").to_string();
@@ -41,7 +42,7 @@ async fn collector() -> (String, mpsc::UnboundedReceiver<ExportTraceServiceReque
     (address, heard)
 }
 
-/// An attribute that is text.
+/// Returns the value of the attribute `key`, or `None` if it is missing or not a string.
 fn text<'a>(attributes: &'a [KeyValue], key: &str) -> Option<&'a str> {
     let found = attributes.iter().find(|attribute| attribute.key == key)?;
     match found.value.as_ref()?.value.as_ref()? {
@@ -50,7 +51,7 @@ fn text<'a>(attributes: &'a [KeyValue], key: &str) -> Option<&'a str> {
     }
 }
 
-/// What the collector hears until each request named has been told whole.
+/// Receives trace exports until there is a span named after each of `requests`, and returns all spans received.
 async fn spans(
     heard: &mut mpsc::UnboundedReceiver<ExportTraceServiceRequest>,
     requests: &[&str],
@@ -68,7 +69,8 @@ async fn spans(
     spans
 }
 
-/// The stages of a request, in order.
+/// Returns the names of the child spans of `request` in time order, and asserts that they cover the request's span
+/// without gaps.
 fn stages<'s>(spans: &'s [Span], request: &str) -> Vec<&'s str> {
     let whole = spans.iter().find(|span| span.name == request).expect("it was told");
     let mut stages: Vec<_> = spans.iter().filter(|span| span.parent_span_id == whole.span_id).collect();
@@ -105,7 +107,7 @@ async fn a_collector_hears_how_long_each_stage_took() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_traces_a_request_sees_what_became_of_it_here() {
     let (address, mut heard) = collector().await;
-    // By the names of etcd 3.5; and of itself, it traces nothing.
+    // Use the flag names of etcd 3.5. Without a sampling rate, only requests that the client traces are traced.
     let flags = [
         "--experimental-enable-distributed-tracing",
         "--experimental-distributed-tracing-address",

@@ -1,4 +1,5 @@
-//! The links to a real etcd. Needs its binary: `ETCD_BIN=$(tools/build-etcd) cargo test --test server peer:: -- --ignored`.
+//! Tests that the peer transport interoperates with a real etcd process. It needs etcd's binary:
+//! `ETCD_BIN=$(tools/build-etcd) cargo test --test server peer:: -- --ignored`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -50,7 +51,8 @@ async fn etcd_takes_us_for_a_member_and_elects_itself_with_our_vote() {
     node.end().await;
 }
 
-/// Gives etcd our vote and acknowledges its heartbeats and appends, until each kind and some appends came.
+/// Acts as etcd's follower: grants its vote requests and acknowledges its heartbeats and appends. Returns once a
+/// pre-vote, a vote, a heartbeat and four appends have arrived.
 async fn elect(node: &mut Node, etcd: &Member, we: &Member) {
     let mut seen: Vec<&str> = Vec::new();
     let reply = |term: Term, body| Message { from: NodeId(we.id.0), to: etcd.id, term, body };

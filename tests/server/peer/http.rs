@@ -1,4 +1,5 @@
-//! The client port: gRPC and HTTP side by side, and each answer as etcd 3.5 gives it.
+//! Tests the client port over real sockets, with a fake member behind it. The port must serve gRPC and HTTP side by
+//! side, and its HTTP responses must match those of etcd 3.5.
 
 use std::{
     net::SocketAddr,
@@ -20,7 +21,8 @@ use kontiki::{
 
 use super::node::{Raw, listen, raw};
 
-/// What the member is to be like.
+/// The state that the fake member reports to the health endpoints: its alarms, whether it has a leader or is a learner,
+/// and the error, if any, of each kind of read.
 #[derive(Clone, Default)]
 struct Mood {
     alarms: Vec<AlarmKind>,

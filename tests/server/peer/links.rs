@@ -1,4 +1,5 @@
-//! Links between members: what goes in at one end comes out at the other, and what happens when it can't.
+//! Tests the peer transport between in-process nodes over real sockets: that Raft messages and snapshots arrive intact,
+//! and how failures to deliver them are reported.
 
 use std::path::Path;
 
@@ -34,7 +35,7 @@ fn append(from: u64, to: u64, prev: u64, sizes: &[usize]) -> Message {
     message(from, to, 3, Body::Append { prev, entries: entries.collect(), commit: Index(2) })
 }
 
-/// One of each kind, but for snapshots.
+/// Returns a sample Raft message of each kind, except appends and snapshots.
 fn all_kinds(from: u64, to: u64) -> Vec<Message> {
     let at = LogId { term: Term(2), index: Index(9) };
     let state = Some(StateHash { index: Index(8), hash: 0xfeed });
@@ -86,7 +87,7 @@ async fn all_kinds_of_messages_arrive_among_three() {
             vec![append(from, to, 10, &[0, 5]), append(from, to, 12, &[]), append(from, to, 12, &[70_000])];
         let node = &nodes[from as usize - 1];
         node.peers.send(sent.iter().chain(&appends).cloned().collect());
-        // Each stream keeps its order; between the streams there is none.
+        // Each stream keeps its order, but the two streams are not ordered relative to each other.
         let (mut got, mut got_appends) = (Vec::new(), Vec::new());
         for _ in 0..sent.len() + appends.len() {
             let message = nodes[to as usize - 1].message().await;
@@ -106,7 +107,8 @@ async fn messages_arrive_before_any_stream_is_up() {
     let dir = tempfile::tempdir().expect("a directory");
     let one = Node::start(1, CLUSTER, 0, dir.path()).await;
     let mut two = Node::start(2, CLUSTER, 0, dir.path()).await;
-    // Two does not know One: One's streams get 404, its POST is taken, and the answer goes to the URL it shows.
+    // Node 2 does not know node 1: node 1's streams get 404, but its POST is accepted, and the reply goes to the URL
+    // that the POST advertises.
     one.peers.add_peer(NodeId(2), vec![two.url()]);
     let vote = Body::Vote { pre: true, last: LogId::default(), transfer: false };
     one.peers.send(vec![message(1, 2, 1, vote.clone())]);
@@ -120,14 +122,15 @@ async fn messages_arrive_before_any_stream_is_up() {
     two.end().await;
 }
 
-/// A newcomer refuses streams until a snapshot tells it of the others.
+/// A newly added member rejects streams until a snapshot gives it the member list, so a rejected stream does not mean
+/// that the URL is wrong.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_url_stays_in_use_while_its_peer_does_not_know_this_member() {
     let dir = tempfile::tempdir().expect("a directory");
     let one = Node::start(1, CLUSTER, 0, dir.path()).await;
     let mut two = Node::start(2, CLUSTER, 0, dir.path()).await;
     one.peers.add_peer(NodeId(2), vec![two.url(), format!("http://{}", free_address())]);
-    // Over several attempts to open the streams.
+    // Keep sending during several attempts to open the streams.
     for term in 1..=20 {
         one.peers.send(vec![message(1, 2, term, Body::TimeoutNow)]);
         assert_eq!(two.message().await, message(1, 2, term, Body::TimeoutNow));
@@ -146,7 +149,7 @@ async fn links_come_back_after_a_restart_and_to_new_urls() {
     let since = one.peers.active_since(NodeId(2)).expect("they are connected");
     two.end().await;
     until("disconnected", async || one.peers.active_since(NodeId(2)).is_none()).await;
-    // Two dialled a stream of each kind. Each tells when it breaks; before that, it still takes messages.
+    // Node 2 opened a stream of each kind. Each stream reports when it breaks, and accepts messages until then.
     for _ in 0..2 {
         let report = tokio::time::timeout(PATIENCE, one.events.recv()).await.expect("a report comes");
         assert_eq!(report, Some(PeerEvent::Unreachable(NodeId(2))), "a stream broke");
@@ -157,7 +160,7 @@ async fn links_come_back_after_a_restart_and_to_new_urls() {
     until("given up", async || page().lines().any(|line| line == failed)).await;
 
     let mut two = Node::start(2, CLUSTER, port, dir.path()).await;
-    // The first URL leads nowhere: the links move on to the next.
+    // Nothing listens at the first URL, so the transport moves on to the next.
     let dead = free_address();
     two.peers.add_peer(NodeId(1), vec![format!("http://{dead}"), old]);
     one.connected(2).await;
@@ -169,7 +172,7 @@ async fn links_come_back_after_a_restart_and_to_new_urls() {
     one.peers.send(vec![append(1, 2, 4, &[1])]);
     assert_eq!(two.message().await, append(1, 2, 4, &[1]));
 
-    // Moved to another port, the peer is found where its URLs say.
+    // After the peer moves to another port, it is reached at its updated URL.
     two.end().await;
     let mut two = Node::start(2, CLUSTER, 0, dir.path()).await;
     two.peers.add_peer(NodeId(1), vec![one.url()]);
@@ -186,13 +189,13 @@ async fn links_come_back_after_a_restart_and_to_new_urls() {
 async fn a_full_queue_drops_and_says_so() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut one = Node::start(1, CLUSTER, 0, dir.path()).await;
-    // It accepts and never answers.
+    // This peer accepts connections and never responds.
     let silent = listen(0).await;
     one.peers.add_peer(NodeId(2), vec![format!("http://{}", silent.local_addr().expect("it is bound"))]);
     one.peers.send((0..200).map(|_| message(1, 2, 3, Body::TimeoutNow)).collect());
     assert_eq!(one.events.try_recv(), Ok(PeerEvent::Unreachable(NodeId(2))), "told at once");
     let page = String::from_utf8(one.metrics.render()).expect("text");
-    // 64 wait and up to 4 are on their way.
+    // 64 messages are queued, and up to 4 are in flight.
     let dropped =
         page.lines().find_map(|line| line.strip_prefix("etcd_network_peer_sent_failures_total{To=\"2\"} "));
     let dropped: u64 = dropped.expect("it is counted").parse().expect("a number");
@@ -200,7 +203,8 @@ async fn a_full_queue_drops_and_says_so() {
     one.end().await;
 }
 
-/// Dials a stream by hand, as member 2, and reads its head.
+/// Opens the Raft stream `kind` (`message` or `msgapp`) to `node` with a raw HTTP request, posing as member 2. Returns
+/// the socket after reading the response headers.
 async fn dial(node: &Node, kind: &str) -> TcpStream {
     let mut stream = TcpStream::connect(node.address).await.expect("it listens");
     let request = format!(
@@ -220,7 +224,7 @@ async fn dial(node: &Node, kind: &str) -> TcpStream {
 async fn a_heartbeat_does_not_wait_behind_entries_that_nobody_reads() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut one = Node::start(1, CLUSTER, 0, dir.path()).await;
-    // It takes whatever is posted to it and never answers.
+    // This peer accepts connections and never responds.
     let silent = listen(0).await;
     one.peers.add_peer(NodeId(2), vec![format!("http://{}", silent.local_addr().expect("it is bound"))]);
     let stuck = dial(&one, "msgapp").await;
@@ -277,7 +281,7 @@ async fn a_snapshots_body_arrives_whole_and_is_kept() {
     assert_eq!(body, target.path().join("000000000000002a.snap.kontiki"));
     assert!(std::fs::read(&body).expect("it is there") == bytes, "the bytes are the same");
     assert_eq!(nodes[0].event().await, PeerEvent::SnapshotSent { to: NodeId(2), ok: true });
-    // An empty body is one, too; a file that is not there is a failure.
+    // An empty file is a valid snapshot body, but a missing file is a failure.
     let empty = source.path().join("empty");
     std::fs::write(&empty, b"").expect("room on the disk");
     nodes[0].peers.send_snapshot(NodeId(2), snapshot(1, 2, 0x2b).0, empty);
@@ -292,7 +296,8 @@ async fn a_snapshots_body_arrives_whole_and_is_kept() {
     }
 }
 
-/// Its name says that it is converted before it is relied on.
+/// A received snapshot that is not in Kontiki's format gets a distinct file name, which shows that it must be converted
+/// before use.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_database_of_etcd_has_another_name() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -308,7 +313,7 @@ async fn a_database_of_etcd_has_another_name() {
     }
 }
 
-/// etcd installs whatever it is sent, and panics on a body that is not its own.
+/// etcd installs any snapshot that it is sent, and panics if the body is not in its own format.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_became_etcds_is_not_sent_a_body_of_ours() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -328,7 +333,7 @@ async fn a_member_that_became_etcds_is_not_sent_a_body_of_ours() {
                 "HTTP/1.1 404 Not Found\r\nX-Etcd-Cluster-Id: c1\r\nContent-Length: 13\r\n\r\ninvalid path\n";
             drop(stream.write_all(answer.as_bytes()).await);
             if head.starts_with("GET /raft/stream/ ") {
-                // What else comes over this connection, until the sender closes it.
+                // Collect any further bytes on this connection until the sender closes it.
                 drop(stream.read_to_end(&mut asked).await);
                 return asked;
             }
@@ -344,7 +349,8 @@ async fn a_member_that_became_etcds_is_not_sent_a_body_of_ours() {
     one.end().await;
 }
 
-/// What a sender posts to member 2: a snapshot's message, and a body of so many bytes.
+/// Returns the body of a `POST /raft/snapshot` from member `from` to member 2: the length-prefixed Raft message,
+/// followed by `bytes` bytes of snapshot data.
 fn posted_snapshot(from: u64, bytes: usize) -> Vec<u8> {
     let wire = kontiki::wire::raft::encode_message(&snapshot(from, 2, 0x2a).0);
     [&(wire.len() as u64).to_be_bytes()[..], &wire, &vec![7; bytes]].concat()
@@ -427,7 +433,7 @@ async fn a_peer_that_falls_silent_is_disconnected() {
     let dir = tempfile::tempdir().expect("a directory");
     let patience = std::time::Duration::from_millis(300);
     let one = Node::start_with(1, CLUSTER, 0, dir.path(), patience).await;
-    // It takes both streams and then says nothing, as a machine without power does.
+    // This peer accepts both streams and then sends nothing, like a machine that has lost power.
     let silent = listen(0).await;
     one.peers.add_peer(NodeId(2), vec![format!("http://{}", silent.local_addr().expect("it is bound"))]);
     let answering = tokio::spawn(async move {

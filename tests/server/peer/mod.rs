@@ -1,4 +1,5 @@
-//! The links between members and the HTTP ports, over real sockets on the loopback interface.
+//! Tests the peer transport and the HTTP endpoints of the client and peer ports over real loopback sockets, without a
+//! full member behind them.
 
 mod etcd;
 mod http;

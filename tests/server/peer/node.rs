@@ -1,4 +1,5 @@
-//! A member that has links alone, and a client that speaks HTTP/1.1 by hand.
+//! Fixtures for the peer transport tests: a node that runs only the transport and the peer port, without Raft or
+//! storage, and a raw HTTP/1.1 client.
 
 use std::{
     net::SocketAddr,
@@ -34,7 +35,7 @@ use tokio::{
 
 pub const CLUSTER: ClusterId = ClusterId(0xc1);
 
-/// What members ask each other, answered from constants.
+/// A fake `PeerService` that returns fixed responses to peer requests, chosen by the requested id or revision.
 pub struct Answers;
 
 #[tonic::async_trait]
@@ -90,7 +91,7 @@ impl PeerService for Answers {
     }
 }
 
-/// A member's links, its port and what came in.
+/// A test node that runs only the peer transport and the peer port, and queues the events that the transport reports.
 pub struct Node {
     pub peers: HttpPeers,
     pub events: mpsc::Receiver<PeerEvent>,
@@ -100,19 +101,21 @@ pub struct Node {
     serving: JoinHandle<()>,
 }
 
-/// Port 0 is a reserved one, which stays free while a member is down.
+/// Listens on `port` on loopback. For port 0 it picks a port reserved for this test, so that the port stays free while
+/// its node is down.
 pub async fn listen(port: u16) -> TcpListener {
     let port = if port == 0 { free_port() } else { port };
     TcpListener::bind(("127.0.0.1", port)).await.expect("the port is free")
 }
 
 impl Node {
-    /// Port 0 is any.
+    /// Starts a node with member id `id` on `port`, or on any free port if `port` is 0. Received snapshots are stored
+    /// in `dir`.
     pub async fn start(id: u64, cluster: ClusterId, port: u16, dir: &Path) -> Self {
         Self::start_with(id, cluster, port, dir, Duration::from_secs(5)).await
     }
 
-    /// `link` is how long a silent link is waited for.
+    /// Starts a node like `start`, with `link` as the timeout after which a silent peer connection is dropped.
     pub async fn start_with(id: u64, cluster: ClusterId, port: u16, dir: &Path, link: Duration) -> Self {
         let listener = listen(port).await;
         let address = listener.local_addr().expect("it is bound");
@@ -146,14 +149,14 @@ impl Node {
         format!("http://{}", self.address)
     }
 
-    /// Ends it; its port is free afterwards.
+    /// Stops the node's transport and listener, and waits until its port is free.
     pub async fn end(self) {
         self.peers.stop();
         let _ = self.stop.send(());
         self.serving.await.expect("it serves without a panic");
     }
 
-    /// The next event that is no report of trouble.
+    /// Waits for the next event from the peer transport, skipping `Unreachable` reports.
     pub async fn event(&mut self) -> PeerEvent {
         loop {
             let event = tokio::time::timeout(PATIENCE, self.events.recv()).await.expect("an event comes");
@@ -164,7 +167,7 @@ impl Node {
         }
     }
 
-    /// The next message.
+    /// Waits for the next Raft message from a peer. Skips `Unreachable` reports, and panics on any other event.
     pub async fn message(&mut self) -> Message {
         match self.event().await {
             PeerEvent::Message(message) => message,
@@ -177,7 +180,7 @@ impl Node {
     }
 }
 
-/// An answer, with its head's lines as they came.
+/// An HTTP response, with its status line and headers exactly as they were received.
 #[derive(Debug)]
 pub struct Raw {
     pub status: u16,
@@ -191,12 +194,13 @@ impl Raw {
     }
 }
 
-/// Sends `head` lines and a body over a connection of its own and reads the whole answer.
+/// Sends an HTTP/1.1 request on a new connection, and reads the whole response. `start` is the method and path, such as
+/// `GET /version`.
 pub async fn raw(address: SocketAddr, start: &str, headers: &[(&str, &str)], body: &str) -> Raw {
     raw_bytes(address, start, headers, body.as_bytes()).await
 }
 
-/// [`raw`] with a body that is no text.
+/// Sends an HTTP/1.1 request like [`raw`], but with a binary body.
 pub async fn raw_bytes(address: SocketAddr, start: &str, headers: &[(&str, &str)], body: &[u8]) -> Raw {
     let mut stream = TcpStream::connect(address).await.expect("it listens");
     let mut text = format!("{start} HTTP/1.1\r\nConnection: close\r\n");

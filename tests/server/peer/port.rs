@@ -1,4 +1,5 @@
-//! The peer port's answers, byte by byte, and the client's side of what members ask each other.
+//! Tests the peer port over real sockets: that its HTTP responses match etcd's byte for byte, and that the client
+//! functions for requests between members parse them correctly.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,7 +17,8 @@ use super::node::{CLUSTER, Node, listen, raw, raw_bytes};
 
 const LIMIT: Duration = Duration::from_secs(15);
 
-/// A member of the cluster's headers, with one replaced.
+/// Returns the HTTP headers of a valid peer request from member 2 to member 1, with the header `name` set to `value`.
+/// An empty `value` omits that header.
 fn headers<'a>(name: &'a str, value: &'a str) -> Vec<(&'a str, &'a str)> {
     let all = [
         ("X-Server-From", "2"),
@@ -123,7 +125,7 @@ async fn what_members_tell_each_other_is_read_back() {
     let hash = raw(one.address, "GET /members/hashkv", &[], r#"{"revision":9}"#).await;
     assert_eq!((hash.status, hash.body.as_str()), (400, "mvcc: required revision is a future revision\n"));
 
-    // The first URL leads nowhere.
+    // Nothing listens at the first URL.
     let urls = ["http://127.0.0.1:9".to_owned(), one.url()];
     let view = cluster_members(&Arc::default(), &urls, LIMIT).await.expect("it answers");
     assert_eq!(view.cluster, CLUSTER);
@@ -158,7 +160,8 @@ async fn what_members_tell_each_other_is_read_back() {
     one.end().await;
 }
 
-/// A member of etcd may have taken the place of the leader. It knows no request for several leases.
+/// An etcd member may have replaced the leader, and it responds to a batched renewal with 404. That must not be
+/// mistaken for "lease not found".
 #[tokio::test]
 async fn no_lease_is_lost_because_etcd_knows_no_batches() {
     let listener = listen(0).await;
@@ -179,7 +182,7 @@ async fn leases_are_renewed_one_by_one_and_together() {
     let one = Node::start(1, CLUSTER, 0, dir.path()).await;
     let mut renewer = Renewer::default();
     let (url, lease) = (one.url(), LeaseId);
-    // All but the first over the same connection.
+    // All requests after the first reuse its connection.
     for (ids, expected) in [
         (vec![lease(-5)], vec![Some(77)]),
         (vec![lease(1)], vec![None]),
@@ -192,13 +195,13 @@ async fn leases_are_renewed_one_by_one_and_together() {
     let nobody = renewer.renew(&support::ports::free_url("http"), &[lease(-5)], LIMIT).await;
     assert!(matches!(nobody, Err(ClientError::Unreachable { .. })));
 
-    // As a follower asks: who waits gets the answer for its own lease.
+    // Renew as a follower does: each caller gets the response for its own lease.
     let two = Node::start(2, CLUSTER, 0, dir.path()).await;
     two.peers.add_peer(NodeId(1), vec![one.url()]);
     let ask = |id| two.peers.ask(NodeId(1), Question::RenewLease(lease(id)));
     let answers = futures_util::future::join_all((-100..100).map(ask)).await;
     for (id, answer) in (-100..100).zip(answers) {
-        // One question among the many meets the lease that nobody answers for, and those in it share its fate.
+        // The renewal of lease 6 never completes, so all renewals in its batch time out.
         let seconds = (id < 0).then_some(72 - id);
         let timeout = Some(Err(Refusal::Timeout));
         assert!(answer == Some(Ok(PeerAnswer::Renewed(seconds))) || answer == timeout, "{id}: {answer:?}");
@@ -219,7 +222,7 @@ async fn leases_are_renewed_one_by_one_and_together() {
     one.end().await;
 }
 
-/// A body that etcd 3.5.1 posted: a heartbeat to 67e3df23a87b4c18.
+/// The body of a `POST /raft` recorded from etcd 3.5.1: a heartbeat to member 67e3df23a87b4c18.
 const ETCD_POST: &[u8] = b"\x08\x08\x10\x98\x98\xed\xc3\xba\xe4\xf7\xf1\x67\x18\x9f\xc3\x8d\xc6\xa1\xb8\xd1\xa2\x37\x20\x02\x28\x00\x30\x00\x40\
     \x00\x4a\x0a\x12\x08\x0a\x02\x28\x00\x10\x00\x18\x00\x50\x00\x58\x00\x62\x08\x61\x9f\xa1\xfb\xa9\x90\x54\x05";
 
@@ -236,12 +239,12 @@ async fn what_etcd_posts_is_taken() {
     let from = NodeId(0x3745_45c2_18c3_619f);
     assert_eq!(message, Message { from, to: NodeId(0x67e3_df23_a87b_4c18), term: Term(2), body });
 
-    // The same, to a member that is not the one it is for.
+    // The same message, sent to a member that is not its recipient.
     let mut other = Node::start(1, CLUSTER, 0, dir.path()).await;
     let answer = raw_bytes(other.address, "POST /raft", &headers("X-Raft-To", ""), ETCD_POST).await;
     assert_eq!((answer.status, answer.body.as_str()), (412, "to field mismatch\n"));
     assert!(other.events.try_recv().is_err());
-    // And from one that was removed.
+    // The same message, after its sender was removed.
     other.peers.remove_peer(from);
     let answer = raw_bytes(other.address, "POST /raft", &headers("X-Raft-To", ""), ETCD_POST).await;
     assert_eq!(answer.status, 403);

@@ -1,4 +1,5 @@
-//! `grpc-proxy --experimental-leasing-prefix`, alone and beside another such proxy.
+//! Tests `grpc-proxy --experimental-leasing-prefix`, with which a proxy takes ownership of keys and serves their reads
+//! from its cache. Real proxies run alone, and beside a second Kontiki or etcd proxy with the same prefix.
 
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 
@@ -19,7 +20,7 @@ use super::*;
 
 const LINE: &str = "grpc-proxy start --experimental-leasing-prefix=leasing/ --namespace=app/";
 
-/// A client of a member or a proxy.
+/// A KV client for a member or a proxy, whose methods panic on errors.
 #[derive(Clone)]
 struct Keys(KvClient<Channel>);
 
@@ -119,7 +120,8 @@ async fn no_key_is_held_beyond_its_lease_or_the_session() {
     .await;
 }
 
-/// Each kind of write through one proxy is seen at once through the other, which has held the key.
+/// Asserts that each kind of write through the proxy `writer` is visible at once through the proxy `holder`, which had
+/// the key cached. `direct` connects to the member, and `name` prefixes the keys.
 async fn writes_revoke(direct: &Keys, holder: &Keys, writer: &Keys, name: &str) {
     let key = |kind: &str| format!("{name}/{kind}/key");
     for kind in ["put", "delete", "range", "txn", "nested", "many", "all"] {
@@ -152,10 +154,10 @@ async fn writes_revoke(direct: &Keys, holder: &Keys, writer: &Keys, name: &str) 
     }
 }
 
-/// While both proxies write and read a few keys, no read is older than a write that was acknowledged before it. The
-/// second proxy has one client, and the first has the others.
+/// Reads and writes the same keys concurrently through both proxies, and asserts that no read is older than a write
+/// acknowledged before it. One client uses the second proxy, and the others use the first.
 async fn reads_are_current(proxies: [&Keys; 2], rounds: usize) {
-    // A key is held only until the other proxy writes it, so each round has its own.
+    // A proxy owns a key only until the other proxy writes it, so each round uses a fresh key.
     for key in (0..rounds).map(|round| format!("contended/{round}")) {
         let (acknowledged, key) = (&AtomicI64::new(0), &key);
         let work = async |client: usize| {

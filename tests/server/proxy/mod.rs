@@ -1,4 +1,4 @@
-//! `gateway` and `grpc-proxy` between clients and a member, on the shipped binary.
+//! Tests the `gateway` and `grpc-proxy` commands as real processes between clients and a real member.
 
 mod leasing;
 mod watches;
@@ -31,13 +31,14 @@ use tonic::{Streaming, transport::Channel};
 
 use crate::{ctl, handshake_error};
 
-/// A running `gateway` or `grpc-proxy`.
+/// A running `gateway` or `grpc-proxy` process, with the address on which it listens.
 pub struct Proxy {
     process: Process,
     pub url: String,
 }
 
-/// Starts a proxy of `endpoints`, with its files beside `member`'s. `line` has the command and more flags.
+/// Starts a proxy in front of `endpoints`, in `member`'s temporary directory, and waits until it is ready. `line` is
+/// the command, such as `grpc-proxy start`, and any extra flags.
 pub async fn proxy(member: &Server, line: &str, endpoints: &str) -> Proxy {
     proxy_of(Program::kontiki(), member, line, endpoints).await
 }
@@ -50,7 +51,8 @@ async fn proxy_of(program: Program, member: &Server, line: &str, endpoints: &str
     Proxy { process, url }
 }
 
-/// The error of a proxy that must not start. If it did, its default addresses would not be the test's.
+/// Runs a proxy command that must fail to start, and returns its error message. Missing address flags get free ports,
+/// so that a proxy that does start never uses the default addresses.
 async fn refusal(line: &str) -> String {
     let (command, flags) = line.split_once(" start ").expect("a command and flags");
     let own = ["--listen-addr", "--endpoints"].into_iter().filter(|flag| !flags.contains(flag));
@@ -62,7 +64,7 @@ async fn say(address: &str, words: &str) -> Result<String, String> {
     ctl(address, Vec::new(), words).await
 }
 
-/// Waits until a page has a line.
+/// Waits until the HTTP page at `path` on `address` contains `line` as a whole line.
 async fn shows(address: &str, path: &str, line: &str) {
     eventually(line, async || {
         let page = page(address, path).await;
@@ -105,10 +107,10 @@ async fn both_sides_of_a_proxy_have_certificates() {
     let shared = proxy(&member, &line, member.url()).await;
     let url = format!("https://{}", shared.url);
     assert_eq!(ctl(&url, ca.client("client"), "get a").await, Ok("a 1".into()));
-    // It asks for a certificate.
+    // The proxy requires a client certificate.
     handshake_error(&url, ca.client("")).await;
 
-    // With a name, the proxy would be one user for all of its clients.
+    // If the proxy's certificate had a common name, all its clients would act as that one user.
     let refused = refusal(&format!("grpc-proxy start {}", ca.client("client").join(" "))).await;
     assert!(refused.starts_with("cert has non empty Common Name (client): "), "{refused}");
 }
@@ -138,11 +140,11 @@ async fn a_grpc_proxy_answers_like_a_member() {
     assert_eq!(say(url, "get a").await, Ok("a 1".into()));
     assert_eq!(say(url, "get a --consistency=s").await, Ok("a 1".into()));
     assert_eq!(say(url, "put a 2").await, Ok("OK".into()));
-    // The old answer is not in the cache any more.
+    // The put has removed the old response from the cache.
     assert_eq!(say(url, "get a --consistency=s").await, Ok("a 2".into()));
     assert_eq!(say(url, "del a").await, Ok("1".into()));
     assert!(say(url, "member list").await.expect("it answers").ends_with("here:1, false"));
-    // What it only passes on.
+    // Requests that the proxy only forwards.
     assert!(say(url, "endpoint status").await.expect("it answers").starts_with(url));
     assert_eq!(say(url, "role add reader").await, Ok("Role reader created".into()));
     let error = say(url, "role add reader").await.expect_err("it is there");
@@ -202,7 +204,7 @@ async fn locks_and_elections_stay_in_the_namespace() {
     assert_eq!(all().await, "b outside");
 }
 
-/// Two clusters stand in for a member and one that lags.
+/// Two separate clusters simulate an up-to-date member and a lagging one.
 #[tokio::test]
 async fn ordered_reads_pass_over_members_and_cached_responses_that_lag() {
     let (ahead, behind) = tokio::join!(Server::start(), Server::start());
@@ -261,7 +263,7 @@ fn watch_from(start_revision: i64) -> WatchRequest {
     WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
-/// Watches a key, and returns when the watch is there.
+/// Opens a watch on the key `k` from `start_revision`, and returns the response stream once the watch is created.
 async fn watch(channel: Channel, start_revision: i64) -> Streaming<WatchResponse> {
     let requests = tokio_stream::once(watch_from(start_revision)).chain(tokio_stream::pending());
     let mut answers = WatchClient::new(channel).watch(requests).await.expect("it watches").into_inner();
@@ -270,7 +272,7 @@ async fn watch(channel: Channel, start_revision: i64) -> Streaming<WatchResponse
     answers
 }
 
-/// The values of the next events, up to `last`.
+/// Reads watch events until one has the value `last`, and returns the values of all events read.
 async fn values(answers: &mut Streaming<WatchResponse>, last: &str) -> Vec<String> {
     let mut values = Vec::new();
     while values.last().is_none_or(|value| value != last) {

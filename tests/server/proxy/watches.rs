@@ -1,4 +1,5 @@
-//! Watches through a `grpc-proxy`: many of them, outages, progress and large histories.
+//! Tests watches through a real `grpc-proxy` process: many concurrent watches, an outage of the member, progress
+//! notifications and long event histories.
 
 use kontiki::wire::etcdserverpb::{
     self as pb, kv_client::KvClient, watch_client::WatchClient, watch_request::RequestUnion,
@@ -10,7 +11,7 @@ use tonic::{Request, Streaming, transport::Channel};
 
 use super::{channel, proxy, shows, values};
 
-/// A client's stream. It accepts responses of up to 4 MiB.
+/// A client's watch stream, with both its request and response sides. It accepts responses of up to 4 MiB.
 struct Stream {
     requests: mpsc::UnboundedSender<pb::WatchRequest>,
     responses: Streaming<pb::WatchResponse>,
@@ -100,7 +101,7 @@ async fn progress_follows_a_large_history_whose_headers_are_not_ahead() {
     let member = Server::start().await;
     let proxy = proxy(&member, "grpc-proxy start", member.url()).await;
     let (direct, through) = (member.channel(), channel(&proxy.url).await);
-    // Another client's watch of the future holds nothing back.
+    // Another client's watch from a future revision must not delay the progress response.
     let (mut other, mut stream) = (Stream::open(&through, None).await, Stream::open(&through, None).await);
     other.create("future", 1_000);
     stream.create("idle", 0);

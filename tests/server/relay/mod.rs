@@ -1,4 +1,5 @@
-//! A follower that is cut off from the leader alone relays its clients' requests to the third member.
+//! Tests request relaying with three real members whose peer links can be cut. A follower that loses contact with only
+//! the leader becomes degraded, and must relay its clients' requests to the third member, its relay target.
 
 mod one_server;
 
@@ -34,10 +35,11 @@ use crate::ctl;
 const LEADER: usize = 0;
 const SICK: usize = 1;
 
-/// By member, the process whose connections to it carry nothing.
+/// The peer links that are cut. Entry `n` is the pid of a process whose connections to member `n` silently stop
+/// carrying data.
 type Cut = [Option<u32>; 3];
 
-/// Three members, each behind a TCP proxy.
+/// A three-member cluster in which each member's peer port is behind a TCP proxy, so that a test can cut single links.
 struct Linked {
     cluster: Cluster,
     cut: watch::Sender<Cut>,
@@ -47,7 +49,7 @@ impl Linked {
     async fn start(scheme: &str, configure: impl Fn(Member) -> Member) -> Self {
         let (cut, inner) = (watch::Sender::default(), [(); 3].map(|()| free_address()));
         let mut cluster = Cluster::new(3, |n, member| {
-            // A busy machine must not make a member sick, or a stand-in unfit.
+            // Long timeouts, so that a busy machine neither makes a member degraded nor disqualifies the relay target.
             let timeout = if n == 2 { "--election-timeout=50000" } else { "--election-timeout=2500" };
             configure(member.peer_scheme(scheme).flag(timeout))
                 .flag(format!("--listen-peer-urls={scheme}://{}", inner[n]))
@@ -56,7 +58,7 @@ impl Linked {
             let listener = TcpListener::bind(address_of(&cluster.members[n].peer_url)).await.expect("a port");
             tokio::spawn(proxy(listener, inner, n, cut.subscribe()));
         }
-        // The third member never campaigns, and the sick one comes when the leader is elected.
+        // The third member never campaigns, and the member to be cut off starts only after the leader is elected.
         cluster.spawn(2);
         cluster.spawn(LEADER).ready().await;
         cluster.spawn(SICK);
@@ -84,7 +86,7 @@ async fn proxy(listener: TcpListener, inner: String, member: usize, cut: watch::
     }
 }
 
-/// Whether a process has a TCP socket with this local port.
+/// Returns true if the process `pid` has a TCP socket whose local port is `port`.
 fn has_port(pid: u32, port: u16) -> bool {
     let (table, port) = (fs::read_to_string("/proc/net/tcp").expect("the sockets"), format!(":{port:04X}"));
     let rows =
@@ -116,7 +118,8 @@ async fn login(server: &Server, user: &str) -> String {
         .token
 }
 
-/// The requests of a stream, and the function that sends one.
+/// Creates the request side of a streaming call. Returns a function that sends one request, and the stream that yields
+/// the sent requests.
 fn requests<T>() -> (impl Fn(T), impl futures_util::Stream<Item = T>) {
     let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
     (
@@ -206,7 +209,8 @@ async fn writes_that_the_member_cannot_apply_succeed_once() {
     let success = [Op::RequestDeleteRange(delete), Op::RequestPut(put("c"))]
         .map(|op| pb::RequestOp { request: Some(op) });
 
-    // A member reads from the streams that it has dialed. So its proposals still reach the leader.
+    // A member receives on the streams that it has dialed, and sends on those that its peer has dialed. So after this
+    // cut its proposals still reach the leader.
     linked.cut.send_replace([Some(sick.pid()), None, None]);
     let mut other = kv.clone();
     let (put, txn, lease) = tokio::join!(
@@ -250,7 +254,7 @@ async fn a_watch_stream_stays_open_and_gets_each_event_once() {
     linked.cut();
     put(2).await;
     sick.logged("lost leader").await;
-    // Without its mirror, the stream would end after three election timeouts.
+    // Without a mirrored watch at the relay target, the stream would be closed after three election timeouts.
     tokio::time::sleep(std::time::Duration::from_secs(8)).await;
     put(3).await;
     linked.cut.send_replace(Cut::default());
@@ -386,7 +390,8 @@ async fn open_streams_are_judged_by_the_current_users() {
     sick.ctl().line("--user=bob:secret endpoint status").succeed().await;
 }
 
-/// Opens a stream with a watch of `key`. Returns what sends a request, and what receives a response.
+/// Logs in as `user`, and opens a watch stream with one watch on `key`. Returns a function that sends a further
+/// request, and one that receives the next response.
 async fn watch_as(
     member: &Server,
     user: &'static str,
@@ -402,7 +407,8 @@ async fn watch_as(
     (send, next)
 }
 
-/// Alice may read the keys `a` and `b`.
+/// Starts a three-member cluster with authentication enabled, and the users `root` and `alice`, who may read the keys
+/// `a` and `b`.
 async fn with_alice() -> Linked {
     let linked = Linked::start("http", |member| member).await;
     for line in [
@@ -431,7 +437,7 @@ async fn a_mirror_gets_no_events_for_a_user_who_was_replaced() {
     let linked = with_alice().await;
     let sick = &linked.cluster[SICK];
     let (_watch, mut next) = watch_as(sick, "alice", "a").await;
-    // The mirror must open only after the replacement.
+    // The mirrored watch must open only after the user is replaced.
     linked.cut();
     sick.signal(Signal::STOP);
     let replace =
@@ -439,7 +445,7 @@ async fn a_mirror_gets_no_events_for_a_user_who_was_replaced() {
     as_root(&linked, &replace).await;
     sick.signal(Signal::CONT);
     until("it is stuck", async || health(sick).await == ServingStatus::NotServing).await;
-    // The mirror tries again each second.
+    // The member retries the mirrored watch every second.
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
     linked.cut.send_replace(Cut::default());
     assert!(next().await.canceled);
@@ -520,7 +526,7 @@ async fn writes_that_wait_for_the_window_of_a_stuck_member_succeed_once() {
     let mut revisions: Vec<_> =
         futures_util::future::join_all((0..45).map(put)).await.into_iter().flatten().collect();
     revisions.sort_unstable();
-    // This budget allows 27 in flight, which are lost on the link.
+    // This budget allows 27 writes in flight, and those are lost on the cut link.
     assert!(revisions.starts_with(&Vec::from_iter(3..18)), "{revisions:?}");
 }
 

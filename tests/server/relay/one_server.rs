@@ -1,4 +1,5 @@
-//! To its clients, a member that relays is one server.
+//! Tests that a degraded member that relays requests to a peer still looks like a single, consistent server to its
+//! clients. The tests use real members whose peer links can be cut.
 
 use kontiki::wire::etcdserverpb::{
     self as pb, cluster_client::ClusterClient, kv_client::KvClient, maintenance_client::MaintenanceClient,
@@ -57,7 +58,8 @@ async fn responses_name_the_member_and_its_own_data_wait_for_what_it_has_acknowl
     .await;
 }
 
-/// Has lease 1 hold the lock `l`, and lease 2 wait for it at the member whose link can be cut.
+/// Acquires the lock `l` with lease 1, and queues a lock call with lease 2 at the member whose link can be cut. Returns
+/// the task of the waiting call.
 async fn wait_behind_a_holder(linked: &Linked) -> JoinHandle<tonic::Result<()>> {
     let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
     for id in [1, 2] {
@@ -138,7 +140,8 @@ async fn a_relay_target_that_stops_serves_its_relayed_calls_for_the_grace_period
     }
     linked.cut();
     sick.logged("relaying client requests to a peer").await;
-    // The windows on its way hold less than the response, so its end is at the relay target until the client reads.
+    // The response exceeds the flow-control windows along its path, so its tail stays at the relay target until the
+    // client reads.
     let list = pb::RangeRequest { key: "big/".into(), range_end: "big0".into(), ..Default::default() };
     let mut parts = KvClient::new(sick.channel()).range_stream(list).await.expect("a stream").into_inner();
     linked.cluster[2].signal(Signal::TERM);
@@ -192,7 +195,7 @@ async fn the_key_of_a_removed_member_is_void() {
     .await;
 }
 
-/// The relay key in the first request that has one.
+/// Accepts peer connections until a request has an `X-Kontiki-Relay-Key` header, and returns that key.
 async fn received_key(listener: TcpListener) -> String {
     loop {
         let mut lines = BufReader::new(listener.accept().await.expect("a connection").0).lines();

@@ -1,4 +1,5 @@
-//! The continuous backup of a cluster in which a member's data differ.
+//! Tests, with real members, that the continuous backup does not preserve wrong data when one member has diverged from
+//! the others.
 
 use std::{
     fs,
@@ -33,7 +34,7 @@ async fn a_wrong_value_that_was_backed_up_is_not_restored_after_the_repair() {
         utl(["archive", "restore"]).arg(&archive).arg("--output").arg(&moment).run().await;
         fs::read(moment).is_ok_and(|bytes| bytes.windows(value.len()).any(|part| part == value.as_bytes()))
     };
-    // All have the wrong value, so none is accused. Only one writes the archive.
+    // All members have the wrong value, so no alarm names any of them. Only one writes the archive.
     stop_all(&cluster).await;
     cluster.members.iter().for_each(falsify);
     cluster.spawn_with(0, |member| member.line(&flags));
@@ -57,7 +58,7 @@ async fn a_member_with_a_wrong_value_backs_up_no_snapshot() {
     let mut cluster = three(|_, member| member).await;
     let archive = cluster.members[0].dir().join("archive");
     let flags = backup_flags(&cluster);
-    // With a member away, the other two raise no alarm for some checks.
+    // While a member is down, the other two raise no alarm until several checks have passed.
     stop_all(&cluster).await;
     falsify(&cluster.members[0]);
     cluster.spawn_with(0, |member| member.line(&flags));
@@ -90,7 +91,7 @@ async fn beside_etcd_only_a_member_with_its_hash_kv_backs_up_a_snapshot() {
 
 #[tokio::test]
 async fn a_delta_with_a_wrong_revision_counts_as_a_gap() {
-    // Members that came from etcd have no state hash while one of them is away.
+    // Members that took over etcd's data have no state hash while one of them is down.
     let mut cluster = three(|_, member| member).await;
     let (id, _) = status(&cluster.members[0]).await;
     let flags = backup_flags(&cluster) + " --take-over-etcd --backup-max-lag=1s";

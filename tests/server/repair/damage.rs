@@ -1,4 +1,5 @@
-//! Files that do not give back what was written.
+//! Tests that real members detect corrupted or missing WAL and backend files, and either repair themselves from their
+//! peers or fail safely.
 
 use std::fs;
 
@@ -20,7 +21,7 @@ async fn running_members_find_flipped_bytes_and_repair_themselves_under_load() {
     let (first, pid) = (cluster.leader().await, |n: usize| cluster[n].pid());
     let before = pid(first);
     let backend = cluster.members[first].data_dir.join("member/kontiki");
-    // RocksDB may be about to replace the file that is hit.
+    // RocksDB may be about to replace the damaged file, so repeat until the damage is found.
     until("the damage is found", async || {
         if let Some(file) =
             files(&backend, ".sst").first().filter(|_| !cluster.log(first).contains("corrupt"))

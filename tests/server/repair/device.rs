@@ -1,4 +1,5 @@
-//! Damage on the device, while the page cache has the sound bytes.
+//! Tests that the scrubber detects corruption on the block device while the page cache still holds the correct bytes,
+//! and tests the device reads that this relies on.
 
 use std::{fs, path::Path};
 

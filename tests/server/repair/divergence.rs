@@ -1,4 +1,4 @@
-//! Members whose data differ, though all checksums are right.
+//! Tests that real members detect and repair data that differ between members although all file checksums are valid.
 
 use std::fs;
 
@@ -17,7 +17,7 @@ pub(super) async fn stop_all(cluster: &Cluster) {
     }
 }
 
-/// Gives the stopped members etcd's data directories.
+/// Converts the data directory of each stopped member to etcd's format with `utl export`.
 pub(super) async fn export_all(cluster: &Cluster) {
     for member in &cluster.members {
         let old = member.dir().join("old");
@@ -26,7 +26,7 @@ pub(super) async fn export_all(cluster: &Cluster) {
     }
 }
 
-/// Replaces [`SOUND`] in the database of etcd that a member has.
+/// Overwrites the test value [`SOUND`] with `WRONG` in the etcd database file (`member/snap/db`) of member `n`.
 pub(super) fn falsify_etcd(cluster: &Cluster, n: usize) {
     let path = cluster.members[n].data_dir.join("member/snap/db");
     let mut bytes = fs::read(&path).expect("a database");
@@ -62,7 +62,7 @@ async fn with_the_initial_check_a_wrong_value_is_never_served() {
     {
         assert!(before_serving.contains(line), "{line}: {log}");
     }
-    // A member that is slower than another's look has no hash yet, so each round compacts anew.
+    // A member that has not finished compacting when another checks it has no hash yet, so each round compacts again.
     until("a compaction is compared", async || {
         let put = cluster[0].ctl().line("put other value -w json").succeed().await;
         let revision =

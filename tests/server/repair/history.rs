@@ -1,4 +1,6 @@
-//! Clusters with the same id and different histories.
+//! Tests real members that have the same cluster id but different histories (sequences of committed entries), as after
+//! a second bootstrap, a restore or `--force-new-cluster`. Such members must not mix their logs or overwrite each
+//! other's data.
 
 use std::{
     fs,
@@ -15,7 +17,8 @@ use support::{
 
 use super::{SOUND, checkpointed, flip_log, three, value};
 
-/// Replaces a member's data by a backup, for the cluster of `all`.
+/// Replaces the member's data directory with a restore of the snapshot file `backup`. `all` is the `--initial-cluster`
+/// of the restored cluster.
 async fn restore(member: &Member, backup: &Path, all: &str) {
     fs::remove_dir_all(&member.data_dir).expect("a directory");
     let (name, url) = (&member.name, &member.peer_url);
@@ -32,7 +35,8 @@ async fn identity(member: &Member) -> String {
     eventually("an identity", async || fs::read_to_string(path(member))).await
 }
 
-/// Members 0 and 1 lose their disks, bootstrap again, and get further than member 2 is.
+/// Wipes members 0 and 1, lets them bootstrap a second history with the same cluster id, and writes until their log is
+/// longer than member 2's.
 async fn bootstrap_again(cluster: &mut Cluster) {
     for n in [0, 1] {
         cluster[n].kill();
@@ -61,7 +65,7 @@ async fn the_only_copy_stays_in_place() {
     cluster[2].signal(Signal::CONT);
     assert_stops(&cluster, 2).await;
 
-    // As the directory of an earlier release.
+    // Without its history file, the directory looks like one from an earlier release.
     fs::remove_file(path(&cluster.members[2])).expect("a file");
     cluster.spawn(2);
     assert_stops(&cluster, 2).await;
@@ -98,7 +102,7 @@ async fn a_sole_initial_member_that_has_lost_its_disk_stays_down() {
     assert_stops(&cluster, 0).await;
 }
 
-/// Has member `through` remove member `n`.
+/// Removes member `n` from the cluster with a request to member `through`.
 async fn remove(cluster: &Cluster, through: usize, n: usize) {
     let members = cluster[through].ctl().line("member list").succeed().await;
     let line = members.lines().find(|line| line.contains(&cluster.members[n].peer_url)).expect("a member");

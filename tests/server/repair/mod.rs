@@ -1,4 +1,5 @@
-//! Checks and repairs on real members: RocksDB, the WAL's files and the peer port.
+//! Tests that real members detect damaged or diverged data and repair themselves. The tests tamper with RocksDB and WAL
+//! files, and this module has the helpers that they share.
 
 mod backup;
 mod damage;
@@ -28,11 +29,11 @@ use support::{
 };
 use tokio::task::JoinHandle;
 
-/// The value that tests falsify, and what they make of it.
+/// The correct value of the test key `k`. Tests simulate corruption by replacing it with `WRONG` in a member's backend.
 const SOUND: &str = "sound-value";
 const WRONG: &str = "wrong-value";
 
-/// Three members with one key that all have applied.
+/// Starts three members, puts the key `k` with the value `SOUND`, and waits until every member can read it.
 async fn three(configure: impl Fn(usize, Member) -> Member) -> Cluster {
     let cluster = Cluster::new(3, configure).start().await;
     cluster[0].ctl().args(["put", "k", SOUND]).succeed().await;
@@ -59,13 +60,14 @@ async fn status(member: &Member) -> (u64, pb::StatusResponse) {
     (status.header.as_ref().expect("a header").member_id, status)
 }
 
-/// Waits until a check has succeeded on a member.
+/// Waits until the member's metrics show that the integrity check named `check` has succeeded at least once.
 async fn checked(member: &Member, check: &str) {
     let series = format!("kontiki_check_last_success_timestamp_seconds{{check=\"{check}\"}}");
     until(&series, async || http::metric(&member.client_url, &series).await > Some(0.0)).await;
 }
 
-/// Waits until member `n` has finished its repair number `count`, and serves again.
+/// Waits until member `n` has finished its `count`-th repair from a snapshot and is serving again. Asserts that the
+/// repair was counted and that the damaged data were kept.
 async fn repaired(cluster: &Cluster, n: usize, count: usize) {
     eventually("a repair", async || {
         let log = cluster.log(n);
@@ -79,13 +81,14 @@ async fn repaired(cluster: &Cluster, n: usize, count: usize) {
     assert!(member.data_dir.join(format!("damaged-{count}/member/wal")).is_dir());
 }
 
-/// Waits until a member has put a checkpoint in the place of a damaged part of its WAL.
+/// Waits until the member has repaired its damaged WAL by taking a checkpoint, and asserts that it did not move its
+/// data aside for a full repair.
 async fn checkpointed(server: &support::server::Server) {
     server.logged("repaired the WAL with a checkpoint").await;
     assert!(!server.member.data_dir.join("damaged-1").exists());
 }
 
-/// The files below `dir` whose names end so, the largest first.
+/// Returns the files below `dir` whose names end with `ending`, largest first.
 fn files(dir: &Path, ending: &str) -> Vec<PathBuf> {
     let paths = fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path());
     let below = |path: PathBuf| if path.is_dir() { files(&path, ending) } else { vec![path] };
@@ -101,7 +104,7 @@ fn flip(path: &Path, offset: u64) -> std::io::Result<()> {
     file.write_all_at(&[byte[0] ^ 0x40], offset)
 }
 
-/// Flips a byte of the first records of a member's only WAL segment.
+/// Flips one bit of the byte at `offset` in the member's only WAL segment.
 fn flip_log(member: &Member, offset: u64) {
     flip(&files(&member.data_dir.join("member/wal"), ".wal")[0], offset).expect("a segment");
 }
@@ -110,7 +113,8 @@ fn falsify(member: &Member) {
     replace_value(member, SOUND, WRONG);
 }
 
-/// Replaces a value in the tables of a member that has stopped cleanly, with right checksums.
+/// Replaces the value `old` with `by` in the backend of a cleanly stopped member. It writes through RocksDB, so the
+/// checksums stay valid.
 fn replace_value(member: &Member, old: &str, by: &str) {
     let tables =
         RocksBackend::open(&member.data_dir.join("member/kontiki"), &Default::default()).expect("tables");
@@ -126,7 +130,7 @@ fn replace_value(member: &Member, old: &str, by: &str) {
     tables.write(batch).and_then(|()| tables.flush()).expect("no fault");
 }
 
-/// A client that writes new keys through all members in turn.
+/// A background client that writes new keys through all members in turn, and records which writes were acknowledged.
 struct Load {
     acknowledged: Arc<Mutex<Vec<String>>>,
     task: JoinHandle<()>,
@@ -155,14 +159,15 @@ impl Load {
         Self { acknowledged, task }
     }
 
-    /// Waits for so many more acknowledged writes.
+    /// Waits until `writes` more writes have been acknowledged.
     async fn advance(&self, writes: usize) {
         let count = || self.acknowledged.lock().expect("no panic").len();
         let goal = count() + writes;
         until("writes", async || count() >= goal).await;
     }
 
-    /// Ends the load. All members have each acknowledged write and the same hash, and no alarm was ever raised.
+    /// Stops the background writes. Asserts that every member has all acknowledged writes and the same `HashKV` result,
+    /// and that no alarm was ever raised.
     async fn finish(self, cluster: &Cluster) {
         self.advance(10).await;
         self.task.abort();

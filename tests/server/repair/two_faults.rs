@@ -1,4 +1,5 @@
-//! Damage on several members, beside a member that is down, or together with a flag that acts once.
+//! Tests repairs on real members when faults combine: damage on several members, damage while another member is down,
+//! and damage together with a one-time flag such as `--force-new-cluster`.
 
 use std::{fs, os::unix::fs::FileExt as _, process::Command, time::SystemTime};
 
@@ -13,7 +14,7 @@ use support::{
 
 use super::{Load, SOUND, checkpointed, files, flip, flip_log, repaired, three, value};
 
-/// Where `text` is in a member's only WAL segment.
+/// Returns the byte offset of `text` in the member's only WAL segment.
 fn offset_of(member: &Member, text: &str) -> usize {
     let bytes = fs::read(&files(&member.data_dir.join("member/wal"), ".wal")[0]).expect("a segment");
     bytes.windows(text.len()).position(|part| part == text.as_bytes()).expect("it is in the log")
@@ -69,7 +70,7 @@ async fn a_member_that_has_lost_its_last_write_stays_out_until_it_is_repaired() 
     let without_repair = |member: Member| member.line("--auto-repair=false");
     cluster[n].ctl().line("put last the-last-write").succeed().await;
     cluster[n].kill();
-    // As if the disk had dropped that write, with the commit index behind it.
+    // Simulate a disk that dropped that write and the commit index after it.
     let member = cluster.members[n].data_dir.join("member");
     let segment = files(&member.join("wal"), ".wal").remove(0);
     let mut bytes = fs::read(&segment).expect("a segment");
@@ -78,7 +79,7 @@ async fn a_member_that_has_lost_its_last_write_stays_out_until_it_is_repaired() 
     cluster.spawn_with(n, without_repair).logged("had acknowledged index").await;
     cluster[n].exited().await;
 
-    // No leader is left to tell it again.
+    // Kill the others, so that no leader can reveal the lost entry again.
     (1..3).for_each(|step| cluster[(n + step) % 3].kill());
     assert_eq!(cluster.spawn_with(n, without_repair).exited().await.code(), Some(1));
     cluster[n].logged_all(&["had acknowledged index", "add it again"]).await;
@@ -109,7 +110,7 @@ async fn a_member_that_waits_for_a_fourth_repair_serves_meanwhile_if_it_can() {
 
 #[tokio::test]
 async fn a_flipped_bit_in_the_last_write_is_not_taken_for_a_crash() {
-    // No tick writes a commit index behind the entry.
+    // With these long ticks, no commit index is written after the entry.
     let member = Member::new().line("--heartbeat-interval=5000 --election-timeout=50000");
     let server = member.start().await;
     server.ctl().line("put last the-last-write").succeed().await;
@@ -156,7 +157,7 @@ async fn a_zeroed_page_of_synced_writes_is_not_taken_for_a_crash_except_in_a_cop
     member.spawn().logged_all(&["fatal", "the WAL is corrupt", "has zeros"]).await;
     assert!(utl(["verify"]).arg(&member.data_dir).run().await.result().is_err());
 
-    // This is also what `cp` makes of a running member, if it copies the WAL first.
+    // `cp` of a running member also produces this state, if it copies the WAL first.
     let (mark, copy) = (member.data_dir.join("member/kontiki-wal-end"), member.dir().join("copy"));
     fs::copy(&mark, &copy).and_then(|_| fs::rename(&copy, &mark)).expect("a copy");
     assert!(member.start().await.ctl().line("get k").succeed().await.contains("write-0"));
@@ -166,7 +167,7 @@ async fn a_zeroed_page_of_synced_writes_is_not_taken_for_a_crash_except_in_a_cop
 async fn a_member_whose_committed_entries_the_others_have_lost_is_not_repaired() {
     let mut cluster = three(|_, member| member).await;
     let backup = |member: &Member| member.dir().join("older");
-    // It leads throughout, so the others can't begin the term of its write again.
+    // This member leads throughout, so the others can't reuse the term of its write.
     let n = cluster.leader().await;
     let others = [(n + 1) % 3, (n + 2) % 3];
     for other in others {
@@ -178,14 +179,14 @@ async fn a_member_whose_committed_entries_the_others_have_lost_is_not_repaired()
     }
     cluster[n].ctl().line("put only here").succeed().await;
     others.into_iter().for_each(|other| cluster[other].kill());
-    // A clean stop stores what it knows to be committed.
+    // A clean stop persists the member's commit index.
     cluster[n].stop().await;
     for other in others {
         let (dir, older) = (&cluster.members[other].data_dir, backup(&cluster.members[other]));
         fs::remove_dir_all(dir).and_then(|()| fs::rename(older, dir)).expect("directories");
         cluster.spawn(other);
     }
-    // They get further than it is.
+    // Write until the others' logs are longer than the stopped member's.
     for _ in 0..10 {
         eventually("a write", async || cluster[others[0]].ctl().line("put k v").run().await.result()).await;
     }

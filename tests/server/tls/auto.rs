@@ -1,4 +1,5 @@
-//! `--auto-tls` keeps what it finds, and creates files with etcd's modes.
+//! Tests that `--auto-tls` reuses or preserves existing certificates and keys, and creates its files with the same
+//! permissions as etcd.
 
 use std::{
     collections::BTreeMap,
@@ -16,7 +17,8 @@ use support::{certs::named, process, server::Member};
 
 use crate::ctl;
 
-/// A certificate that is valid in these years, and its key, on etcd's curve.
+/// Returns a self-signed certificate that is valid from the year `from` to the year `until`, and its key, both as PEM.
+/// The key uses P-521, like etcd's.
 fn pair(from: i32, until: i32) -> (String, String) {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P521_SHA512).expect("a key");
     let mut params = named("old", &["127.0.0.1"]);
@@ -24,7 +26,7 @@ fn pair(from: i32, until: i32) -> (String, String) {
     (params.self_signed(&key).expect("a certificate").pem(), key.serialize_pem())
 }
 
-/// All files below a directory, with their content.
+/// Returns the path and text of every file below `folder`.
 fn files(folder: &Path) -> BTreeMap<PathBuf, String> {
     let paths = fs::read_dir(folder).expect("a directory").map(|entry| entry.expect("an entry").path());
     let read = |path: PathBuf| match path.is_dir() {

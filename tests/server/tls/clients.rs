@@ -1,4 +1,5 @@
-//! Who may talk to a member, and what becomes of those who may not.
+//! Tests client TLS on a real member: which certificates and connections it accepts, the errors that it reports for the
+//! others, and the reloading of certificate files.
 
 use std::{fs, sync::Arc, time::Duration};
 
@@ -29,7 +30,8 @@ fn https(flags: Vec<String>) -> Member {
     Member::new().client_scheme("https").flags(flags)
 }
 
-/// A CA with a server's certificate, and the flags for it.
+/// Creates a CA and issues a server certificate for localhost. Returns the CA and the flags that make a member use that
+/// certificate.
 fn authority() -> (Authority, Vec<String>) {
     let authority = Authority::new();
     authority.issue("server", &["127.0.0.1", "localhost"]);
@@ -37,12 +39,13 @@ fn authority() -> (Authority, Vec<String>) {
     (authority, flags)
 }
 
-/// What a connection that says something unexpected is answered until it is closed.
+/// Sends the raw bytes `words` on a new TCP connection, and returns everything that the server sends until it closes
+/// the connection.
 async fn told(address: &str, words: &[u8]) -> String {
     let mut stream = TcpStream::connect(address).await.expect("it listens");
     stream.write_all(words).await.expect("it takes a few bytes");
     let mut answer = Vec::new();
-    // A reset is an end as well.
+    // A reset also counts as closing the connection.
     let _ = timeout(PATIENCE, stream.read_to_end(&mut answer)).await.expect("it is closed");
     String::from_utf8_lossy(&answer).into_owned()
 }
@@ -60,19 +63,19 @@ async fn a_trusted_ca_asks_for_certificates() {
     let server = https(flags).start().await;
 
     assert_eq!(ctl(server.url(), ca.client("alice"), "--dial-timeout=0s put a 1").await, Ok("OK".into()));
-    // It shows no certificate.
+    // The client presents no certificate.
     handshake_error(server.url(), ca.client("")).await;
     server.logged("tls: client didn't provide a certificate").await;
     let mut other = ca.client("");
     other.extend([stranger.flag("cert", "mallory.pem"), stranger.flag("key", "mallory.key")]);
-    // Nobody knows its CA.
+    // The client's certificate is from an unknown CA.
     handshake_error(server.url(), other).await;
     server.logged("x509: certificate signed by unknown authority").await;
-    // Its certificate has expired.
+    // The client's certificate has expired.
     handshake_error(server.url(), ca.client("old")).await;
     let line = server.logged("x509: certificate has expired or is not yet valid").await;
     assert!(line.contains("is after 2020-01-01T00:00:00Z"), "{line}");
-    // It does not trust the server.
+    // The client does not trust the server's CA.
     let refused = handshake_error(server.url(), stranger.client("")).await;
     assert!(refused.contains("x509: certificate signed by unknown authority"), "{refused}");
 }
@@ -84,7 +87,7 @@ async fn an_unknown_kind_of_signature_is_told() {
     let pem = fs::read_to_string(ca.file("alice.pem")).expect("a file");
     let text: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
     let mut der = BASE64_STANDARD.decode(text).expect("base64");
-    // ECDSA with SHA-2 becomes ECDSA with SHA-224. The id stands in the signed part, and before the signature.
+    // Change ECDSA with SHA-2 to ECDSA with SHA-224. The OID occurs in the signed part and again before the signature.
     let id = [0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3];
     let places: Vec<_> = (0..der.len()).filter(|at| der[*at..].starts_with(&id)).collect();
     assert_eq!(places.len(), 2);
@@ -94,7 +97,7 @@ async fn an_unknown_kind_of_signature_is_told() {
     fs::write(ca.file("alice.pem"), pem).expect("a file");
     flags.push(ca.flag("trusted-ca-file", "ca.pem"));
     let server = https(flags).start().await;
-    // Nobody can check its signature.
+    // The server does not support the certificate's signature algorithm.
     handshake_error(server.url(), ca.client("alice")).await;
     server.logged("x509: cannot verify signature: algorithm unimplemented; sign").await;
 }
@@ -105,7 +108,7 @@ async fn a_certificate_of_another_host_is_told() {
     ca.issue("other", &["other.example", "127.0.0.9"]);
     let flags = vec![ca.flag("cert-file", "other.pem"), ca.flag("key-file", "other.key")];
     let server = https(flags).start().await;
-    // It is not the host that was asked for.
+    // The server's certificate is not valid for the dialed host.
     let refused = handshake_error(server.url(), ca.client("")).await;
     assert!(refused.contains("x509: certificate is valid for 127.0.0.9, not 127.0.0.1"), "{refused}");
 }
@@ -116,7 +119,7 @@ async fn bad_connections_end_clearly_and_cost_nobody_else() {
     let server = https(flags).start().await;
     let address = server.address();
 
-    // Hundreds who never finish their handshakes are nobody's concern.
+    // Hundreds of unfinished handshakes must not affect other clients.
     let mut idle = Vec::new();
     for _ in 0..200 {
         let mut stream = TcpStream::connect(address).await.expect("it listens");
@@ -172,7 +175,7 @@ async fn common_names_are_users() {
     let refused = ctl(server.url(), ca.client("alice"), "put b 2").await.expect_err("alice may not");
     assert!(refused.contains("etcdserver: permission denied"), "{refused}");
     ctl(server.url(), ca.client("nobody"), "put a 1").await.expect_err("there is no such user");
-    // A password wins.
+    // A password takes precedence over the certificate's common name.
     assert_eq!(ctl(server.url(), ca.client("alice"), "--user=root:r put b 2").await, Ok("OK".into()));
 }
 
@@ -208,7 +211,7 @@ async fn files_are_read_again_when_they_change() {
     };
     let before = shown().await;
     assert_eq!(shown().await, before);
-    // A connection that is open stays so, whatever comes.
+    // An established connection stays open when the files change.
     let mut open = tls.dial(Scheme::Https, &address, None).await.expect("a handshake");
 
     ca.issue("server", &["127.0.0.1"]);
@@ -221,7 +224,7 @@ async fn files_are_read_again_when_they_change() {
 
     assert_eq!(ctl(server.url(), ca.client("alice"), "put a 1").await, Ok("OK".into()));
     ca.revoke(&[5, 77]);
-    // Alice was revoked.
+    // Alice's certificate is revoked.
     let refused = handshake_error(server.url(), ca.client("alice")).await;
     assert!(refused.contains("remote error: tls: revoked certificate"), "{refused}");
     server.logged("transport: certificate serial 4d revoked").await;
@@ -234,7 +237,7 @@ async fn files_are_read_again_when_they_change() {
     ca.revoke(&[]);
     let server = https(with_hosts).start().await;
     assert_eq!(ctl(server.url(), ca.client("bob"), "put a 2").await, Ok("OK".into()));
-    // Alice is for no such host.
+    // Alice's certificate names none of the allowed hosts.
     handshake_error(server.url(), ca.client("alice")).await;
     server.logged("client certificate authentication failed").await;
 }
@@ -259,7 +262,7 @@ async fn a_member_makes_its_own_certificate_if_asked_to() {
     let trusted = server.member.data_dir.join("fixtures/client/cert.pem");
     let trusted = vec![format!("--cacert={}", trusted.display())];
     assert_eq!(ctl(server.url(), trusted, "put a 1").await, Ok("OK".into()));
-    // Nobody has signed it.
+    // The client does not trust the self-signed certificate by default.
     handshake_error(server.url(), vec![]).await;
     assert_eq!(ctl(server.url(), vec!["--insecure-skip-tls-verify".into()], "get a").await, Ok("a 1".into()));
 }

@@ -1,4 +1,4 @@
-//! Kontiki accepts the certificates and keys that Go's `crypto/tls` accepts, and no others.
+//! Tests that Kontiki accepts the certificates and keys that Go's `crypto/tls` accepts, and no others.
 //!
 //! `tests/go/certs` has generated the cases and recorded Go's verdicts. Each is tried here in real handshakes, through
 //! the `Tls` that listeners, peers, `ctl` and the proxies share: once as a server's certificate, once as a client's.
@@ -19,7 +19,8 @@ struct Fixture {
     cases: Vec<Case>,
 }
 
-/// See `record` in `tests/go/certs/main.go`.
+/// One recorded test case: a certificate chain, its key and the trusted CAs, with Go's error for the chain as a
+/// server's and as a client's certificate (empty if accepted). `record` in `tests/go/certs/main.go` defines the fields.
 #[derive(Deserialize)]
 struct Case {
     name: String,
@@ -33,7 +34,8 @@ struct Case {
     user: String,
 }
 
-/// The cases that Go accepts and AWS-LC has no algorithm for. They are refused with advice; `docs/guides/tls.md` lists them.
+/// Name prefixes of the cases that Go accepts but whose key algorithm AWS-LC lacks. Kontiki rejects them with an error
+/// that names the supported keys; `docs/guides/tls.md` lists them.
 const UNSUPPORTED: [&str; 7] = [
     "leaf key RSA-1024,",
     "leaf key RSA of 3 primes,",
@@ -44,7 +46,8 @@ const UNSUPPORTED: [&str; 7] = [
     "CA key P-224, SHA-512",
 ];
 
-/// If Go's error has one of these texts, ours has it too: operators search for them.
+/// Error texts that operators search for. If Go's error for a case contains one of them, Kontiki's error must contain
+/// it too.
 const TEXTS: [&str; 10] = [
     "x509: certificate signed by unknown authority",
     "x509: certificate has expired or is not yet valid",
@@ -58,7 +61,8 @@ const TEXTS: [&str; 10] = [
     "private key does not match public key",
 ];
 
-/// Returns what the client says of the server, and the user that the server sees, if it accepts the client.
+/// Runs a TLS handshake over a socket pair. Returns the client's result, and the user name that the server derived from
+/// the client's certificate, or `None` if the server rejected the client.
 async fn handshake(server: Tls, client: Tls) -> (Result<(), String>, Option<String>) {
     if let Err(error) = server.load().and_then(|()| client.load()) {
         return (Err(error.to_string()), None);
@@ -77,7 +81,8 @@ async fn handshake(server: Tls, client: Tls) -> (Result<(), String>, Option<Stri
     (connected.map(drop), accepted.map(|(_, user)| user.unwrap_or_default()))
 }
 
-/// Returns how our verdicts differ from Go's.
+/// Tries the certificate of `case` as a server's and as a client's, and returns a description of each result that
+/// differs from Go's.
 async fn differences(case: &Case, ca: &Authority) -> Vec<String> {
     let folder = tempfile::tempdir().expect("a folder");
     let folder = folder.path();
@@ -105,7 +110,7 @@ async fn differences(case: &Case, ca: &Authority) -> Vec<String> {
     let unsupported = UNSUPPORTED.iter().any(|name| case.name.starts_with(name));
     let same_as_server = match &as_server {
         Ok(()) => case.as_server.is_empty() && !unsupported,
-        // Go loads such a file of trusted certificates, and then trusts nobody.
+        // Go loads a CA file without certificates, and then trusts no certificate.
         Err(ours) if ours.contains("no certificate found") => !case.as_server.is_empty(),
         Err(ours) if unsupported => ours.contains("is not supported; use RSA with 2048 to 8192 bits"),
         Err(ours) => {

@@ -1,4 +1,5 @@
-//! TLS with clients and with peers, on the shipped binary, with certificates that are made here.
+//! Tests TLS for clients and peers, and JWT tokens, mostly with real processes. The tests generate their own
+//! certificates.
 
 mod auto;
 mod clients;

@@ -1,10 +1,11 @@
-//! Members that talk over TLS with each other.
+//! Tests peer TLS with real members: the checks of a peer certificate's common name and host names, and
+//! `--peer-auto-tls`.
 
 use support::{certs::Authority, cluster::Cluster, dns};
 
 use crate::ctl;
 
-/// Three members with `https://` peer URLs. None is started.
+/// Configures three members with `https://` peer URLs and `flags`, without starting them.
 fn three(flags: &[String]) -> Cluster {
     Cluster::new(3, |_, member| member.peer_scheme("https").flags(flags))
 }
@@ -20,7 +21,7 @@ async fn members_with_certificates_form_a_cluster() {
     }
     cluster.ready().await;
     assert_eq!(ctl(cluster[0].url(), vec![], "put a 1").await, Ok("OK".into()));
-    // The third has a certificate of the right CA, but is somebody else.
+    // The third member's certificate is from the right CA, but its common name is not allowed.
     cluster.spawn_with(2, |member| member.flags(ca.server("peer-", "other")));
     cluster[2].logged("remote error: tls: bad certificate").await;
     cluster[0].logged("client certificate authentication failed").await;

@@ -1,4 +1,5 @@
-//! Each TLS file is reloaded, whatever has become of the others.
+//! Tests that a real member and a proxy reload each TLS file (certificate, key, CA and revocation list) independently,
+//! even if another one is missing, invalid or blocks when read.
 
 use std::fs;
 
@@ -13,7 +14,7 @@ use support::{
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-/// Whether `url` responds to a client with the certificate `alice` of `ca`.
+/// Returns true if the server at `url` responds to a client that presents the certificate `alice` issued by `ca`.
 async fn admits(url: &str, ca: &Authority) -> bool {
     let security =
         Security::new([&ca.file("alice.pem"), &ca.file("alice.key"), ""], true, true).expect("files");

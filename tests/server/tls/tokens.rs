@@ -1,4 +1,5 @@
-//! JSON Web Tokens: which claims are accepted, and that etcd and Kontiki accept each other's with each sign method.
+//! Tests JSON Web Tokens against real members: which headers and claims are accepted, and that etcd and Kontiki accept
+//! each other's tokens with every sign method.
 
 use std::{fs, path::PathBuf};
 
@@ -22,16 +23,17 @@ const SECRET: &str = "a secret\n";
 const RSA: &str = include_str!("../../go/certs/testdata/rsa2048.pem");
 const HEADER: &str = r#"{"alg":"HS256","typ":"JWT"}"#;
 
-/// Who accepts a token.
+/// Which servers are expected to accept a test JWT: both etcd and Kontiki, neither, or only etcd.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Accepted {
     Both,
     Neither,
-    /// The RFCs forbid it, or etcd reads it by an overflow.
+    /// Only etcd accepts the token. Either the RFCs forbid it, or etcd accepts it only because of a numeric overflow.
     EtcdOnly,
 }
 
-/// Each follows `"username":"root","revision":1000` in an object. Of two claims with one name the last counts.
+/// JWT claims to test, each with the servers that accept it. Each text is appended to
+/// `"username":"root","revision":1000` in the claims object, and the last of two claims with the same name wins.
 const CLAIMS: [(&str, Accepted); 34] = {
     use Accepted::*;
     [
@@ -87,13 +89,14 @@ fn etcd() -> PathBuf {
     process::etcd("etcd")
 }
 
-/// A member with auth enabled, and the user root.
+/// A running member that uses JWT authentication and has the user `root`.
 struct Secured {
     server: Server,
 }
 
 impl Secured {
-    /// `keys` has the options of `--auth-token` that name a file, with the file's content.
+    /// Starts `program` with `--auth-token=jwt,{options}`, adds the user `root` and enables authentication. Each pair
+    /// in `keys` is an option that names a key file, such as `priv-key`, and that file's content.
     async fn start(program: fn() -> PathBuf, options: &str, keys: &[(&str, &str)]) -> Self {
         let member = Member::new().binary(program());
         let mut token = format!("--auth-token=jwt,{options}");
@@ -146,7 +149,8 @@ fn root_with(more: &str) -> String {
     format!(r#"{{"username":"root","revision":1000,{more}}}"#)
 }
 
-/// Tries all tokens of the tables. `accepted` are the kinds that the program must accept.
+/// Sends `program` the tokens built from `CLAIMS` and `HEADERS` and some malformed ones. Asserts that it accepts
+/// exactly those whose category is in `accepted`.
 async fn check_tokens(program: fn() -> PathBuf, accepted: &[Accepted]) {
     let good = with_secret(HEADER, &root_with(r#""a":1"#));
     let (signed, _) = good.rsplit_once('.').expect("a signature");
@@ -171,7 +175,7 @@ async fn check_tokens(program: fn() -> PathBuf, accepted: &[Accepted]) {
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
 
-    // The longest salt, as older Go libraries sign.
+    // Older Go libraries sign with the longest possible salt.
     static LONG_SALT: RsaSignatureEncoding = RSA_PSS_SHA256.with_pss_salt_length(RsaPssSaltLength::Max);
     let der = PrivatePkcs1KeyDer::from_pem_slice(RSA.as_bytes()).expect("PEM");
     let key = RsaKeyPair::from_der(der.secret_pkcs1_der()).expect("a key");
@@ -198,14 +202,15 @@ async fn the_audience_can_be_set_and_numbers_do_not_overflow() {
     let member = Secured::start(kontiki, "sign-method=HS256,aud=store", &[("priv-key", SECRET)]).await;
     let token = |more| with_secret(HEADER, &root_with(more));
     assert!(member.accepts(&token(r#""aud":"store""#)).await);
-    // What etcd makes of these numbers depends on the processor.
+    // How etcd converts these numbers depends on the CPU architecture.
     for more in [r#""aud":"etcd""#, r#""revision":-1"#, r#""exp":1e300"#, r#""nbf":1e300"#] {
         assert!(!member.accepts(&token(more)).await, "{more}");
     }
     member.server.logged("to accept its audience, add aud=NAME to --auth-token").await;
 }
 
-/// Each sign method with a private key, and a public one unless it has a secret.
+/// Returns each JWT sign method with a private key and a public key in PEM. HMAC methods have a shared secret and no
+/// public key.
 fn methods() -> Vec<(&'static str, String, Option<String>)> {
     let mut methods: Vec<_> = ["HS256", "HS384", "HS512"].map(|name| (name, SECRET.to_owned(), None)).into();
     let rsa = KeyPair::from_pem(RSA).expect("a key");
@@ -255,7 +260,8 @@ async fn tokens_of_etcd_and_of_kontiki_are_good_at_both() {
     few_at_a_time(checks).await;
 }
 
-/// Each check mostly waits for elections.
+/// Runs `checks` four at a time. Running them concurrently saves time, because each mostly waits for its members to
+/// elect a leader.
 async fn few_at_a_time(checks: impl Iterator<Item = impl Future<Output = ()>>) {
     use futures_util::{StreamExt, stream};
     stream::iter(checks).for_each_concurrent(4, |check| check).await;

@@ -1,4 +1,5 @@
-//! Who the caller is, and the history of a key.
+//! Tests the `Browse` service on a real member: reporting the caller's identity and permissions, and listing the past
+//! revisions of a key.
 
 use serde_json::{Value, json};
 use support::server::Server;

@@ -1,4 +1,5 @@
-//! Who holds which leases, locks and watches.
+//! Tests, on real members, how the `Usage` service lists leases, locks and watches together with the clients that hold
+//! them.
 
 use futures_util::stream;
 use kontiki::wire::etcdserverpb::{
@@ -93,7 +94,7 @@ async fn a_watch_whose_client_reads_nothing_lags_and_comes_first() {
         assert!(responses.message().await.expect("no error").expect("a response").created);
         streams.push(responses);
     }
-    // More than the windows of the connection take.
+    // Write more than fits into the connection's flow-control windows.
     for _ in 0..40 {
         client.put("busy/key", &"v".repeat(200_000)).await;
     }
@@ -105,7 +106,7 @@ async fn a_watch_whose_client_reads_nothing_lags_and_comes_first() {
     assert!(number(&busy["pending_bytes"]) >= 200_000.0 && busy["caller"]["host"] == "127.0.0.1", "{busy}");
     assert_eq!(number(&quiet["lag_revisions"]), 0.0);
 
-    // Its events are load, and it catches up when its client reads them.
+    // The watch catches up once its client reads, and its events count as load on their prefix.
     let mut busy = streams.pop().expect("a stream");
     tokio::spawn(async move { while let Ok(Some(_)) = busy.message().await {} });
     until("the events are counted, and no watch lags", async || {

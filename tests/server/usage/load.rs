@@ -1,4 +1,5 @@
-//! Who sends the load, and why requests are slow.
+//! Tests, on real members, how the `Usage` service attributes request load to prefixes, users and clients, and how it
+//! reports slow requests and their stages.
 
 use kontiki::wire::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 use serde_json::{Value, json};
@@ -10,7 +11,8 @@ use support::{
 
 use super::{Client, enable_auth, encoded, list, number, text};
 
-/// The rates of the first row that `is_wanted`, as counts: reads, writes, errors, and kilobytes in and out.
+/// Finds the first row of `load[table]` that `is_wanted` accepts, and converts its rates to totals: reads, writes,
+/// errors, kilobytes received and kilobytes sent. Returns `None` if no row matches.
 fn counts(load: &Value, table: &str, is_wanted: impl Fn(&Value) -> bool) -> Option<[u64; 5]> {
     let rates = &list(&load[table]).iter().find(|row| is_wanted(row))?["rates"];
     let count = |name: &str| (number(&rates[name]) * number(&load["seconds"])).round() as u64;
@@ -29,7 +31,7 @@ async fn requests_are_counted_by_prefix_user_and_client() {
     enable_auth(&server).await;
     let (root, ann) = (Client::signed_in(&server, "root").await, Client::signed_in(&server, "ann").await);
     let mut round = 0;
-    // On a slow machine a window may end in between.
+    // On a slow machine, a measurement window may end between the requests, so retry.
     eventually("the counts", async || {
         round += 1;
         let (dir, agent) = (format!("/ann/{round}/"), &*format!("app <b>{round}").leak());

@@ -1,4 +1,5 @@
-//! Kontiki's own services `Usage` and `Browse`, on real members, through the JSON gateway.
+//! Tests Kontiki's own `Usage` and `Browse` services on real members, through the JSON gateway. This module has the
+//! client and helpers that its submodules share.
 
 mod browse;
 mod holders;
@@ -9,7 +10,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 use support::{http::request_with, server::Server};
 
-/// A client of one member.
+/// A client of one member's JSON gateway, with an optional auth token and a `User-Agent`.
 #[derive(Clone)]
 struct Client {
     url: String,
@@ -22,14 +23,14 @@ impl Client {
         Self { url: server.url().into(), token: String::new(), agent: "test" }
     }
 
-    /// Signs in a user whose password is their name.
+    /// Returns a client that is logged in as the user `name`, whose password must equal the name.
     async fn signed_in(server: &Server, name: &str) -> Self {
         let client = Self::of(server);
         let signed = client.call("auth/authenticate", json!({"name": name, "password": name})).await;
         Self { token: signed["token"].as_str().expect("a token").into(), ..client }
     }
 
-    /// The response, or the message of the error.
+    /// Posts `body` to `/v3/{path}`, and returns the JSON response, or the message of an error response.
     async fn try_call(&self, path: &str, body: Value) -> Result<Value, String> {
         let mut headers = vec![("User-Agent", self.agent)];
         headers.extend((!self.token.is_empty()).then_some(("Authorization", self.token.as_str())));
@@ -57,12 +58,12 @@ fn encoded(bytes: impl AsRef<[u8]>) -> String {
     STANDARD.encode(bytes)
 }
 
-/// A field of bytes, as text.
+/// Decodes a base64 JSON field to text, escaping bytes that are not printable ASCII. A missing field is empty.
 fn text(field: &Value) -> String {
     STANDARD.decode(field.as_str().unwrap_or_default()).expect("base64").escape_ascii().to_string()
 }
 
-/// A numeric field, which JSON has as a string, as a number, or not at all.
+/// Returns the value of a numeric JSON field, which may be encoded as a string or a number. A missing field is 0.
 fn number(field: &Value) -> f64 {
     field.as_str().map_or(field.as_f64().unwrap_or_default(), |digits| digits.parse().expect("a number"))
 }
@@ -71,7 +72,7 @@ fn list(field: &Value) -> &[Value] {
     field.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Turns auth on, with the users `root`, and `ann`, who may read and write `/ann/`.
+/// Enables authentication with two users: `root`, and `ann`, who may read and write the keys under `/ann/`.
 async fn enable_auth(server: &Server) {
     for line in [
         "user add root:root",

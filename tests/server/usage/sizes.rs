@@ -1,4 +1,5 @@
-//! Who fills the store.
+//! Tests, on a real member, the key counts and sizes by prefix that the `Usage` service and the metrics report, across
+//! writes, restarts and compactions.
 
 use serde_json::json;
 use support::{
@@ -9,7 +10,8 @@ use support::{
 
 use super::{Client, enable_auth, encoded, list, number, text};
 
-/// Waits until the sizes under `prefix` are these lines: a name, keys, kilobytes, and both for the history.
+/// Waits until the sizes reported under `prefix` equal `lines`. Each line has a prefix, the number and kilobytes of its
+/// live keys, and the number and kilobytes of its old revisions.
 async fn expect(client: &Client, prefix: &str, lines: &[&str]) {
     eventually("the sizes", async || {
         let sizes = client.call("kontiki/usage/sizes", json!({"prefix": encoded(prefix)})).await;
@@ -44,7 +46,7 @@ async fn sizes_follow_writes_restarts_and_compactions() {
     expect(&client, "a/b", &["a/b 1 50k 0 0k", lines[2], lines[3]]).await;
     expect(&client, "none", &["none 0 0k 0 0k"]).await;
 
-    // The sizes come from the saved index now.
+    // After this restart, the sizes are loaded from the saved key index.
     server.stop().await;
     server.restart().await;
     expect(&client, "", &lines).await;
@@ -67,7 +69,7 @@ async fn a_key_that_was_compacted_after_the_index_was_saved_stays_deleted() {
     for line in ["del k7/", "put k8/ v", "compact --physical 203"] {
         server.ctl().line(line).succeed().await;
     }
-    // So few changes do not save the index again.
+    // These few changes do not cause the index to be saved again.
     server.stop().await;
     server.restart().await;
     assert!(server.member.data_dir.join(format!("member/kontiki-index/{:016x}", 201)).exists());

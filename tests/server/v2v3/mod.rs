@@ -1,4 +1,5 @@
-//! `--experimental-enable-v2v3`: the responses and the v3 keys are those of etcd 3.5.1, except for its bugs.
+//! Tests `--experimental-enable-v2v3`, which emulates the v2 API on the v3 store, with a real member and the golden
+//! script `session`. The responses and the stored v3 keys must match those of etcd 3.5.1, except for etcd's bugs.
 
 use std::{error::Error, path::Path};
 
@@ -19,7 +20,8 @@ async fn start(binary: impl AsRef<Path>) -> Server {
         .await
 }
 
-/// The status, the index and the body of the response to a request for a path below `/v2/keys`.
+/// Sends a `method` request for `path` below `/v2/keys`. Returns the response's status code, `X-Etcd-Index` header (`-`
+/// if absent) and body.
 async fn send(server: &Server, method: &str, path: &str) -> (String, String, String) {
     let response = http::request(server.url(), &format!("{method} /v2/keys{path}"), &[]).await.expect(path);
     let (head, body) = response.split_once("\r\n\r\n").expect("a response");
@@ -27,9 +29,11 @@ async fn send(server: &Server, method: &str, path: &str) -> (String, String, Str
     (head["HTTP/1.0 ".len()..][..3].into(), index.into(), body.trim_end().into())
 }
 
+/// Runs the commands of the golden script against a member that emulates the v2 API:
+///
 /// ```text
-/// METHOD "PATH?QUERY"    a request
-/// v3                     all v3 keys with their values
+/// METHOD "PATH?QUERY"    sends a v2 request for PATH below /v2/keys
+/// v3                     lists all v3 keys with their values
 /// ```
 struct Runner(Server);
 
@@ -55,7 +59,7 @@ fn responses_and_keys_are_the_recorded_ones() {
     replay(kontiki());
 }
 
-/// With `UPDATE_GOLDENFILES=1`, this records the script.
+/// With `UPDATE_GOLDENFILES=1`, this test records etcd's responses in the golden script.
 #[test]
 #[ignore = "needs etcd"]
 fn etcd_gives_the_recorded_responses_and_keys() {

@@ -1,4 +1,5 @@
-//! The effects of the flags for the continuous backup and for `member/snap/db`.
+//! Tests, with real processes, the effects of the flags for the continuous backup and for the snapshot file
+//! `member/snap/db`.
 
 use std::fs;
 
@@ -21,7 +22,8 @@ async fn start_archiving(flags: &str) -> Server {
     server
 }
 
-/// The newest revision in the backup.
+/// Returns the newest revision in the member's continuous backup according to its metrics, or 0 if the metric is
+/// absent.
 async fn archived(server: &Server) -> i64 {
     metric(server.url(), "kontiki_backup_revision").await.unwrap_or_default() as i64
 }

@@ -1,4 +1,4 @@
-//! The effects of the flags for a member's identity, membership changes and elections.
+//! Tests, with real processes, the effects of the flags for a member's identity, membership changes and elections.
 
 use std::time::{Duration, Instant};
 
@@ -98,8 +98,8 @@ async fn without_a_quorum_a_member_campaigns_until_a_new_cluster_is_forced() {
             serde_json::from_str(&http::get(server.url(), "/debug/vars").await).unwrap();
         vars["raft.status"]["term"].as_u64().unwrap()
     };
-    // Pre-vote would keep the term. With the default of either time, elections are at least 500 ms apart.
-    // One such second is enough, so a busy machine only delays the test.
+    // Pre-vote would keep the term unchanged. If either timing flag had its default, elections would be at least 500 ms
+    // apart. One second with four elections is enough, so a busy machine only delays the test.
     until("four terms begin within a second", async || {
         let (began, first) = (Instant::now(), term().await);
         tokio::time::sleep(Duration::from_millis(600)).await;

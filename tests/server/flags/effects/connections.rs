@@ -1,4 +1,5 @@
-//! The effects of the flags for sockets, HTTP/2 and TLS.
+//! Tests the effects of the flags for sockets, HTTP/2 and TLS, over real connections and mostly against server
+//! processes.
 
 use std::{fs, io::ErrorKind, net::IpAddr, sync::Arc, time::Duration};
 
@@ -28,7 +29,7 @@ const GOAWAY: u8 = 7;
 const END_HEADERS: u8 = 4;
 const MAX_CONCURRENT_STREAMS: u8 = 3;
 
-/// An HTTP/2 client that sends only the frames it is given, and so answers no ping.
+/// A raw HTTP/2 client that sends only the frames that the test gives it, so it never acknowledges a ping.
 struct Frames(TcpStream);
 
 impl Frames {
@@ -45,7 +46,8 @@ impl Frames {
         let _ = self.0.write_all(&[&head, payload].concat()).await;
     }
 
-    /// The payload of the next frame of one of these kinds; none if the connection is closed first.
+    /// Returns the payload of the next frame whose type is in `kinds`, skipping other frames. Returns `None` if the
+    /// connection closes first.
     async fn next(&mut self, kinds: &[u8]) -> Option<Vec<u8>> {
         loop {
             let mut head = [0; 9];
@@ -59,7 +61,7 @@ impl Frames {
     }
 }
 
-/// Whether the server answers ten pings in a row while a watch stream is open.
+/// Returns true if the server acknowledges ten consecutive HTTP/2 pings while a watch stream is open.
 async fn tolerates_pings(server: &Server) -> bool {
     // In HPACK: POST, http, the path, and the content type.
     const WATCH: &[u8] = b"\x83\x86\x04\x19/etcdserverpb.Watch/Watch\x0f\x10\x10application/grpc";
@@ -137,7 +139,8 @@ async fn tls_versions_suites_and_validity_follow_the_flags() {
     assert_eq!((validity.not_after.timestamp() - validity.not_before.timestamp()) / (365 * 86_400), 3);
 }
 
-/// `SetMemberLocalAddr` skips loopback addresses, but not their IPv4-mapped form.
+/// The feature gate `SetMemberLocalAddr` skips loopback addresses, but not their IPv4-mapped form, so this test uses
+/// that form.
 #[tokio::test]
 async fn peers_are_dialled_from_the_advertised_address() {
     let peer = TcpListener::bind(("127.0.0.1", free_port())).await.unwrap();

@@ -1,6 +1,7 @@
-//! The effects of the flags for the integrity checks.
+//! Tests, with real processes, the effects of the flags for the scrubber and the compaction hash check.
 //!
-//! The default intervals are a minute, so each test waits for more rounds than those allow before the wait times out.
+//! The default intervals are a minute. Each test waits for more rounds than the default would allow before the wait
+//! times out, so it fails if the flag is ignored.
 
 use kontiki::wire::etcdserverpb::{self as pb, kv_client::KvClient};
 use support::{
@@ -11,7 +12,7 @@ use support::{
 
 use super::write_revisions;
 
-/// When the scrubber last finished reading the backend, in seconds since 1970; 0 for never.
+/// Returns when the scrubber last finished reading the backend, in seconds since the Unix epoch, or 0 if it never has.
 async fn scrubbed_at(server: &Server) -> u64 {
     let series = r#"kontiki_check_last_success_timestamp_seconds{check="tables"}"#;
     metric(server.url(), series).await.expect("the metric is missing") as u64

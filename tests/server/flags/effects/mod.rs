@@ -1,4 +1,5 @@
-//! Each setting has a test that starts the binary with its flag and observes the effect from outside.
+//! Tests that every setting has an effect: for each one, a test starts the binary with the flag and observes the result
+//! from outside. This module checks that no setting lacks such a test, and has the helpers that its submodules share.
 
 mod backup;
 mod cluster;
@@ -16,7 +17,8 @@ use kontiki::{
 };
 use support::{process::Program, server::Server};
 
-/// Pairs each field of [`Config`] with a test of this binary. A field that is not listed does not compile.
+/// Pairs each field of [`Config`] with the name of the test that covers it. The invocation fails to compile if it omits
+/// a field.
 macro_rules! tested_by {
     ($($($field:ident),+ => $test:literal;)+) => {{
         let Config { $($($field: _,)+)+ } = Config::default();
@@ -24,13 +26,15 @@ macro_rules! tested_by {
     }};
 }
 
-/// The names of this binary's tests.
+/// Returns the names of the tests in this test binary. `filter` holds extra arguments for the test harness, such as
+/// `--ignored`.
 fn test_names(filter: &str) -> BTreeSet<String> {
     let list = Program::new(env::current_exe().unwrap()).line("--list --format=terse").line(filter);
     list.succeed_blocking().lines().filter_map(|line| line.strip_suffix(": test")).map(Into::into).collect()
 }
 
-/// A test belongs here only if it fails when the server ignores the setting. The startup log's echo does not count.
+/// List a test for a setting only if the test fails when the server ignores that setting. Finding the setting's value
+/// in the startup log does not count.
 #[test]
 fn each_setting_has_an_effect_test() {
     let tests = tested_by! {
@@ -77,7 +81,8 @@ fn each_setting_has_an_effect_test() {
     assert_all_run(&tests);
 }
 
-/// The same for [`Extensions`] and the options in it.
+/// Checks that each field of [`Extensions`], including nested options, has a test of its effect, unless the field has
+/// no flag.
 #[test]
 fn each_extension_has_an_effect_test() {
     let tests = [
@@ -125,8 +130,8 @@ fn each_extension_has_an_effect_test() {
     assert_all_run(&tests);
 }
 
-/// The fields of [`Extensions`], such as `backup.lag_max`. They are read from its `Debug` output, because a pattern
-/// can't be exhaustive for a `#[non_exhaustive]` struct.
+/// Returns the paths of all fields of [`Extensions`], such as `backup.lag_max`. They are parsed from its `Debug`
+/// output, because a pattern can't be exhaustive for a `#[non_exhaustive]` struct.
 fn extension_fields() -> BTreeSet<String> {
     let printed = format!("{:#?}", Extensions::default());
     let (mut parents, mut fields) = (Vec::new(), BTreeSet::new());
@@ -145,7 +150,8 @@ fn extension_fields() -> BTreeSet<String> {
     fields
 }
 
-/// Each pair has settings and the name of their test.
+/// Asserts that each listed test exists in this binary and is not ignored. Each pair holds the names of some settings
+/// and the name of the test that covers them.
 fn assert_all_run(tests: &[(&str, &str)]) {
     let running = &test_names("") - &test_names("--ignored");
     let untested: Vec<_> = tests.iter().filter(|(_, test)| !running.contains(*test)).collect();
@@ -156,14 +162,14 @@ fn put_of(key: &str, value_bytes: usize) -> pb::PutRequest {
     pb::PutRequest { key: key.to_owned().into(), value: vec![7; value_bytes].into(), ..Default::default() }
 }
 
-/// A transaction of puts to different keys.
+/// Builds a transaction that puts `puts` different keys, each with a value of `value_bytes` bytes.
 fn txn_of(puts: usize, value_bytes: usize) -> pb::TxnRequest {
     let put = |key: usize| Request::RequestPut(put_of(&key.to_string(), value_bytes));
     let success = (0..puts).map(|key| pb::RequestOp { request: Some(put(key)) }).collect();
     pb::TxnRequest { success, ..Default::default() }
 }
 
-/// Writes so many revisions of the key `k`, one after the other. Returns the last.
+/// Puts the key `k` `count` times in sequence, and returns the revision of the last put.
 async fn write_revisions(server: &Server, count: usize) -> i64 {
     let mut kv = KvClient::new(server.channel());
     let mut revision = 0;

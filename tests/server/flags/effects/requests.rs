@@ -1,4 +1,4 @@
-//! The effects of the flags for limits, HTTP endpoints, authentication and the log.
+//! Tests, with real processes, the effects of the flags for request limits, HTTP endpoints, authentication and logging.
 
 use std::{fs, time::Duration};
 
@@ -47,7 +47,8 @@ async fn http_endpoints_follow_the_flags() {
     let changed = Member::new().line(flags);
     let (changed, default) = tokio::join!(changed.start(), Server::start());
     tokio::join!(write_revisions(&changed, 1), write_revisions(&default, 1));
-    // The request's host, first line and origin, and a text that only the one response has, or only the other.
+    // Each row has the request's host, method and path, and origin port; a text that only one server's response
+    // contains; and whether that server is `changed`.
     for (host, line, origin, text, in_changed) in [
         ("127.0.0.1", "GET /version", 1, "HTTP/1.0 421", true),
         ("localhost", "GET /version", 1, "access-control-allow-origin: http://localhost:1\r", true),
@@ -88,7 +89,7 @@ async fn passwords_and_tokens_follow_the_flags() {
     })
     .await;
     until("the token expires", async || {
-        // Each use renews it.
+        // Each use renews the token, so wait longer than its TTL.
         tokio::time::sleep(Duration::from_millis(1_200)).await;
         put(&token).await.is_err_and(|error| error == "etcdserver: invalid auth token")
     })
@@ -101,7 +102,7 @@ async fn a_slow_apply_is_logged_where_and_how_the_flags_say() {
     let file = member.dir().join("server.log");
     let server = member.flag(format!("--log-outputs={}", file.display())).spawn();
     let line = eventually("a slow apply is logged", async || {
-        // It may not listen yet.
+        // The server may not be listening yet.
         let response = KvClient::new(server.channel()).txn(txn_of(128, 1_000)).await.map(drop);
         let log = fs::read_to_string(&file).unwrap_or_default();
         let line =

@@ -1,4 +1,4 @@
-//! The effects of the flags for the WAL, the data directory, compaction and memory.
+//! Tests, with real processes, the effects of the flags for the WAL, the data directory, compaction and memory locking.
 
 use std::{
     fs,
@@ -38,7 +38,7 @@ async fn old_wal_segments_are_purged() {
     .await;
 }
 
-/// A library that replaces `fdatasync` and prints a line for each call.
+/// The C source of an `LD_PRELOAD` library that replaces `fdatasync` and prints one line to stdout for each call.
 const COUNT_SYNCS: &str = r#"
 #include <unistd.h>
 int fdatasync(int fd) { return write(1, "sync\n", 5) < 0 ? -1 : 0; }
@@ -60,7 +60,8 @@ async fn each_write_is_synced_unless_fsync_is_off() {
     }
 }
 
-/// A library that replaces `fsync` and prints the inode of each call.
+/// The C source of an `LD_PRELOAD` library that replaces `fsync` and prints the inode number of each synced file to
+/// stdout.
 const NAME_SYNCS: &str = r#"
 #include <stdio.h>
 #include <sys/stat.h>
@@ -106,8 +107,8 @@ async fn is_compacted(server: &Server, revision: i64) -> bool {
     true
 }
 
-/// The mode `revision` compacts every five minutes, which no test waits for. As in etcd, it reads `100ms` as a number of
-/// revisions.
+/// The `revision` mode compacts every five minutes, which is too long for a test to wait. As in etcd, that mode
+/// interprets the retention `100ms` as a number of revisions.
 #[tokio::test]
 async fn the_mode_decides_what_the_retention_counts() {
     let start = async |mode| {
@@ -139,7 +140,7 @@ async fn a_compaction_pauses_between_batches() {
     assert!(batches >= Some(5.0), "{batches:?}");
 }
 
-/// Which of the two happens depends on the privileges that the test runs with.
+/// Whether `--memory-mlock` locks the memory or fails the start depends on the privileges that the test runs with.
 #[tokio::test]
 async fn memory_is_locked_or_the_start_fails() {
     let server = Member::new().flag("--memory-mlock").spawn();

@@ -1,4 +1,4 @@
-//! The effects of the flags for the v2 API and its proxy.
+//! Tests, with real processes, the effects of the flags for the v2 API and the v2 proxy.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use tokio::{
     time::sleep,
 };
 
-/// The status of a response.
+/// Sends the HTTP request `line` (method and path) to `server`, and returns the response's status code.
 async fn send(server: &Server, line: &str, body: &[u8]) -> u16 {
     let response = http::request(server.url(), line, body).await.expect(line);
     response.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status line")
@@ -37,7 +37,8 @@ async fn the_deprecation_stage_refuses_or_drops_v2_data() {
     assert!(http::get(server.url(), "/v2/keys/k").await.contains("Key not found"));
 }
 
-/// Starts a proxy of a stand-in for a member, which lists `client_url`. The sender changes that URL.
+/// Starts a v2 proxy in front of a fake member whose member list advertises `client_url`. Returns the proxy and a
+/// sender that changes the advertised URL.
 async fn start_proxy(client_url: String, flags: &str) -> (Server, watch::Sender<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let peer_url = url_of(&listener);
@@ -59,14 +60,14 @@ fn url_of(listener: &TcpListener) -> String {
     format!("http://{}", listener.local_addr().expect("the listener is bound"))
 }
 
-/// How long the proxy takes to give up on a write.
+/// Sends a v2 write through `proxy`, and returns how long the proxy takes to fail it with status 502.
 async fn time_to_fail(proxy: &Server, body: &[u8]) -> Duration {
     let began = Instant::now();
     assert_eq!(send(proxy, "PUT /v2/keys/k", body).await, 502);
     began.elapsed()
 }
 
-/// Each time is longer than its default, so a busy machine can't fail the test.
+/// Each timeout is set above its default and checked only as a lower bound, so a busy machine can't fail the test.
 #[tokio::test]
 async fn the_proxy_waits_as_long_as_the_flags_say() {
     let dial = async {
@@ -92,7 +93,7 @@ async fn the_proxy_waits_as_long_as_the_flags_say() {
     tokio::join!(dial, write);
 }
 
-/// At the default interval of 30 s, the wait for six refreshes would time out.
+/// At the default interval of 30 s, the wait for six refreshes of the proxy's endpoints would time out.
 #[tokio::test]
 async fn the_proxy_refreshes_at_the_given_interval() {
     let (proxy, listed) = start_proxy(free_url("http"), "--proxy-refresh-interval=20").await;
