@@ -1,8 +1,9 @@
-//! Members in a network of their own, under every fault that a machine allows, and the simulator's oracles over it.
+//! Runs real members in private network namespaces under kills, pauses, partitions and slow links, and checks the
+//! clients' history with the simulator's oracles.
 //!
-//! `make chaos MINUTES=5 MEMBERS=5 SEED=7` runs it for long, and with `ETCD=/path/to/etcd` against etcd, as a control. The
-//! same seed draws the same faults and calls; what they meet is another matter on real clocks. Without root or iproute2,
-//! members are on loopback, and only processes are killed and paused.
+//! `make chaos MINUTES=5 MEMBERS=5 SEED=7` starts a long run. With `ETCD=/path/to/etcd` it runs against etcd, as a
+//! control. The same seed selects the same faults and requests, but their timing differs on real clocks. The loopback
+//! variant needs neither root nor iproute2, and only kills and pauses processes.
 
 use std::{env, sync::Arc, time::Duration};
 
@@ -31,19 +32,19 @@ use super::{
 };
 use judge::history::{History, Micros, Settings};
 
-/// What ends the watches.
+/// The key that is written last. The watches of all keys stop when they see it.
 const END: &str = "the end";
 
-/// How long a client waits for an answer: shorter than many a fault.
+/// The timeout of a client's request. It is shorter than many of the injected faults.
 const PATIENCE_OF_CLIENTS: Duration = Duration::from_millis(2_500);
 
-/// How long one waits that has only one member to ask.
+/// The request timeout of a client that is pinned to one member. It outlasts the longest fault.
 const PATIENCE_OF_THE_FAITHFUL: Duration = Duration::from_secs(8);
 
-/// What is run.
+/// The parameters of one chaos run.
 struct Chaos {
     seconds: u64,
-    /// After the last fault, with clients at work.
+    /// How many seconds the clients keep working after the last fault.
     calm: u64,
     seed: u64,
     members: usize,
@@ -67,7 +68,7 @@ fn chaos() {
     doctor::try_all(&history);
 }
 
-/// Without a network of its own, kills and pauses are left.
+/// The chaos run without network namespaces, so the only faults are kills and pauses.
 #[test]
 fn chaos_on_loopback() {
     let chaos = Chaos { seconds: 6, calm: 1, seed: number("KONTIKI_CHAOS_SEED", 1), members: 3 };
@@ -75,7 +76,7 @@ fn chaos_on_loopback() {
 }
 
 impl Chaos {
-    /// In a network of its own.
+    /// Runs the test in private network namespaces, and returns the clients' history.
     fn run(&self) -> History {
         let net = Net::new(self.members).unwrap_or_else(|why| panic!("no network of our own: {why}"));
         if net.netem {
@@ -105,7 +106,8 @@ impl Chaos {
         runtime.expect("a runtime can be made").block_on(self.storm(members, net))
     }
 
-    /// Clients at work over all members.
+    /// Spawns the clients (writers, lease holders, lockers, pinned readers and watchers), which run until `stop` is
+    /// set.
     fn work(
         &self,
         contacts: &[Contact],
@@ -195,7 +197,7 @@ impl Chaos {
     }
 }
 
-/// How the members are set up.
+/// Picks random server flags for the members: Raft timing, snapshot interval and catch-up entries.
 fn options(rng: &mut StdRng) -> Vec<String> {
     let (heartbeat, election) = if rng.random_bool(0.5) { (100, 1_000) } else { (50, 500) };
     let (count, kept) =
@@ -210,7 +212,8 @@ fn options(rng: &mut StdRng) -> Vec<String> {
     options
 }
 
-/// Each member reads all of the store, and lists the leases; then a last write, which the watches wait for.
+/// Reads all keys and lists the leases at each member, then writes the key `END`, which stops the watches. Returns the
+/// revision of that write.
 async fn last_words(record: &Record, contacts: &[Contact]) -> i64 {
     let all = Bytes::from_static(b"\0");
     for serializable in [false, true] {

@@ -1,4 +1,5 @@
-//! Clients: they write, keep leases and watch, through members that come and go.
+//! The clients of the `SIGKILL` tests in `storm`. They write, hold leases and watch while members are killed and
+//! restarted, and record each request for the final checks.
 
 use std::{
     sync::Arc,
@@ -20,24 +21,25 @@ use super::{
 };
 use judge::history::{Call, Reply};
 
-/// How long a client waits for an answer.
+/// The timeout of a client's request.
 const CALL: Duration = Duration::from_secs(8);
 
-/// How long a client that was refused by a living member holds back; there is no event to wait for.
+/// The pause before a client retries a failed request. The member may be running, so there is no event to wait for.
 const HOLD_BACK: Duration = Duration::from_millis(20);
 
-/// Clients that don't write, by number.
+/// The client numbers, in the recorded history, of the clients that are not writers.
 const ABANDONS: u32 = 100;
 const KEEPS: u32 = 101;
 const WATCHES: u32 = 102;
 const PERSISTS: u32 = 103;
 
-/// A client by its number.
+/// Returns a `Caller` that records its requests under the client number `number`.
 pub fn caller(record: &Record, number: u32) -> Caller {
     Caller { recorder: record.recorder.clone(), number, patience: CALL }
 }
 
-/// Calls until it is answered: for what must work some time after the last fault.
+/// Retries a request until it succeeds, and panics after `PATIENCE`. Use it for requests that must succeed once the
+/// faults have stopped.
 pub async fn persist<Q, A, F>(record: &Record, contact: &Contact, request: Q, call: impl Fn(Q) -> F) -> A
 where
     Q: Into<Call> + Clone,
@@ -63,7 +65,8 @@ fn delete(key: &str) -> pb::DeleteRangeRequest {
     pb::DeleteRangeRequest { key: key.to_owned().into(), ..Default::default() }
 }
 
-/// Writes until `stop`, to keys of its own and some that all share; each value is there once.
+/// Puts and deletes keys until `stop` is set, both the writer's own keys and some that all writers share. Each request
+/// has a unique value.
 pub async fn write(
     id: usize,
     seed: u64,
@@ -136,7 +139,8 @@ async fn delete_one(caller: &Caller, home: &Contact, key: &str) -> (Writes, Opti
     (vec![(key.to_owned(), None)], revision)
 }
 
-/// A linearizable read anywhere sees what was acknowledged before.
+/// Asserts that a linearizable read at `from`, if it succeeds, sees the write of `key` that was acknowledged at
+/// `revision`, or a later write.
 async fn read_back(caller: &Caller, from: &Contact, key: &str, revision: i64, record: &Record) {
     let request = pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
     let answer = caller.call(from, request.clone(), from.kv().range(request)).await;
@@ -146,7 +150,7 @@ async fn read_back(caller: &Caller, from: &Contact, key: &str, revision: i64, re
     record.reads.send_modify(|n| *n += 1);
 }
 
-/// Until `stop`: grants leases with a key each, and leaves them alone.
+/// Grants leases with one key each and never renews them, until `stop` is set.
 pub async fn abandon(contacts: Vec<Contact>, record: Arc<Record>, mut stop: watch::Receiver<bool>) {
     const SECONDS: u64 = 3;
     const PACE: Duration = Duration::from_millis(1_500);
@@ -169,7 +173,7 @@ pub async fn abandon(contacts: Vec<Contact>, record: Arc<Record>, mut stop: watc
     }
 }
 
-/// Until `stop`: keeps a lease alive, through whoever answers.
+/// Keeps `lease` alive through each member in turn, until `stop` is set. Panics if the lease has expired.
 pub async fn keep_alive(
     lease: i64,
     contacts: Vec<Contact>,
@@ -190,7 +194,7 @@ pub async fn keep_alive(
     }
 }
 
-/// A stream of one renewal.
+/// Renews the lease `id` once, on a new keep-alive stream.
 pub async fn renew(home: &Contact, id: i64) -> Result<tonic::Response<pb::LeaseKeepAliveResponse>, Status> {
     let request = tokio_stream::iter([pb::LeaseKeepAliveRequest { id }]);
     let stream = home.lease().lease_keep_alive(request).await?;
@@ -198,8 +202,8 @@ pub async fn renew(home: &Contact, id: i64) -> Result<tonic::Response<pb::LeaseK
     answer.map(tonic::Response::new).ok_or_else(|| Status::unavailable("no answer"))
 }
 
-/// Watches all keys from the first revision on at one member, resuming after each loss, until the key `until` comes.
-/// Panics if an event comes twice or out of order.
+/// Watches all keys at one member from the first revision, resuming after each disconnect, until an event for the key
+/// `until` arrives. Returns the events, and panics if one is duplicated or out of order.
 pub async fn watch_all(home: Contact, recorder: Arc<Recorder>, until: &'static str) -> Vec<Seen> {
     let mut seen: Vec<Seen> = Vec::new();
     let mut last = None;
@@ -216,7 +220,7 @@ pub async fn watch_all(home: Contact, recorder: Arc<Recorder>, until: &'static s
         let watch = recorder.watching(WATCHES, &home, &create, last);
         last = Some(watch);
         let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        // The requests' stream stays open, or the watch would end with it.
+        // Keep the request stream open, or the watch would end with it.
         let requests = futures_util::StreamExt::chain(
             tokio_stream::iter([request]),
             tokio_stream::pending::<pb::WatchRequest>(),
@@ -238,7 +242,8 @@ pub async fn watch_all(home: Contact, recorder: Arc<Recorder>, until: &'static s
     }
 }
 
-/// One response: whole revisions, each after those before.
+/// Appends the events of one watch response to `seen`. Asserts that they are in revision order, later than all earlier
+/// responses, and not before the start revision `next`.
 fn take(name: &str, seen: &mut Vec<Seen>, events: Vec<kontiki::wire::mvccpb::Event>, next: i64) {
     let at = Instant::now();
     let before = seen.last().map_or(0, |s| s.revision());

@@ -1,4 +1,5 @@
-//! The launcher's cluster, with a record of starts and kills, and a [`Contact`] for the clients of each member.
+//! The cluster under test in the chaos tests. It wraps `support::cluster::Cluster`, records each start and kill in the
+//! history, and gives clients a [`Contact`] for each member.
 
 use std::{
     env,
@@ -21,12 +22,12 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::{net::Net, record::Recorder};
 
-/// Who is asked for a sign of life more often than every five seconds objects; without one, a connection on a line that
-/// was cut seems to live.
+/// The clients' HTTP/2 keepalive interval. Servers reject pings more frequent than every five seconds, and without
+/// pings a connection over a cut link would seem alive.
 const PING: Duration = Duration::from_secs(6);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How clients reach a member.
+/// A client's handle to one member: a gRPC channel, and whether the member's process is ready.
 #[derive(Clone)]
 pub struct Contact {
     pub name: String,
@@ -36,7 +37,7 @@ pub struct Contact {
 }
 
 impl Contact {
-    /// The member's, from 0.
+    /// Returns the member's position in the cluster, counted from 0.
     pub fn number(&self) -> u32 {
         self.name.trim_start_matches('m').parse().expect("a member is called m and its number")
     }
@@ -56,12 +57,12 @@ impl Contact {
         ClusterClient::new(self.channel.clone())
     }
 
-    /// Whether its process serves clients.
+    /// Returns whether the member's process is running and has logged that it serves clients.
     pub fn is_ready(&self) -> bool {
         *self.ready.borrow()
     }
 
-    /// Waits until its process serves clients.
+    /// Waits until the member's process serves clients. Panics after `PATIENCE`.
     pub async fn ready(&self) {
         let mut ready = self.ready.clone();
         timeout(PATIENCE, ready.wait_for(|ready| *ready))
@@ -71,13 +72,14 @@ impl Contact {
     }
 }
 
-/// What is kept about a member, whether it runs or not.
+/// The state that the test keeps about a member across restarts.
 pub struct Tracked {
     pub contact: Contact,
     ready: watch::Sender<bool>,
-    /// From a start until a kill: the task that waits until the process serves.
+    /// The task that waits for the member's process to become ready. `Some` from a start until the process is killed or
+    /// exits.
     running: Option<JoinHandle<()>>,
-    /// How often it was started.
+    /// How many times the member has been started.
     starts: u32,
 }
 
@@ -110,7 +112,8 @@ pub struct Cluster {
     recorder: Arc<Recorder>,
 }
 
-/// Describes members with these flags: each in its namespace of `net`, or on loopback.
+/// Configures `count` members with `flags`, without starting them. Each runs in its own namespace of `net`, or on
+/// loopback if `net` is `None`.
 pub fn describe(count: usize, flags: &[&str], net: Option<&Net>) -> support::cluster::Cluster {
     support::cluster::Cluster::new(count, |at, member| {
         let member = member.flags(flags);
@@ -120,19 +123,19 @@ pub fn describe(count: usize, flags: &[&str], net: Option<&Net>) -> support::clu
     })
 }
 
-/// Whether the program has a flag: some of etcd's versions lack what others have.
+/// Returns whether the server binary lists `flag` in its help. The flags differ between etcd versions.
 pub fn has_flag(flag: &str) -> bool {
     let help = Program::kontiki().arg("--help").run_blocking();
     help.out.contains(flag) || help.err.contains(flag)
 }
 
 impl Cluster {
-    /// No member is started.
+    /// Wraps the configured members in `processes`, without starting any of them.
     pub fn new(processes: support::cluster::Cluster, recorder: Arc<Recorder>) -> Self {
         Self { members: processes.members.iter().map(Tracked::new).collect(), processes, recorder }
     }
 
-    /// Describes one more member on loopback, and returns its number.
+    /// Configures one more member on loopback, without starting it, and returns its position.
     pub fn add_member(&mut self, flags: &[&str]) -> usize {
         let at = self.processes.add(|member| member.flags(flags));
         self.members.push(Tracked::new(&self.processes.members[at]));
@@ -154,15 +157,15 @@ impl Cluster {
         }
     }
 
-    /// Starts a member of the cluster that `initial` make up. Every other start runs the release that
-    /// `KONTIKI_BIN_BEFORE` names, if it is set.
+    /// Starts member `at` with the members `initial` as its initial cluster and the extra flags `more`. If
+    /// `KONTIKI_BIN_BEFORE` is set, every other start runs that binary.
     pub fn start(&mut self, at: usize, initial: &[usize], more: &[&str]) {
         let is_older = (at + self.members[at].starts as usize).is_multiple_of(2);
         let before = env::var_os("KONTIKI_BIN_BEFORE").filter(|_| is_older);
         self.start_binary(before.map_or_else(kontiki, PathBuf::from), at, initial, more);
     }
 
-    /// The same with a given release.
+    /// Starts member `at` from `binary`, with the members `initial` as its initial cluster and the extra flags `more`.
     pub fn start_binary(&mut self, binary: PathBuf, at: usize, initial: &[usize], more: &[&str]) {
         let initial = initial_cluster(initial.iter().map(|at| &self.processes.members[*at]));
         let member = &mut self.members[at];
@@ -177,7 +180,8 @@ impl Cluster {
         }));
     }
 
-    /// `SIGKILL`, and until it is gone.
+    /// Kills member `at` with `SIGKILL` if it is running, and waits for it to exit. Panics if it had already exited by
+    /// itself.
     pub async fn kill(&mut self, at: usize) {
         if !self.runs(at) {
             return;
@@ -191,36 +195,36 @@ impl Cluster {
         member.mark_down().await;
     }
 
-    /// Whether it was started and not killed since; it may be paused.
+    /// Returns whether member `at` was started and has not been killed since. It may be paused.
     pub fn runs(&self, at: usize) -> bool {
         self.members[at].running.is_some()
     }
 
-    /// `SIGSTOP`.
+    /// Pauses member `at` with `SIGSTOP`.
     pub fn pause(&self, at: usize) {
         self.processes[at].signal(Signal::STOP);
     }
 
-    /// `SIGCONT`; it need not have been paused.
+    /// Resumes member `at` with `SIGCONT`, which is harmless if it was not paused.
     pub fn resume(&self, at: usize) {
         self.processes[at].signal(Signal::CONT);
     }
 
-    /// Waits until a member ends by itself: its code and its log.
+    /// Waits until member `at` exits by itself, and returns its exit code and its log.
     pub async fn ended(&mut self, at: usize) -> (Option<i32>, String) {
         let status = self.processes[at].exited().await;
         self.members[at].mark_down().await;
         (status.code(), self.processes[at].log())
     }
 
-    /// Waits until all that were started serve clients.
+    /// Waits until all running members serve clients.
     pub async fn ready(&self) {
         for at in (0..self.members.len()).filter(|at| self.runs(*at)) {
             self.processes[at].ready().await;
         }
     }
 
-    /// All that was logged must be without a panic.
+    /// Asserts that no member has logged a panic.
     pub fn assert_no_panic(&self) {
         for (at, member) in self.members.iter().enumerate() {
             let log = self.processes.log(at);
@@ -228,7 +232,7 @@ impl Cluster {
         }
     }
 
-    /// Asks a member who is in the cluster, in order of their ids.
+    /// Returns the member list as member `at` reports it, sorted by member id.
     pub async fn member_list(&self, at: usize) -> Vec<pb::Member> {
         let request = pb::MemberListRequest { linearizable: true };
         let mut members = retried(|| {
@@ -242,7 +246,7 @@ impl Cluster {
     }
 }
 
-/// Calls until it succeeds: for what must work some time after the last fault.
+/// Retries a gRPC call until it succeeds. Use it for requests that must succeed once the faults have stopped.
 pub async fn retried<T, F>(mut call: impl FnMut() -> F) -> T
 where
     F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,

@@ -1,4 +1,5 @@
-//! A true history, made wrong in one place: the oracles must object.
+//! Checks that the oracles can detect errors in the history of a real chaos run. Each case corrupts the recorded
+//! history in one place, and expects a violation of a specific rule.
 
 use bytes::Bytes;
 use kontiki::wire::{RawKeyValue, etcdserverpb as pb};
@@ -10,7 +11,8 @@ use judge::{
 
 type Doctor = fn(&mut History);
 
-/// Which rule has to object to what.
+/// The ways to corrupt a history, as (description, prefix of the rule that must report a violation, function that
+/// corrupts).
 const DOCTORS: [(&str, &str, Doctor); 6] = [
     ("a watch that misses an event", "watch/", miss),
     ("an event that comes twice", "watch/", repeat),
@@ -20,7 +22,7 @@ const DOCTORS: [(&str, &str, Doctor); 6] = [
     ("a lease that is gone while it was kept", "lease/early", expire),
 ];
 
-/// Tries them all.
+/// Applies each corruption to a copy of `history`, and asserts that the expected rule reports a violation.
 pub fn try_all(history: &History) {
     for (what, rule, doctor) in DOCTORS {
         let mut wrong = history.clone();
@@ -31,7 +33,7 @@ pub fn try_all(history: &History) {
     }
 }
 
-/// The responses with events of the watch that got most of them.
+/// Returns the responses that contain events, from the watch that received the most responses.
 fn told(history: &mut History) -> Vec<&mut pb::WatchResponse> {
     let logs = history.watches.iter_mut();
     let log = logs.max_by_key(|log| log.responses.len()).expect("there are watches");
@@ -52,7 +54,7 @@ fn repeat(history: &mut History) {
     told[middle].events.push(again);
 }
 
-/// A linearizable read of one key, now, that found it; the last one.
+/// Returns the last linearizable read of a single key at the current revision that found its key.
 fn a_read(history: &mut History) -> &mut Op {
     let reads = history.ops.iter_mut().rev();
     let plain = |op: &Op| {
@@ -72,21 +74,21 @@ fn falsify(history: &mut History) {
     }
 }
 
-/// The read comes later by a revision and more, and still finds what was.
+/// Moves a read to the end of the run without changing its result, which makes the result stale.
 fn age(history: &mut History) {
     let ended = history.settings.ended;
     let read = a_read(history);
     (read.start, read.end) = (ended, Some(ended.after(Micros(1))));
 }
 
-/// The record of an answered put is lost; what it wrote is not.
+/// Removes a successful put from the history, so that no request explains the revision that it wrote.
 fn disown(history: &mut History) {
     let put = |op: &Op| matches!(op.outcome.reply(), Some(Reply::Put(_)));
     let puts: Vec<usize> = (0..history.ops.len()).filter(|at| put(&history.ops[*at])).collect();
     history.ops.remove(puts[puts.len() / 2]);
 }
 
-/// A renewal finds no lease, just after it was granted.
+/// Adds a keep-alive that finds its lease missing immediately after the lease was granted.
 fn expire(history: &mut History) {
     let grants = history.ops.iter().filter_map(|op| match op.outcome.reply() {
         Some(Reply::LeaseGrant(reply)) => Some((reply.id, op.clone())),

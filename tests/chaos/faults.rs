@@ -1,7 +1,8 @@
-//! What goes wrong in a chaos run: drawn from a seed, done to processes and their network.
+//! Fault injection for a chaos run. Faults are chosen from a seed, and applied to the member processes and their
+//! network.
 //!
-//! A round begins one to three faults, which overlap, and undoes each when its time is over; or it stops or cuts off one
-//! leader after the other.
+//! A round either starts one to three overlapping faults and undoes each when its time is over, or pauses or isolates
+//! several successive leaders.
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
@@ -18,11 +19,11 @@ use super::{
     net::{Line, Net},
 };
 
-/// How long a fault is: up to several election timeouts and a lease's time.
+/// The shortest duration of a fault. The longest, `LONGEST`, covers several election timeouts and a lease's TTL.
 const SHORTEST: Duration = Duration::from_millis(100);
 const LONGEST: Duration = Duration::from_secs(6);
 
-/// Which way a line is cut, as its victim sees it.
+/// The direction in which a network link is cut, as seen from the affected member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Way {
     Both,
@@ -30,20 +31,20 @@ enum Way {
     Out,
 }
 
-/// What is done.
+/// The kind of an injected fault.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
-    /// `kill -9`, and a restart.
+    /// Kills the victims with `SIGKILL`, and restarts them when the fault ends.
     Kill,
-    /// `SIGSTOP`, and `SIGCONT`.
+    /// Pauses the victims with `SIGSTOP`, and resumes them when the fault ends.
     Pause,
-    /// The victims on one side, the other members on the other.
+    /// Partitions the victims from the other members.
     Isolate(Way),
-    /// Only the line between the first victim and the next member.
+    /// Cuts only the link between the first victim and the next member.
     Line(Way),
-    /// Clients don't get through to the victims.
+    /// Cuts the links between the clients and the victims.
     Clients(Way),
-    /// What the victims send is late or lost.
+    /// Delays the packets that the victims send, and drops some of them.
     Slow(Line),
 }
 
@@ -63,7 +64,7 @@ impl Kind {
     }
 }
 
-/// A fault with whom it hits and for how long.
+/// One injected fault: its kind, the members that it affects, and its duration.
 #[derive(Clone, Debug)]
 struct Strike {
     kind: Kind,
@@ -80,21 +81,22 @@ impl fmt::Display for Strike {
     }
 }
 
-/// Who does it all.
+/// The fault injector of a chaos run. It chooses random faults, applies them and undoes them.
 pub struct Nemesis {
     rng: StdRng,
     net: Option<Arc<Net>>,
     members: usize,
-    /// How long a fault may be.
+    /// The maximum duration of a fault.
     span_max: Duration,
     began: Instant,
-    /// How often each fault was.
+    /// The number of injected faults, by name of the kind.
     pub counts: BTreeMap<&'static str, usize>,
-    /// How often it hit the leader of the moment.
+    /// The number of faults that affected the leader at the time.
     pub leaders: usize,
 }
 
-/// Who leads, as the member in the newest term says; none if nobody answers or knows.
+/// Returns the position of the leader, according to the member with the highest term. Returns `None` if no leader is
+/// known or the leader does not respond.
 async fn leader(contacts: &[Contact]) -> Option<usize> {
     const PATIENCE: Duration = Duration::from_millis(300);
     let ask = |contact: &Contact| {
@@ -142,10 +144,11 @@ impl Nemesis {
         }
     }
 
-    /// Whom a fault hits: the leader every third time, else one as often as several.
+    /// Chooses a random fault. About one in three targets the leader; of the others, half affect one member and half a
+    /// random number of members.
     async fn draw(&mut self, contacts: &[Contact]) -> Strike {
         let kind = self.kind();
-        // Drawn in any case, so that what follows does not depend on the cluster.
+        // Always make these random choices, so that later choices don't depend on the state of the cluster.
         let mut victims: Vec<usize> = (0..self.members).collect();
         victims.shuffle(&mut self.rng);
         let several = self.rng.random_range(1..=self.members);
@@ -160,7 +163,7 @@ impl Nemesis {
         Strike { kind, victims, leader, span }
     }
 
-    /// The lines that a fault cuts.
+    /// Returns the directed links that a fault cuts, as (sender, receiver).
     fn lines(&self, strike: &Strike) -> Vec<(usize, usize)> {
         let first = strike.victims[0];
         let (others, way): (Vec<usize>, Way) = match strike.kind {
@@ -232,7 +235,8 @@ impl Nemesis {
         }
     }
 
-    /// The leader of the moment is stopped or cut off for longer than an election takes, then the next, and the next.
+    /// Pauses or isolates the current leader for about as long as an election takes or longer, and repeats that with
+    /// its successors.
     async fn leaders_in_turn(&mut self, cluster: &mut Cluster, contacts: &[Contact]) {
         let cut = self.net.is_some() && self.rng.random_bool(0.4);
         let kind = if cut { Kind::Isolate(Way::Both) } else { Kind::Pause };
@@ -249,7 +253,8 @@ impl Nemesis {
         }
     }
 
-    /// One to three faults at once, or one at each leader in turn; then a pause, in which all is well or nearly.
+    /// Runs one round of faults: either one to three overlapping faults followed by a short quiet period, or one fault
+    /// at each of several successive leaders.
     pub async fn round(&mut self, cluster: &mut Cluster, contacts: &[Contact]) {
         if self.rng.random_bool(0.3) {
             return self.leaders_in_turn(cluster, contacts).await;

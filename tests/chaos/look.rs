@@ -1,4 +1,5 @@
-//! Clients of a chaos run that watch.
+//! The watching clients of a chaos run. They resume their watches after disconnects and compactions, and record every
+//! response for the oracles.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +16,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use super::{cluster::Contact, record::Recorder, work::prefix};
 
-/// How long a watch may take to be created.
+/// The timeout for opening a watch stream.
 const CREATED: Duration = Duration::from_secs(3);
 
 /// A client that watches, on one stream at a time.
@@ -23,29 +24,31 @@ pub struct Watcher {
     pub number: u32,
     pub recorder: Arc<Recorder>,
     pub rng: StdRng,
-    /// Whether it asks for progress now and then.
+    /// Whether the watcher sends a progress request when its stream is idle.
     pub asks: bool,
 }
 
-/// Why a stream was left.
+/// The reason why a watcher stopped reading a watch stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     Broken,
-    /// The watch wanted more than there is; where that begins.
+    /// The watch's start revision has been compacted. Holds the compaction revision.
     Compacted(i64),
     Done,
 }
 
-/// Where a watch is.
+/// The state that a client needs to resume a watch on a new stream.
 #[derive(Default)]
 struct Place {
-    /// The revision to go on from; none for a watch from now that was not created yet.
+    /// The revision at which the watch resumes. `None` if it starts at the current revision and has not been created
+    /// yet.
     next: Option<i64>,
-    /// The watch before this one, which it carries on.
+    /// The id, in the recorded history, of the previous watch, which the next watch resumes.
     last: Option<u64>,
 }
 
-/// Where a client that saw this response goes on.
+/// Returns the revision at which a client resumes its watch after `response`, or `None` if the response does not change
+/// that. `from_now` means that the watch has no start revision.
 fn next_revision(response: &pb::WatchResponse, from_now: bool) -> Option<i64> {
     let header = response.header.as_ref()?.revision;
     if response.created {
@@ -54,7 +57,7 @@ fn next_revision(response: &pb::WatchResponse, from_now: bool) -> Option<i64> {
     match response.events.last() {
         Some(event) => {
             let kv = event.kv.as_ref()?.decode_kv().expect("a key-value decodes");
-            // The rest of a revision that was cut may still be missing.
+            // After a fragment, more events of the same revision may follow.
             Some(kv.modified.0 + i64::from(!response.fragment))
         }
         None => Some(header + 1),
@@ -66,7 +69,7 @@ fn request(union: RequestUnion) -> pb::WatchRequest {
 }
 
 impl Watcher {
-    /// Watches all keys at one member, from the first revision on, until `last` is put.
+    /// Watches all keys at one member from the first revision, until an event for the key `last` arrives.
     pub async fn witness(mut self, home: Contact, last: &'static str) {
         let all = Bytes::from_static(b"\0");
         let create =
@@ -88,7 +91,8 @@ impl Watcher {
         }
     }
 
-    /// Watches this and that for a while, from now or from a while ago, until it is told to stop.
+    /// Runs one random watch after another until `stop` is set. Each starts at the current revision, lasts a few
+    /// seconds, and resumes at a random member after a disconnect.
     pub async fn browse(mut self, contacts: Vec<Contact>, stop: watch::Receiver<bool>) {
         while !*stop.borrow() {
             let create = self.draw();
@@ -127,7 +131,8 @@ impl Watcher {
         pb::WatchCreateRequest { key, range_end, filters, prev_kv, fragment, ..Default::default() }
     }
 
-    /// One watch on one stream, until it is over.
+    /// Creates a watch on a new stream and records its responses, until the stream breaks, the watch is canceled, or
+    /// `done` accepts a response. Keeps `place` up to date for resuming.
     async fn stream(
         &mut self,
         contact: &Contact,

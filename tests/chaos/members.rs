@@ -1,4 +1,5 @@
-//! Members that come back by a snapshot, are replaced, join as learners, or are left alone.
+//! Tests membership changes and recovery with real processes: catching up by snapshot, replacing a member, rebuilding a
+//! lost backend, promoting a learner, and `--force-new-cluster`.
 
 use std::{fs, path::Path, sync::Arc};
 
@@ -10,11 +11,11 @@ use super::{
     verify,
 };
 
-/// Snapshots come so early that a member that was away for [`MANY`] writes needs one.
+/// Server flags that make snapshots so frequent that a member needs one after it misses [`MANY`] writes.
 const OPTIONS: [&str; 4] = ["--snapshot-count", "50", "--experimental-snapshot-catchup-entries", "10"];
 const MANY: usize = 120;
 
-/// Many writes through one member; the last one's revision.
+/// Puts `MANY` keys under `prefix` through one member, and returns the revision of the last put.
 async fn write_many(contact: &Contact, prefix: &str) -> i64 {
     let mut revision = 0;
     for number in 0..MANY {
@@ -30,7 +31,7 @@ async fn write_many(contact: &Contact, prefix: &str) -> i64 {
     revision
 }
 
-/// How many keys a linearizable read counts.
+/// Returns the total number of keys, by a linearizable read.
 async fn count(contact: &Contact) -> i64 {
     let request = pb::RangeRequest {
         key: b"\0".as_slice().into(),
@@ -82,7 +83,7 @@ async fn members_fall_behind_are_replaced_and_promoted() {
     let contacts = cluster.contacts();
     write_many(&contacts[0], "first").await;
 
-    // Away for so long that the others' logs no longer reach back.
+    // Member 2 misses so many writes that the others compact the entries that it needs.
     cluster.kill(2).await;
     let revision = write_many(&contacts[1], "second").await;
     cluster.start(2, &[0, 1, 2], &[]);
@@ -90,7 +91,7 @@ async fn members_fall_behind_are_replaced_and_promoted() {
     caught_up(&contacts[2], revision).await;
     verify::same_hash(&cluster, &[0, 1, 2], revision).await;
 
-    // Its disk is lost: it is removed and joins anew.
+    // Member 2 loses its disk, so it is removed and added again.
     let old = cluster.member_list(0).await.into_iter().find(|m| m.name == "m2").expect("it is a member");
     cluster.kill(2).await;
     fs::remove_dir_all(cluster.data_dir(2)).expect("its directory can be removed");
@@ -116,7 +117,8 @@ async fn members_fall_behind_are_replaced_and_promoted() {
     cluster.assert_no_panic();
 }
 
-/// A member that joined by a snapshot has a log that begins there: lost tables can't be rebuilt from it, only fetched.
+/// Checks a member that joined by snapshot and then loses its backend. Its log begins at the snapshot, so it can't
+/// rebuild the backend and must fetch it from a peer.
 async fn without_tables(cluster: &mut Cluster) {
     cluster.kill(2).await;
     let dir = cluster.data_dir(2).to_owned();
@@ -139,7 +141,7 @@ async fn without_tables(cluster: &mut Cluster) {
     assert!(dir.join("damaged-1/member/wal").is_dir());
 }
 
-/// A fourth member learns, is killed, learns on, and votes.
+/// Adds a fourth member as a learner, kills and restarts it, and promotes it to a voter.
 async fn learn(cluster: &mut Cluster) {
     let at = cluster.add_member(&OPTIONS);
     let contact = cluster.members[at].contact.clone();
@@ -160,11 +162,12 @@ async fn learn(cluster: &mut Cluster) {
     verify::same_hash(cluster, &[0, 1, 2, at], revision).await;
 }
 
-/// All but a copy of the leader's directory is lost.
+/// Kills all members, and checks that `--force-new-cluster` on a copy of the leader's data directory keeps every
+/// acknowledged write.
 async fn left_alone(cluster: &mut Cluster) {
     let leader = cluster.processes.leader().await;
     write_many(&cluster.members[leader].contact, "last").await;
-    // Before its next tick, with which the commit index goes to the disk.
+    // Kill the leader before its next tick, which would write the commit index to disk.
     cluster.kill(leader).await;
     for at in (0..cluster.members.len()).filter(|at| *at != leader) {
         cluster.kill(at).await;
@@ -178,7 +181,7 @@ async fn left_alone(cluster: &mut Cluster) {
         let members = cluster.member_list(at).await;
         assert_eq!(members.len(), 1, "{members:?}");
         let before = count(&contact).await;
-        // The leader's log has all that was acknowledged, a moment before the end too.
+        // The leader's log has every acknowledged write, including those just before the kill.
         assert!(before >= 6 * MANY as i64, "{before} keys are left");
         write_many(&contact, &format!("alone/{}", options.len())).await;
         assert_eq!(count(&contact).await, before + MANY as i64);

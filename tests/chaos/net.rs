@@ -1,15 +1,15 @@
-//! A network of our own: a namespace for each member, joined by a bridge in a namespace for the clients, made with
-//! iproute2 and gone with its value.
+//! A private network for chaos runs: one namespace for each member, joined by a bridge in the clients' namespace. It is
+//! built with iproute2, and removed when the `Net` is dropped.
 //!
 //! ```text
-//!  hub: clients, bridge 10.99.0.254 ──┬── m0 10.99.0.1
+//!  hub: clients, bridge 10.99.0.4 ────┬── m0 10.99.0.1
 //!                                     ├── m1 10.99.0.2      cut(1, 2): m1 sends what is for m2 to a MAC address
 //!                                     └── m2 10.99.0.3      that nobody has; packets vanish, one way, at once
 //! ```
 //!
-//! All know each other's MAC addresses by heart, so a lost packet is never one of ARP. A bad line is `tc`'s `netem`, with
-//! delay, jitter and loss, where the kernel has it. Else it is `htb`: a thin line whose short queue delays what waits and
-//! drops what does not fit, beside a class that drops all it is given, and lots drawn by a filter in BPF.
+//! All MAC addresses are configured statically, so packet loss never affects ARP. A slow link uses `tc`'s `netem`, with
+//! delay, jitter and loss, if the kernel has it. Otherwise it uses `htb`: a rate limit with a short queue delays
+//! packets and drops those that don't fit, and a BPF filter sends random packets to a class that drops everything.
 
 use std::{
     fs::{self, File},
@@ -21,13 +21,13 @@ use std::{
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-/// Where `ip netns` keeps its names.
+/// The directory in which `ip netns` keeps the named namespaces.
 const NAMES: &str = "/run/netns";
 
-/// A MAC address that nobody has.
+/// A MAC address that no interface has. Packets sent to it are lost.
 const NOWHERE: &str = "02:00:00:00:ff:ff";
 
-/// The namespaces.
+/// The network namespaces of a chaos run: one for each member and one for the clients. Dropping the value deletes them.
 pub struct Net {
     prefix: String,
     members: usize,
@@ -35,7 +35,8 @@ pub struct Net {
     pub netem: bool,
 }
 
-/// Runs a command; what it said if it failed. Blanks part arguments, but for those in quotes.
+/// Runs `program` with the arguments in `line`, which is split at whitespace outside double quotes. The error contains
+/// the command and its stderr.
 fn run(program: &str, line: &str) -> Result<(), String> {
     let quoted = |(number, part): (usize, &str)| match number % 2 {
         0 => part.split_whitespace().map(str::to_owned).collect::<Vec<_>>(),
@@ -58,7 +59,7 @@ fn mac(at: usize) -> String {
     format!("02:00:00:00:00:{:02x}", at + 1)
 }
 
-/// Takes away what a killed run has left.
+/// Deletes the network namespaces left behind by test processes that no longer exist.
 fn sweep() {
     for entry in fs::read_dir(NAMES).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -70,14 +71,15 @@ fn sweep() {
 }
 
 impl Net {
-    /// Makes it, or says why that is not possible: it takes root, iproute2, and a kernel that lets us.
+    /// Creates the namespaces for `members` members and the clients. Returns the reason if that fails: it needs root,
+    /// iproute2 and kernel support.
     pub fn new(members: usize) -> Result<Self, String> {
         sweep();
         let mut net = Self { prefix: format!("kontiki-{}", process::id()), members, netem: false };
         net.build()?;
         net.netem = net.tc(0, &["qdisc add dev eth0 root netem delay 1ms".to_owned()]).is_ok();
         net.fast();
-        // Better now than in the middle of a run.
+        // If slow links are unsupported, fail here and not in the middle of a run.
         net.tc(0, &net.how(&Line { delay_ms: 1, loss_percent: 1, kbit: 1_000 }))?;
         net.fast();
         Ok(net)
@@ -112,17 +114,18 @@ impl Net {
         format!("{}-hub", self.prefix)
     }
 
-    /// The name of a member's namespace; of the clients' one behind the last member.
+    /// Returns the name of the namespace of member `at`, or of the clients' namespace if `at` equals the number of
+    /// members.
     pub fn space(&self, at: usize) -> String {
         if at == self.members { self.hub() } else { format!("{}-m{at}", self.prefix) }
     }
 
-    /// Where a member listens for clients and for peers.
+    /// Returns the client URL and the peer URL of member `at`.
     pub fn urls(&self, at: usize) -> (String, String) {
         (format!("http://{}:2379", address(at)), format!("http://{}:2380", address(at)))
     }
 
-    /// Moves the calling thread to the clients' place.
+    /// Moves the calling thread into the clients' network namespace.
     pub fn enter(&self) -> io::Result<()> {
         let hub = File::open(Path::new(NAMES).join(self.hub()))?;
         Ok(move_into_link_name_space(hub.as_fd(), Some(LinkNameSpaceType::Network))?)
@@ -133,12 +136,12 @@ impl Net {
         run("ip", &format!("-n {space} neigh replace {to} lladdr {mac} dev eth0 nud permanent"))
     }
 
-    /// From now on, nothing that `from` sends reaches `to`. The clients count as one behind the last member.
+    /// Drops all packets from member `from` to member `to`. The position after the last member stands for the clients.
     pub fn cut(&self, from: usize, to: usize) {
         self.send(from, to, NOWHERE).expect("a line can be cut");
     }
 
-    /// Mends what was cut between `from` and `to`, one way.
+    /// Restores the link from `from` to `to`, in that direction only.
     pub fn mend(&self, from: usize, to: usize) {
         self.send(from, to, &mac(to)).expect("a line can be mended");
     }
@@ -151,17 +154,17 @@ impl Net {
         if self.netem { line.netem() } else { line.htb() }
     }
 
-    /// Makes what a member sends late, and loses some of it.
+    /// Delays the packets that member `at` sends, and drops some of them, as `line` specifies.
     pub fn slow(&self, at: usize, line: &Line) {
         // It may be slow already.
         let _ = self.tc(at, &["qdisc del dev eth0 root".to_owned()]);
         self.tc(at, &self.how(line)).expect("the queue can be set");
     }
 
-    /// All lines are fast again.
+    /// Removes the injected delay and packet loss from all members' links. Links that are cut stay cut.
     pub fn fast(&self) {
         for at in 0..self.members {
-            // There may be none.
+            // This fails if the link was not slowed.
             let _ = self.tc(at, &["qdisc del dev eth0 root".to_owned()]);
         }
     }
@@ -175,12 +178,12 @@ impl Drop for Net {
     }
 }
 
-/// A bad line.
+/// The delay and packet loss to inject on a member's network link.
 #[derive(Clone, Copy, Debug)]
 pub struct Line {
     pub delay_ms: u32,
     pub loss_percent: u32,
-    /// For a kernel without `netem`.
+    /// The rate limit in kbit/s that causes the delay on a kernel without `netem`.
     pub kbit: u32,
 }
 
@@ -192,7 +195,7 @@ impl Line {
     }
 
     fn htb(&self) -> Vec<String> {
-        /// A few whole packets must fit.
+        /// The minimum queue size in bytes, enough for a few full packets.
         const QUEUE_MIN: u32 = 6_000;
         let Self { delay_ms, loss_percent, kbit } = self;
         let queue = (kbit * delay_ms / 8).max(QUEUE_MIN);

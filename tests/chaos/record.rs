@@ -1,6 +1,7 @@
-//! Writes down what clients see, as the simulator's own [`History`], and has the simulator's oracles judge it.
+//! Records what the clients of the chaos tests see as the simulator's [`History`], so that the simulator's oracles can
+//! check it.
 //!
-//! A file that is written here is what `sim check FILE` reads.
+//! `sim check FILE` can read the history files that this module writes.
 
 use std::{
     collections::BTreeMap,
@@ -21,24 +22,25 @@ use judge::{
     history::{Boot, Call, Crash, Held, History, Micros, Op, Outcome, Reply, Settings, WatchLog},
 };
 
-/// All that was seen so far. Its clock is this process's monotonic one, so what ended before something else began did
-/// so in earnest.
+/// Records the clients' requests and watches, and the members' starts and crashes. All times come from this process's
+/// monotonic clock, so their order is the real order.
 pub struct Recorder {
     history: Mutex<History>,
     began: Instant,
-    /// Where it goes in the end, also after a panic.
+    /// The file to which the history is saved at the end of the run, even after a panic. `None` saves nothing.
     file: Option<PathBuf>,
 }
 
 impl Default for Recorder {
-    /// Without a file.
+    /// Returns a recorder that does not save its history to a file.
     fn default() -> Self {
         Self { history: Mutex::default(), began: Instant::now(), file: None }
     }
 }
 
 impl Recorder {
-    /// Writes to `PREFIX-NAME.jsonl` if the environment's `variable` is a prefix.
+    /// Returns a recorder that saves its history to `PREFIX-NAME.jsonl`, where `PREFIX` is the value of the environment
+    /// variable `variable`. If that is unset, nothing is saved.
     pub fn from_env(variable: &str, name: &str) -> Self {
         let file = env::var(variable).ok().map(|prefix| PathBuf::from(format!("{prefix}-{name}.jsonl")));
         Self { history: Mutex::default(), began: Instant::now(), file }
@@ -52,7 +54,8 @@ impl Recorder {
         Micros(u64::try_from(self.began.elapsed().as_micros()).expect("a run ends within ages"))
     }
 
-    /// A call that begins; it stays without an answer until [`Recorder::answered`].
+    /// Records the start of a request, and returns its position in the history. Its outcome is unknown until
+    /// [`Recorder::answered`] is called.
     pub fn asked(&self, client: u32, contact: &Contact, call: Call) -> usize {
         let mut history = self.history();
         let (place, start) = (history.ops.len(), self.now());
@@ -69,7 +72,7 @@ impl Recorder {
         place
     }
 
-    /// What came of a call, just now.
+    /// Records the outcome of the request at position `place` in the history, with the current time as its end.
     pub fn answered(&self, place: usize, outcome: Outcome) {
         let mut history = self.history();
         let end = Some(self.now());
@@ -77,7 +80,8 @@ impl Recorder {
         (op.end, op.outcome) = (end, outcome);
     }
 
-    /// A watch that is about to be asked for, on a stream of its own.
+    /// Records a watch that is about to be created on its own stream, and returns its id. `resumes` is the id of the
+    /// earlier watch that it continues.
     pub fn watching(
         &self,
         client: u32,
@@ -98,36 +102,38 @@ impl Recorder {
         edit(&mut history.watches[watch as usize], now);
     }
 
-    /// A response of a watch, just now.
+    /// Records that the watch with the id `watch` has just received `response`.
     pub fn told(&self, watch: u64, response: &pb::WatchResponse) {
         self.watch(watch, |log, now| log.responses.push((now, response.clone())));
     }
 
-    /// A watch's stream is over.
+    /// Records that the stream of the watch with the id `watch` has ended.
     pub fn watched(&self, watch: u64) {
         self.watch(watch, |log, now| log.ended = Some(now));
     }
 
-    /// A lock was held.
+    /// Records a period during which a client held a lock.
     pub fn held(&self, held: Held) {
         self.history().held.push(held);
     }
 
-    /// A member's process starts, for the `incarnation`th time from 0. What its disk holds is not looked at.
+    /// Records the start of a member's process. `incarnation` counts its starts from 0. The contents of its disk are
+    /// not checked.
     pub fn booted(&self, member: u32, incarnation: u32) {
         let mut history = self.history();
         let boot = Boot { forgets: true, ..Boot::new(self.now(), member.into(), incarnation) };
         history.boots.push(boot);
     }
 
-    /// A member's process is gone.
+    /// Records that a member's process was killed.
     pub fn crashed(&self, member: u32, incarnation: u32) {
         let mut history = self.history();
         let crash = Crash { at: self.now(), node: member.into(), incarnation };
         history.crashes.push(crash);
     }
 
-    /// Ends the recording: what was seen, with `settings`, in the file if one is wanted.
+    /// Ends the recording, and returns the history with `settings` for the oracles. Also saves the history if a file is
+    /// configured.
     pub fn finish(&self, settings: Settings) -> History {
         let mut history = std::mem::take(&mut *self.history());
         history.settings = Settings { ended: self.now(), ..settings };
@@ -144,7 +150,8 @@ impl Recorder {
     }
 }
 
-/// Starts and ends are recorded by members' numbers; the oracles know members by the ids in their answers.
+/// Replaces the members' positions in the recorded starts and crashes by the member ids from response headers, which
+/// the oracles use. Drops the records of members whose id is unknown.
 fn name_nodes(history: &mut History) {
     let mut ids: BTreeMap<u64, u64> = BTreeMap::new();
     for op in history.ops.iter().filter(|op| matches!(op.call, Call::Put(_) | Call::Range(_))) {
@@ -158,7 +165,7 @@ fn name_nodes(history: &mut History) {
 }
 
 impl Drop for Recorder {
-    /// A run that ended in a panic is worth a look.
+    /// Saves an unfinished history, so that a run that panicked can be examined.
     fn drop(&mut self) {
         let history = std::mem::take(&mut *self.history());
         if !history.ops.is_empty() {
@@ -167,23 +174,25 @@ impl Drop for Recorder {
     }
 }
 
-/// What real members on one machine keep to. Their clocks are one, and a lease that ends early is no matter of ticks:
-/// its time is counted from after it was asked for.
+/// Returns the oracles' settings for real members on one machine. The members share a clock, and a lease's TTL is
+/// counted from after its request, so the settings add no tolerance for early expiry. A lease may expire up to 20 s
+/// late.
 pub fn settings() -> Settings {
     Settings { lease_late_max: Micros::from_secs(20), ..Settings::default() }
 }
 
-/// A client that has its calls written down.
+/// A client whose requests and responses are recorded in the history.
 #[derive(Clone)]
 pub struct Caller {
     pub recorder: Arc<Recorder>,
     pub number: u32,
-    /// How long it waits for an answer.
+    /// How long the client waits for a response.
     pub patience: Duration,
 }
 
 impl Caller {
-    /// Calls a member; none if there was no answer, or it was refused.
+    /// Awaits `answer`, the response to `request`, and records both. Returns `None` after an error response or a
+    /// timeout.
     pub async fn call<Q, A>(
         &self,
         contact: &Contact,
@@ -208,7 +217,7 @@ impl Caller {
     }
 }
 
-/// Panics if an oracle objects.
+/// Runs all of the simulator's oracles on `history`, and panics if one reports a violation.
 pub fn judge(history: &History) -> Report {
     let began = Instant::now();
     let report = check::all(history);

@@ -1,4 +1,5 @@
-//! What was acknowledged, and what the watches saw.
+//! The writes that were acknowledged and the events that watches received in the `SIGKILL` tests. The clients collect
+//! them, and `verify` compares them after the run.
 
 use std::{
     collections::BTreeMap,
@@ -15,30 +16,30 @@ use tokio::sync::watch;
 
 use super::record::Recorder;
 
-/// A write as its client knows it: keys with their values, or none for a deletion.
+/// The keys that one request wrote, each with its value, or `None` for a deletion.
 pub type Writes = Vec<(String, Option<String>)>;
 
-/// A lease that nobody renews.
+/// A lease that a client granted and never renews, so it must expire.
 #[derive(Clone, Debug)]
 pub struct Abandoned {
     pub key: String,
     pub seconds: u64,
-    /// Just before it was asked for.
+    /// The time just before the lease grant was sent.
     pub asked: Instant,
 }
 
-/// All that clients have recorded.
+/// The results that the clients of a `SIGKILL` test collect for the final checks.
 pub struct Record {
-    /// What was answered with OK, at the revision of the answer.
+    /// The acknowledged writes, each with the revision from its response.
     pub acknowledged: Mutex<Vec<(i64, Writes)>>,
     pub abandoned: Mutex<Vec<Abandoned>>,
-    /// All of it, for the oracles.
+    /// Records every request and response for the simulator's oracles.
     pub recorder: Arc<Recorder>,
-    /// Grows with each acknowledged write.
+    /// The number of acknowledged writes.
     pub count: watch::Sender<u64>,
-    /// How many calls failed, for the report.
+    /// The number of failed writes, for the summary that the test prints.
     pub failed: watch::Sender<u64>,
-    /// How many reads saw what they had to.
+    /// The number of reads that confirmed an earlier acknowledged write.
     pub reads: watch::Sender<u64>,
 }
 
@@ -54,7 +55,7 @@ impl Record {
     }
 }
 
-/// An event and when it was seen.
+/// A watch event, with the time at which the client received it.
 #[derive(Clone, Debug)]
 pub struct Seen {
     pub kv: KeyValue,
@@ -78,16 +79,17 @@ impl Seen {
         self.kv.modified.0
     }
 
-    /// All but the time.
+    /// Returns whether two events are equal, ignoring when they were received.
     pub fn same(&self, other: &Self) -> bool {
         (&self.kv, &self.before, self.deletes) == (&other.kv, &other.before, other.deletes)
     }
 }
 
-/// The store as events make it.
+/// The contents of the key-value store, as reconstructed from watch events.
 pub type State = BTreeMap<Bytes, KeyValue>;
 
-/// Takes in an event, and checks all of it that the state before tells.
+/// Applies a watch event to `state`. Asserts that the event's previous value, create revision and version match the
+/// state before it.
 pub fn replay(state: &mut State, seen: &Seen) {
     let kv = &seen.kv;
     let before = state.get(&kv.key);

@@ -1,4 +1,5 @@
-//! Members are killed at random while clients write, keep leases and watch.
+//! Tests that no acknowledged write is lost when real members are killed with `SIGKILL` at random while clients write,
+//! hold leases and watch.
 
 use std::{env, sync::Arc, time::Duration};
 
@@ -20,7 +21,7 @@ use super::{
 
 const WRITERS: usize = 6;
 
-/// What ends the watches.
+/// The key that is written last. The watches stop when they see it.
 const END: &str = "the end";
 
 fn number(name: &str, default: u64) -> u64 {
@@ -32,13 +33,14 @@ async fn nothing_acknowledged_is_lost() {
     storm(0, &[]).await;
 }
 
-/// Members fall so far behind, so often, that they need snapshots; and start from snapshots of their own.
+/// Snapshots are so frequent that killed members often need one from the leader, and restart from their own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_acknowledged_is_lost_with_snapshots_all_the_time() {
     storm(1, &["--snapshot-count", "50", "--experimental-snapshot-catchup-entries", "10"]).await;
 }
 
-/// `variant` sets the seed and the history file of a test apart.
+/// Runs one `SIGKILL` test on three members with the server flags `options`, and checks all invariants. `variant` gives
+/// each test its own seed and history file.
 async fn storm(variant: u16, options: &[&str]) {
     let seconds = number("KONTIKI_KILL9_SECONDS", 12);
     let seed = number("KONTIKI_KILL9_SEED", 1) + u64::from(variant);
@@ -92,7 +94,7 @@ async fn storm(variant: u16, options: &[&str]) {
     assert!(time_to_live(&contacts[1], kept).await > 0, "a lease that was kept alive has ended");
     let hash = verify::same_hash(&cluster, &[0, 1, 2], revision).await;
 
-    // Once more from what is on the disks.
+    // Restart all members, and check again what they recover from disk.
     for at in 0..3 {
         cluster.kill(at).await;
     }
@@ -115,7 +117,7 @@ async fn storm(variant: u16, options: &[&str]) {
     );
 }
 
-/// The members, once each has told where it serves clients; that comes after its start.
+/// Waits until every member has published its client URLs, which happens after it starts, and returns the member list.
 async fn published(cluster: &Cluster) -> Vec<pb::Member> {
     eventually("not all members publish their client URLs", async || {
         let members = cluster.member_list(0).await;
@@ -128,7 +130,8 @@ async fn published(cluster: &Cluster) -> Vec<pb::Member> {
     .await
 }
 
-/// Kills one member, two or all, and starts them again; how many.
+/// Kills one, two or all three members, restarts them, and waits until writes succeed again. Returns the number of
+/// members killed.
 async fn fell_some(cluster: &mut Cluster, rng: &mut StdRng, record: &Record) -> usize {
     let mut victims = vec![0, 1, 2];
     victims.shuffle(rng);
@@ -140,7 +143,7 @@ async fn fell_some(cluster: &mut Cluster, rng: &mut StdRng, record: &Record) -> 
     for at in &victims {
         cluster.kill(*at).await;
     }
-    // How long they are away is part of the fault.
+    // The downtime is part of the fault, so this sleep waits for no condition.
     sleep(Duration::from_millis(rng.random_range(0..1_500))).await;
     for at in &victims {
         cluster.start(*at, &[0, 1, 2], &[]);
@@ -152,7 +155,7 @@ async fn fell_some(cluster: &mut Cluster, rng: &mut StdRng, record: &Record) -> 
         cluster.start(victims[0], &[0, 1, 2], &[]);
     }
     cluster.ready().await;
-    // It goes on: writes are acknowledged again.
+    // The cluster must acknowledge writes again.
     let mut count = record.count.subscribe();
     let goal = *count.borrow() + rng.random_range(1..300);
     let written = timeout(PATIENCE, count.wait_for(|n| *n >= goal)).await;
@@ -189,7 +192,7 @@ async fn write_once(record: &Record, contact: &Contact, key: &'static str, lease
     answer.header.expect("an answer has a header").revision
 }
 
-/// Waits until the leases that nobody keeps have ended.
+/// Waits until all leases that no client renews have expired.
 async fn await_ends(contact: &Contact, record: &Record) {
     let keys: Vec<String> =
         record.abandoned.lock().expect("no client panics with it").iter().map(|l| l.key.clone()).collect();

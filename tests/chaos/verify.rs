@@ -1,4 +1,5 @@
-//! What must hold once the storm is over.
+//! The invariants that the chaos tests check after the last fault: watches, acknowledged writes, reads, lease expiry
+//! and the members' hashes must all agree.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,10 +14,10 @@ use super::{
     seen::{Record, Seen, State, replay},
 };
 
-/// How many moments of the past are read back.
+/// The approximate number of past revisions at which all keys are read back.
 const MOMENTS: usize = 40;
 
-/// Each member's watch saw the same; the first one's.
+/// Asserts that the watches at all members received the same events, and returns those events.
 pub fn same_events(watches: &[Vec<Seen>]) -> &[Seen] {
     let (first, others) = watches.split_first().expect("there are watches");
     for (at, other) in (1..).zip(others) {
@@ -27,7 +28,8 @@ pub fn same_events(watches: &[Vec<Seen>]) -> &[Seen] {
     first
 }
 
-/// Each acknowledged write is in the history at its revision, whole, and no value is there twice.
+/// Asserts that each acknowledged write appears completely in `events` at its revision, and that no key was given the
+/// same value twice.
 pub fn acknowledged_are_there(events: &[Seen], record: &Record) {
     let mut by_revision: BTreeMap<i64, Vec<&Seen>> = BTreeMap::new();
     let mut values = BTreeSet::new();
@@ -53,7 +55,8 @@ pub fn acknowledged_are_there(events: &[Seen], record: &Record) {
     }
 }
 
-/// What the events make is what ranges read, at the end and at moments of the past.
+/// Asserts that reading all keys returns the state that `events` produce, at the last revision and at a sample of
+/// earlier ones.
 pub async fn ranges_agree(events: &[Seen], contacts: &[Contact]) {
     let step = events.len().div_ceil(MOMENTS).max(1);
     let mut state = State::new();
@@ -88,7 +91,7 @@ async fn read_all(contact: &Contact, revision: i64) -> State {
     answer.kvs.into_iter().map(decode).map(|kv| (kv.key.clone(), kv)).collect()
 }
 
-/// Leases that nobody kept have ended, and not before their time.
+/// Asserts that each lease that no client renewed has expired, and not before its TTL.
 pub fn abandoned_have_ended(events: &[Seen], record: &Record) {
     let ends: BTreeMap<&[u8], &Seen> =
         events.iter().filter(|s| s.deletes).map(|s| (s.kv.key.as_ref(), s)).collect();
@@ -99,7 +102,7 @@ pub fn abandoned_have_ended(events: &[Seen], record: &Record) {
     }
 }
 
-/// The members agree on everything up to `revision`; the hash.
+/// Asserts that `members` return the same `HashKV` result at `revision`, and returns that hash.
 pub async fn same_hash(cluster: &Cluster, members: &[usize], revision: i64) -> u32 {
     let mut hashes = Vec::new();
     for at in members {
@@ -109,7 +112,7 @@ pub async fn same_hash(cluster: &Cluster, members: &[usize], revision: i64) -> u
             async move { client.hash_kv(pb::HashKvRequest { revision }).await }
         })
         .await;
-        // etcd 3.5.1 does not tell.
+        // etcd 3.5.1 does not report the hash revision.
         assert!([0, revision].contains(&answer.hash_revision), "{answer:?}");
         hashes.push(answer.hash);
     }

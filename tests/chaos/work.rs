@@ -1,4 +1,5 @@
-//! What clients of a chaos run do: every kind of call, over all members, each written down.
+//! The workloads of a chaos run: clients that read, write, hold leases and take locks through all members. Each request
+//! is recorded for the oracles.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
@@ -21,19 +22,19 @@ use judge::history::{Held, HeldKind};
 /// How many keys the writers share.
 const KEYS: usize = 12;
 
-/// A client at its work.
+/// A client of a chaos run that sends random requests until `stop` is set.
 pub struct Worker {
     pub caller: Caller,
     pub contacts: Vec<Contact>,
     pub rng: StdRng,
     pub stop: watch::Receiver<bool>,
-    /// Whom it talks to.
+    /// The position in `contacts` of the member that the client currently uses.
     at: usize,
-    /// The newest revision it has seen.
+    /// The highest revision that the client has seen in a response.
     seen: i64,
-    /// What makes its values unlike all others.
+    /// The number of values that the client has generated, which makes each value unique.
     written: u64,
-    /// When its keys were last changed, as far as it knows; 0 for absent.
+    /// The last mod revision that the client saw for each key, or 0 if the key did not exist.
     known: BTreeMap<String, i64>,
 }
 
@@ -49,7 +50,7 @@ fn op(request: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-/// All keys that begin with it.
+/// Returns the key and range end that select all keys with the prefix `text`.
 pub fn prefix(text: &str) -> (Bytes, Bytes) {
     let mut end = text.as_bytes().to_vec();
     *end.last_mut().expect("it is not empty") += 1;
@@ -76,7 +77,8 @@ impl Worker {
         Self { caller, contacts, rng, stop, at, seen: 1, written: 0, known: BTreeMap::new() }
     }
 
-    /// The member that it talks to: another one now and then, and never one that is known to be down.
+    /// Returns the member for the next request. Occasionally switches to a random member, and avoids or waits for
+    /// members that are known to be down.
     async fn contact(&mut self) -> Contact {
         if self.rng.random_bool(0.1) {
             self.elsewhere();
@@ -96,7 +98,7 @@ impl Worker {
         self.at = self.rng.random_range(0..self.contacts.len());
     }
 
-    /// Takes an answer in; without one, the next member is asked.
+    /// Notes the revision of a response. If the request failed (`None`), switches to a random member.
     fn heard(&mut self, header: Option<&pb::ResponseHeader>) {
         match header {
             Some(header) => self.seen = self.seen.max(header.revision),
@@ -109,7 +111,7 @@ impl Worker {
         timeout(span, self.stop.wait_for(|stop| *stop)).await.is_ok()
     }
 
-    /// Reads and writes until it is told to stop.
+    /// Sends random reads, writes, transactions and compactions until `stop` is set.
     pub async fn work(mut self) {
         while !self.pause(5..40).await {
             match self.rng.random_range(0..100) {
@@ -124,8 +126,8 @@ impl Worker {
         }
     }
 
-    /// Reads at one member until it is told to stop, and waits for its answers however long that takes: what a leader
-    /// says first when it comes back must not be old.
+    /// Sends linearizable reads to the member `home` until `stop` is set. With a long timeout, this checks that the
+    /// first responses of a former leader after a fault are not stale.
     pub async fn stay(mut self, home: Contact) {
         while !self.pause(5..60).await {
             home.ready().await;
@@ -195,7 +197,7 @@ impl Worker {
         self.heard(answer.and_then(|a| a.header).as_ref());
     }
 
-    /// Writes a key if it is as it was last seen, and else looks at it.
+    /// Sends a compare-and-swap: writes a random key if its mod revision is the one last seen, and otherwise reads it.
     async fn swap(&mut self) {
         let key = self.a_key();
         let known = self.known.get(&key).copied().unwrap_or(0);
@@ -221,7 +223,7 @@ impl Worker {
         answer
     }
 
-    /// Several keys in one transaction.
+    /// Sends one transaction with a range, two puts and a delete.
     async fn several(&mut self) {
         let first = self.rng.random_range(0..KEYS);
         let others = [(first + 1) % KEYS, (first + 2) % KEYS].map(key);
@@ -236,7 +238,7 @@ impl Worker {
         self.txn(pb::TxnRequest { success, ..Default::default() }).await;
     }
 
-    /// Far enough behind that most watches don't mind.
+    /// Compacts 1,000 revisions behind the latest one seen, so that few watches are affected. Only client 0 compacts.
     async fn compact(&mut self) {
         let revision = self.seen - 1_000;
         if revision < 1 || self.caller.number != 0 {
@@ -263,7 +265,7 @@ impl Worker {
         self.heard(answer.and_then(|a| a.header).as_ref());
     }
 
-    /// Takes leases with keys, keeps them for a while, and revokes them or leaves them alone.
+    /// Repeatedly grants a lease, attaches keys, renews it for a while, and then revokes it or lets it expire.
     pub async fn rent(mut self) {
         while !self.pause(50..500).await {
             let ttl = self.rng.random_range(1..4);
@@ -286,7 +288,8 @@ impl Worker {
         }
     }
 
-    /// Keeps a lease, or asks for it; whether it is there still, as far as is known.
+    /// Renews the lease `id`, or sometimes only requests its TTL. Returns `false` if a response shows that the lease
+    /// has expired.
     async fn renew(&mut self, id: i64) -> bool {
         let contact = self.contact().await;
         if self.rng.random_bool(0.2) {
@@ -303,13 +306,13 @@ impl Worker {
         answer.is_none_or(|answer| answer.ttl > 0)
     }
 
-    /// Takes a lock as etcd's client library does, again and again: a key on a lease, and the oldest key of the prefix
-    /// has the lock.
+    /// Repeatedly takes a lock as etcd's client library does: each contender puts a key with a lease, and the oldest
+    /// key under the prefix holds the lock.
     pub async fn lock(mut self) {
         while !self.pause(20..200).await {
             let asked = Instant::now();
             let Some(granted) = self.grant(3).await else { continue };
-            // For its holder a lock ends when its lease may have.
+            // The holder must give up the lock at the earliest time at which its lease may expire.
             let expires = asked + Duration::from_secs(granted.ttl.unsigned_abs());
             self.hold(granted.id, expires).await;
             self.revoke(granted.id).await;
@@ -351,7 +354,7 @@ impl Worker {
         let from = self.caller.recorder.now();
         let span = Duration::from_millis(self.rng.random_range(10..1_500));
         sleep_until(expires.min(Instant::now() + span)).await;
-        // As long as it surely was: the lease may be over by now, and the sleep was long.
+        // Record the actual time: the sleep may have overrun, and the lease may have expired meanwhile.
         let until = Some(self.caller.recorder.now());
         let (kind, client) = (HeldKind::Lock, self.caller.number);
         let held = Held { kind, name: "lock/".to_owned(), key, created, lease, client, from, until };

@@ -1,5 +1,5 @@
-//! The `ctl` program as a process: exit codes and sentences without a server, and how it goes about a server that
-//! fails, which here is a scripted one.
+//! Tests `kontiki ctl` as a process: its exit codes and messages without a server, and its retries, failover and
+//! timeouts against a mock gRPC server.
 
 use std::{
     net::SocketAddr,
@@ -96,10 +96,10 @@ async fn a_variable_and_its_flag_conflict() {
     );
 }
 
-/// A server that fails as it is told.
+/// The state of the mock gRPC server: how many requests it still rejects, and which requests it has received.
 #[derive(Default)]
 struct Script {
-    /// Calls to refuse as unavailable before the first that is served.
+    /// The number of `Range` and `Put` requests that the mock server still rejects as unavailable.
     refuse: AtomicU32,
     ranges: AtomicU32,
     puts: AtomicU32,
@@ -164,7 +164,8 @@ impl Kv for Server {
 impl Watch for Server {
     type WatchStream = ReceiverStream<Result<pb::WatchResponse, Status>>;
 
-    /// Answers each stream with one progress notice, ten revisions further each time, and then breaks it.
+    /// Creates the watch, sends one progress notification, and then fails the stream. The notified revision is 10
+    /// higher on each stream.
     async fn watch(
         &self,
         request: Request<Streaming<pb::WatchRequest>>,
@@ -190,7 +191,7 @@ impl Watch for Server {
     }
 }
 
-/// Starts a scripted server; it ends with the test.
+/// Starts a mock gRPC server that rejects its first `refuse` reads or puts. It runs until the test ends.
 async fn serve(refuse: u32) -> (Arc<Script>, SocketAddr) {
     let script = Arc::new(Script { refuse: refuse.into(), ..Script::default() });
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
@@ -222,7 +223,7 @@ async fn reads_are_tried_again_and_writes_are_not() {
 
 #[tokio::test]
 async fn an_endpoint_that_does_not_serve_is_passed_over() {
-    // The system accepts connections for it, though nobody speaks there yet.
+    // The kernel accepts connections on this listener, but nothing responds, as with a server that is still starting.
     let mute = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let starting = mute.local_addr().expect("it is bound").to_string();
     for other in ["127.0.0.1:1", &starting] {
@@ -236,7 +237,7 @@ async fn an_endpoint_that_does_not_serve_is_passed_over() {
     }
 }
 
-/// Health checks parse this, above all when nothing answers.
+/// Health checks parse this JSON output, so it must be printed even when the login gets no response.
 #[tokio::test]
 async fn an_endpoint_that_takes_no_login_is_unhealthy() {
     let flags =
@@ -271,6 +272,6 @@ async fn a_watch_goes_on_where_it_broke_off() {
     within("three notices", stdout.read_exact(&mut seen)).await.expect("three notices");
     assert_eq!(String::from_utf8_lossy(&seen), expect);
     child.kill().await.expect("it runs");
-    // Created at 5 when it was first made; each new stream starts after the last notice.
+    // The first watch has no start revision. Each later one starts after the last progress notification.
     assert_eq!(script.watches.lock().expect("no test panics with it")[..3], [0, 11, 21]);
 }

@@ -1,4 +1,5 @@
-//! `ctl lock`, `elect`, `make-mirror` and `downgrade` with servers: what a script sees of them, as recorded from etcdctl 3.5.1.
+//! Tests `ctl lock`, `elect`, `make-mirror` and `downgrade` as processes against real members. The expected output and
+//! exit codes were recorded from etcdctl 3.5.1.
 
 use std::process::Stdio;
 
@@ -28,7 +29,7 @@ async fn run(server: &Server, words: &[&str]) -> (Option<i32>, String, String) {
     (code, out, err)
 }
 
-/// Starts a command that goes on, and waits for its first lines.
+/// Starts a long-running `ctl` command, and returns the process with its first `lines` lines of output.
 async fn hold(server: &Server, words: &[&str], lines: usize) -> (Child, Vec<String>) {
     let mut child = ctl(server, words).spawn().expect("it runs");
     let mut out = BufReader::new(child.stdout.take().expect("it is piped")).lines();
@@ -66,7 +67,7 @@ async fn places_are_held_and_given_back() {
     assert!(out.starts_with("a/"), "{out}");
     assert_eq!((code, error.as_str()), (Some(17), "Error: exit status 17\n"));
 
-    // Whoever comes second gets the lock when the first is interrupted, not when its lease has run out.
+    // The second contender gets the lock as soon as the first is interrupted, without waiting for the lease to expire.
     let (first, said) = hold(&server, &["lock", "a", "--ttl=600"], 2).await;
     assert!(said[0].starts_with("a/") && said[1].is_empty(), "{said:?}");
     let second = tokio::spawn(async move { (run(&server, &["lock", "a", "echo", "mine"]).await, server) });
@@ -118,7 +119,7 @@ async fn a_holder_fails_when_its_key_is_deleted() {
 #[tokio::test]
 async fn a_lost_lock_ends_the_command_and_its_descendants() {
     let server = Server::start().await;
-    // One process ignores SIGTERM, and one is started by it.
+    // One descendant ignores SIGTERM, and another is started by the SIGTERM handler.
     let script = "trap 'sleep 600 & exit' TERM; (trap '' TERM; echo $ETCD_LOCK_KEY; sleep 600; true) & wait";
     let (deleted, said) = hold(&server, &["lock", "a", "--ttl=600", "--", "sh", "-c", script], 1).await;
     let (expired, _) = hold(&server, &["lock", "b", "--ttl=4", "--", "sh", "-c", script], 1).await;
@@ -186,7 +187,8 @@ async fn a_frozen_endpoint_costs_no_lease_and_no_turn() {
     until("the command's output", async || waiter.stdout() == "mine\n").await;
 }
 
-/// A script may go through a list on its standard input, and lock for each line.
+/// A script may read a list from its standard input and take a lock for each line. The locked command must not consume
+/// that input.
 #[tokio::test]
 async fn a_command_does_not_read_what_ctl_could_read() {
     let server = Server::start().await;
@@ -196,7 +198,7 @@ async fn a_command_does_not_read_what_ctl_could_read() {
     assert_eq!((output.status.code(), &output.stdout[..]), (Some(0), &b""[..]));
 }
 
-/// Waits until a call of this method has come in.
+/// Waits until the server's metrics show that a call of the gRPC `method` has started.
 async fn called(server: &Server, method: &str) {
     let counts = |line: &str| {
         line.starts_with("grpc_server_started_total{") && line.contains(method) && !line.ends_with(" 0")
@@ -204,7 +206,8 @@ async fn called(server: &Server, method: &str) {
     until(method, async || http::get(server.url(), "/metrics").await.lines().any(counts)).await;
 }
 
-/// Only the leader knows what a lease has left. Who asks while there is none hears from the next one.
+/// Only the leader knows a lease's remaining TTL. A keep-alive that is sent while there is no leader gets its response
+/// from the next leader.
 #[tokio::test]
 async fn a_lease_is_renewed_by_the_next_leader() {
     let cluster = Cluster::new(2, |_, member| member).start().await;
@@ -223,7 +226,7 @@ async fn a_lease_is_renewed_by_the_next_leader() {
     assert_eq!(renewed, (Some(0), format!("lease {lease} keepalived with TTL(600)\n"), String::new()));
 }
 
-/// `gateway`, as something between a client and a member that can break.
+/// Starts `kontiki gateway` on `listen`, as a TCP proxy in front of `server` that a test can kill or pause.
 async fn relay(server: &Server, listen: &str) -> Process {
     let flags = format!("gateway start --endpoints={} --listen-addr={listen}", server.address());
     let process = Program::kontiki().line(&flags).spawn();
@@ -261,7 +264,8 @@ async fn who_waits_goes_on_when_the_connection_breaks() {
     let locked = timeout(PATIENCE, lock.wait_with_output()).await.expect("in time").expect("it runs");
     assert_eq!(String::from_utf8_lossy(&locked.stdout), "mine\n", "{locked:?}");
     assert!(see().await.starts_with("e/") && see().await == "two", "it shows each leader once");
-    // The observer may know it first, and a candidate that is interrupted while it waits exits with 1.
+    // Wait for the candidate's own output: the observer may see the result first, and a candidate that is interrupted
+    // while it waits exits with 1.
     let mut said = BufReader::new(elect.stdout.take().expect("it is piped")).lines();
     assert!(matches!(timeout(PATIENCE, said.next_line()).await, Ok(Ok(Some(_)))), "it is elected");
     assert_eq!((interrupt(observer).await, interrupt(elect).await), (Some(0), Some(0)));

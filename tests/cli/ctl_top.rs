@@ -1,4 +1,4 @@
-//! `ctl top` with servers: once, and live in a terminal.
+//! Tests `ctl top` against real members, both as a one-time report and as a live view in a pseudo-terminal.
 
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
 
@@ -17,13 +17,13 @@ use crate::ctl_undo::{assert_fails, run_all};
 
 const LEAVES_THE_SCREEN: &str = "\x1b[?7h\x1b[?25h\x1b[?1049l";
 
-/// A key that would clear the screen, and is no UTF-8.
+/// Puts a key that contains the escape sequence to clear the screen, and is not valid UTF-8.
 async fn put_hostile(ctl: &Program) {
     let key = OsStr::from_bytes(b"/odd/\x1b[2J\xff");
     ctl.clone().arg("put").arg(key).arg("v".repeat(9000)).succeed().await;
 }
 
-/// The entry of a list that has this text in a field.
+/// Returns the element of the JSON array `list` whose `field` equals `text`.
 fn entry<'v>(list: &'v Value, field: &str, text: &str) -> Result<&'v Value, String> {
     let found = list.as_array().and_then(|list| list.iter().find(|entry| entry[field] == text));
     found.ok_or_else(|| format!("no {field} is {text}: {list}"))

@@ -1,4 +1,5 @@
-//! `ctl trial`: what it reports, what it refuses, and that it leaves nothing behind.
+//! Tests `ctl trial`, which adds a temporary Kontiki learner to a cluster, with real processes: its report, the
+//! arguments that it rejects, and that it removes the learner and its files however it ends.
 
 use std::{fs, path::Path};
 
@@ -83,7 +84,7 @@ async fn a_learner_cleans_up_if_the_command_dies_while_it_leaves() {
     let (server, dir, url) = (Server::start().await, tempfile::tempdir().unwrap(), free_url("http"));
     let (command, child, _) = running(&server, dir.path(), &url).await;
     server.signal(Signal::STOP);
-    // This byte asks it to leave.
+    // This byte on its standard input tells the learner to leave the cluster.
     fs::write(format!("/proc/{child}/fd/0"), [0]).unwrap();
     command.kill();
     server.signal(Signal::CONT);

@@ -1,4 +1,5 @@
-//! `ctl undo` with servers.
+//! Tests `ctl undo`, which restores keys to an earlier revision from the cluster's history, a snapshot file or a backup
+//! archive. It runs as a process against real Kontiki and etcd servers.
 
 use std::{ffi::OsStr, io::Write as _, os::unix::ffi::OsStrExt as _, process::Stdio};
 
@@ -35,7 +36,8 @@ async fn grant(server: &Server) -> String {
     succeed(server, "lease grant 10000").await.split(' ').nth(1).expect("no lease ID").into()
 }
 
-/// Puts the keys `k0000` and so on with values of these sizes, `at_once` in a revision. Returns the last revision.
+/// Puts the keys `k0000`, `k0001`, ... with values of the given `sizes`, `at_once` keys per transaction. Returns the
+/// last revision.
 async fn fill(server: &Server, sizes: &[usize], at_once: usize) -> i64 {
     let put = |(n, size): (usize, &usize)| {
         let (key, value) = (format!("k{n:04}").into(), vec![b'a' + (n % 26) as u8; *size].into());
@@ -51,7 +53,7 @@ async fn fill(server: &Server, sizes: &[usize], at_once: usize) -> i64 {
     revision
 }
 
-/// The counts in the last line of `-w json`, without those that are 0.
+/// Returns the non-zero key counts from the last line of the output of `undo -w json`.
 fn counts(output: &str) -> Value {
     let mut line: Value =
         serde_json::from_str(output.lines().last().expect("no output")).expect("invalid JSON");
@@ -116,7 +118,8 @@ Plan:
     assert_eq!(counts(&undo("--yes --lost-lease=detach -w json").await.out), json!({"restored": 2}));
 }
 
-/// The server takes 7 operations and 20 kB at a time. One value fits only without a comparison.
+/// Checks that `undo` splits its writes for a server that accepts 7 operations and 20 kB per transaction. One value
+/// fits only in a request without a comparison, so it is reported as not written.
 async fn adapts_to_the_limits(member: Member) {
     let server = member.line("--max-txn-ops=7 --max-request-bytes=20000").start().await;
     let mut sizes = vec![10; 60];
@@ -254,7 +257,7 @@ async fn the_archive_has_what_was_compacted() {
     assert_eq!(counts(&undo(&server, "--rev 3 --yes -w json").await.out), json!({"restored": 1}));
     assert_eq!(run(&server, "get a z").await.one_line().unwrap(), "a 2 b 1 early 1");
 
-    // This one has a revision 2 of its own.
+    // This other cluster has its own, unrelated revision 2.
     let other = Server::start().await;
     succeed(&other, "put z 1").await;
     assert_fails(&undo(&other, "--rev 2 --yes").await, 1, "--timeline 0001-");
@@ -305,7 +308,8 @@ async fn a_plan_that_would_fill_the_store_writes_nothing() {
     assert!(succeed(&server, "get k --prefix").await == expected);
 }
 
-/// After many small values, the next page would be larger than a response may be, and the plan needs a file.
+/// After many small values, the next page of large values would exceed the response size limit. The plan is also too
+/// large for memory, so it needs a temporary file.
 #[tokio::test]
 async fn large_values_are_read_in_smaller_pages() {
     let server = Server::start().await;

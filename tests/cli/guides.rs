@@ -1,16 +1,16 @@
-//! The guides in `docs/guides` are true: their commands run as they stand there, on the shipped binary under its three names,
-//! and print what the guides say.
+//! Tests the guides in `docs/guides`: their commands run verbatim against the shipped binary, under each of its names,
+//! and must print what the guides say.
 //!
-//! `scenarios.md`, beside this file, has the same form. With `ETCD_BIN`, the path of an etcd with its etcdctl and etcdutl beside it, some of
-//! them also run in its place.
+//! `tests/cli/scenarios.md` has the same format. If `ETCD_BIN` is the path of an etcd binary with etcdctl and etcdutl
+//! beside it, some guides also run with those programs in place of Kontiki.
 //!
-//! Each guide gets namespaces of its own, with a loopback network, an empty `/usr/local` and an empty `/var/lib`; its
-//! processes end with it. That takes root or user namespaces, and `unshare` and `ip`, so the guides are ignored unless
-//! asked for: `cargo test --test cli guides:: -- --ignored`. In a guide:
+//! Each guide runs in its own Linux namespaces, with a loopback network, an empty `/usr/local` and an empty `/var/lib`.
+//! Its processes are killed when it ends. That needs root or user namespaces, `unshare` and `ip`, so these tests are
+//! ignored by default: `cargo test --test cli guides:: -- --ignored`. In a guide:
 //!
-//! - A block marked `sh` is run. A block marked `text` behind it is what it prints; `…` stands for anything.
+//! - A block marked `sh` is run. A following block marked `text` is its expected output, in which `…` matches any text.
 //! - `<!-- after run.md#three-members -->` runs the commands of another guide's section first.
-//! - `<!-- first` begins commands that make what the guide supposes to be there.
+//! - `<!-- first` begins hidden commands that set up what the guide assumes to exist.
 
 use std::{
     fs,
@@ -22,19 +22,21 @@ use std::{
 use support::process::{self, kontiki};
 
 const GUIDES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guides");
-/// Other pages with commands, from the folder of the guides.
+/// The path of the error reference, whose commands are run like a guide's. It is relative to `GUIDES`, as is
+/// `SCENARIOS`.
 const ERRORS: &str = "../reference/errors.md";
 const SCENARIOS: &str = "../../tests/cli/scenarios.md";
-/// It shows Rust and no commands to run here.
+/// The only guide that is not run, because it shows Rust code and no shell commands.
 const EMBEDDING: &str = "embedding.md";
 
-/// Stands between the outputs of two blocks.
+/// The line that is printed after each block of commands, to separate the blocks' outputs.
 const MARK: &str = "=== next block";
 
-/// Makes the namespaces' network and folders.
+/// The shell commands that set up a guide's namespaces: the loopback interface, and an empty `/usr/local` and
+/// `/var/lib`.
 const FURNISH: &str = "ip link set lo up && mount -t tmpfs none /usr/local && mount -t tmpfs none /var/lib";
 
-/// Runs before a guide's commands. Jobs are as in a shell that somebody types into (`-m`).
+/// The shell commands that run before each guide. `-m` turns on job control, as in an interactive shell.
 const PRELUDE: &str = r#"
 set -euo pipefail -m
 cd "$GUIDE"
@@ -47,14 +49,15 @@ fn guide(name: &str) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// Commands, and what they are said to print.
+/// One block of shell commands from a guide, with its expected output if the guide shows any.
 #[derive(Debug, Default)]
 struct Block {
     commands: String,
     prints: Option<String>,
 }
 
-/// The blocks of a guide, or of one section of it.
+/// Parses the command blocks of a guide, or only those of `section`. Includes the setup commands that the guide's HTML
+/// comments name.
 fn blocks(text: &str, section: Option<&str>) -> Vec<Block> {
     let mut blocks = Vec::<Block>::new();
     let mut inside = section.is_none();
@@ -84,7 +87,7 @@ fn blocks(text: &str, section: Option<&str>) -> Vec<Block> {
     blocks
 }
 
-/// Whether `text` is `pattern`, in which `…` stands for anything.
+/// Returns whether `text` matches `pattern`, in which `…` matches any text.
 fn matches(pattern: &str, text: &str) -> bool {
     let mut parts = pattern.split('…');
     let Some(mut rest) = text.strip_prefix(parts.next().unwrap_or_default()) else { return false };
@@ -98,7 +101,7 @@ fn matches(pattern: &str, text: &str) -> bool {
     rest.is_empty()
 }
 
-/// A shell in namespaces of its own.
+/// Returns a command that runs `commands` in bash, in new user, network, mount and PID namespaces.
 fn apart(commands: &str) -> Command {
     let mut process = Command::new("unshare");
     process.args(["--map-root-user", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]);
@@ -106,7 +109,7 @@ fn apart(commands: &str) -> Command {
     process
 }
 
-/// The folder with etcd's programs.
+/// Returns the directory that contains the real etcd, etcdctl and etcdutl.
 fn real_etcd() -> PathBuf {
     process::etcd("etcd").parent().expect("it is the path of a file").to_owned()
 }
@@ -115,7 +118,8 @@ fn follow(name: &str) {
     follow_with(name, None, None);
 }
 
-/// Runs a guide with the servers and clients of other folders than ours. `etcdutl` goes with the server.
+/// Runs the guide `name` and checks its output. If `server` is set, `etcd` and `etcdutl` come from that directory
+/// instead of Kontiki; if `client` is set, `etcdctl` does.
 fn follow_with(name: &str, server: Option<&Path>, client: Option<&Path>) {
     let tried = apart("").output();
     assert!(
@@ -136,7 +140,7 @@ fn follow_with(name: &str, server: Option<&Path>, client: Option<&Path>) {
     }
     match client {
         None => symlink(kontiki(), bin.join("etcdctl")).expect("a link"),
-        // It does not heed the variables for its limits.
+        // The real etcdctl ignores the environment variables for these timeouts, so pass them as flags.
         Some(folder) => script(
             "etcdctl",
             &format!(
@@ -146,7 +150,7 @@ fn follow_with(name: &str, server: Option<&Path>, client: Option<&Path>) {
             ),
         ),
     }
-    // `make build` takes minutes, and this test has its result already.
+    // Stub out `make build`, which takes minutes: the binary is already built.
     script("make", &format!("echo {}", kontiki().display()));
 
     let blocks = blocks(&guide(name), None);
@@ -165,7 +169,7 @@ fn follow_with(name: &str, server: Option<&Path>, client: Option<&Path>) {
     }
 }
 
-/// A guide installs what `$(make build)` names.
+/// A guide installs the file `$(make build)`, so that command must print only the binary's path.
 #[test]
 fn a_build_prints_where_the_binary_is_and_nothing_else() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -183,7 +187,7 @@ fn a_build_prints_where_the_binary_is_and_nothing_else() {
     assert_eq!(fs::read_to_string(binary).expect("the binary"), "what cargo built");
 }
 
-/// The file of the guide that a test is named after.
+/// Returns the file name of the guide that the test named `test` runs.
 fn file(test: &str) -> String {
     format!("{}.md", test.replace('_', "-"))
 }
@@ -225,7 +229,7 @@ fn scenarios() {
     follow(SCENARIOS);
 }
 
-/// Runs a guide with etcd's server in the place of ours, with its client, and with both.
+/// Defines three tests for each guide: with etcd's server in place of Kontiki's, with etcd's client, and with both.
 macro_rules! with_etcd {
     ($($module:ident: $guide:expr,)*) => {
         $(mod $module {

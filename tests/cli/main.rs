@@ -1,4 +1,4 @@
-//! The command lines as processes: `ctl`, `utl`, and the commands that the guides show.
+//! Tests of the command-line tools, run as real processes: `ctl`, `utl`, and the commands that the guides show.
 //!
 //! Tests that need etcd, Go or root are ignored unless asked for: `make test-ignored`.
 #![cfg(not(madsim))]

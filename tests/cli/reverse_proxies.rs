@@ -1,4 +1,5 @@
-//! `ctl`, etcdctl and curl behind real nginx and HAProxy, with default settings unless a test shortens a limit.
+//! Tests that `ctl`, etcdctl and curl work with a member behind real nginx and HAProxy processes. The proxies use their
+//! default settings unless a test lowers a limit.
 
 use std::{env, fs};
 
@@ -32,7 +33,8 @@ struct Proxy {
 }
 
 impl Proxy {
-    /// `settings` are added to nginx's `server` block, or to HAProxy's `listen` section.
+    /// Starts a proxy in front of `upstream`, and waits until it listens. `settings` are added to nginx's `server`
+    /// block, or to HAProxy's `listen` section.
     async fn start(mode: Mode, upstream: &str, settings: &str) -> Self {
         let (address, dir) = (free_address(), tempfile::tempdir().expect("create a directory"));
         let (program, config) = match mode {
@@ -75,10 +77,11 @@ impl Proxy {
     }
 }
 
-/// For a busy machine.
+/// Client timeout flags that are long enough for a busy machine.
 const TIMEOUTS: &str = "--dial-timeout=60s --command-timeout=60s";
 
-/// One process in the foreground. Debian's build has `stream` as a module.
+/// Returns the command and the configuration to run nginx as one foreground process with the configuration `block`.
+/// Loads the `stream` module if it is a separate file, as on Debian.
 fn nginx(block: &str) -> (Program, String) {
     let path = env::var_os("PATH").unwrap_or_default();
     let dir = env::split_paths(&path).find(|dir| dir.join("nginx").exists());
@@ -103,7 +106,7 @@ fn haproxy(mode: &str, address: &str, server: &str, settings: &str) -> (Program,
     (Program::new("haproxy").line("-db -f config"), config)
 }
 
-/// Waits for a complete line with `text`.
+/// Waits until the stdout of `process` has a complete line that contains `text`. Panics if the process exits first.
 async fn printed(mode: Mode, process: &Process, text: &str) {
     until(&format!("{mode:?} passes {text:?} on"), async || {
         assert!(process.status().is_none(), "{mode:?}: {}", process.log());

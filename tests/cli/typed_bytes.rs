@@ -1,6 +1,8 @@
-//! Commands keep the bytes of keys and values, or refuse them. Generated input goes to Kontiki's tools and to etcdctl, at a real etcd.
+//! Tests that commands either preserve the exact bytes of keys and values or reject them. Randomly generated input goes
+//! to Kontiki's tools and to etcdctl, against a real etcd, and the results are compared.
 //!
-//! `SEED=N` generates other input. etcdctl 3.7 has no v2 commands and etcdutl reads no keys, so those are checked by their results.
+//! `SEED=N` generates different input. etcdctl 3.7 has no v2 commands and etcdutl reads no keys, so those commands are
+//! checked by their results alone.
 
 use std::{ffi::OsStr, io::Write as _, os::unix::ffi::OsStrExt as _};
 
@@ -35,7 +37,7 @@ impl Input {
         (0..self.0.random_range(1..7)).flat_map(|_| self.pick(&letters)).copied().collect()
     }
 
-    /// Writes `bytes` in double quotes, with all kinds of escapes.
+    /// Returns `bytes` as a double-quoted string, with a random mix of escape sequences.
     fn quoted(&mut self, bytes: &[u8]) -> Vec<u8> {
         let mut typed = Vec::new();
         for chunk in bytes.utf8_chunks() {
@@ -54,7 +56,8 @@ impl Input {
         [b"\"", &typed[..], b"\""].concat()
     }
 
-    /// Writes `bytes` as one word of a line.
+    /// Returns `bytes` as one word of an interactive input line: bare, single-quoted or double-quoted, chosen at random
+    /// among the valid forms.
     fn word(&mut self, bytes: &[u8]) -> Vec<u8> {
         let lacks = |set: &[u8]| !bytes.iter().any(|byte| set.contains(byte));
         let is_blank = String::from_utf8_lossy(bytes).trim().is_empty();
@@ -75,7 +78,7 @@ fn etcdctl_keeps(line: &[u8]) -> bool {
     std::str::from_utf8(line).is_ok_and(|line| line.trim_end() == line.trim_ascii_end())
 }
 
-/// Starts etcd. Returns it with `kontiki ctl` and etcdctl.
+/// Starts a real etcd, and returns it with two clients for it: `kontiki ctl` and etcdctl.
 async fn start() -> (Server, [Program; 2]) {
     let server = Member::new().binary(etcd("etcd")).flag("--unsafe-no-fsync").start().await;
     let tools = [server.ctl(), Program::new(etcd("etcdctl")).args(["--endpoints", server.url()])];
@@ -101,7 +104,8 @@ async fn drain(server: &Server) -> Pairs {
     kvs.map(|kv| (kv.key.to_vec(), kv.value.to_vec())).collect()
 }
 
-/// What a transaction of one operation stores.
+/// Runs `txn` with `line` as its only operation, then deletes and returns the stored keys and values. Asserts that the
+/// command failed exactly if it stored nothing.
 async fn stored_by(server: &Server, tool: &Program, line: &[u8]) -> Pairs {
     let output = tool.clone().arg("txn").stdin([b"\n", line, b"\n\n\n"].concat()).run().await;
     let stored = drain(server).await;

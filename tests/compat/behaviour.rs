@@ -1,6 +1,8 @@
-//! Successful calls of the methods for which the generated sessions have none, or none with content to compare.
+//! Tests successful calls of the gRPC methods that the random sessions in `generated` never call successfully, or never
+//! with a response worth comparing.
 //!
-//! Each scenario runs on Kontiki, and as an ignored test on a real etcd, which shows that etcd behaves the same.
+//! Each scenario runs on real Kontiki members, and as an ignored test on a real etcd, which shows that etcd behaves the
+//! same.
 
 use std::path::Path;
 
@@ -22,10 +24,11 @@ use support::{
     wait::{eventually, until, within},
 };
 
-/// Makes the two tests of each scenario, and [`METHODS`].
+/// Defines two tests for each scenario, one on Kontiki and one on etcd, and the constant [`METHODS`].
 macro_rules! scenarios {
     ($($(#[$attribute:meta])* $name:ident: $($method:literal),+;)*) => {
-        /// The methods that the scenarios call. [`assert_served`] checks that against the members' metrics.
+        /// The gRPC methods that the scenarios call successfully. [`assert_served`] confirms each call in the members'
+        /// metrics.
         pub const METHODS: &[&str] = &[$($($method),+),*];
 
         $(mod $name {
@@ -84,7 +87,8 @@ async fn assert_served(cluster: &Cluster, methods: &[&str]) {
     }
 }
 
-/// Members that accept a change of the membership at once. No election interrupts a scenario on a busy machine.
+/// Starts `count` members of `binary` that accept membership changes immediately. A long election timeout keeps
+/// elections from interrupting a scenario on a busy machine.
 async fn start(binary: &Path, count: usize) -> Cluster {
     let flags = "--strict-reconfig-check=false --election-timeout=3000 --bcrypt-cost=4";
     Cluster::new(count, |_, member| member.binary(binary).line(flags)).start().await
@@ -99,13 +103,13 @@ async fn id(server: &Server) -> u64 {
     status(server).await.header.expect("a header").member_id
 }
 
-/// The numbers of the leader and of a follower.
+/// Returns the positions in `cluster` of the leader and of one follower.
 async fn leader_and_follower(cluster: &Cluster) -> (usize, usize) {
     let leader = cluster.leader().await;
     (leader, (leader + 1) % cluster.members.len())
 }
 
-/// The peer URLs of a member, and whether it is a learner.
+/// Returns the peer URLs of the member `id` and whether it is a learner, or `None` if `members` does not list it.
 fn entry(members: &[pb::Member], id: u64) -> Option<(Vec<String>, bool)> {
     members.iter().find(|member| member.id == id).map(|member| (member.peer_ur_ls.clone(), member.is_learner))
 }
@@ -129,7 +133,7 @@ async fn a_learner_joins_at_its_new_url_and_is_promoted(binary: &Path) -> Cluste
 
     cluster.spawn(n).ready().await;
     assert!(status(&cluster[n]).await.is_learner);
-    // It is refused until the learner has caught up.
+    // The promotion is rejected until the learner has caught up.
     let promote = async || client.member_promote(pb::MemberPromoteRequest { id }).await;
     let promoted = eventually("MemberPromote", promote).await.into_inner();
     assert_eq!((promoted.members.len(), entry(&promoted.members, id)), (2, Some((urls, false))));
@@ -165,7 +169,8 @@ async fn leadership_moves_to_the_transferee(binary: &Path) -> Cluster {
     cluster
 }
 
-/// `Hash` covers the whole backend, so its value is not etcd's.
+/// Checks that `Hash` changes only with writes. It covers the whole backend, so its value differs between Kontiki and
+/// etcd and is not compared.
 async fn the_hash_changes_with_a_write_and_not_with_a_read(binary: &Path) -> Cluster {
     let cluster = start(binary, 1).await;
     let mut client = MaintenanceClient::new(cluster[0].channel());
@@ -266,7 +271,8 @@ async fn a_proclaimed_value_is_read_and_observed(binary: &Path) -> Cluster {
     cluster
 }
 
-/// Only a cluster that came from a later etcd has a version that Kontiki can lower.
+/// Checks that `Downgrade` lowers the cluster version. The cluster starts on etcd 3.7, because only a cluster that came
+/// from a later etcd has a version that Kontiki can lower.
 async fn a_downgrade_lowers_the_cluster_version(binary: &Path) -> Cluster {
     let mut cluster = start(&etcd("etcd"), 1).await;
     let url = cluster[0].url().to_owned();

@@ -1,6 +1,7 @@
-//! Random choices that are the same for the same seed, on any machine.
+//! A small seeded random generator for the compatibility tests that generate requests. The same seed gives the same
+//! choices on any machine, so recorded responses stay valid.
 
-/// SplitMix64.
+/// A SplitMix64 random number generator. The field is its state, initially the seed.
 pub struct Dice(pub u64);
 
 impl Dice {

@@ -1,6 +1,8 @@
-//! The JSON gateway beside etcd's: `fixtures/gateway.txt` has requests and what etcd 3.5.1 answered, to the byte.
+//! Tests that the JSON gateway of a real member responds as etcd's does. `fixtures/gateway.txt` holds the requests,
+//! with the exact responses of etcd 3.5.1.
 //!
-//! `KONTIKI_SHOW=1` prints each answer that differs and goes on, for whoever adds to the file.
+//! When you add cases to the file, `KONTIKI_SHOW=1` prints every response that differs instead of stopping at the
+//! first.
 
 use std::env;
 
@@ -17,13 +19,14 @@ use tokio::{net::TcpStream, time::timeout};
 
 use crate::own::OWN;
 
-/// One request of the file: `METHOD PATH | HEADER: VALUE`, its body, and what follows.
+/// One case of `fixtures/gateway.txt`: a request's head (`METHOD PATH | HEADER: VALUE`) and body, and etcd's response.
 struct Case<'f> {
     head: &'f str,
     body: &'f str,
-    /// Sent once the first line of a stream has come.
+    /// Further requests, as (head, body), to send after the first line of the streamed response has arrived.
     meanwhile: Vec<(&'f str, &'f str)>,
-    /// `STATUS`, `STATUS lines` for a stream of which these lines are the first, or `any`.
+    /// The expected HTTP status. `STATUS lines` means a stream of which only the first lines are compared, and `any`
+    /// accepts every response.
     expected: &'f str,
     answer: Vec<&'f str>,
 }
@@ -46,7 +49,8 @@ fn case(text: &str) -> Case<'_> {
     Case { head, body, meanwhile, expected, answer: lines.collect() }
 }
 
-/// What differs from one cluster to the next: long numbers, and these fields.
+/// Returns `line` with the values masked that differ between clusters: long numbers such as ids, hashes, and the fields
+/// in `OWN`.
 fn masked(line: &str) -> String {
     // The recordings are of etcd 3.5, whose status lacks these fields.
     let mut text =
@@ -72,7 +76,8 @@ fn masked(line: &str) -> String {
     parts.concat()
 }
 
-/// An answer to one request, on a connection of its own.
+/// Sends one HTTP/1.1 request on a new connection, and returns the response. Each placeholder in `saved` is replaced by
+/// its value in the headers and the body.
 async fn ask(
     server: &Server,
     head: &str,
@@ -97,7 +102,7 @@ async fn ask(
     timeout(PATIENCE, sender.send_request(request)).await.expect("in time").expect("an answer")
 }
 
-/// The next line of a body; None at its end.
+/// Returns the next line of a response body, or `None` at its end. `buffer` keeps the unread bytes between calls.
 async fn next_line(body: &mut Incoming, buffer: &mut Vec<u8>) -> Option<String> {
     loop {
         if let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
@@ -114,7 +119,7 @@ async fn next_line(body: &mut Incoming, buffer: &mut Vec<u8>) -> Option<String> 
 async fn answers_are_etcds() {
     let file = include_str!("../fixtures/gateway.txt");
     let server = Member::new().name("g1").flag("--bcrypt-cost=4").start().await;
-    // Tokens as `$1`, `$3`, and the member that was added as `$m`.
+    // Placeholders for later requests: `$1`, `$2`, ... for the tokens, and `$m` for the id of the added member.
     let mut saved = Vec::new();
     let mut differ = Vec::new();
     for case in cases(file) {

@@ -1,5 +1,6 @@
-//! Walks etcd's interface, `fixtures/wire.txt`: each method and JSON path has a route, each field has its number and type,
-//! and each method has a test of what a successful call returns.
+//! Checks Kontiki against the list of etcd's API in `fixtures/wire.txt`. A real member must route each gRPC method and
+//! JSON path, each protobuf field must have etcd's number and type, and each method must have a test of a successful
+//! response.
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -16,7 +17,7 @@ use crate::{behaviour, contract, generated};
 const INTERFACE: &str = include_str!("../fixtures/wire.txt");
 const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// A field's tag without its value: no message, so that each method answers at once.
+/// An invalid protobuf message: a field's tag without its value. Every method that exists rejects it immediately.
 const BROKEN: &[u8] = &[0x08];
 
 async fn grpc_serves(server: &Server, method: &str) -> bool {
@@ -47,7 +48,7 @@ async fn json_serves(server: &Server, path: &str) -> bool {
     }
 }
 
-/// Each gRPC path, with its paths in the JSON gateway.
+/// Returns the path of each of etcd's gRPC methods, with its paths in the JSON gateway.
 fn methods() -> impl Iterator<Item = (&'static str, Vec<&'static str>)> {
     INTERFACE.lines().filter(|line| line.starts_with('/')).map(|line| {
         let mut words = line.split(' ');
@@ -68,10 +69,11 @@ async fn each_method_answers() {
     assert!(missing.is_empty(), "these have no route: {missing:?}");
 }
 
-/// The generated sessions leave the content of these responses out of the comparison.
+/// The methods whose response content the generated sessions mask, so those sessions don't count as a test of them.
 const MASKED: [&str; 2] = ["/etcdserverpb.Maintenance/Hash", "/etcdserverpb.Maintenance/Snapshot"];
 
-/// Successful calls that only a contract session has: the method, the session, and a part of etcd's response.
+/// The methods whose successful call only a contract session tests, as (method, session name, text in etcd's recorded
+/// response).
 const IN_CONTRACT: [(&str, &str, &str); 3] = [
     ("/etcdserverpb.Maintenance/Snapshot", "upkeep", "OK sound true hash true"),
     ("/grpc.health.v1.Health/Check", "protocol", "check Serving"),

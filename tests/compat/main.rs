@@ -1,4 +1,5 @@
-//! Compatibility with etcd: the same responses over gRPC and JSON, and clusters with members of both kinds.
+//! Tests of compatibility with etcd: Kontiki must give the same responses over gRPC and JSON, and must work in one
+//! cluster with etcd members.
 //!
 //! Tests that need a real etcd are ignored unless asked for: `make test-ignored`.
 #![cfg(not(madsim))]

@@ -1,6 +1,8 @@
-//! What two clusters answer differently after the same requests.
+//! Lists the response fields whose values differ between two clusters even after the same requests. The tests in
+//! `gateway` and `generated` mask them before comparing with etcd.
 
-/// Fields of the JSON gateway with sizes, places in the log, versions, secrets, and what is on the disk.
+/// The JSON response fields that are not compared with etcd's: database sizes, Raft terms and indices, versions, tokens
+/// and snapshot contents.
 pub const OWN: [&str; 15] = [
     "raft_term",
     "raftTerm",

@@ -1,4 +1,5 @@
-//! `copy-v2`.
+//! Tests `kontiki ctl copy-v2`, which copies v2 keys into the v3 store, against real members: TTLs, conflicts, hidden
+//! keys, and a source with its own TLS and users.
 
 use serde_json::Value;
 use support::{
@@ -15,7 +16,7 @@ async fn run_all(program: &Program, lines: &[&str]) {
     }
 }
 
-/// A v3 key's value, its lease, and the TTL that the lease was granted for.
+/// Returns the value of a v3 key, the id of its lease, and the granted TTL of that lease.
 async fn v3_key(server: &Server, key: &str) -> (String, i64, i64) {
     let json = async |line: String| -> Value {
         serde_json::from_str(&server.ctl().line(&line).arg("-wjson").succeed().await).expect("invalid JSON")

@@ -1,5 +1,6 @@
-//! The files in `scripts` hold shell commands, and what etcdctl 3.5.1 printed for them with etcd 3.5.1. To record them, name
-//! a directory that has these two binaries:
+//! Tests that `kontiki ctl` with `ETCDCTL_API=2` prints what etcdctl prints. The golden files in `scripts` hold shell
+//! commands, and the output of etcdctl 3.5.1 against etcd 3.5.1. To record them, name a directory that has these two
+//! binaries:
 //!
 //! ```text
 //! RECORD_WITH=DIRECTORY UPDATE_GOLDENFILES=1 cargo test --workspace --test cli ctl2::recorded
@@ -21,7 +22,8 @@ use support::{
     wait::{block_on, until},
 };
 
-/// `interrupted N ARGUMENTS` sends SIGINT to a command when it has printed N lines.
+/// The shell functions that the scripts can use. `interrupted N ARGUMENTS` sends SIGINT to a command after it has
+/// printed N lines.
 const PRELUDE: &str = r#"
 etcdctl() { "$CTL" --timeout 60s --total-timeout 60s "$@"; }
 interrupted() {
@@ -30,7 +32,8 @@ interrupted() {
 }
 "#;
 
-/// What differs from run to run. Usage texts and the warning are ours.
+/// Patterns and their replacements for output that is not compared: values that vary between runs, and Kontiki's own
+/// usage texts and warning.
 const MASKS: [(&str, &str); 6] = [
     (r"(?s)NAME:\n.*", "(usage)\n"),
     (r"\b[0-9a-f]{12,16}\b", "ID"),

@@ -1,4 +1,5 @@
-//! Failover, timeouts, redirects, TLS, SRV records and backups, which the recorded scripts can't show.
+//! Tests the parts of the v2 `ctl` that the recorded scripts can't cover, with mock endpoints and real members:
+//! failover, timeouts, redirects, TLS, SRV records and backups.
 
 use std::sync::{Arc, Mutex};
 
@@ -15,7 +16,7 @@ type Requests = Arc<Mutex<Vec<String>>>;
 
 const EVENT: &str = "200 OK\r\n\r\n{\"action\":\"set\",\"node\":{\"key\":\"/k\",\"value\":\"v\"}}";
 
-/// An endpoint that sends these responses in turn, and then no more.
+/// Starts a mock HTTP endpoint that sends `responses`, one per connection, and then stays silent. Returns its URL.
 async fn mock(responses: Vec<String>, requests: &Requests) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("listen");
     let url = format!("http://{}", listener.local_addr().expect("get the address"));

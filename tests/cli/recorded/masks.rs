@@ -1,15 +1,16 @@
-//! Makes alike what differs from run to run: ids, times, sizes, places in raft's log, and the order of what has none.
+//! Normalizes recorded and actual etcdctl output so that `replay` can compare them. It masks what varies between runs:
+//! ids, times, sizes, Raft terms and indices, and the order of unordered items.
 
 use std::sync::LazyLock;
 
 use regex::{Captures, Regex};
 use serde_json::{Map, Value};
 
-/// What to look for, and what to put there.
+/// The masks applied to each line of output, as (pattern, replacement).
 static RULES: LazyLock<Vec<(Regex, &'static str)>> = LazyLock::new(|| {
     let rules = [
         (r"localhost:", "127.0.0.1:"),
-        // Later versions say it.
+        // Later etcd versions print these additions.
         (r"added as learner to", "added to"),
         (r#","storageVersion":"3\.5\.0","dbSizeQuota":\d+,"downgradeInfo":\{\}"#, ""),
         (r#","hash_revision":\d+|,"CancelReason":"""#, ""),
@@ -45,8 +46,8 @@ static RULES: LazyLock<Vec<(Regex, &'static str)>> = LazyLock::new(|| {
     rules.map(|(pattern, text)| (Regex::new(pattern).expect("it is one"), text)).into()
 });
 
-/// Lines that say nothing here: progress, how often a call was tried, what a shell without a terminal complains of, what etcd notes before it reads its
-/// flags, and headers of HTTP, which come in any order.
+/// Matches the output lines that are not compared: progress bars, retry counts, `stty` errors without a terminal,
+/// etcd's log line before it parses its flags, and HTTP headers, whose order varies.
 static NOISE: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(
         r#"(?i)^\r.*%|^<\d+ more such|^stty: |"msg":"Running: "|^(access-control|content|x-content|grpc-metadata|date)[a-z-]*: .*\r$"#,
@@ -64,7 +65,8 @@ const ADDED_FIELDS: [&str; 6] = [
     "DowngradeEnabled",
 ];
 
-/// Revisions, in records whose history is not whole.
+/// Matches revisions in the output. They are masked for recordings that don't contain every write of the original
+/// session.
 static REVISIONS: LazyLock<Regex> = LazyLock::new(|| {
     let names = r#""((?:Prev)?(?:revision|create_revision|mod_revision|CreateRevision|ModRevision|Revision))" ?: ?\d+"#;
     Regex::new(&format!(
@@ -73,12 +75,12 @@ static REVISIONS: LazyLock<Regex> = LazyLock::new(|| {
     .expect("it is one")
 });
 
-/// An output whose parts can be compared.
+/// Returns `text` with everything masked that varies between runs. If `revisions` is true, revisions are masked too.
 pub fn masked(text: &str, revisions: bool) -> String {
     let mut lines = Vec::new();
     let mut usage = false;
     for line in text.split('\n') {
-        // Usage texts are ours; the recordings leave theirs out.
+        // Kontiki has its own usage texts, and the recordings omit etcdctl's.
         if line.starts_with("<usage block") || line == "NAME:" || line == "Usage:" {
             usage = true;
             lines.push("usage".to_owned());
@@ -92,14 +94,14 @@ pub fn masked(text: &str, revisions: bool) -> String {
         }
         lines.push(masked_line(line, revisions));
     }
-    // How often a call was tried, and how many leases are left, is a matter of time.
+    // The number of retries and the number of remaining leases depend on timing.
     let several = |line: &str| line.starts_with("log:") || line == "ID" || line == "\"ID\" : ID";
     lines.dedup_by(|next, last| next == last && several(next));
     lines.join("\n")
 }
 
 fn masked_line(line: &str, revisions: bool) -> String {
-    // The recorder cut stacks off, and the end of the line with them.
+    // The recorder truncated stack traces, and with them the end of the JSON line.
     let whole = line.split_once(r#","stacktrace":"<trimmed"#).map(|(event, _)| format!("{event}}}"));
     if let Ok(Value::Object(event)) = serde_json::from_str(whole.as_deref().unwrap_or(line))
         && event.contains_key("level")
@@ -118,7 +120,7 @@ fn masked_line(line: &str, revisions: bool) -> String {
     line
 }
 
-/// The parts of an output in one order, if some of them come as their ids do.
+/// Splits `text` into words and sorts them, to compare output whose order depends on ids.
 pub fn sorted(text: &str) -> String {
     let mut words: Vec<_> =
         text.split([',', '{', '}', '[', ']', '"', '\n', ' ']).filter(|word| !word.is_empty()).collect();
@@ -126,19 +128,21 @@ pub fn sorted(text: &str) -> String {
     words.join(" ")
 }
 
-/// What a line of etcdctl's log says, without times, places and addresses.
+/// Returns the comparable fields of one JSON log line of etcdctl, without timestamps, source locations and addresses.
 fn event_text(mut event: Map<String, Value>) -> String {
     event
         .retain(|name, _| ["level", "msg", "error", "environment-variable", "path"].contains(&name.as_str()));
     Value::Object(event).to_string()
 }
 
-/// A protobuf message as text, with its long numbers as ids.
+/// Renders protobuf output as text, so that the ids in it can be masked. Bytes that are not a protobuf message are read
+/// as UTF-8.
 pub fn message(bytes: &[u8]) -> String {
     fields(bytes).unwrap_or_else(|| String::from_utf8_lossy(bytes).into_owned())
 }
 
-/// The fields of a message, if it is one to its last byte.
+/// Renders the protobuf fields in `bytes` as `number=value` pairs. Returns `None` unless all of the bytes parse as a
+/// message.
 fn fields(mut bytes: &[u8]) -> Option<String> {
     use prost::encoding::{WireType, decode_key, decode_varint};
 

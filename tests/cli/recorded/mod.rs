@@ -1,6 +1,8 @@
-//! What etcdctl 3.5.1 printed with an etcd 3.5.1, command by command, in the same order here: through a link to the one
-//! binary, with its own server. `tests/fixtures/ctl` has the recordings; ids, times and sizes are masked, and so are
-//! usage texts, which are ours. What differs on purpose stands here with its reason.
+//! Tests that `kontiki ctl` prints what etcdctl prints. It replays recorded sessions of etcdctl 3.5.1 with etcd 3.5.1,
+//! command by command, using links to the Kontiki binary as both client and server.
+//!
+//! The recordings are in `tests/fixtures/ctl`. Ids, times, sizes and usage texts are masked. Each test lists its
+//! intended differences with their reasons.
 
 mod masks;
 mod replay;
@@ -14,7 +16,7 @@ macro_rules! records {
     };
 }
 
-/// A recording with one member, and nothing beside it.
+/// The defaults of a `Recording`: all records, one member, no extra setup and no expected differences.
 const PLAIN: Recording = Recording {
     records: "",
     range: ("001", "999"),
@@ -33,7 +35,7 @@ const PORTS: &str = "it takes the ports 2379 and 2380, which somebody else may h
 #[test]
 fn keys() {
     let different = &[("023", "arguments after the value get a warning")];
-    // It stands for what 023 writes.
+    // This replaces the write of record 023, which is skipped.
     let before = &[("024", "etcdctl put a b c")];
     replay(&Recording { records: records!("kv"), before, different, ..PLAIN });
 }
@@ -45,7 +47,7 @@ fn transactions() {
         ("049", "a bad operation prints no usage"),
         ("050", "single quotes keep the whole word"),
     ];
-    // It stands for what 050 writes.
+    // This replaces the write of record 050, which is skipped.
     let before = &[("051", "etcdctl put q x")];
     replay(&Recording { records: records!("txn"), before, different, ..PLAIN });
 }
@@ -82,7 +84,7 @@ fn maintenance() {
 
 #[test]
 fn members() {
-    // Not each format shows the id of a new member.
+    // Some output formats don't show the id of an added member, so look it up.
     let before = &[
         ("010", "b0fc9743d8418906: etcdctl member list | grep unstarted | cut -d, -f1"),
         ("014", "c09298b7bbceaf1e: etcdctl member list | grep unstarted | cut -d, -f1"),
@@ -198,7 +200,7 @@ fn checks_and_mirrors() {
         ("019", "etcdctl put /etcdctl-check-perf/x y; etcdctl put /etcdctl-check-datascale/x y"),
         ("022", "etcdctl del /etcdctl-check- --prefix"),
     ];
-    // A mirror watches once it has copied what is there.
+    // Wait for the mirror's watch, which it creates after it has copied the existing keys.
     let during = &[("003", "true"), ("006", "true"), ("008", "true"), ("010", "true")];
     let different = &[
         ("013", "it takes half a minute"),
@@ -256,7 +258,8 @@ fn servers_that_do_not_start() {
     replay(&Recording { range: ("073", "093"), first: &[], different, ..GLOBAL });
 }
 
-/// Makes the member at a port lead, as it did in the recording.
+/// Expands to a shell command that transfers leadership to the member at the client port `$port`, to match the
+/// recording.
 macro_rules! lead {
     ($port:literal) => {
         concat!(
@@ -284,7 +287,8 @@ fn three_members() {
         lead!("32379"),
     ];
     let before = &[
-        // A member adds others only when it has been connected to all for five seconds, and any of the three may be asked.
+        // A member accepts `member add` only after five seconds of connection to all peers, and any of the three may
+        // get the request.
         (
             "038",
             "for at in 127.0.0.1:12379 127.0.0.1:22379 127.0.0.1:32379; do \
@@ -321,7 +325,7 @@ fn three_members() {
     replay(&Recording { records, first, before, different, revisions, unordered, ..PLAIN });
 }
 
-/// What was under `tls/`.
+/// A shell script that creates the certificates and keys that the recorded commands expect under `tls/`.
 const CERTIFICATES: &str = r#"
     mkdir tls; cd tls; new="-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes"
     for ca in ca ca2; do openssl req -x509 $new -subj /CN=$ca -keyout $ca.key -out $ca.pem; done

@@ -1,4 +1,5 @@
-//! Runs the records of a file, and compares.
+//! Replays a recorded etcdctl session on a `Stage`, and compares each command's exit code and masked output with the
+//! recording. A record is one command with its results.
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},
@@ -20,35 +21,36 @@ use super::{
     stage::Stage,
 };
 
-/// How the recorder noted a process that a signal ended.
+/// The exit code that the recordings give to a process that a signal terminated.
 const SIGNALLED: i64 = -2;
 
-/// A client that can't connect says why at its deadline. On a busy machine the deadline may come before the first attempt
-/// has failed, so such a record is run again.
+/// The text with which a client reports, at its deadline, why it can't connect. On a busy machine the deadline may pass
+/// before the first attempt fails, so a command that lacks the text is run again.
 const CONNECTION_ERROR: &str = "last connection error";
 const RETRIES: usize = 5;
 
-/// Records of a file, and what goes with them. Each line that stands with a number goes with the record of that number.
+/// A recorded etcdctl session, with the setup needed to replay it and its expected differences. Each recorded command
+/// (a record) has a three-digit number, by which the fields refer to it.
 pub struct Recording {
-    /// The file.
+    /// The contents of the recording's file, with one JSON record per line.
     pub records: &'static str,
-    /// The numbers of the first and the last record.
+    /// The numbers of the first and the last record to replay.
     pub range: (&'static str, &'static str),
-    /// What is done before the first record; see [`Stage::prepare`].
+    /// The setup lines to run before the first record; see [`Stage::prepare`].
     pub first: &'static [&'static str],
-    /// What is done before a record.
+    /// The setup lines to run before specific records, as (record number, line).
     pub before: &'static [(&'static str, &'static str)],
-    /// What is done while it runs, once its watches are there.
+    /// The lines to run while a record's command is running, once its watches exist, as (record number, line).
     pub during: &'static [(&'static str, &'static str)],
-    /// Records that can't be the same, one or several (`001-003`), and why.
+    /// The records that are skipped because they can't match, as (number or range such as `001-003`, reason).
     pub different: &'static [(&'static str, &'static str)],
-    /// Whether all revisions come from records, so that they can be compared.
+    /// Whether revisions are compared. That is possible only if the replay repeats every write of the original session.
     pub revisions: bool,
-    /// Whether the parts of an answer come in the order of ids, which differ.
+    /// Whether the order within each output is ignored, because it depends on ids that differ between runs.
     pub unordered: bool,
 }
 
-/// What a command did, made comparable.
+/// The exit code and the masked stdout and stderr of a command.
 #[derive(Debug, PartialEq, Eq)]
 struct Done {
     code: i64,
@@ -56,7 +58,8 @@ struct Done {
     err: String,
 }
 
-/// Runs all records in their order, and panics with those that differ.
+/// Replays the records of `recording` in order. Prints those whose results differ, and panics at the end if there are
+/// any.
 pub fn replay(recording: &Recording) {
     let mut stage = Stage::new();
     recording.first.iter().for_each(|line| stage.prepare(line));
@@ -88,7 +91,7 @@ pub fn replay(recording: &Recording) {
     assert_eq!(differ, 0, "so many records differ");
 }
 
-/// The lines that go with a record.
+/// Returns the lines of `all` that belong to the record numbered `id`.
 fn lines<'l>(
     all: &'l [(&'static str, &'static str)],
     id: &'l str,
@@ -96,7 +99,7 @@ fn lines<'l>(
     all.iter().filter(move |(number, _)| *number == id).map(|(_, line)| *line)
 }
 
-/// Runs a record; what it should have done, and what it did.
+/// Runs the command of one record, and returns (recorded result, actual result), both masked.
 fn compare(stage: &mut Stage, recording: &Recording, id: &str, record: &Value) -> (Done, Done) {
     let field = |name: &str| record[name].as_str().unwrap_or_default();
     let binary = record.get("stdout_b64").map(|bytes| STANDARD.decode(bytes.as_str().expect("a text")));
@@ -118,7 +121,7 @@ fn compare(stage: &mut Stage, recording: &Recording, id: &str, record: &Value) -
         Some(_) => Some(Signal::INT),
         None => record["exit"].is_string().then_some(Signal::INT),
     };
-    // A signal is for the command itself, not for the shell.
+    // Use `exec`, so that the signal reaches the command and not the shell.
     let line = if stopped_by.is_some() { format!("exec {}", field("cmd")) } else { field("cmd").to_owned() };
     let late = [field("stdout"), field("stderr")].iter().any(|text| text.contains("deadline exceeded"));
     let mut command = stage.command(&line, !late);
@@ -132,16 +135,16 @@ fn compare(stage: &mut Stage, recording: &Recording, id: &str, record: &Value) -
     }
     let mut child = command.stdin(Stdio::piped()).spawn().expect("it starts");
     let mut input = child.stdin.take().expect("it is taken once");
-    // It may end without reading.
+    // The command may exit without reading its input.
     let _ = input.write_all(stage.here(field("stdin")).as_bytes());
-    // Who is to be stopped goes on reading until then.
+    // Keep stdin open for a command that is to be stopped by a signal.
     let input = stopped_by.is_some().then_some(input);
     let (out, err) = (printed(child.stdout.take()), printed(child.stderr.take()));
     if watched {
         stage.await_watchers(watches);
     }
     lines(recording.during, id).for_each(|line| stage.prepare(line));
-    // What ends by itself may take its time.
+    // Allow more time for a command that exits by itself.
     let patience = if stopped_by.is_some() { PATIENCE } else { 5 * PATIENCE };
     let stopped = stopped_by.is_some();
     let out = gather(&out, patience, |out| stopped && mask(&shown(out)) == wanted.out);
@@ -158,7 +161,7 @@ fn compare(stage: &mut Stage, recording: &Recording, id: &str, record: &Value) -
 
     let mut found = Done { code, out: mask(&shown(&out)), err: mask(&err) };
     if field("note").contains("run on a pty") {
-        // A terminal shows both in one, and ends lines in its own way.
+        // A terminal merges stdout and stderr, and ends lines with CR LF.
         wanted.out = wanted.out.replace('\r', "");
         found.out += &std::mem::take(&mut found.err);
     }
@@ -168,7 +171,7 @@ fn compare(stage: &mut Stage, recording: &Recording, id: &str, record: &Value) -
     (wanted, found)
 }
 
-/// What a pipe brings, line by line.
+/// Reads `pipe` on a new thread, and returns a channel that receives its lines.
 fn printed(pipe: Option<impl std::io::Read + Send + 'static>) -> Receiver<Vec<u8>> {
     let mut pipe = BufReader::new(pipe.expect("it is taken once"));
     let (sender, receiver) = channel();
@@ -183,7 +186,8 @@ fn printed(pipe: Option<impl std::io::Read + Send + 'static>) -> Receiver<Vec<u8
     receiver
 }
 
-/// All that comes until the pipe is closed, or until it is `enough`.
+/// Collects output from `lines` until the pipe closes, `enough` accepts the output so far, or no line arrives within
+/// `patience`.
 fn gather(lines: &Receiver<Vec<u8>>, patience: Duration, enough: impl Fn(&[u8]) -> bool) -> Vec<u8> {
     let mut all = Vec::new();
     while !enough(&all) {
@@ -195,7 +199,7 @@ fn gather(lines: &Receiver<Vec<u8>>, patience: Duration, enough: impl Fn(&[u8]) 
     all
 }
 
-/// How it ended.
+/// Waits for `child` to exit, and returns its exit code, or `SIGNALLED` if a signal terminated it.
 fn end(child: &mut Child) -> i64 {
     let status = child.wait().expect("it ends");
     status.code().map_or(SIGNALLED, i64::from)

@@ -1,4 +1,5 @@
-//! Where the records are run: a folder, servers, and what ports and ids are called here.
+//! The environment in which `replay` runs recorded etcdctl commands: a temporary directory, running members, and a
+//! mapping from the recorded ports and ids to those of this run.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +19,8 @@ use support::{
     wait::{block_on, until},
 };
 
-/// What is called otherwise here: a port of this machine, or an id, which is a long number.
+/// Matches the parts of a recording that must be translated for this run: a local address with its port, or an id (a
+/// long decimal or hexadecimal number).
 static NAME: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r"\b(127\.0\.0\.1|localhost):(\d{4,5})\b|\b(?:[0-9a-f]{13,16}|[0-9]{15,20})\b")
         .expect("it is one")
@@ -28,15 +30,16 @@ pub struct Stage {
     // Dropped before the directory.
     members: BTreeMap<String, Server>,
     dir: tempfile::TempDir,
-    /// Recorded ports and ids, with those that take their places.
+    /// Maps each recorded port to the port that replaces it in this run. `ids` does so for member, cluster and lease
+    /// ids.
     ports: BTreeMap<String, u16>,
     ids: BTreeMap<String, String>,
 }
 
 impl Stage {
     pub fn new() -> Self {
-        // A shell has its work in the background ignore SIGINT, and so would the commands here. For a signal that this process
-        // handles, they start with the default.
+        // A shell makes background jobs ignore SIGINT, and the replayed commands would inherit that. If this process
+        // handles the signal, they start with the default action.
         let always = Arc::new(AtomicBool::new(true));
         register_conditional_shutdown(SIGINT, 128 + SIGINT, always).expect("it can be handled");
         let dir = tempfile::tempdir().expect("a folder");
@@ -47,7 +50,7 @@ impl Stage {
         Self { dir, members: BTreeMap::new(), ports: BTreeMap::new(), ids: BTreeMap::new() }
     }
 
-    /// What the recording says, in the words that are true here.
+    /// Returns the recorded `text` with its working directory, ports and ids replaced by those of this run.
     pub fn here(&mut self, text: &str) -> String {
         let work = self.dir.path().display().to_string();
         let (ids, ports) = (&self.ids, &mut self.ports);
@@ -61,7 +64,8 @@ impl Stage {
         NAME.replace_all(&text.replace("$WORK", &work), name).into_owned()
     }
 
-    /// Remembers which id here stands for which recorded one: they come in the same places.
+    /// Maps the ids in the `recorded` output to the ids at the same positions in this run's output, `here`. Does
+    /// nothing if their counts differ.
     pub fn learn(&mut self, recorded: &str, here: &str) {
         let ids = |text: &str| -> Vec<String> {
             let found = NAME.captures_iter(text).filter(|found| found.get(1).is_none());
@@ -76,11 +80,11 @@ impl Stage {
         }
     }
 
-    /// Does what the recorder did without noting it:
+    /// Runs one setup step that the original session needed but did not record:
     ///
-    /// - `serve NAME CLIENT-PORT PEER-PORT FLAGS` starts a member, and `stop NAME` ends it.
-    /// - `ID: COMMAND` runs a command that prints what takes the place of an id.
-    /// - Anything else is a command.
+    /// - `serve NAME CLIENT-PORT PEER-PORT FLAGS` starts a member, and `stop NAME` stops it.
+    /// - `ID: COMMAND` runs a command that prints the id that replaces the recorded `ID`.
+    /// - Any other line is run as a shell command.
     pub fn prepare(&mut self, line: &str) {
         if let Some(line) = line.strip_prefix("serve ") {
             return self.serve(line);
@@ -111,12 +115,14 @@ impl Stage {
         self.members.insert(name.to_owned(), member.spawn());
     }
 
-    /// Returns when all members serve. Those of one cluster need each other for it.
+    /// Waits until all started members serve clients. Start all members of a cluster first, because they need a quorum
+    /// to become ready.
     pub fn await_members(&self) {
         self.members.values().for_each(|server| block_on(server.ready()));
     }
 
-    /// A shell with a recorded line. Only who is to run out of time gets no more than the recorder gave: this machine may be busy.
+    /// Returns a bash command that runs the recorded `line` with this run's ports and ids. If `in_time` is true, the
+    /// line is not expected to time out, and its timeouts are raised for a busy machine.
     pub fn command(&mut self, line: &str, in_time: bool) -> Command {
         let mut command = Program::new("bash").command();
         let path = format!("{}:{}", self.dir.path().display(), std::env::var("PATH").expect("there is one"));
@@ -132,7 +138,7 @@ impl Stage {
         command
     }
 
-    /// Returns when the server at port 2379 has so many watchers.
+    /// Waits until the member at the recorded port 2379 has exactly `count` watchers.
     pub fn await_watchers(&mut self, count: usize) {
         let address = self.here("127.0.0.1:2379");
         let watchers = async || http::metric(&address, "etcd_debugging_mvcc_watcher_total").await;
@@ -140,7 +146,7 @@ impl Stage {
     }
 }
 
-/// An id in hexadecimal if it is decimal, and the other way round.
+/// Converts a decimal id to hexadecimal, or a hexadecimal id to decimal.
 fn other_form(id: &str) -> Option<String> {
     match id.parse::<u64>() {
         Ok(number) if id.len() > 16 => Some(format!("{number:x}")),

@@ -1,4 +1,5 @@
-//! Three members restored from one snapshot are a cluster.
+//! Tests `utl snapshot restore` for a whole cluster: three real members that are restored from one snapshot form a
+//! working cluster.
 
 use support::{cluster::Cluster, wait::block_on};
 
@@ -63,7 +64,7 @@ fn three_restored_members_form_a_cluster() {
 fn a_restore_compares_peer_urls_by_their_addresses() {
     let dir = tempfile::tempdir().expect("a directory");
     let (saved, data) = (saved(), dir.path().join("data"));
-    // The resolver takes this for 127.0.0.1, without DNS.
+    // The resolver reads `127.1` as 127.0.0.1, without DNS.
     let cluster = "--initial-cluster=default=http://127.1:2380";
     let own = "--initial-advertise-peer-urls=http://127.0.0.1:2380";
     utl(&["snapshot", "restore", text(&saved), "--data-dir", text(&data), cluster, own]);

@@ -1,5 +1,7 @@
-//! Each file of a real data directory with each kind of damage, under each command: it gives the right data or refuses,
-//! and it destroys nothing. `KONTIKI_DAMAGE_PLACES=N` cuts and flips each file at N places instead of one.
+//! Damages each file of a real data directory (missing, empty, truncated or with a flipped bit), and runs the `utl`
+//! commands and a server on it. Each must either return the right data or fail, and must destroy nothing.
+//!
+//! `KONTIKI_DAMAGE_PLACES=N` truncates and flips each file at N offsets instead of one.
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +32,8 @@ fn ctl(server: &Server, lines: &[&str]) {
     }
 }
 
-/// What a server holds; None if it stops at the attempt to read it.
+/// Returns the keys, leases, users, roles and hash that `server` serves, as text. Returns `None` if a request fails, as
+/// when the server exits on reading damaged data.
 fn answers(server: &Server) -> Option<String> {
     let questions = ["get --from-key a -w fields", "lease list", "user list", "role list", "endpoint hashkv"];
     let mut all = String::new();
@@ -42,7 +45,7 @@ fn answers(server: &Server) -> Option<String> {
     Some(all)
 }
 
-/// The rows that a backup keeps.
+/// Returns the backend rows that a backup must preserve, as (table, key, value).
 fn rows(tables: &impl Tables) -> Vec<(Table, Vec<u8>, Vec<u8>)> {
     let mut rows = Vec::new();
     for table in [Table::Rev, Table::Lease, Table::Auth, Table::AuthUsers, Table::AuthRoles] {
@@ -59,7 +62,7 @@ fn rows_of_backup(file: &Path) -> Vec<(Table, Vec<u8>, Vec<u8>)> {
     rows(&Database::open(OsDisk.open(file, OpenMode::Read).expect("a file"), "backup").expect("a database"))
 }
 
-/// Each file with its inode, time and bytes.
+/// Returns each file under `dir` with (inode, nanoseconds of the modification time, contents), to detect any change.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, (u64, i64, Vec<u8>)> {
     let of = |file: PathBuf| {
         let found = file.metadata().expect("a file");
@@ -72,7 +75,7 @@ fn used(bytes: &[u8]) -> usize {
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
-/// A sound directory, and what is right of it.
+/// An undamaged data directory, with the results that the server and the `utl` commands give for it.
 struct Sound {
     data: PathBuf,
     answers: String,
@@ -83,8 +86,8 @@ struct Sound {
 }
 
 impl Sound {
-    /// A member that was killed, with data in its tables and more in its log alone. The log of a `restored` one can't
-    /// rebuild the tables.
+    /// Creates the data directory of a member that was killed, with some data in its backend and more only in its WAL.
+    /// If `restored` is true, the member came from a backup, so its WAL alone can't rebuild the backend.
     fn new(dir: &Path, restored: bool) -> Self {
         let (mut data, backup) = (dir.join("first"), dir.join("backup.db"));
         let mut server = Server::start(&kontiki(), &data, &["--bcrypt-cost=4"]);
@@ -104,18 +107,19 @@ impl Sound {
         }
         server = Server::start(&kontiki(), &data, &[]);
         ctl(&server, &["put a 3", "del gone", "put b 1"]);
-        // The log says that the last write is committed only when something follows it.
+        // The WAL records that the last write is committed only when another entry follows it.
         ctl(&server, &["alarm list", "alarm list"]);
         server.ctl(&["snapshot", "save", text(&backup)]);
         let answers = answers(&server).expect("it serves");
         drop(server);
-        // The kill may have interrupted a refresh of member/snap/db. Each start deletes such a leftover, also one that refuses.
+        // The kill may have interrupted a refresh of member/snap/db. Every start deletes such a leftover, even a start
+        // that fails.
         for leftover in
             files(&data.join("member/snap")).iter().filter(|file| text(file).contains("/snap/tmp"))
         {
             fs::remove_file(leftover).expect("it is ours");
         }
-        // Without most of its preallocated zeros, the log is read many times as fast.
+        // Cutting off most of the preallocated zeros makes the WAL much faster to read.
         for segment in files(&data.join("member/wal")) {
             let file = fs::File::options().write(true).open(segment).expect("a segment");
             file.set_len(256 << 10).expect("it gets shorter");
@@ -124,7 +128,8 @@ impl Sound {
         Self { log: utl(&["log", text(&data)]), data, answers, rows: rows_of_backup(&backup), hash, keys }
     }
 
-    /// Runs all commands on `data`. Returns whether `salvage` saved all.
+    /// Runs the `utl` commands and a server on the damaged directory `data`, and asserts that each returns the right
+    /// data or fails without destroying any. Returns whether `salvage` recovered all rows.
     fn judge(&self, data: &Path, what: &str) -> bool {
         let (out, before) = (tempdir().expect("a directory"), contents(data));
         let [copy, exported, saved] = ["copy", "exported", "saved.db"].map(|name| out.path().join(name));
@@ -176,7 +181,7 @@ impl Sound {
         let server = Server::begin(&kontiki(), data, &[]);
         match server.try_wait().map(|_| answers(&server)) {
             Ok(Some(answers)) => assert_eq!(answers, self.answers, "{what}"),
-            // It has met the damage in a later read.
+            // The server started, and found the damage in a later read.
             Ok(None) => {
                 assert!(!good && server.ends() == Some(1), "{what}: it does not answer");
                 let tables =
@@ -194,7 +199,8 @@ impl Sound {
         whole
     }
 
-    /// Gives each file one kind of damage. Returns the cases in which `salvage` could not save all.
+    /// Applies the kind of damage named `only` to each file in turn, in a copy of the directory, and checks all
+    /// commands on it. Returns the cases in which `salvage` could not recover all rows.
     fn try_all(&self, only: &str) -> Vec<String> {
         let places: usize = env::var("KONTIKI_DAMAGE_PLACES").map_or(1, |n| n.parse().expect("a number"));
         let (mut losses, mut cases) = (Vec::new(), 0);
@@ -204,7 +210,7 @@ impl Sound {
             let mut kinds = vec![("missing", None)];
             if !bytes.is_empty() {
                 kinds.push(("empty", Some(Vec::new())));
-                // The very end of the log may be lost in a crash, too, so nothing notices that.
+                // Spare the very end of the WAL: a crash may lose that too, so damage there can't be detected.
                 let end = used(&bytes).saturating_sub(if text(name).ends_with(".wal") { 200 } else { 0 });
                 kinds.push(("cut", Some(bytes[..end.saturating_sub(20)].to_vec())));
                 for place in 1..=places {
@@ -267,7 +273,7 @@ macro_rules! kinds {
 
 kinds! { missing empty cut flipped }
 
-/// Flips a byte of the first `needle` in a file.
+/// Flips one bit at the first occurrence of `needle` in `file`.
 fn flip(file: &Path, needle: &[u8]) {
     let mut bytes = fs::read(file).expect("a file");
     let at = bytes.windows(needle.len()).position(|part| part == needle).expect("the file has it");
@@ -275,7 +281,8 @@ fn flip(file: &Path, needle: &[u8]) {
     fs::write(file, bytes).expect("it is ours");
 }
 
-/// Salvages `data` and starts a member on the backup. Also returns the report.
+/// Runs `utl salvage` on `data`, restores the resulting backup, and starts a member on it. Returns the member and the
+/// salvage report.
 fn salvaged(data: &Path) -> (Server, String) {
     let (saved, restored) = (data.with_extension("db"), data.with_extension("restored"));
     let report = utl(&["salvage", "--data-dir", text(data), "--output", text(&saved)]);

@@ -1,6 +1,8 @@
-//! Snapshots both ways between Kontiki and a real etcd, with all that is in them.
+//! Tests that snapshots and data directories move between Kontiki and a real etcd in both directions, and keep their
+//! keys, revisions, leases, users and roles.
 //!
-//! Those that need etcd are ignored unless asked for: `ETCD_BIN=$(tools/build-etcd) cargo test --test cli utl:: -- --ignored`.
+//! The tests that need etcd are ignored by default:
+//! `ETCD_BIN=$(tools/build-etcd) cargo test --test cli utl:: -- --ignored`.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +13,7 @@ use support::{
 
 use super::server::{Server, succeed, text, utl};
 
-/// Writes some of everything; nothing that depends on time but the leases.
+/// Fills `server` with keys, deletions, a compaction, a lease, a user and a role. Only the lease depends on time.
 pub fn fill(server: &Server) {
     for number in 0..60 {
         server.ctl(&["put", &format!("key/{}", number % 25), &format!("value {number}")]);
@@ -32,7 +34,8 @@ pub fn fill(server: &Server) {
     server.ctl(&["user", "grant-role", "one", "reader"]);
 }
 
-/// All that is to survive. Headers and ids of the cluster are new.
+/// Returns the state of `server` that a move must preserve: keys, hash, revision, leases, a user, a role and an old
+/// value. It omits the cluster and member ids, which change.
 pub fn contents(server: &Server) -> Vec<String> {
     let kvs = server.ctl(&["get", "", "--prefix", "-w", "json"]);
     let (header, kvs) = kvs.split_once("\"kvs\":").expect("there are keys");
@@ -47,7 +50,8 @@ pub fn contents(server: &Server) -> Vec<String> {
     all
 }
 
-/// The peer URL that a restore gives a member by default. The member listens at a free port all the same.
+/// Server flags that match the peer URL that a restore gives a member by default. The member still listens on a free
+/// port.
 pub const RESTORED: [&str; 2] = [
     "--initial-cluster=default=http://localhost:2380",
     "--initial-advertise-peer-urls=http://localhost:2380",
@@ -71,11 +75,11 @@ fn a_snapshot_of_etcd_is_restored_here() {
     succeed(etcd("etcdctl"), [&endpoints, "snapshot", "save", text(&path("saved"))]);
     server.stop();
 
-    // The file as it was saved, and the database as it lies in the directory.
+    // Test both the saved snapshot and the database file from etcd's data directory.
     let db = path("theirs").join("member/snap/db");
     for (name, file, more) in [("a", path("saved"), &[][..]), ("b", db, &["--skip-hash-check"])] {
         assert_eq!(utl(&["hashkv", text(&file)]).split(',').next(), Some(before[1].trim()));
-        // Hash and revision; etcd 3.7 counts other rows and shows the version as well.
+        // Compare only the hash and the revision: etcd 3.7 counts different rows, and also shows the version.
         let first = |status: String| status.splitn(3, ", ").take(2).collect::<Vec<_>>().join(", ");
         let theirs = succeed(etcd("etcdutl"), ["snapshot", "status", text(&file)]);
         assert_eq!(first(theirs), first(utl(&["snapshot", "status", text(&file)])));
@@ -149,7 +153,7 @@ fn etcd_compacts_such_a_backup_if_it_is_defragmented_or_written_anew() {
     assert_compacts(&etcd("etcd"), &path("new"));
 }
 
-/// Both ways without an etcd: what is written for it is what is taken over.
+/// Tests both directions without a real etcd: `utl import` takes over the directory that `utl export` wrote for etcd.
 #[test]
 fn a_data_directory_goes_over_and_comes_back() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -171,7 +175,8 @@ fn a_data_directory_goes_over_and_comes_back() {
     assert!(server.ctl(&["put", "x", "y"]).contains("OK"));
 }
 
-/// What is exported for etcd is a directory of etcd.
+/// Creates a filled data directory in etcd's format under `dir`, by `utl export`. Returns its path and the expected
+/// result of `contents`.
 pub fn exported(dir: &Path) -> (PathBuf, Vec<String>) {
     let (ours, theirs) = (dir.join("ours"), dir.join("theirs"));
     let server = Server::start(&kontiki(), &ours, &[]);
@@ -186,17 +191,17 @@ pub fn exported(dir: &Path) -> (PathBuf, Vec<String>) {
 fn a_server_takes_over_a_directory_of_etcd_if_it_is_asked_to() {
     let dir = tempfile::tempdir().expect("a directory");
     let (data, before) = exported(dir.path());
-    // The log has a directory of its own, and stays there.
+    // The WAL is in a separate directory, and stays there.
     let wal = dir.path().join("wal");
     std::fs::rename(data.join("member/wal"), &wal).expect("it can be moved");
     let flags = ["--wal-dir", text(&wal), "--take-over-etcd"];
-    // The flag may stay: the second start finds its own directory.
+    // The flag may stay set: the second start finds a Kontiki directory.
     for _ in 0..2 {
         let server = resume(&kontiki(), &data, &flags);
         assert_eq!(contents(&server), before);
         server.stop();
     }
-    // The way back: a directory of etcd, with its log.
+    // For a rollback, `etcd.old` holds a complete etcd directory, including its WAL.
     let old = data.join("etcd.old");
     std::fs::rename(old.join("wal"), old.join("member/wal")).expect("it can be moved");
     utl(&["import", "--data-dir", text(&old)]);
@@ -227,12 +232,12 @@ fn a_directory_that_can_not_be_taken_over_stays_as_it_is() {
 fn etcd_is_taken_over_and_given_back() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = |name: &str| dir.path().join(name);
-    // So that its log does not begin at the first entry.
+    // Snapshot early, so that etcd's log does not begin at the first entry.
     let flags = ["--snapshot-count=30"];
     let server = Server::start(&etcd("etcd"), &path("data"), &flags);
     fill(&server);
     let before = contents(&server);
-    // As kill -9 leaves it: its database is behind its log.
+    // After `kill -9`, etcd's database is behind its WAL.
     drop(server);
     utl(&["verify", text(&path("data"))]);
     utl(&["import", "--data-dir", text(&path("data"))]);

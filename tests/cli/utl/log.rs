@@ -1,4 +1,5 @@
-//! The revisions that `utl log` shows, against those that a server has returned.
+//! Tests that the revisions that `utl log` shows for WAL entries equal those that a real server returned for the same
+//! requests.
 
 use std::path::Path;
 
@@ -7,7 +8,7 @@ use support::process::{self, etcd, kontiki};
 
 use super::server::{Server, text, utl};
 
-/// Makes requests, and returns the revision of each response.
+/// Runs each of `lines` as a `ctl` command, and returns the revision of each response.
 fn request(server: &Server, lines: &[&str]) -> Vec<Value> {
     let revision = |line: &&str| {
         let response = server.0.ctl().line(line).arg("-wjson").succeed_blocking();
@@ -47,7 +48,7 @@ fn shows_revisions(program: &Path) {
     server.stop();
     let server = Server::start(program, &restored, &[]);
     expected.extend(request(&server, &["put d 1", "del nothing", "del d"]));
-    // The log says that the last write is committed only when something follows it.
+    // The WAL records that the last write is committed only when another entry follows it.
     server.ctl(&["alarm", "list"]);
     server.ctl(&["alarm", "list"]);
     drop(server);

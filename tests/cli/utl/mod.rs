@@ -1,5 +1,5 @@
-//! `kontiki utl` as a process: what etcdutl was recorded to print, restored members that serve, and snapshots that go
-//! to etcd and come from there.
+//! Tests of `kontiki utl` as a process: its output matches recordings of etcdutl, restored members serve clients, and
+//! snapshots move between Kontiki and etcd in both directions.
 
 mod archive;
 mod cluster;

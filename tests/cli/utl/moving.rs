@@ -1,7 +1,7 @@
-//! A cluster moves from etcd to Kontiki and back while clients write to it. Either a member of the other kind is added and
-//! one of the old kind removed, or each member's directory is taken over.
+//! Tests the migration of a cluster of real processes from etcd to Kontiki and back while clients write to it. Either
+//! members are replaced one by one with the other implementation, or each member's data directory is converted.
 //!
-//! Ignored unless asked for, as in `etcd.rs`.
+//! The tests need a real etcd and are ignored by default; `etcd.rs` shows how to run them.
 
 use std::{
     collections::BTreeSet,
@@ -29,21 +29,22 @@ use super::{
 };
 
 const WRITERS: usize = 16;
-/// So many that the first entries are no longer in the log when a member joins: it needs a snapshot. The log keeps
-/// 5,000 entries before the latest snapshot.
+/// The number of writes before a new member joins. It exceeds the 5,000 entries that the log keeps before the latest
+/// snapshot, so the member needs a snapshot.
 const WRITES_BEFORE: usize = 7_000;
-/// A writer's pause between two puts while the test waits for something else than writes. It leaves CPU to other tests.
+/// A writer's pause between two puts while the test is not waiting for writes. It leaves CPU time to other tests.
 const PAUSE: Duration = Duration::from_millis(50);
 const FLAGS: &str = "--snapshot-count=1000";
 
-/// The members that are in the cluster, oldest first, among all that the launcher has run.
+/// A cluster whose members are being replaced. `all` has every member ever started, and `members` has the positions of
+/// the current ones, oldest first.
 struct Cluster {
     all: cluster::Cluster,
     members: Vec<usize>,
 }
 
 impl Cluster {
-    /// Three members of etcd, with some data.
+    /// Starts three etcd members, and fills them with some data.
     fn start() -> Self {
         let all = cluster::Cluster::new(3, |_, member| member.binary(etcd("etcd")).line(FLAGS));
         let cluster = Self { all: block_on(all.start()), members: vec![0, 1, 2] };
@@ -55,7 +56,8 @@ impl Cluster {
         Server(self.all[n].clone())
     }
 
-    /// Starts a member that is down or new, and waits until it serves. Returns what it logged until then.
+    /// Starts the stopped or new member `n` from `program`, and waits until it serves clients. Returns its log up to
+    /// then.
     fn run(&mut self, n: usize, program: &Path, flags: &[&str]) -> String {
         let list = initial_cluster(self.members.iter().map(|n| &self.all.members[*n]));
         self.all.spawn_with(n, |member| {
@@ -68,13 +70,14 @@ impl Cluster {
         self.members.iter().map(|n| self.all.members[*n].address().to_owned()).collect()
     }
 
-    /// Repeats a command until it succeeds.
+    /// Runs a `ctl` command against the current members until it succeeds, and returns its output.
     fn ctl(&self, args: &[&str]) -> String {
         let command = process::ctl(&self.clients().join(",")).args(args);
         eventually_blocking(&args.join(" "), || command.run_blocking().result())
     }
 
-    /// Waits until every member lists member `n`. A new member of etcd asks only one, and exits if that one lags.
+    /// Waits until every member lists member `n`. A joining etcd member queries only one peer, and exits if that peer
+    /// does not list it yet.
     async fn known_to_all(&self, n: usize) {
         let url = format!("\"{}\"", self.all.members[n].peer_url);
         for member in self.members.iter().map(|at| &self.all.members[*at]) {
@@ -83,7 +86,8 @@ impl Cluster {
         }
     }
 
-    /// Adds a member, waits until it serves, and removes the first. Returns what the new one logged until it served.
+    /// Adds a member that runs `program`, waits until it serves clients, then removes the oldest member and updates
+    /// `endpoints`. Returns the new member's startup log.
     fn replace_first(&mut self, program: &Path, endpoints: &Mutex<Vec<String>>) -> String {
         let n = self.all.add(|member| member.line(FLAGS));
         self.ctl(&["member", "add", &self.all.members[n].name, "--peer-urls", &self.all.members[n].peer_url]);
@@ -101,11 +105,11 @@ impl Cluster {
     }
 }
 
-/// Clients that write one key after another, and keep those whose write was acknowledged.
+/// Background clients that keep writing unique keys, and record the keys whose writes were acknowledged.
 struct Load {
     endpoints: Arc<Mutex<Vec<String>>>,
     stop: Arc<AtomicBool>,
-    /// Whether the test waits for writes.
+    /// Whether the test is waiting for writes, in which case the writers don't pause.
     hurry: Arc<AtomicBool>,
     written: Arc<Mutex<BTreeSet<String>>>,
     writers: Vec<JoinHandle<()>>,
@@ -127,7 +131,7 @@ impl Load {
 
     fn wait_for(&self, writes: usize) {
         let count = || self.written.lock().expect("no panic").len();
-        // The deadline is for each thousand.
+        // Wait in steps, so that the timeout applies to each thousand writes.
         let first = count();
         self.hurry.store(true, Ordering::Relaxed);
         for wanted in (1..=writes.div_ceil(1_000)).map(|step| first + writes.min(step * 1_000)) {
@@ -165,7 +169,7 @@ async fn write(
             let key = format!("load/{number}/{writes:07}");
             let put =
                 PutRequest { key: key.clone().into(), value: vec![b'v'; 100].into(), ..Default::default() };
-            // What failed may have happened. The next write has another key.
+            // A failed put may still have been applied, so the next put uses a different key.
             if client.put(put).await.is_err() {
                 break;
             }
@@ -177,7 +181,8 @@ async fn write(
     }
 }
 
-/// The state of each member, which has to be the same on all.
+/// Asserts that all members serve the same keys, hash, alarms and member list, and returns that state. Its last element
+/// lists the keys that `Load` wrote.
 fn agreed(cluster: &Cluster) -> Vec<String> {
     let mut states = cluster.members.iter().map(|n| {
         let server = cluster.server(*n);
@@ -239,8 +244,8 @@ fn moving_in_by_directories_and_out_again_under_load() {
     check(&cluster, load);
 }
 
-/// The same move with TLS, passwords, leases and watches, as etcd's own client sees it: `tests/go/migration`.
-/// `KONTIKI_BIN` takes another binary than the one of this build.
+/// Runs the Go test `tests/go/migration`, which migrates a cluster with TLS, passwords, leases and watches while etcd's
+/// own client library uses it. `KONTIKI_BIN` selects a different Kontiki binary.
 #[test]
 #[ignore = "needs a real etcd and Go"]
 fn clients_of_etcd_lose_nothing_while_the_cluster_moves_in_and_out() {
@@ -254,7 +259,7 @@ fn clients_of_etcd_lose_nothing_while_the_cluster_moves_in_and_out() {
     assert!(output.status.success());
 }
 
-/// Ends the load. All members have to agree, and have each write that was acknowledged.
+/// Stops the writers, and asserts that all members agree and have every acknowledged write.
 fn check(cluster: &Cluster, load: Load) {
     let written = load.end();
     let state = agreed(cluster);

@@ -1,4 +1,5 @@
-//! Each command that writes a directory or a file, on each kind of path that an operator may prepare.
+//! Tests the commands that write a directory or a file, as processes, on the kinds of paths that an operator may
+//! prepare: symlinks, relative paths, existing directories and mount points.
 
 use std::{
     fs::{self, Permissions},
@@ -15,7 +16,8 @@ use tempfile::TempDir;
 
 use super::server::{saved, text, utl};
 
-/// A script that prepares the working directory, then the data directory, the WAL directory if any, and a backup's file.
+/// One arrangement of paths to test, as [shell script that prepares the working directory, data directory, WAL
+/// directory or empty, path of a backup file].
 type Layout = [&'static str; 4];
 
 const ANY_USER: [Layout; 5] = [
@@ -26,7 +28,8 @@ const ANY_USER: [Layout; 5] = [
     ["", "new/.", "./new/", "file"],
 ];
 
-/// These are prepared by root, and used by [`USER`], who owns what `disk` and `own` make.
+/// The layouts that root must prepare. The commands run as [`USER`], who owns the directories that the shell functions
+/// `disk` and `own` create.
 const ROOT: [Layout; 5] = [
     ["disk data wal; chmod 711 .", "data", "wal", "data/file"],
     ["disk data data/member data/member/snap data/member/wal", "data", "", "data/member/file"],
@@ -40,27 +43,30 @@ const ROOT: [Layout; 5] = [
     ["chmod 733 .; chmod 700 ..", "data", "wal", "file"],
 ];
 
-/// Cuts the zeros off the WAL segments below the arguments, so that the commands need not read 64 MB each.
+/// A shell command that truncates the preallocated zeros of the WAL segments under its arguments, so that the commands
+/// need not read 64 MB per segment.
 const SHORTEN: &str = "find \"$@\" -name '*.wal' -type f -exec truncate -s 64K {} +";
 
 const RESTORE: &str = "utl snapshot restore BACKUP --data-dir DATA --wal-dir WAL";
 
 const USER: &str = "4321";
 
-/// `disk` mounts what a fresh ext4 volume holds.
+/// Shell functions for the layouts' scripts. `own` creates directories that `USER` owns, and `disk` mounts a file
+/// system with a `lost+found`, like a fresh ext4 volume.
 const FUNCTIONS: &str = r#"
     own() { mkdir -p "$@"; chown "$USER" "$@"; }
     disk() { for at; do mkdir "$at"; mount -t tmpfs none "$at"; own "$at"; mkdir -m 700 "$at/lost+found"; done; }
 "#;
 
-/// The words before a command that make it run as [`USER`].
+/// The command prefix that runs a command as [`USER`].
 const AS_USER: [&str; 6] = ["setpriv", "--reuid", USER, "--regid", USER, "--clear-groups"];
 
-/// What the commands read: the binary, a backup, and a member that was restored from it.
+/// The input files of the tested commands: the Kontiki binary, a backup, and a data directory restored from that
+/// backup.
 struct Inputs {
     dir: TempDir,
     as_root: bool,
-    /// What `utl hashkv` says of the backup.
+    /// The output of `utl hashkv` for the backup.
     hash: String,
 }
 
@@ -83,11 +89,12 @@ impl Inputs {
     }
 }
 
-/// A prepared working directory.
+/// A temporary working directory that is prepared with one `Layout`. The tests that need root also give it its own
+/// mount namespace.
 struct Place<'i> {
     inputs: &'i Inputs,
     layout: Layout,
-    /// The words before a command that make it run there.
+    /// The command prefix that runs a command in the working directory, and in its mount namespace if it has one.
     enter: Vec<String>,
     _mount_namespace: Option<Process>,
     _dir: TempDir,
@@ -114,7 +121,7 @@ impl<'i> Place<'i> {
         };
         let place = Self { inputs, layout, enter, _mount_namespace: namespace, _dir: dir };
         if inputs.as_root {
-            // The user may be unable to reach the build.
+            // `USER` may lack permission to reach the build directory.
             let mount = Program::new("mount").prefix(&place.enter).arg("--bind").arg(kontiki());
             mount.arg(inputs.path("kontiki")).succeed_blocking();
         }
@@ -130,7 +137,7 @@ impl<'i> Place<'i> {
             .succeed_blocking()
     }
 
-    /// The words that run Kontiki there.
+    /// Returns the command prefix that runs Kontiki in the working directory, as `USER` if root prepared it.
     fn kontiki(&self) -> Vec<PathBuf> {
         let mut words: Vec<PathBuf> = self.enter.iter().map(Into::into).collect();
         if self.inputs.as_root {
@@ -140,7 +147,8 @@ impl<'i> Place<'i> {
         words
     }
 
-    /// Runs a line, with the layout's paths for `DATA`, `WAL` and `FILE`. The error is the last line of a failure.
+    /// Runs Kontiki with the arguments in `line`, after replacing `DATA`, `WAL` and `FILE` by the layout's paths, and
+    /// `BACKUP` and `SOURCE` by the inputs. On failure, the error has the last line of output.
     fn run(&self, line: &str) -> Result<String, String> {
         let [_, data, wal, file] = self.layout;
         let mut words = line.split(' ').map(|word| match word {
@@ -154,19 +162,20 @@ impl<'i> Place<'i> {
         program.run_blocking().result().map_err(|log| last_line(line, &log))
     }
 
-    /// A member there. The first word after `kontiki` is `first`.
+    /// Returns a member that runs in the working directory, with the layout's data and WAL directories. `first` is the
+    /// first argument after `kontiki`.
     fn member(&self, first: &str) -> Member {
         let [_, data, wal, _] = self.layout;
         Member::new().prefix(self.kontiki()).binary(first).data_dir(data).flags(["--wal-dir", wal])
     }
 
-    /// What `utl hashkv` says of the member there.
+    /// Returns the output of `utl hashkv` for the layout's data directory.
     fn hash(&self) -> Result<String, String> {
         self.shell(SHORTEN);
         self.run("utl hashkv DATA --wal-dir WAL")
     }
 
-    /// Each entry with its type and inode.
+    /// Lists each file and directory in and around the working directory, with its type, device and inode.
     fn entries(&self) -> Vec<String> {
         self.shell("find .. -printf '%p %y %D %i\\n'").lines().map(Into::into).collect()
     }
@@ -224,7 +233,8 @@ fn export_and_import(place: &Place<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Runs each command on each layout. All that was prepared must stay, and nothing that was staged.
+/// Runs each group of commands on each layout. Asserts that they succeed, keep every prepared file and directory, and
+/// leave no temporary `.part` entry.
 fn check(layouts: &[Layout], inputs: &Inputs) {
     let mut failures = Vec::new();
     for layout in layouts {

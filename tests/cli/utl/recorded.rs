@@ -1,7 +1,7 @@
-//! What etcdctl and etcdutl 3.5.1 printed, command by command, in the same order here: through links to the one binary.
+//! Tests that the snapshot and `utl` commands print what etcdctl and etcdutl 3.5.1 print. It replays a recorded
+//! session, command by command, through links to the Kontiki binary.
 //!
-//! Times, places in the source and stacks are masked; so are usage texts, which are ours. What differs on purpose is in
-//! [`DIFFERENT`].
+//! Times, source locations, stack traces and usage texts are masked. [`DIFFERENT`] lists the intended differences.
 
 use std::{collections::BTreeMap, fs, os::unix::fs::symlink};
 
@@ -10,7 +10,7 @@ use support::process::{self, Output, Program, kontiki};
 
 use super::server::{Server, saved, text, utl};
 
-/// Records that can't be the same, and why.
+/// The recorded commands that are skipped because Kontiki's output differs on purpose, as (record id, reason).
 const DIFFERENT: [(&str, &str); 10] = [
     ("007", "a database of ours has other pages; the file below is etcd's"),
     ("023", "the tables are in a directory of their own; etcd's are in snap/db"),
@@ -24,7 +24,8 @@ const DIFFERENT: [(&str, &str); 10] = [
     ("050", "our member/snap/db is a periodic backup with a hash"),
 ];
 
-/// What is left of the log's lines, and no usage.
+/// Returns `text` without usage texts, and without the fields of log lines that vary between runs, such as times, sizes
+/// and source locations.
 fn masked(text: &str) -> String {
     let mut out = String::new();
     let mut usage = false;
@@ -53,7 +54,8 @@ fn masked(text: &str) -> String {
     out
 }
 
-/// Without what only that server had: its size, its version, and the fields that etcd 3.6 added.
+/// Masks a command's stdout. From status and hash output, it removes the database size, the version, and the fields
+/// that etcd 3.6 added.
 fn masked_status(text: &str) -> String {
     let Ok(Value::Array(mut list)) = serde_json::from_str(text) else {
         return masked(&text.replace(r#","version":""}"#, "}").replace("\"Version\" : \n", ""));
@@ -75,7 +77,7 @@ fn commands_print_what_etcds_print() {
     for name in ["etcdctl", "etcdutl"] {
         symlink(kontiki(), dir.path().join(name)).expect("a link");
     }
-    // Where the recorder had it.
+    // The recorded session used this data directory.
     let first = dir.path().join("run/default-2379.etcd");
     let mut server = Some(Server::start(&kontiki(), &first, &[]));
     let mut client = server.as_ref().map(|server| server.address().to_owned()).unwrap_or_default();
@@ -87,7 +89,7 @@ fn commands_print_what_etcds_print() {
             continue;
         }
         match field("id") {
-            // From here on the very file that was looked at.
+            // From here on, use the same snapshot file as the recorded session.
             "008" => _ = fs::copy(saved(), dir.path().join("snap.db")).expect("it can be copied"),
             "043" => server.take().into_iter().for_each(Server::stop),
             "051" => {

@@ -1,12 +1,13 @@
-//! This build reads what each release has written. `tests/fixtures/releases` has an archive for each: a data directory
-//! as `kill -9` left it, a backup, and what that release answered. From `format-3` on there is a continuous backup too.
-//! `format-3-v2`, also written by `6af470c`, adds v2 data and the answers at an earlier revision.
-//! `format-4` has a quota, and a saved key index with a key whose tombstone a compaction has removed since. Its
-//! release's continuous backup is in `0.4.0`.
+//! Tests that this build reads what each earlier release wrote. `tests/fixtures/releases` has a tarball for each
+//! release, with a data directory as `kill -9` left it, a backup, and that release's responses to a set of reads.
 //!
-//! A new version gets its archive from `KONTIKI_RECORD=1 cargo test --test cli utl::releases`. With
-//! `KONTIKI_RECORD_AS=format-5` the archive has that name, and `KONTIKI_BIN` selects the release that writes it.
-//! An archive never changes.
+//! From `format-3` on, a tarball also has a continuous backup. `format-3-v2`, also written by commit `6af470c`, adds v2
+//! data and the responses at an earlier revision. `format-4` has a quota, and a saved key index with a key whose
+//! tombstone a compaction has since removed. The continuous backup of its release is in `0.4.0`.
+//!
+//! To record the tarball of a new version, run `KONTIKI_RECORD=1 cargo test --test cli utl::releases`.
+//! `KONTIKI_RECORD_AS=format-5` sets its name, and `KONTIKI_BIN` selects the release that writes it. A recorded tarball
+//! never changes.
 
 use std::{
     env, fs,
@@ -25,7 +26,8 @@ use super::server::{Server, succeed, text, utl};
 
 const ROOT: &str = "--user=root:secret";
 
-/// The revision of `earlier-answers.txt`: after the continuous backup's snapshot, and before its last delta.
+/// The flag that restores the revision at which `earlier-answers.txt` was recorded: after the continuous backup's
+/// snapshot, and before its last delta.
 const EARLIER: &str = "--revision=7";
 
 fn archives() -> PathBuf {
@@ -36,7 +38,8 @@ fn ctl(server: &Server, line: &str) -> String {
     server.ctl(&line.split(' ').collect::<Vec<_>>())
 }
 
-/// What a server holds, but for what a restore changes.
+/// Returns the keys, leases, user, role and hash that `server` serves, as text. It omits what a restore changes, such
+/// as member ids.
 fn answers(server: &Server) -> String {
     let questions =
         ["get --from-key a", "get --from-key a --rev=4", "lease list", "user get reader", "role get reader"];
@@ -68,7 +71,7 @@ fn await_backup(continuous: &Path, revision: i64) {
     });
 }
 
-/// Writes one of each kind of thing, up to revision 6.
+/// Writes v2 keys, v3 keys up to revision 6, a lease, a compaction, users and roles, enables auth, and adds a learner.
 fn fill(server: &Server) {
     for line in [
         "PUT /v2/keys/dir/key?value=1",
@@ -103,8 +106,8 @@ fn fill(server: &Server) {
     }
 }
 
-/// A stop flushes the first writes and saves the key index; they are in the continuous backup's snapshot. The last ones
-/// are in the log and the deltas alone.
+/// Records the fixture tarball `archive` for a release. A clean stop flushes the first writes and saves the key index,
+/// and those writes are in the continuous backup's snapshot. The later writes are only in the WAL and the deltas.
 fn record(archive: &Path) {
     let dir = tempfile::tempdir().expect("a directory");
     let [data, continuous, backup] = ["data", "archive", "backup.db"].map(|name| dir.path().join(name));
@@ -128,7 +131,7 @@ fn record(archive: &Path) {
     save("answers.txt", answers(&server));
     save("v2.txt", v2_answers(&server));
     drop(server);
-    // RocksDB's notes for people name this machine's paths.
+    // Exclude RocksDB's `LOG` files, which contain local paths.
     succeed("tar", ["-czSf", text(archive), "--exclude=LOG*", "-C", text(dir.path()), "."]);
 }
 
@@ -216,7 +219,8 @@ fn assert_is_read(archive: &Path) {
         let answered = fs::read_to_string(answered).expect("what it answered");
         utl(&["verify", text(&data)]);
         let server = Server::start(&kontiki(), &data, &[]);
-        // Each login takes a hash of the default cost. Root may read everything anyway.
+        // Read with auth disabled, because each login costs a bcrypt hash at the default cost. Root may read everything
+        // anyway.
         assert_ne!(server.try_ctl(&["get", "a"]).code, Some(0), "authentication is enabled");
         ctl(&server, &format!("{ROOT} auth disable"));
         assert_eq!(answers(&server), answered, "{} of {}", data.display(), archive.display());

@@ -1,4 +1,5 @@
-//! Blocking shorthands over the shared launcher, and helpers for files.
+//! Helpers for the synchronous `utl` tests: blocking wrappers around the server and process launchers of the `support`
+//! crate, and functions for files.
 
 use std::{
     ffi::OsStr,
@@ -13,17 +14,17 @@ use support::{
     wait::block_on,
 };
 
-/// Runs a command that has to succeed; its standard output.
+/// Runs `program`, asserts that it succeeds, and returns its stdout.
 pub fn succeed(program: impl AsRef<Path>, args: impl IntoIterator<Item: AsRef<OsStr>>) -> String {
     Program::new(program).args(args).succeed_blocking()
 }
 
-/// `kontiki utl`, which has to succeed.
+/// Runs `kontiki utl` with `args`, asserts that it succeeds, and returns its stdout.
 pub fn utl(args: &[&str]) -> String {
     process::utl(args).succeed_blocking()
 }
 
-/// Bytes that do not compress.
+/// Returns `bytes` random bytes, which don't compress.
 pub fn noise(bytes: usize) -> Vec<u8> {
     let mut noise = vec![0; bytes];
     rand::fill(&mut noise[..]);
@@ -41,7 +42,7 @@ pub fn files(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// A process of the launcher, for a test without a runtime.
+/// A running Kontiki or etcd server with blocking methods, for tests that have no async runtime.
 pub struct Server(pub Arc<server::Server>);
 
 impl Server {
@@ -52,17 +53,18 @@ impl Server {
         server
     }
 
-    /// The same without waiting.
+    /// Starts a single member of Kontiki or etcd on a data directory, without waiting until it serves clients.
     pub fn begin(program: &Path, data: &Path, flags: &[&str]) -> Self {
         Self(Member::new().binary(program).data_dir(data).flags(flags).spawn().into())
     }
 
-    /// Returns what the server logged until it served.
+    /// Waits until the server serves clients, and returns its log up to then. Panics if it exits instead.
     pub fn wait(&self) -> String {
         self.try_wait().unwrap_or_else(|log| panic!("the server exited:\n{log}"))
     }
 
-    /// The same; the error is the log of a server that exited instead.
+    /// Waits until the server serves clients, and returns its log up to then. If it exits instead, the error is its
+    /// log.
     pub fn try_wait(&self) -> Result<String, String> {
         block_on(self.try_logged(&[READY]))?;
         Ok(self.log().split(READY).next().unwrap_or_default().to_owned())
@@ -78,22 +80,23 @@ impl Server {
         });
     }
 
-    /// Waits until the server has exited by itself; its exit code.
+    /// Waits until the server exits by itself, and returns its exit code.
     pub fn ends(&self) -> Option<i32> {
         block_on(self.exited()).code()
     }
 
-    /// `kontiki ctl` at this server, which may fail.
+    /// Runs `kontiki ctl` against this server, and returns its output and exit code even if it fails.
     pub fn try_ctl(&self, args: &[&str]) -> Output {
         self.0.ctl().args(args).run_blocking()
     }
 
-    /// `kontiki ctl` at this server, which has to succeed.
+    /// Runs `kontiki ctl` against this server, asserts that it succeeds, and returns its stdout.
     pub fn ctl(&self, args: &[&str]) -> String {
         self.0.ctl().args(args).succeed_blocking()
     }
 
-    /// Puts a value that is too long for a command line; whether that succeeded.
+    /// Puts `value` through the stdin of `ctl`, so it may be too long for a command line. Returns whether the put
+    /// succeeded.
     pub fn put(&self, key: &str, value: &[u8]) -> bool {
         self.0.ctl().args(["put", key]).stdin(value).run_blocking().code == Some(0)
     }
@@ -112,7 +115,7 @@ impl Deref for Server {
     }
 }
 
-/// A snapshot of etcd 3.5.1.
+/// Returns the path of a fixture: a snapshot file that etcd 3.5.1 saved.
 pub fn saved() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/snapshot-3.5.1.db")
 }

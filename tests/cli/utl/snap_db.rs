@@ -1,4 +1,5 @@
-//! `--snap-db-interval`: the backup at `member/snap/db`, as scripts for etcd use it.
+//! Tests `--snap-db-interval` with real processes. The flag keeps a periodic backup at `member/snap/db`, where scripts
+//! written for etcd expect the database file.
 
 use std::{
     fs,
@@ -28,7 +29,7 @@ fn last_success(server: &Server) -> f64 {
     block_on(metric(server.url(), "kontiki_snap_db_last_success_timestamp_seconds")).expect("it is served")
 }
 
-/// Waits for an attempt that began after the call, and succeeded.
+/// Waits until a refresh of `member/snap/db` that began after this call has succeeded.
 fn refreshed(server: &Server) {
     let now = std::time::UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs_f64();
     eventually_blocking("a refresh", || {
@@ -88,7 +89,7 @@ fn the_backup_is_never_taken_for_data_of_etcd() {
     assert!(!data.join("etcd.old").exists());
     server.stop();
 
-    // An empty member would overwrite all that is left.
+    // Starting as an empty member would overwrite the backup, which is all the data that remain.
     ["kontiki", "wal"].into_iter().for_each(remove);
     let before = fs::read(db(&data)).expect("it is there");
     let done = Member::new().data_dir(&data).flag(FLAG).program().run_blocking();
@@ -123,7 +124,7 @@ fn a_database_of_etcd_is_kept_and_a_damaged_backup_is_replaced() {
 #[ignore = "needs root or user namespaces, and unshare"]
 fn neither_kind_of_backup_takes_the_last_room_on_the_members_disk() {
     let dir = tempfile::tempdir().expect("a directory");
-    // The WAL takes 64 MB of it.
+    // The WAL uses 64 MB of this 180 MB file system.
     let small = [
         "unshare",
         "--map-root-user",

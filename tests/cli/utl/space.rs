@@ -1,4 +1,5 @@
-//! Sizes and the quota count uncompressed bytes, as etcd's do, and a compaction frees them.
+//! Tests with real processes that the reported database sizes and the backend quota count uncompressed bytes, as in
+//! etcd, and that a compaction frees space.
 
 use std::path::Path;
 
@@ -13,7 +14,7 @@ use super::server::{Server, files, noise, succeed, text, utl};
 
 const MIB: usize = 1 << 20;
 
-/// 4 MiB.
+/// The server flag that sets a backend quota of 4 MiB.
 const QUOTA: [&str; 1] = ["--quota-backend-bytes=4194304"];
 
 fn status(server: &Server) -> Value {
@@ -62,7 +63,7 @@ fn the_quota_bounds_a_backup_of_values_that_compress() {
     server.ctl(&["snapshot", "save", text(&backup)]);
     assert!(backup.metadata().expect("a file").len() < 4 * MIB as u64);
 
-    // The count and the alarm outlast a crash. The space comes back without a defragmentation.
+    // The size and the alarm survive a crash. A compaction frees the space without a defragmentation.
     let used = size(&server, "dbSizeInUse");
     drop(server);
     let server = Server::start(&kontiki(), &data, &QUOTA);
@@ -101,7 +102,8 @@ fn status_has_the_fields_of_etcd_3_6() {
     }
 }
 
-/// The release that counted compressed bytes has left 6 MiB of them in this directory, under a quota of 4 MiB.
+/// The fixture was written by a release that counted compressed bytes. It holds 6 MiB of uncompressed data under a
+/// quota of 4 MiB.
 #[test]
 fn an_upgrade_alone_does_not_fill_the_quota() {
     let dir = tempdir().expect("a directory");
@@ -127,7 +129,7 @@ fn the_size_in_use_is_near_etcds() {
     let sizes = [etcd("etcd"), kontiki()].map(|program| {
         let dir = tempdir().expect("a directory");
         let server = Server::start(&program, dir.path(), &[]);
-        // A defragmentation has etcd commit, and count without its free pages.
+        // A defragmentation makes etcd commit its backend, so that the size is current and excludes free pages.
         let measure = || {
             server.ctl(&["defrag", "--command-timeout=30s"]);
             size(&server, "dbSizeInUse")

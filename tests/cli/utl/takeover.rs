@@ -1,4 +1,5 @@
-//! A takeover checks what it will need before it converts anything, and `--check-takeover` runs the checks alone.
+//! Tests the checks that precede the takeover of an etcd data directory, with real processes. `--take-over-etcd` runs
+//! them before it converts anything, and `--check-takeover` runs only the checks.
 
 use std::{
     collections::BTreeMap,
@@ -28,7 +29,8 @@ use super::{
     server::{Server, saved, succeed, text, utl},
 };
 
-/// Each file and directory below `path`, with its length and the time of its last change.
+/// Returns `path` and everything below it, each with (length, ctime in seconds, nanoseconds of the ctime), to detect
+/// any change.
 fn listing(path: &Path) -> BTreeMap<PathBuf, (u64, i64, i64)> {
     let found = path.symlink_metadata().expect("it is there");
     let mut all = BTreeMap::from([(path.to_owned(), (found.len(), found.ctime(), found.ctime_nsec()))]);
@@ -40,7 +42,7 @@ fn listing(path: &Path) -> BTreeMap<PathBuf, (u64, i64, i64)> {
     all
 }
 
-/// A directory of etcd, made of its snapshot.
+/// Creates a data directory in etcd's format under `dir`, from the etcd 3.5.1 snapshot fixture, and returns its path.
 fn etcds_directory(dir: &Path) -> PathBuf {
     let (ours, theirs) = (dir.join("ours"), dir.join("theirs"));
     utl(&["snapshot", "restore", text(&saved()), "--data-dir", text(&ours)]);
@@ -61,7 +63,7 @@ fn assert_problems(done: &Output, expected: &[&str]) {
     assert_eq!(done.code, Some(i32::from(!expected.is_empty())), "{done:?}");
 }
 
-/// A takeover with these flags ends with this text, and the directory is still etcd's.
+/// Asserts that a takeover of `data` with `flags` fails with the text `expected`, and leaves etcd's files unchanged.
 #[track_caller]
 fn assert_refused(data: &Path, flags: &[&str], expected: &str) {
     let before = listing(&data.join("member"));
@@ -174,7 +176,7 @@ fn data_that_the_server_would_stop_at_is_found_first() {
     let entry = Entry { term: log.start.last.term, index: log.start.last.index.next(), payload };
     wal.append(&[entry], Some(log.hard_state), true).expect("no fault");
     drop(wal);
-    // The length of the key in a revision's record becomes more than the record has.
+    // Corrupt a revision's row: make the length of its key exceed the size of the row.
     let database = data.join("member/snap/db");
     let mut bytes = fs::read(&database).expect("it is there");
     let at = bytes.windows(4).position(|part| part == b"\x0a\x02k4").expect("the key is there");

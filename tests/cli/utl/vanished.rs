@@ -1,4 +1,5 @@
-//! A running member whose storage fails behind its back stops, and says why.
+//! Tests that a running member exits and logs the reason when its files are deleted, moved, unmounted or corrupted from
+//! outside.
 
 use std::{fs, path::Path};
 

@@ -1,4 +1,5 @@
-//! Sessions about users and roles: while authorization is off, and who may do what while it is on.
+//! Contract tests for the Auth service: managing users and roles while auth is disabled, and which requests each user
+//! may make while it is enabled. Responses are compared with those of etcd 3.5.1.
 
 use kontiki::wire::{
     authpb::{Permission, UserAddOptions},
@@ -18,7 +19,7 @@ use super::{
     server::Server,
 };
 
-/// What is asked of the authorization service.
+/// A request of a contract session to the Auth service, or a watch that tests permissions.
 #[derive(Clone, Copy, Debug)]
 pub enum AuthAsk {
     Status,
@@ -26,7 +27,7 @@ pub enum AuthAsk {
     Disable,
     Authenticate(&'static str, &'static str),
     UserAdd(&'static str, &'static str),
-    /// Without a password.
+    /// Adds a user that has no password.
     UserAddBare(&'static str),
     UserGet(&'static str),
     UserList,
@@ -41,7 +42,7 @@ pub enum AuthAsk {
     RoleGrant(&'static str, i32, &'static str, &'static str),
     RoleGrantNothing(&'static str),
     RoleRevoke(&'static str, &'static str, &'static str),
-    /// A watch's first frame.
+    /// Creates a watch on (key, range end), and compares only its first response.
     Watch(&'static str, &'static str),
 }
 
@@ -109,7 +110,8 @@ pub async fn run(server: &mut Server, ask: AuthAsk) -> String {
     }
 }
 
-/// Letters, a dot, digits: the rest is chance.
+/// Describes the format of a simple auth token, which is letters, a dot and digits. The characters themselves differ
+/// between runs.
 fn shape(token: &str) -> String {
     let (letters, digits) = token.split_once('.').unwrap_or_default();
     let sound =
@@ -217,7 +219,8 @@ fn op(request: Op) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-/// `root`, and `u` who reads [a, e) and from z on, writes [b, d), and has k; authorization is on.
+/// Returns the calls that put some keys, create users and enable auth. Besides `root`, the user `u` may read `[a, e)`
+/// and all keys from `z`, write `[b, d)`, and read and write `k`.
 fn users() -> Vec<Call> {
     use AuthAsk::*;
     let asks = [

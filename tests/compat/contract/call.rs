@@ -1,4 +1,5 @@
-//! One call: how it is made, and what of its answer is compared.
+//! The requests of the contract tests. This module sends each request over gRPC, and renders the response as normalized
+//! text that can be compared between Kontiki and etcd.
 
 use std::fmt::Debug;
 
@@ -16,13 +17,13 @@ use super::{
     server::Server,
 };
 
-/// Stands for the member's own id in a request and in what is compared.
+/// The placeholder for the member's own id, both in requests and in normalized responses.
 pub const SELF: u64 = u64::MAX;
 
-/// Stands for an id that the server picked.
+/// The placeholder, in normalized responses, for a lease id that the server chose.
 pub const PICKED: i64 = i64::MAX;
 
-/// What is asked.
+/// One step of a contract session, usually a single gRPC request.
 #[derive(Clone, Debug)]
 #[allow(clippy::large_enum_variant)]
 pub enum Ask {
@@ -33,11 +34,11 @@ pub enum Ask {
     Compact(pb::CompactionRequest),
     Grant(pb::LeaseGrantRequest),
     Revoke(i64),
-    /// All on one stream.
+    /// Sends a keep-alive for each of the lease ids, all on one stream.
     KeepAlive(Vec<i64>),
     TimeToLive(pb::LeaseTimeToLiveRequest),
     Leases,
-    /// Waits until the key is gone, then reads it.
+    /// Waits until the key has been deleted by the expiry of its lease, then reads it.
     Expired(&'static str),
     Alarm(pb::AlarmRequest),
     Status,
@@ -53,22 +54,25 @@ pub enum Ask {
     MemberUpdate(u64, Vec<&'static str>),
     MemberPromote(u64),
     Auth(AuthAsk),
-    /// What comes after is asked by this user; it answers what kind of token there is.
+    /// Authenticates with (user, password), and uses the token for all later requests. Only the token's format is
+    /// compared.
     Login(&'static str, &'static str),
-    /// What comes after has this token; none if it is empty.
+    /// Sets the auth token for all later requests. An empty string means no token.
     Token(&'static str),
-    /// Locks and elections.
+    /// A request to the Lock or Election service.
     Turns(Turns),
-    /// One after the other.
+    /// Makes two requests in sequence, as a single step.
     Both(Box<[Ask; 2]>),
 }
 
-/// A call and what it is about.
+/// One request of a contract session, with a note for the failure report and an optional override of the expected
+/// response.
 #[derive(Clone, Debug)]
 pub struct Call {
     pub ask: Ask,
     pub note: &'static str,
-    /// What a late 3.5 answers where 3.5.1 does something else.
+    /// The expected response, if Kontiki follows a later etcd that differs from 3.5.1. `None` expects the response of
+    /// 3.5.1.
     pub late: Option<&'static str>,
 }
 
@@ -79,18 +83,20 @@ impl From<Ask> for Call {
 }
 
 impl Ask {
-    /// With what it is about.
+    /// Returns this request as a `Call` with `note`, which describes the case in a failure report.
     pub fn note(self, note: &'static str) -> Call {
         Call { ask: self, note, late: None }
     }
 
-    /// With what it is about, and what is to be answered instead of what 3.5.1 does.
+    /// Returns this request as a `Call` that expects the response `late` of a later etcd instead of that of 3.5.1.
+    /// `note` describes the case in a failure report.
     pub fn late(self, note: &'static str, late: &'static str) -> Call {
         Call { ask: self, note, late: Some(late) }
     }
 }
 
-/// The first characters of a long text, and a hash of all of it.
+/// Returns `text` unchanged if it is short. Otherwise returns its first 1,500 characters, with the length and checksum
+/// of the whole text.
 pub fn short(text: &str) -> String {
     const CHARS_MAX: usize = 1_500;
     match text.char_indices().nth(CHARS_MAX) {
@@ -108,7 +114,8 @@ pub fn told<T: Debug>(answer: Result<T, Status>) -> String {
     }
 }
 
-/// Ids and terms are there or not; the revision stays.
+/// Normalizes a response header: a non-zero cluster id or term becomes 1, and the member's own id becomes `SELF`. The
+/// revision is kept.
 pub fn plain(server: &Server, header: &mut Option<ResponseHeader>) {
     if let Some(header) = header {
         header.cluster_id = u64::from(header.cluster_id != 0);
@@ -134,7 +141,8 @@ fn plain_members(server: &Server, members: &mut [pb::Member]) {
     }
 }
 
-/// Inner headers have no ids, which is compared as it is; only the outer one is made plain.
+/// Normalizes the outer header of a transaction's response. The inner headers have no ids, so they are compared
+/// unchanged.
 fn plain_txn(server: &Server, response: &mut pb::TxnResponse) {
     plain(server, &mut response.header);
     for op in &response.responses {
@@ -163,7 +171,7 @@ macro_rules! unary {
 
 pub(crate) use unary;
 
-/// Makes the call; gives what is compared.
+/// Sends the request `ask`, and returns its normalized response as text, or `no answer` after a timeout.
 pub async fn run(server: &mut Server, ask: &Ask) -> String {
     match tokio::time::timeout(PATIENCE, make(server, ask)).await {
         Ok(answer) => answer,
@@ -197,7 +205,7 @@ async fn make(server: &mut Server, ask: &Ask) -> String {
         Ask::Leases => {
             unary!(server, LeaseClient, lease_leases, pb::LeaseLeasesRequest {}, |leases| {
                 for lease in &mut leases.leases {
-                    // Only what the server picked is that large.
+                    // Only ids that the server chose are this large.
                     lease.id = if lease.id > 1 << 40 { PICKED } else { lease.id };
                 }
             })
@@ -225,14 +233,14 @@ async fn make(server: &mut Server, ask: &Ask) -> String {
             for error in &mut status.errors {
                 *error = error.replace(&server.member.to_string(), "SELF");
             }
-            // By a hash of their ids.
+            // The server orders the alarms by a hash of their member ids.
             status.errors.sort();
         }),
         Ask::Defragment => unary!(server, MaintenanceClient, defragment, pb::DefragmentRequest {}),
         Ask::Hash => unary!(server, MaintenanceClient, hash, pb::HashRequest {}, |hash| hash.hash = 0),
         Ask::HashKv(revision) => {
             unary!(server, MaintenanceClient, hash_kv, pb::HashKvRequest { revision }, |hash| {
-                // Of 3.6.
+                // etcd 3.6 added this field.
                 hash.hash_revision = 0;
             })
         }
@@ -275,7 +283,8 @@ async fn members(server: &mut Server, ask: &Ask) -> String {
             ))
         };
     }
-    // etcd 3.5.1 drops a change of the members that follows another at once. A linearizable read lets it finish the first.
+    // etcd 3.5.1 drops a membership change that immediately follows another. A linearizable read lets it finish the
+    // first.
     let barrier = server.request(pb::MemberListRequest { linearizable: true });
     let _ = ClusterClient::new(server.channel.clone()).member_list(barrier).await;
     match ask.clone() {
@@ -324,7 +333,8 @@ async fn expired(server: &mut Server, key: &str) -> String {
     unary!(server, KvClient, range, request)
 }
 
-/// The shape of a snapshot: equal blobs, remaining bytes that count down, the right hash at the end.
+/// Downloads a snapshot, and describes its framing: whether the chunks have equal sizes, `remaining_bytes` counts down,
+/// and the final hash is correct.
 async fn snapshot(server: &mut Server) -> String {
     use sha2::{Digest, Sha256};
     let client = MaintenanceClient::new(server.channel.clone());

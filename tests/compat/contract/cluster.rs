@@ -1,4 +1,5 @@
-//! Sessions about members, with a cluster of one.
+//! Contract tests for the Cluster service. They send membership requests, mostly invalid ones, to a single member, and
+//! compare the responses with those of etcd 3.5.1.
 
 use super::{
     call::{Ask, Call, SELF},

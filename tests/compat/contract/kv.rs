@@ -1,4 +1,5 @@
-//! Sessions about keys and values.
+//! Contract tests for the KV service: ranges, puts, deletes, transactions, compactions and size limits, compared with
+//! the responses of etcd 3.5.1. The other contract tests reuse its request builders.
 
 use bytes::Bytes;
 use kontiki::wire::etcdserverpb::{
@@ -243,7 +244,8 @@ async fn transactions() {
     replay("transactions", calls).await;
 }
 
-/// What etcd lets a transaction do to one key, each followed by a look at what became of it.
+/// Returns the transactions in which etcd allows a key to be both put and deleted, each followed by a read of the
+/// result.
 fn written_twice() -> Vec<Call> {
     let one = |op| t(vec![], vec![op], vec![]);
     let mut calls = Vec::new();

@@ -1,4 +1,5 @@
-//! Sessions about leases.
+//! Contract tests for the Lease service: grants, revocations, attached keys, keep-alives and expiry, compared with the
+//! responses of etcd 3.5.1.
 
 use kontiki::wire::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest};
 

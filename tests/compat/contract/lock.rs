@@ -1,4 +1,5 @@
-//! Sessions about locks and elections.
+//! Contract tests for the Lock and Election services, including requests that wait for another holder. Responses are
+//! compared with those of etcd 3.5.1.
 
 use std::future::Future;
 
@@ -20,21 +21,23 @@ use super::{
     server::Server,
 };
 
-/// What is asked of the two services.
+/// A step of a contract session that uses the Lock or Election service.
 #[derive(Clone, Debug)]
 pub enum Turns {
     Lock(&'static str, i64),
     Unlock(&'static str),
-    /// Locks a name that is held, does the calls once it waits, and awaits the lock.
+    /// Requests a lock that is already held, as (name, lease, requests). Sends the requests while it waits, then awaits
+    /// the lock's response.
     LockBehind(&'static str, i64, Vec<Ask>),
-    /// Locks a name that is held, leaves once it waits, and awaits that its key is gone.
+    /// Requests a lock that is already held, as (name, lease). Cancels the request while it waits, then waits until the
+    /// server deletes the waiter's key.
     LockAndLeave(&'static str, i64),
     Campaign(&'static str, i64, &'static str),
     CampaignBehind(&'static str, i64, Vec<Ask>),
     Proclaim(Option<LeaderKey>, &'static str),
     Leader(&'static str),
     Resign(Option<LeaderKey>),
-    /// Observes a name; each call comes once the one before is seen.
+    /// Observes the named election. Sends the requests one by one, and receives one observed leader after each.
     Observe(&'static str, Vec<Ask>),
 }
 
@@ -86,7 +89,7 @@ fn lock(
 fn locked(server: &Server, answer: Result<LockResponse, Status>) -> String {
     told(answer.map(|mut lock| {
         plain(server, &mut lock.header);
-        // A lease that the server picked: a long number in the key.
+        // If the server chose the lease, the key ends in its long id. Remove that.
         if lock.key.len() > 16 {
             lock.key = lock.key.split(|&c| c == b'/').next().unwrap_or_default().to_vec().into();
         }
@@ -117,7 +120,8 @@ fn elected(server: &Server, answer: Result<CampaignResponse, Status>) -> String 
     }))
 }
 
-/// Does the calls once the lease's key is under the name.
+/// Waits until the waiter with `lease` has created its key under `name`, then sends the requests `then`. Returns their
+/// responses as text.
 async fn behind(server: &mut Server, name: &str, lease: i64, then: Vec<Ask>) -> String {
     until(server, &format!("{name}/{lease:x}"), 1).await;
     let mut answers = Vec::new();
@@ -127,12 +131,12 @@ async fn behind(server: &mut Server, name: &str, lease: i64, then: Vec<Ask>) -> 
     answers.join("; ")
 }
 
-/// Waits until so many keys of that name are there.
+/// Waits until a read of `key` counts `count` keys: 1 if the key must exist, 0 if it must not.
 async fn until(server: &Server, key: &str, count: i64) {
     let mut client = KvClient::new(server.channel.clone());
     let request = pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
     while client.range(request.clone()).await.expect("served").get_ref().count != count {
-        // Another process, and a call that must not be seen by it: there is no event to wait for.
+        // Poll, because the server is another process and there is no event to wait for.
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
 }

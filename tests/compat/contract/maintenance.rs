@@ -1,4 +1,5 @@
-//! Sessions about alarms, status, hashes, backups, downgrades.
+//! Contract tests for the Maintenance service: alarms, status, hashes, snapshots, leadership transfer and downgrades,
+//! compared with the responses of etcd 3.5.1.
 
 use kontiki::wire::etcdserverpb::{AlarmRequest, DowngradeRequest, LeaseGrantRequest};
 

@@ -1,5 +1,5 @@
-//! What `/metrics` shows after the same calls: the same families, of the same types, with the same labels, and
-//! where it is decided by the calls, with the same values.
+//! Contract test for `/metrics`. After the same requests, Kontiki must expose the metric families of etcd 3.5.1 with
+//! the same types and labels, and with the same values where the requests determine them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,8 @@ use super::{
     server::{Answers, Server},
 };
 
-/// What only Go, bbolt, the v2 store or etcd's proxy has.
+/// The prefixes of etcd's metrics that are not compared, because they belong to the Go runtime, bbolt, the v2 store or
+/// etcd's proxy.
 const LEFT_OUT: [&str; 6] = [
     "go_",
     "promhttp_",
@@ -26,7 +27,7 @@ const LEFT_OUT: [&str; 6] = [
     "etcd_debugging_disk_backend_commit_",
 ];
 
-/// Values that the calls decide.
+/// The metrics whose values the test's requests determine, so they must equal etcd's.
 const EQUAL: [&str; 24] = [
     "etcd_cluster_version",
     "etcd_debugging_auth_revision",
@@ -54,7 +55,7 @@ const EQUAL: [&str; 24] = [
     "etcd_server_proposals_pending",
 ];
 
-/// What the calls make more than 0, if not at once.
+/// The metrics that must become greater than 0 after the test's requests, possibly with a delay.
 const POSITIVE: [&str; 18] = [
     "etcd_debugging_lease_renewed_total",
     "etcd_debugging_mvcc_db_compaction_last",
@@ -76,11 +77,11 @@ const POSITIVE: [&str; 18] = [
     "etcd_server_quota_backend_bytes",
 ];
 
-/// A page of metrics.
+/// A parsed response of `/metrics`.
 struct Page {
-    /// Types by family.
+    /// The Prometheus type of each metric family, by family name.
     types: BTreeMap<String, String>,
-    /// Values by sample, labels included.
+    /// The value of each sample, by its name with labels.
     values: BTreeMap<String, f64>,
 }
 
@@ -101,13 +102,13 @@ impl Page {
         page
     }
 
-    /// The value of a sample, whatever its labels.
+    /// Returns the value of the first sample of the metric `name`, ignoring labels.
     fn value(&self, name: &str) -> Option<f64> {
         let named = |sample: &&String| sample.split('{').next() == Some(name);
         self.values.keys().find(named).map(|sample| self.values[sample])
     }
 
-    /// The names of the labels of each sample.
+    /// Returns the label names that occur with each metric name.
     fn labels(&self) -> BTreeMap<&str, BTreeSet<&str>> {
         let mut labels = BTreeMap::<_, BTreeSet<_>>::new();
         for sample in self.values.keys() {
@@ -118,7 +119,8 @@ impl Page {
         labels
     }
 
-    /// What is compared, a line for each fact.
+    /// Returns the lines that are compared with etcd's: each family's type, each metric's label names, and the values
+    /// of the metrics in `EQUAL`.
     fn facts(&self) -> Vec<String> {
         let types = self.types.iter().map(|(family, kind)| format!("{family} is a {kind}"));
         let labels = self.labels().into_iter().map(|(sample, labels)| format!("{sample} has {labels:?}"));
@@ -131,7 +133,7 @@ fn shown(family: &str) -> bool {
     !LEFT_OUT.iter().any(|prefix| family.starts_with(prefix))
 }
 
-/// Opens a watch of `w` and waits until it is there.
+/// Creates a watch on the key `w`, waits for its confirmation, and returns the response stream.
 async fn watch(server: &Server) -> tonic::Streaming<kontiki::wire::etcdserverpb::WatchResponse> {
     let create = WatchCreateRequest { key: "w".into(), ..Default::default() };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
@@ -185,7 +187,7 @@ async fn used(server: &mut Server) -> Vec<String> {
 #[tokio::test]
 async fn metrics() {
     let Answers { mut etcd, ours } = Answers::to("metrics", used).await;
-    // We may have more: the `etcd-3.5.1` of `tools/build-etcd` lacks `etcd_disk_defrag_inflight`.
+    // Kontiki may have more metrics: the `etcd-3.5.1` of `tools/build-etcd` lacks `etcd_disk_defrag_inflight`.
     etcd.retain(|fact| !ours.contains(fact) && fact != "etcd_disk_defrag_inflight = None");
     assert!(etcd.is_empty(), "only with etcd: {etcd:#?}");
 }

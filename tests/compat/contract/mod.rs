@@ -1,18 +1,18 @@
-//! The contract: Kontiki answers each call as etcd 3.5.1 does, field by field and byte by byte.
+//! Contract tests: Kontiki must respond to each request as etcd 3.5.1 does, field by field and byte by byte.
 //!
-//! Each test plays one session on a fresh single member. What can't be equal is made so first (`call.rs`): cluster and
-//! member ids, terms, ports, sizes, ids that a server picks. Where we follow a later version than 3.5.1, a session says what
-//! it expects instead.
+//! Each test sends one scripted session of requests to a fresh single member. `call.rs` first normalizes the values
+//! that can't be equal: cluster and member ids, terms, ports, sizes, and ids that the server chooses. Where Kontiki
+//! follows a later etcd than 3.5.1, the session states the expected response.
 //!
-//! etcd's answers are in `fixtures/contract`. With `ETCD_BIN`, the `etcd-3.5.1` beside it answers instead. After a change of
-//! a session:
+//! etcd's recorded responses are in `fixtures/contract`. If `ETCD_BIN` is set, the `etcd-3.5.1` beside it is queried
+//! instead. To record again after changing a session:
 //!
 //! ```text
 //! ETCD_BIN=$(tools/build-etcd) KONTIKI_RECORD=1 cargo test --test compat contract::
 //! ```
 //!
-//! `KONTIKI_BIN` takes another binary than the one of this build.
-//! Left out: what takes 3.5.1 down (unknown sort targets and alarm actions); clusters of several members.
+//! `KONTIKI_BIN` selects a different Kontiki binary. Not covered: requests that crash etcd 3.5.1 (unknown sort targets
+//! and alarm actions), and clusters of several members.
 
 mod auth;
 mod call;
@@ -30,7 +30,8 @@ use call::Call;
 use server::Answers;
 pub use server::recorded;
 
-/// Replays `calls` on both sides and fails with all differences at once.
+/// Sends `calls` to Kontiki, and compares the responses with etcd's for the session `name`. Fails with a list of all
+/// differences.
 async fn replay(name: &str, calls: Vec<Call>) {
     let Answers { etcd, ours } = Answers::to(name, async |server| {
         let mut answers = Vec::new();

@@ -1,4 +1,5 @@
-//! What gRPC itself answers: unknown services and methods, bodies that are no message, health, metadata.
+//! Contract tests for the gRPC layer itself: unknown services and methods, malformed messages, the Health service, and
+//! request metadata. Responses are compared with those of etcd 3.5.1.
 
 use std::path::PathBuf;
 
@@ -65,7 +66,7 @@ async fn session(server: &mut Server) -> Vec<String> {
     for body in [&b""[..], &b"\x0a\x01a"[..], &b"\x0a\x01a\xf8\x07\x01"[..]] {
         answers.push(raw(server, RANGE, body).await);
     }
-    // The library's own words are behind the ones that are compared.
+    // Compare only the start of the error, because the rest comes from the protobuf library.
     let garbage = raw(server, RANGE, b"\x0a\x7f").await;
     assert!(garbage.starts_with("ERR Internal \"grpc: error unmarshalling request: "), "{garbage}");
     for service in ["", "etcdserverpb.KV"] {
@@ -82,12 +83,13 @@ async fn session(server: &mut Server) -> Vec<String> {
 #[tokio::test]
 async fn protocol() {
     let Answers { mut etcd, ours } = Answers::to("protocol", session).await;
-    // 3.5.1 refuses a token that it does not know even while authorization is off; 3.5.10 does not.
+    // 3.5.1 rejects an unknown token even while auth is disabled; 3.5.10 does not.
     *etcd.last_mut().expect("answers") = "OK 0".into();
     assert_eq!(ours, etcd);
 }
 
-/// etcd 3.5.1 lacks this method, so no session has it.
+/// Asserts that the gRPC method `Health/List` of `binary` reports the server as serving. etcd 3.5.1 lacks the method,
+/// so no recorded session covers it.
 async fn assert_health_is_listed(binary: PathBuf) {
     let server = Member::new().binary(binary).start().await;
     let mut grpc = tonic::client::Grpc::new(server.channel());

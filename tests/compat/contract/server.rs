@@ -1,4 +1,5 @@
-//! Plays a session on Kontiki, and gets what etcd answers to it.
+//! Runs a session of the contract tests on a fresh Kontiki member, and gets etcd's responses to the same session from a
+//! recording or from a real etcd 3.5.1.
 
 use std::{env, fs, path::PathBuf};
 
@@ -13,25 +14,26 @@ use tonic::{Code, Request, transport::Channel};
 
 use super::call::short;
 
-/// A running member, and the client's state.
+/// A running member for a contract session, with the client's connection and auth token.
 pub struct Server {
     process: server::Server,
     pub channel: Channel,
     pub member: u64,
     pub client_url: String,
     pub peer_url: String,
-    /// What requests carry; empty for none.
+    /// The auth token that is sent with each request. Empty means no token.
     pub token: String,
 }
 
-/// What both say in one session, a line for each answer.
+/// The responses of etcd and of Kontiki to one session, as one line of text per response.
 pub struct Answers {
     pub etcd: Vec<String>,
     pub ours: Vec<String>,
 }
 
 impl Answers {
-    /// Plays the session whose record has this `name`.
+    /// Runs `session` on Kontiki, and returns its responses with etcd's. Those come from the recording `name`, or from
+    /// a real etcd if `ETCD_BIN` is set; `KONTIKI_RECORD` then rewrites the recording.
     pub async fn to(name: &str, session: impl AsyncFn(&mut Server) -> Vec<String>) -> Self {
         let of = async |program: PathBuf| -> Vec<String> {
             session(&mut Server::start(program).await).await.iter().map(|line| short(line)).collect()
@@ -52,7 +54,7 @@ fn path(name: &str) -> String {
     format!("{}/tests/fixtures/contract/{name}.txt", env!("CARGO_MANIFEST_DIR"))
 }
 
-/// What etcd answered in the session of this name.
+/// Returns etcd's recorded responses for the session `name`, one per line.
 pub fn recorded(name: &str) -> String {
     fs::read_to_string(path(name)).unwrap_or_else(|error| panic!("{}: {error}", path(name)))
 }
@@ -77,7 +79,7 @@ impl Server {
         (Self { channel, ..server }, proxy)
     }
 
-    /// A message as a request, with the token that there is.
+    /// Wraps `message` in a gRPC request that carries the current auth token, if there is one.
     pub fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if !self.token.is_empty() {
@@ -88,7 +90,7 @@ impl Server {
     }
 }
 
-/// Waits until the member leads and has decided the cluster version, and returns its id.
+/// Waits until the single member is the leader and has decided the cluster version, and returns its member id.
 async fn leader(channel: Channel) -> u64 {
     let mut client = MaintenanceClient::new(channel);
     eventually("the member is not ready", async || {

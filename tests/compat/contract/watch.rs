@@ -1,7 +1,8 @@
-//! Sessions about watches: what is sent on one stream, what is done beside it, and all frames that come.
+//! Contract tests for the Watch service. Each session sends requests on one watch stream and makes writes beside it,
+//! and all responses are compared with those of etcd 3.5.1.
 //!
-//! A session ends with a write that a last watch must hear of: what came before it is all there is.
-//! Each is played at a member, and through a `grpc-proxy`.
+//! A session ends with a barrier: a write that a final watch must report, which shows that no earlier response is still
+//! due. Each session runs directly against a member, and again through a `grpc-proxy`.
 
 use kontiki::wire::etcdserverpb::{
     self as pb, PutRequest, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
@@ -18,18 +19,19 @@ use super::{
     server::{Answers, Server},
 };
 
-/// One step of a session.
+/// One step of a watch session: send a request on the stream, make another request beside it, or receive responses.
 #[derive(Clone, Debug)]
 enum Step {
     Send(WatchRequest),
     Do(Ask),
-    /// Waits for so many frames.
+    /// Waits for this number of responses on the watch stream.
     Receive(usize),
 }
 
 use Step::{Do, Receive, Send};
 
-/// A session, and what a late 3.5 sends where 3.5.1 sends something else.
+/// The steps to run on one watch stream. `late` holds the expected responses if Kontiki follows a later etcd that
+/// differs from 3.5.1.
 struct Session {
     note: &'static str,
     steps: Vec<Step>,
@@ -66,7 +68,7 @@ fn told(server: &Server, mut frame: WatchResponse) -> String {
     format!("{frame:?}")
 }
 
-/// The key of an event's key-value.
+/// Returns the key of a watch event, or `None` if the event has no valid key-value.
 fn key_of(event: &kontiki::wire::mvccpb::Event) -> Option<bytes::Bytes> {
     event.kv.as_ref()?.decode_kv().ok().map(|kv| kv.key)
 }
@@ -80,7 +82,8 @@ async fn next(frames: &mut Streaming<WatchResponse>) -> Result<WatchResponse, St
     }
 }
 
-/// All that a session gets, answers to what is done beside it included.
+/// Runs `steps` on a new watch stream, followed by the barrier write. Returns as text all watch responses, and the
+/// responses to the other requests.
 async fn play(server: &mut Server, steps: &[Step]) -> Vec<String> {
     let (sender, receiver) = mpsc::unbounded_channel();
     let mut client = WatchClient::new(server.channel.clone()).max_decoding_message_size(64 << 20);
@@ -140,7 +143,8 @@ async fn play(server: &mut Server, steps: &[Step]) -> Vec<String> {
     got
 }
 
-/// Takes what comes until the barrier's own event.
+/// Appends watch responses to `got` until the event of the barrier write at `revision` arrives. Responses about the
+/// barrier itself are omitted.
 async fn until(server: &Server, frames: &mut Streaming<WatchResponse>, revision: i64, got: &mut Vec<String>) {
     loop {
         match next(frames).await {

@@ -1,4 +1,5 @@
-//! Makes a request over gRPC or JSON, and brings the answer into a form that two servers can share.
+//! The client of the generated sessions. It sends a request over gRPC or JSON, and normalizes the response so that
+//! those of different servers can be compared.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -26,30 +27,33 @@ async fn connect_json(address: &str) -> Json {
     json
 }
 
-/// Both connections to one server.
+/// A client for one server, which sends requests over both gRPC and the JSON gateway.
 pub struct Client {
     grpc: Grpc<Channel>,
-    /// None if each request in JSON gets a connection of its own.
+    /// The persistent HTTP connection for JSON requests. `None` if each JSON request opens a new connection.
     json: Option<Json>,
-    /// The server's ports, as they stand in URLs.
+    /// The server's client and peer addresses (`host:port`), which are masked in responses.
     ports: [String; 2],
-    /// The tokens of those who have logged in.
+    /// The auth token of each user that has logged in, by user name.
     tokens: BTreeMap<String, String>,
 }
 
 impl Client {
-    /// For Kontiki, which has to keep its connection after every answer in JSON.
+    /// Returns a client that sends all JSON requests on one connection. It is used for Kontiki, which must keep that
+    /// connection open after every response.
     pub async fn connect(server: &Server) -> Self {
         Self { json: Some(connect_json(server.address()).await), ..Self::reconnecting(server) }
     }
 
-    /// For etcd, whose connection may end between two requests in JSON.
+    /// Returns a client that opens a new connection for each JSON request. It is used for etcd, which may close the
+    /// connection between requests.
     pub fn reconnecting(server: &Server) -> Self {
         let ports = [server.address(), address_of(&server.member.peer_url)].map(str::to_owned);
         Self { grpc: Grpc::new(server.channel()), json: None, ports, tokens: BTreeMap::new() }
     }
 
-    /// `OK` and the answer, or the error's code and text; `waits` if there is none within `patience`.
+    /// Sends `request`, and returns the normalized response as text: its status, then its body or error message.
+    /// Returns `waits` if there is no response within `patience`.
     pub async fn ask(&mut self, request: &Request, patience: Duration) -> String {
         let token = match request.user {
             Some("") | None => None,
@@ -108,7 +112,8 @@ impl Client {
         format!("{status} {}", String::from_utf8_lossy(&body).trim_end())
     }
 
-    /// Without what differs from one cluster to the next, or from one second to the next.
+    /// Returns `answer` without the values that vary between clusters or over time, such as addresses, ids and
+    /// remaining TTLs. Also saves the token from a successful login.
     fn shared(&mut self, request: &Request, mut answer: String) -> String {
         for (port, name) in self.ports.iter().zip(["CLIENT", "PEER"]) {
             answer = answer.replace(port, name);
@@ -116,7 +121,8 @@ impl Client {
         let Some((status, text)) = answer.split_once(' ') else { return answer };
         let (status, text) = (status.to_owned(), text.to_owned());
         let Ok(mut value) = serde_json::from_str::<Value>(&text) else {
-            // The words of a library follow. For streams, etcd says it in other words.
+            // Drop the rest of the message, which comes from the protobuf library. etcd words this error differently
+            // for streams.
             let known = ["error unmarshalling request", "failed to unmarshal the received message"];
             let found = known.iter().find_map(|known| answer.find(known));
             return found.map_or(answer.clone(), |at| format!("{}no message", &answer[..at]));
@@ -128,7 +134,7 @@ impl Client {
         if request.method.name.ends_with("/Hash") {
             value["hash"] = Value::Null;
         }
-        // etcd 3.7 says it once.
+        // etcd 3.7 has the text only in `message`, and not also in `error`.
         if let (None, Some(message)) = (value.get("error"), value.get("message").cloned()) {
             value["error"] = message;
         }
@@ -136,7 +142,8 @@ impl Client {
     }
 }
 
-/// All messages of an answer as one; of those that have no end, the first.
+/// Returns all messages of a response stream, concatenated into one. For `Watch` and `Observe`, which never end,
+/// returns only the first.
 async fn whole(request: &Request, mut answers: Streaming<Bytes>) -> Result<Vec<u8>, Status> {
     let endless = ["Watch", "Observe"].iter().any(|name| request.method.name.ends_with(name));
     let mut whole = Vec::new();

@@ -1,4 +1,5 @@
-//! What a request looks like on its way: JSON in the ways that clients write it, or bytes; now and then neither.
+//! Encodes the requests of the generated sessions, as protobuf or in the various JSON styles that clients use. Some
+//! encodings are deliberately malformed.
 
 use prost::Message;
 use prost_reflect::{DynamicMessage, SerializeOptions};
@@ -12,7 +13,7 @@ pub enum Body {
 }
 
 impl Body {
-    /// For whoever looks into a difference.
+    /// Returns the request's method and body as text, for the report of a differing response.
     pub fn shown(&self, method: &Method, message: &prost_reflect::MessageDescriptor) -> String {
         match self {
             Self::Json(text) => format!("/v3/{} {text}", method.path),
@@ -25,14 +26,15 @@ impl Body {
     }
 }
 
-/// One request in three is JSON, if its method has a path.
+/// Encodes `message` as a request body, occasionally a malformed one. If the method has a gateway path, one request in
+/// three is JSON; the others are protobuf.
 pub fn body(requests: &mut Requests, method: &Method, message: DynamicMessage) -> Body {
     if !method.path.is_empty() && requests.one_in(3) {
         return Body::Json(json(requests, method, &message));
     }
     let mut bytes = message.encode_to_vec();
     match requests.below(100) {
-        // A field that no version knows, before and behind the others.
+        // Add a field that no etcd version knows, after or before the other fields.
         0 => bytes.extend([0xc0, 0x3e, 0x01]),
         1 => bytes.splice(0..0, [0xc2, 0x3e, 0x02, 0x08, 0x01]).for_each(drop),
         // The last byte is missing.
@@ -53,9 +55,9 @@ fn json(requests: &mut Requests, method: &Method, message: &DynamicMessage) -> S
         .serialize_with_options(&mut serde_json::Serializer::new(&mut text), &options)
         .expect("it has a form");
     let text = String::from_utf8(text).expect("JSON is text");
-    // Without a lease, the server would make one that ends during the session.
+    // If the request lost its lease id, the server would create a lease that expires during the session.
     let steady = !["lease", "lock", "election"].iter().any(|service| method.path.starts_with(service));
-    // The texts for wrong JSON are those of 3.5.
+    // Kontiki's errors for malformed JSON follow 3.5, so sessions that are compared only with 3.7 send none.
     match if requests.later() { 60 } else { requests.below(60) } {
         0 => text[..text.len() - 1].to_owned(),
         1 => text.replacen('{', "{\"unknown\":{\"a\":[1]},", 1).replace(",}", "}"),
@@ -67,7 +69,7 @@ fn json(requests: &mut Requests, method: &Method, message: &DynamicMessage) -> S
     }
 }
 
-/// One of the outer fields gets a value of another type.
+/// Returns the JSON object `text` with one random top-level field set to a random value, usually of the wrong type.
 fn confused(requests: &mut Requests, text: &str) -> String {
     let mut value: Value = serde_json::from_str(text).expect("it was just written");
     let fields = value.as_object_mut().expect("a message is an object");

@@ -1,11 +1,12 @@
-//! All methods, and the users of a session with authorization.
+//! The tables from which `requests` generates sessions: the gRPC methods with their weights, and the setup requests for
+//! sessions with auth enabled.
 
-/// A method and how often it is asked.
+/// A gRPC method that the generated sessions call, with its relative frequency.
 pub struct Method {
     pub weight: usize,
-    /// What comes behind `/v3/` for the gateway. Empty if it is only asked over gRPC.
+    /// The method's path in the JSON gateway, after `/v3/`. Empty if the method is called only over gRPC.
     pub path: &'static str,
-    /// `etcdserverpb.KV/Range`.
+    /// The full gRPC name of the method, such as `etcdserverpb.KV/Range`.
     pub name: &'static str,
 }
 
@@ -61,16 +62,18 @@ pub const METHODS: [Method; 49] = [
     method(2, "election/leader", "v3electionpb.Election/Leader"),
     method(1, "", "v3electionpb.Election/Observe"),
     method(2, "election/resign", "v3electionpb.Election/Resign"),
-    // Only what makes users can turn it on, so a session without them asks in vain.
+    // Enabling auth needs users, so sessions without them never choose this method.
     method(0, "auth/enable", "etcdserverpb.Auth/AuthEnable"),
     method(1, "kv/lease/revoke", "etcdserverpb.Lease/LeaseRevoke"),
 ];
 
-/// Of later versions than 3.5.1, or only of use with users.
+/// The additional methods of the sessions that are compared only with etcd 3.7: `RangeStream`, which 3.5.1 lacks, and
+/// `AuthEnable`, which needs users.
 pub const LATER: [Method; 2] =
     [method(5, "", "etcdserverpb.KV/RangeStream"), method(5, "auth/enable", "etcdserverpb.Auth/AuthEnable")];
 
-/// How a session with authorization begins.
+/// The first requests of a session with auth, as (gateway path, JSON body). They create users and roles, enable auth,
+/// and log each user in.
 pub const USERS: [(&str, &str); 15] = [
     ("auth/user/add", r#"{"name":"root","password":"p"}"#),
     ("auth/user/add", r#"{"name":"ann","password":"p"}"#),

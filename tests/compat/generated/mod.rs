@@ -1,21 +1,25 @@
-//! Thousands of generated requests, valid and not, over gRPC and JSON: each is answered as etcd answers it.
+//! Sends thousands of generated requests, valid and invalid, to a real member over gRPC and JSON, and checks that each
+//! response equals etcd's.
 //!
-//! `fixtures/generated.txt` has what etcd 3.5.1 and 3.7.4 answered, a line for each request: errors in full, of the rest a
-//! checksum, and one answer if both gave the same. Ours has to be one of them. Where the two differ, Kontiki follows
+//! `fixtures/generated.txt` holds the responses of etcd 3.5.1 and 3.7.4, one line per request: errors in full, a
+//! checksum for successes, and a single response if both versions agree. Kontiki's response must equal one of them.
+//! Where the versions differ, Kontiki follows
 //!
-//! - 3.5.1 in what the JSON gateway says of wrong JSON, in the permissions of the role root, and in the progress of a
-//!   stream without watches;
-//! - 3.7.4 in everything else: it refuses permissions whose range ends before it begins, and sort orders that are not
-//!   defined; it gives `HashKV` a path; a learner stays one when its URLs change; anybody may ask whether authorization is
-//!   on; who may not do something gets a code.
+//! - 3.5.1 for the JSON gateway's errors about malformed JSON, the permissions of the role root, and progress requests
+//!   on a stream without watches;
+//! - 3.7.4 for everything else: it rejects permissions whose range ends before it begins, and undefined sort orders;
+//!   `HashKV` has a gateway path; a learner stays a learner when its URLs change; any user may request the auth status;
+//!   a denied request gets a specific status code.
 //!
-//! [`OURS`] names what neither answers. To see all of an answer, or to write the file anew, run all three:
+//! [`OURS`] lists the responses that match neither version. To see complete responses, or to record the file again, run
+//! Kontiki beside both etcd versions:
 //!
 //! ```text
 //! ETCD_BIN=$(tools/build-etcd) cargo test --test compat generated:: -- --ignored --nocapture
 //! ```
 //!
-//! `KONTIKI_RECORD=1` writes the file. `KONTIKI_SHOW=1` prints also where only the two versions differ.
+//! `KONTIKI_RECORD=1` rewrites the file. `KONTIKI_SHOW=1` also prints the requests for which only the two etcd versions
+//! differ.
 
 mod ask;
 mod forms;
@@ -38,7 +42,8 @@ use support::{
 const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/generated.txt");
 const REQUESTS: usize = 1_000;
 
-/// Each has fresh members. The seed is also the session's place in the file.
+/// The generated sessions, each of which runs on fresh members. A session's seed is also its position in
+/// `fixtures/generated.txt`.
 const SESSIONS: [Session; 6] = [
     Session { seed: 0, later: false },
     Session { seed: 1, later: false },
@@ -48,7 +53,8 @@ const SESSIONS: [Session; 6] = [
     Session { seed: 5, later: true },
 ];
 
-/// What neither version answers: what the request has, how our answer begins, and why.
+/// The cases in which Kontiki's response may differ from both etcd versions, as (text in the request, start of
+/// Kontiki's response, reason).
 const OURS: [(&str, &str, &str); 4] = [
     ("\"progressRequest\"", "OK", "a stream without watches gets its progress, as in 3.5.1; 3.7.4 is silent"),
     ("Election/Observe", "unknown", "who may not read is told so; etcd ends the stream without a word"),
@@ -56,13 +62,14 @@ const OURS: [(&str, &str, &str); 4] = [
     ("\"role\":\"root\"", "", "the role root has the permissions that it was given; 3.7.4 shows all"),
 ];
 
-/// How long a request may take before we say that it waits for something.
+/// How long a request may go without a response before it is recorded as blocking (`waits`).
 const WAITS: Duration = Duration::from_secs(1);
 
-/// Held while a test reads or rewrites the file.
+/// The lock that a test holds while it reads or rewrites `fixtures/generated.txt`.
 static FILE: Mutex<()> = Mutex::new(());
 
-/// What the file keeps of an answer.
+/// Returns the form in which `answer` is recorded: a checksum of the body for a success, and the status and message for
+/// an error.
 fn kept(answer: &str) -> String {
     if let Some(body) = answer.strip_prefix("OK ").or_else(|| answer.strip_prefix("200 ")) {
         return format!("{:08x}", crc32c::crc32c(body.as_bytes()));
@@ -83,7 +90,7 @@ fn all_recorded() -> Vec<String> {
     fs::read_to_string(RECORDED).expect("the answers of etcd").lines().map(Into::into).collect()
 }
 
-/// A session's lines of the file.
+/// Returns etcd's recorded responses for `session`, one line per request.
 fn recorded(session: Session) -> Vec<String> {
     let _file = FILE.lock();
     let lines = all_recorded();
@@ -99,7 +106,8 @@ fn record(session: Session, answers: &[String]) {
     fs::write(RECORDED, lines.join("\n") + "\n").expect("the file can be written");
 }
 
-/// The gRPC paths that have a call over gRPC which each etcd answered with success, and which [`OURS`] can't excuse.
+/// Returns the paths of the gRPC methods whose success the sessions verify. Each has a gRPC request that succeeded on
+/// every recorded etcd version, and that [`OURS`] does not exempt.
 pub fn successful_methods() -> BTreeSet<String> {
     let is_checksum = |answer: &str| answer.len() == 8 && answer.bytes().all(|byte| byte.is_ascii_hexdigit());
     let calls = SESSIONS.into_iter().flat_map(|session| Requests::new(session).zip(recorded(session)));
@@ -132,7 +140,8 @@ async fn replay(session: Session) {
     }
 }
 
-/// How long etcd number `n` gets for a request. One that it has answered before may take long on a busy machine.
+/// Returns the timeout for a request to the `n`th etcd version. It is long if the recording has a response from that
+/// version, because a busy machine may be slow, and short otherwise.
 fn patience_with_etcd(recorded: Option<&String>, n: usize) -> Duration {
     let before = recorded.and_then(|line| line.split('\t').take(n + 1).last());
     if before.is_none_or(|answer| answer == "waits") { WAITS } else { PATIENCE }
@@ -174,7 +183,8 @@ async fn compare_with_etcds(session: Session) {
     assert_eq!(differ, 0, "these answers differ");
 }
 
-/// Makes the two tests of each session. The pattern fails to compile if one is left out.
+/// Defines two tests for each session: one against the recording, and one against running etcds. It fails to compile if
+/// a session is left out.
 macro_rules! sessions {
     ($($name:ident)*) => {
         fn session(name: &str) -> Session {

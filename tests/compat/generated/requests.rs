@@ -1,4 +1,5 @@
-//! Requests that come from a seed: any message of any method, its fields filled from few values, so that they meet.
+//! Generates the requests of a session from a seed, using the protobuf descriptors of all methods. Fields are filled
+//! from small sets of values, so that requests often touch the same keys, leases and users.
 
 use bytes::Bytes;
 use prost_reflect::{
@@ -20,40 +21,42 @@ const URLS: [&str; 7] =
     ["http://127.0.0.1:1", "http://127.0.0.1:2", "127.0.0.1:3", "http://a/b", "ftp://a:1", "unix://a", ""];
 const ODD: [i64; 5] = [-1, i64::MAX, i64::MIN, 1 << 31, 1 << 32];
 
-/// One request, to be made in one of two ways.
+/// One generated request, encoded for either gRPC or the JSON gateway.
 pub struct Request {
     pub method: &'static Method,
     pub body: Body,
     pub asked: MessageDescriptor,
     pub answer: MessageDescriptor,
-    /// Who asks: the user that logged in under this name.
+    /// The user whose auth token is sent with the request. `None` or an empty name sends no token.
     pub user: Option<&'static str>,
-    /// Whose token is in the answer.
+    /// For an `Authenticate` request, the user whose token the response contains.
     pub logs_in: Option<String>,
 }
 
 impl Request {
-    /// For whoever looks into a difference.
+    /// Returns the request's user, method and body as text, for the report of a differing response.
     pub fn shown(&self) -> String {
         format!("{} {}", self.user.unwrap_or_default(), self.body.shown(self.method, &self.asked))
     }
 }
 
-/// What a session is about.
+/// The parameters that determine a generated sequence of requests.
 #[derive(Clone, Copy)]
 pub struct Session {
     pub seed: u64,
-    /// Authorization is on, and what only later versions than 3.5.1 know is asked, too.
+    /// Whether the session enables auth and uses features that etcd 3.5.1 lacks. Such a session is compared only with
+    /// the later etcd.
     pub later: bool,
 }
 
-/// The same requests for the same session, on any machine.
+/// An endless iterator over the generated requests of a `Session`. A session yields the same requests on any machine.
 pub struct Requests {
     session: Session,
     dice: Dice,
-    /// How many were made; revisions grow with it.
+    /// The number of requests generated so far. The revisions in requests grow with it.
     made: usize,
-    /// The alarm that is to be put out, and when.
+    /// A pending request that deactivates an alarm that the session raised, as (request count at which it is due,
+    /// request).
     alarm: Option<(usize, DynamicMessage)>,
     pool: DescriptorPool,
 }
@@ -64,7 +67,7 @@ impl Requests {
         Self { session, dice: Dice(session.seed), made: 0, alarm: None, pool }
     }
 
-    /// Whether the session is for later versions than 3.5.1.
+    /// Returns whether the session targets etcd versions later than 3.5.1.
     pub fn later(&self) -> bool {
         self.session.later
     }
@@ -135,7 +138,7 @@ impl Requests {
                 "version" => self.pick(&["", "x", "3", "3.1", "9.9.9"]).to_owned(),
                 _ => self.pick(&NAMES).to_owned(),
             }),
-            // Without a lease, etcd makes one that nobody uses.
+            // Without a lease id, etcd would create a lease that nobody uses.
             Kind::Int64 if field.parent_message().name() == "LeaderKey" => {
                 Value::I64(1 + self.below(5) as i64)
             }
@@ -145,7 +148,8 @@ impl Requests {
         }
     }
 
-    /// Now and then one that is not defined; some of them end a server of etcd, so they are left out.
+    /// Returns a random value of the enum `of`, occasionally an undefined one. Undefined values that would crash etcd
+    /// are never chosen.
     fn choice(&mut self, of: &EnumDescriptor) -> i32 {
         let spared = match of.name() {
             "SortOrder" | "SortTarget" => !self.session.later,
@@ -160,7 +164,7 @@ impl Requests {
 
     fn number(&mut self, name: &str) -> i64 {
         if name == "TTL" {
-            // Short ones would end during the session, sooner or later.
+            // A short TTL would expire at an unpredictable point of the session.
             return self.pick(&[600, 6_000, 60_000, 9_000_000_000, 9_000_000_001, i64::MAX]);
         }
         if self.one_in(40) {
@@ -173,7 +177,8 @@ impl Requests {
         }
     }
 
-    /// What would make later answers depend on time or chance is set to what does not.
+    /// Overrides the fields of `message`, a request for the method `name`, that would make later responses depend on
+    /// timing or chance. Also schedules the deactivation of a raised alarm.
     fn tame(&mut self, name: &str, message: &mut DynamicMessage) {
         let mut set = |field: &str, value| message.set_field_by_name(field, value);
         match name {
@@ -183,9 +188,9 @@ impl Requests {
                 set("ID", Value::I64(id));
                 set("TTL", Value::I64(ttl));
             }
-            // A second voter that does not exist would take the quorum away.
+            // A second voter that does not exist would cost the cluster its quorum.
             "MemberAdd" => set("isLearner", Value::Bool(true)),
-            // One lease for each name, so that nobody has to wait.
+            // Use one lease for each name, so that no request has to wait for another holder.
             "Lock" | "Campaign" => {
                 let lease = 1 + self.below(5);
                 set("name", Value::Bytes(Bytes::from_static(NAMES[lease - 1].as_bytes())));
@@ -206,7 +211,8 @@ impl Requests {
         }
     }
 
-    /// Makes users, gives them roles, and turns authorization on.
+    /// Returns the next setup request from `USERS`, which create users and roles and enable auth. Returns `None` after
+    /// the last, or if the session has no auth.
     fn prologue(&self) -> Option<Request> {
         let (path, text) = USERS.get(self.made).filter(|_| self.session.later)?;
         let method = METHODS.iter().find(|method| method.path == *path)?;

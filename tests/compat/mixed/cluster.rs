@@ -1,4 +1,5 @@
-//! What the tests do to a cluster of the shared launcher, in blocking calls. Members are numbered from 0.
+//! A blocking wrapper around `support::cluster::Cluster` for the tests with both etcd and Kontiki members. It starts,
+//! adds, exports and queries members, which are numbered from 0.
 
 use std::{
     fs,
@@ -19,7 +20,8 @@ pub fn eventually<T>(attempt: impl FnMut() -> Result<T, String>) -> T {
     eventually_blocking("the last attempt", attempt)
 }
 
-/// For [`eventually`]: whether `text` contains `part`.
+/// Returns `Ok` if `text` contains `part`, and otherwise an error that shows both. It suits the closure of
+/// [`eventually`].
 pub fn contains(text: String, part: &str) -> Result<(), String> {
     if text.contains(part) { Ok(()) } else { Err(format!("{part:?} is not in {text:?}")) }
 }
@@ -31,12 +33,12 @@ pub fn http(url: &str, line: &str, body: &[u8]) -> String {
 
 pub struct Cluster {
     inner: cluster::Cluster,
-    /// What all members are started with.
+    /// The server flags that every member is started with, including those that join later.
     flags: Vec<String>,
 }
 
 impl Cluster {
-    /// Starts one member of each program, and waits until all serve.
+    /// Starts a cluster with one member for each binary in `programs`, and waits until all serve clients.
     pub fn start(programs: &[PathBuf], flags: &[&str]) -> Self {
         let inner = cluster::Cluster::new(programs.len(), |n, one| one.binary(&programs[n]).flags(flags));
         let cluster =
@@ -53,14 +55,15 @@ impl Cluster {
         self.inner.spawn_with(n, |member| member.binary(program).flags(flags));
     }
 
-    /// Starts a member that is down, and waits until it serves.
+    /// Starts the stopped member `n` from `program` with the extra `flags`, and waits until it serves linearizable
+    /// reads.
     pub fn resume(&mut self, n: usize, program: &Path, flags: &[&str]) {
         self.spawn(n, program, flags);
         block_on(self[n].ready());
         self.ctl(n, &["get", "ready"]);
     }
 
-    /// Adds a voter, and waits until it serves.
+    /// Adds a voting member that runs `program`, and waits until it serves clients.
     pub fn join(&mut self, program: &Path) {
         self.join_with(program, &[]);
     }
@@ -76,14 +79,14 @@ impl Cluster {
         block_on(self[n].stop());
     }
 
-    /// Replaces the directory of a member that is down by its export for etcd.
+    /// Replaces the data directory of the stopped member `n` with a copy in etcd's format, written by `utl export`.
     pub fn export(&self, n: usize) {
         let (data, old) = (self.data(n), self.data(n).with_extension("old"));
         fs::rename(data, &old).expect("move the data directory");
         process::utl(["export", "--data-dir"]).arg(old).arg("--output-dir").arg(data).succeed_blocking();
     }
 
-    /// Replaces the only member by one of etcd, which is restored from a backup of it.
+    /// Replaces the cluster's only member with an etcd member, which etcdutl restores from a snapshot of the old one.
     pub fn restore_into_etcd(&mut self) {
         let member = &self.members[0];
         let backup = member.dir().join("backup.db");
@@ -103,7 +106,7 @@ impl Cluster {
         self.members[n].ctl().arg("--command-timeout=60s").args(args).run_blocking().result()
     }
 
-    /// Repeats a command at member `n` until it succeeds.
+    /// Runs a `ctl` command against member `n` until it succeeds, and returns its output.
     #[track_caller]
     pub fn ctl(&self, n: usize, args: &[&str]) -> String {
         eventually(|| self.try_ctl(n, args).map_err(|error| format!("{args:?}: {error}\n{}", self.tail(n))))
@@ -127,14 +130,14 @@ impl Cluster {
             if up().all(|at| self.status(at)["leader"] == id) {
                 return Ok(());
             }
-            // Only the leader accepts it.
+            // Try every member, because only the leader accepts `move-leader`.
             let errors: Vec<_> =
                 up().map(|at| self.try_ctl(at, &["move-leader", &format!("{id:x}")])).collect();
             Err(format!("member {n} does not lead: {errors:?}"))
         });
     }
 
-    /// The whole response to a GET at the client port of member `n`.
+    /// Sends `GET path` to the client URL of member `n`, and returns the whole HTTP response with its headers.
     pub fn get(&self, n: usize, path: &str) -> String {
         http(&self.members[n].client_url, &format!("GET {path}"), &[])
     }

@@ -1,10 +1,12 @@
-//! Downgrades of a cluster that came from etcd 3.7.
+//! Tests `downgrade enable` and `downgrade cancel` with real processes, in a cluster that started on etcd 3.7 and has
+//! both etcd and Kontiki members.
 
 use support::process::{etcd, kontiki};
 
 use super::cluster::{Cluster, contains, eventually, http};
 
-/// Member 0 runs etcd, and member 1 was taken over.
+/// Returns a two-member cluster at version 3.7. Member 0 runs etcd, and member 1 runs Kontiki on a data directory taken
+/// over from etcd.
 fn from_etcd() -> Cluster {
     let mut cluster = Cluster::start(&[etcd("etcd"), etcd("etcd")], &[]);
     await_version(&cluster, "3.7.0");

@@ -1,4 +1,5 @@
-//! Entries that etcd commits: Kontiki takes them, or else reports that it is unhealthy.
+//! Tests unusual log entries that etcd may commit, such as very large values and unknown alarm types, with real
+//! processes. A Kontiki member must apply them, or report that it is unhealthy.
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -21,10 +22,12 @@ use support::{
 
 use super::cluster::{Cluster, contains, eventually, http};
 
-/// Above the 10 MiB that etcd recommends, and the 64 MiB of a link's queue and of a log's segment.
+/// The size in bytes of a very large value. It exceeds the 10 MiB that etcd recommends, and the 64 MiB of a peer link's
+/// queue and of a WAL segment.
 const LARGE: usize = 65 << 20;
 
-/// Puts the value, unless the key exists: an attempt that timed out may have succeeded.
+/// Sends one put through member `n`, and waits until the key exists. An error response is tolerated, because a put that
+/// timed out may still succeed.
 fn put(cluster: &Cluster, n: usize, key: &'static str, value: &Bytes) {
     let request = pb::PutRequest { key: key.into(), value: value.clone(), ..Default::default() };
     let sent = block_on(async { KvClient::new(cluster[n].channel()).put(request).await });
@@ -33,7 +36,7 @@ fn put(cluster: &Cluster, n: usize, key: &'static str, value: &Bytes) {
     });
 }
 
-/// The values of the first `count` events of keys that begin with `big`.
+/// Watches the prefix `big` at member `n` from revision 1, and returns the values of the first `count` events.
 fn watched(cluster: &Cluster, n: usize, count: usize) -> Vec<Bytes> {
     block_on(async {
         let create = pb::WatchCreateRequest {
@@ -66,7 +69,7 @@ fn large_entries_pass_in_both_directions_and_survive_each_conversion() {
     let flags = ["--max-request-bytes=134217728", "--election-timeout=3000"];
     let mut cluster = Cluster::start(&[etcd("etcd"), kontiki()], &flags);
     let values = [Bytes::from(vec![b'e'; 11 << 20]), Bytes::from(vec![b'k'; LARGE])];
-    // Each is forwarded by the follower, and needs both members to be committed.
+    // Each put is forwarded by the follower, and commits only when both members have it.
     cluster.lead(0);
     put(&cluster, 1, "big1", &values[0]);
     cluster.lead(1);
@@ -109,12 +112,12 @@ fn alarms_without_a_name_stop_nobody() {
         contains(response, "200 OK").expect("etcd commits it");
     }
     cluster.ctl(1, &["put", "after", "the alarms"]);
-    // etcd has stored the second.
+    // etcd has stored the second alarm, so the takeover must accept it.
     cluster.stop(0);
     cluster.resume(0, &kontiki(), &["--take-over-etcd"]);
 }
 
-/// The test speaks for a leader of a newer version.
+/// The test impersonates a leader of a newer version, and sends an entry with an unknown operation.
 #[test]
 fn a_member_that_can_not_take_an_entry_is_unhealthy() {
     let cluster = Cluster::start(&[kontiki(), kontiki()], &["--election-timeout=3000"]);

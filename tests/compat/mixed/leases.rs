@@ -1,4 +1,5 @@
-//! etcd renews a lease only to its checkpoint, so none may reach it.
+//! Tests with real processes that Kontiki's lease checkpoints don't shorten leases on etcd. etcd renews a lease only up
+//! to its checkpointed TTL, so no checkpoint may stay in effect after a backup, an export or a join.
 
 use kontiki::{
     raft::{Entry, Payload},
@@ -17,7 +18,8 @@ use super::cluster::{Cluster, eventually};
 const TTL: i64 = 1_000;
 const LEFT: i64 = 130;
 
-/// A stopped member whose log ends with a checkpoint of a lease, and that lease. A leader would write it after five minutes.
+/// Returns a cluster of one stopped member whose WAL ends with a lease checkpoint, and the lease's id in hexadecimal.
+/// The entry is written directly, because a leader would take five minutes.
 fn checkpointed() -> (Cluster, String) {
     let cluster = Cluster::start(&[kontiki()], &[]);
     let granted = cluster.ctl(0, &["lease", "grant", &TTL.to_string()]);
@@ -35,7 +37,8 @@ fn checkpointed() -> (Cluster, String) {
     (cluster, lease)
 }
 
-/// The same member, when it has applied the checkpoint.
+/// Returns a cluster of one running Kontiki member that has applied a lease checkpoint, and the lease's id in
+/// hexadecimal.
 fn running() -> (Cluster, String) {
     let (mut cluster, lease) = checkpointed();
     cluster.resume(0, &kontiki(), &[]);

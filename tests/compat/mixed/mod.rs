@@ -1,7 +1,9 @@
-//! What etcd commits, keeps or expects, in clusters with members of both kinds and on the way back to etcd.
+//! Tests with real processes of clusters that have both etcd and Kontiki members, and of moving back to etcd. Kontiki
+//! must accept what etcd commits and stores, and give etcd only what it expects.
 //!
-//! Tests that need etcd are ignored unless asked for: `ETCD_BIN=/path/to/etcd cargo test --test compat mixed:: -- --include-ignored`,
-//! with etcd 3.7, and its `etcdctl` and `etcdutl` beside it.
+//! The tests that need etcd are ignored by default:
+//! `ETCD_BIN=/path/to/etcd cargo test --test compat mixed:: -- --include-ignored`. That binary must be etcd 3.7, with
+//! its `etcdctl` and `etcdutl` beside it.
 
 mod cluster;
 mod downgrade;

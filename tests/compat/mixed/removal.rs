@@ -1,4 +1,5 @@
-//! The leader is removed while etcd's own client watches.
+//! Tests the removal of a Kontiki leader from a cluster of real processes, while etcdctl watches. Leadership must move,
+//! and the watches must continue.
 
 use std::path::PathBuf;
 
@@ -9,14 +10,14 @@ use support::{
 
 use super::cluster::{Cluster, contains, eventually};
 
-/// Removes member 0, which leads, through member `asked`. Another member leads when that is done, and the watches at all
-/// members go on.
+/// Starts a cluster of `programs`, and removes its leader, member 0, by a request to member `asked`. Asserts that
+/// another member leads when the request returns, and that all watches continue.
 fn remove_the_leader(programs: &[PathBuf], asked: usize) {
     let cluster = Cluster::start(programs, &["--strict-reconfig-check=false"]);
     cluster.lead(0);
     let mut watches = Vec::new();
     let output = |watch: &Process| watch.stdout() + &watch.log();
-    // Each client picks a member by chance.
+    // Each client picks a random member, so start watches until one is at the leader.
     while contains(cluster.get(0, "/metrics"), "\netcd_debugging_mvcc_watcher_total 0\n").is_ok()
         || watches.is_empty()
     {

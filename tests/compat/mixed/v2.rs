@@ -1,4 +1,5 @@
-//! The v2 store survives restarts, snapshots and backups, and is the same on members of etcd 3.5 and of Kontiki.
+//! Tests with real processes that the v2 store survives restarts, snapshots and backups, and has the same contents on
+//! etcd 3.5 members and Kontiki members.
 
 use std::path::PathBuf;
 
@@ -11,14 +12,15 @@ use support::{
 
 use super::cluster::{Cluster, contains, eventually, http};
 
-/// Few entries are kept, so that a member that was down needs a snapshot.
+/// Server flags that keep few log entries, so that a member that was down needs a snapshot.
 const SHORT_LOG: [&str; 2] = ["--snapshot-count=10", "--snapshot-catchup-entries=5"];
 
 fn etcd_3_5() -> PathBuf {
     etcd("etcd-3.5.1")
 }
 
-/// The JSON of the response to a request such as `PUT /a?value=1`, without the TTLs, which change.
+/// Sends a `/v2/keys` request such as `PUT /a?value=1` to `url`. Returns the JSON response without its TTLs, which
+/// change over time.
 fn keys_at(url: &str, line: &str) -> Value {
     fn without_ttls(value: &mut Value) {
         match value {
@@ -41,7 +43,7 @@ fn keys(cluster: &Cluster, n: usize, line: &str) -> Value {
     keys_at(&cluster.members[n].client_url, line)
 }
 
-/// Repeats a request until it succeeds.
+/// Repeats the `/v2/keys` request `line` at member `n` until it succeeds, and returns the JSON response.
 fn succeed(cluster: &Cluster, n: usize, line: &str) -> Value {
     eventually(|| {
         let json = keys(cluster, n, line);
@@ -49,7 +51,8 @@ fn succeed(cluster: &Cluster, n: usize, line: &str) -> Value {
     })
 }
 
-/// Writes one node of each kind.
+/// Writes one v2 node of each kind under `dir` through member `n`: a key, a hidden key, a directory, an in-order key,
+/// and a deleted directory.
 fn fill(cluster: &Cluster, n: usize, dir: &str) {
     for line in [
         "PUT /DIR/key?value=%3C%C3%A9%3E",
@@ -64,7 +67,8 @@ fn fill(cluster: &Cluster, n: usize, dir: &str) {
     }
 }
 
-/// The nodes, the index (in an error), and the history of the first directory that was filled.
+/// Returns the responses of member `n` that show its v2 store: all nodes, the store index (from an error response), and
+/// a hidden key and past events under `/first`.
 fn contents(cluster: &Cluster, n: usize) -> [Value; 5] {
     [
         succeed(cluster, n, "GET /?recursive=true&sorted=true&quorum=true"),
@@ -77,14 +81,14 @@ fn contents(cluster: &Cluster, n: usize) -> [Value; 5] {
 
 #[track_caller]
 fn assert_agree(cluster: &Cluster) {
-    // A member that has just started may still publish its URLs, which takes an index.
+    // A member that has just started may still publish its URLs, which advances the v2 index.
     eventually(|| {
         let all: Vec<_> = (0..cluster.members.len()).map(|n| contents(cluster, n)).collect();
         if all.iter().all(|one| *one == all[0]) { Ok(()) } else { Err(format!("{all:#?}")) }
     });
 }
 
-/// A key that is written at member `n` expires on all members.
+/// Writes a v2 key with a TTL of 0 through member `n`, and asserts that every member reports its expiry.
 fn assert_expires(cluster: &Cluster, n: usize) {
     let index = &succeed(cluster, n, "PUT /brief?value=1&ttl=0")["node"]["modifiedIndex"];
     let wait = format!("GET /brief?wait=true&waitIndex={}", index.as_u64().expect("an index") + 1);

@@ -1,4 +1,5 @@
-//! Requests for `/v2/auth`, and for keys and members as any user.
+//! Generates the random requests of the v2 auth session, whose responses are compared with etcd's. They manage users
+//! and roles under `/v2/auth`, and access keys and members with various credentials.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
@@ -70,7 +71,8 @@ fn list(dice: &mut Dice, of: &[&'static str]) -> Vec<&'static str> {
     (0..dice.pick(&[0, 1, 1, 1, 2])).map(|_| dice.pick(of)).collect()
 }
 
-/// An object with a name, and each of the other fields with one chance in so many.
+/// Returns a JSON object with the field `name`, given as (field, value), whose value is occasionally wrong. Each (n,
+/// field, value) of `fields` is included with a chance of 1 in n.
 fn object(dice: &mut Dice, name: (&str, &str), fields: Vec<(usize, &str, Value)>) -> String {
     let mut object = json!({name.0: if dice.one_in(20) { "other" } else { name.1 }});
     for (_, field, value) in fields.into_iter().filter(|(chance, ..)| dice.one_in(*chance)) {

@@ -1,4 +1,5 @@
-//! Sends requests, and notes the responses in a form that two servers can share.
+//! The HTTP client of the generated v2 sessions. It records each request with its response, normalized so that the
+//! responses of etcd and Kontiki can be compared.
 
 use std::sync::LazyLock;
 
@@ -18,7 +19,8 @@ use tokio::net::TcpStream;
 pub const FORM: &str = "application/x-www-form-urlencoded";
 pub const JSON: &str = "application/json";
 
-/// Stand in requests and responses for what differs from one member to the next.
+/// The placeholder for the member's id in requests and recorded responses. `OWN_PEER_URL` is the placeholder for its
+/// peer URL.
 pub const OWN_ID: &str = "OWN-ID";
 pub const OWN_PEER_URL: &str = "OWN-PEER-URL";
 
@@ -43,18 +45,18 @@ impl Request {
 
 pub struct Exchange {
     pub request: String,
-    /// The status, the headers that matter, and the body.
+    /// The normalized response as text: its status, the compared headers, and its body.
     pub response: String,
 }
 
 impl Exchange {
-    /// What a fixture keeps.
+    /// Returns the line that a fixture stores for this response: the status and a checksum.
     pub fn digest(&self) -> String {
         format!("{} {:08x}", &self.response[..3], crc32c::crc32c(self.response.as_bytes()))
     }
 }
 
-/// A wait whose head has come.
+/// A v2 watch request (`wait=true`) whose response headers have arrived, and whose body has not been read yet.
 pub struct Wait {
     request: Request,
     response: Response<Incoming>,
@@ -62,18 +64,19 @@ pub struct Wait {
 
 pub struct Client {
     address: String,
-    /// The connection, unless a wait has taken it or the server has closed it.
+    /// The reusable HTTP connection. `None` before the first request, after a watch has taken it, or after the server
+    /// has closed it.
     sender: Option<http1::SendRequest<Full<Bytes>>>,
-    /// The member's own values, and what stands for them.
+    /// The member's id, peer URL and client URL, each with the placeholder that replaces it.
     own: [(String, &'static str); 3],
-    /// The highest `X-Etcd-Index` so far.
+    /// The highest `X-Etcd-Index` header in any response so far.
     pub index: u64,
     pub exchanges: Vec<Exchange>,
 }
 
 impl Client {
     pub async fn connect(server: &Server) -> Self {
-        // Setting the cluster's version takes an index.
+        // Setting the cluster version advances the v2 index, so wait for that first.
         until("a cluster version", async || {
             !http::get(server.url(), "/version").await.contains("not_decided")
         })
@@ -89,7 +92,7 @@ impl Client {
         Self { address: server.address().into(), sender: None, own, index: 0, exchanges: Vec::new() }
     }
 
-    /// Returns the status.
+    /// Sends `request`, records it with its response, and returns the HTTP status.
     pub async fn send(&mut self, request: Request) -> u16 {
         let (head, body) = self.begin(&request).await.into_parts();
         let body = within("a body", body.collect()).await.expect("a whole body").to_bytes();
@@ -106,7 +109,8 @@ impl Client {
         Wait { request, response }
     }
 
-    /// Reads up to the first line that has `last`, or to the end.
+    /// Reads a watch's response up to the end of the first line that contains `last`, or to the end of the body, and
+    /// records it.
     pub async fn close_wait(&mut self, Wait { request, response }: Wait, last: &str) {
         let (head, mut body) = response.into_parts();
         let end = |text: &str| text.find(last).and_then(|at| Some(at + text[at..].find('\n')? + 1));
@@ -160,7 +164,7 @@ impl Client {
         for name in ["x-etcd-cluster-id", "x-raft-index", "x-raft-term", "access-control-allow-origin"] {
             response.extend(value(name).map(|_| format!(" {name}")));
         }
-        // etcd escapes what it has replaced, and not what was U+FFFD before.
+        // etcd escapes a U+FFFD that replaces invalid UTF-8, but not one that was in the input.
         let mut body = timeless(body).replace("\\ufffd", "\u{fffd}");
         if body.contains("\"nodes\"") && !request.target.contains("sorted=true") {
             let mut event: Value = serde_json::from_str(&body).expect("JSON");
@@ -173,7 +177,7 @@ impl Client {
     }
 }
 
-/// Drops the times of expiration, and rounds what is left of TTLs up to the next thousand seconds.
+/// Returns `body` without expiration times, and with each remaining TTL rounded up to a multiple of 1,000 seconds.
 fn timeless(body: &str) -> String {
     static TIMES: LazyLock<Regex> = LazyLock::new(|| {
         Regex::new(r#""expiration":"[0-9-]{10}T[0-9:]{8}(?:\.[0-9]*[1-9])?Z","ttl":([0-9]+)"#)

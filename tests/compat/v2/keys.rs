@@ -1,4 +1,5 @@
-//! Requests for `/v2/keys`, over few keys and values, so that they meet.
+//! Generates random `/v2/keys` requests for the sessions that compare Kontiki with etcd. They use few keys and values,
+//! so that requests often touch the same key.
 
 use super::client::{Client, FORM, JSON, Request};
 use crate::dice::Dice;
@@ -19,7 +20,7 @@ const ODD_VALUES: [&str; 9] = [
     "a=b",
     "%2B",
 ];
-/// None expires during the test.
+/// The `ttl` values for generated requests. None is short enough to expire during the test.
 const TTLS: [&str; 4] = ["1000", "5000", "315360000", ""];
 const TRUE: [&str; 6] = ["true", "true", "true", "1", "T", "TRUE"];
 const FIELDS: [&str; 14] = [
@@ -38,7 +39,7 @@ const FIELDS: [&str; 14] = [
     "waitIndex",
     "stream",
 ];
-/// No field takes one of these as true, or as a short TTL.
+/// Mostly invalid values for request fields. No field parses any of them as `true` or as a short TTL.
 const WRONG: [&str; 11] =
     ["", "yes", "-1", "1.5", "+7", "0x10", "18446744073709551616", "%zz", "%4", "a;b", "False"];
 const CONTENT_TYPES: [&str; 9] = [
@@ -68,7 +69,7 @@ fn key(dice: &mut Dice) -> String {
     (0..depth).map(|_| format!("/{}", name())).collect()
 }
 
-/// What follows `/v2/keys`.
+/// Returns a random key path to append to `/v2/keys`, occasionally a malformed one.
 pub fn path(dice: &mut Dice) -> String {
     match dice.below(40) {
         0 => dice.pick(&ODD_PATHS).into(),
@@ -82,7 +83,8 @@ fn value(dice: &mut Dice) -> &'static str {
     if dice.one_in(6) { dice.pick(&ODD_VALUES) } else { dice.pick(&VALUES) }
 }
 
-/// A request that does not wait. `index` is the store's.
+/// Returns a random request for the key `path` that does not block as a watch. `index` is the v2 store's current index,
+/// from which `prevIndex` and `waitIndex` are chosen.
 pub fn request(dice: &mut Dice, index: u64, path: &str) -> Request {
     let method = match dice.below(100) {
         0 => dice.pick(&["PATCH", "OPTIONS", "TRACE"]),
@@ -115,7 +117,7 @@ fn fields(dice: &mut Dice, index: u64, method: &str) -> Vec<String> {
     let recent = index.saturating_sub(dice.below(6) as u64).to_string();
     let (yes, ttl, previous) = (dice.pick(&TRUE), dice.pick(&TTLS), value(dice));
     let exists = dice.pick(&["true", "false"]);
-    // Each with one chance in so many.
+    // Each (n, name, value) is included with a chance of 1 in n.
     let choices: &[(usize, &str, &str)] = match method {
         "PUT" | "POST" if dice.one_in(10) => &[
             (1, "refresh", yes),
@@ -147,7 +149,8 @@ fn fields(dice: &mut Dice, index: u64, method: &str) -> Vec<String> {
     chosen.map(|(_, name, value)| format!("{name}={value}")).collect()
 }
 
-/// A wait, some requests that may concern it, and a last write that does.
+/// Opens a random v2 watch, sends some requests that may trigger it and a final write that does, and records the
+/// watch's response.
 async fn wait(dice: &mut Dice, client: &mut Client) {
     const LAST: &str = "the-last-write";
     let key = key(dice);
@@ -168,7 +171,7 @@ async fn wait(dice: &mut Dice, client: &mut Client) {
     let from_history = dice.one_in(2);
     if from_history {
         let back = dice.pick(&[0, 1, 2, 5, 30, 300, 999, 1_000, 1_001, 2_000]);
-        // The first indexes are those of the member's own entries.
+        // The first indices belong to the member's own startup entries.
         target += &format!("&waitIndex={}", (client.index + 1).saturating_sub(back).max(4));
     }
     let wait = client.open_wait(Request::new("GET", target)).await;

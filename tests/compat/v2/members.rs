@@ -1,4 +1,5 @@
-//! Requests for `/v2/members` and `/v2/machines`. None adds a member, which would cost the only one its quorum.
+//! Generates random requests for `/v2/members` and `/v2/machines`, whose responses are compared with etcd's. None adds
+//! a member, which would cost the single member its quorum.
 
 use super::{
     client::{Client, FORM, JSON, OWN_ID, OWN_PEER_URL, Request},
@@ -49,7 +50,7 @@ pub async fn step(dice: &mut Dice, client: &mut Client) {
         5 => Request::new("DELETE", one),
         6..9 => with_urls(dice, Request::new("POST", all)),
         9..12 => with_urls(dice, Request::new("PUT", one)),
-        // Changes of members take indexes of the store.
+        // Membership changes advance the v2 index, which key requests reveal.
         _ => {
             let path = keys::path(dice);
             keys::request(dice, client.index, &path)

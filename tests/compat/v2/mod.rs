@@ -1,7 +1,8 @@
-//! Thousands of generated requests of the v2 API, valid and not: each is answered as etcd 3.5.1 answers it.
+//! Sends thousands of generated v2 API requests, valid and invalid, to a real member, and checks that each response
+//! equals that of etcd 3.5.1.
 //!
-//! `fixtures/v2/` has etcd's responses, a line for each: the status, and a checksum of the headers and the body. To see the
-//! responses that differ in full, or with `KONTIKI_RECORD=1` to write the files anew, run both servers:
+//! `fixtures/v2/` holds etcd's responses, one per line: the status, and a checksum of the headers and the body. To see
+//! differing responses in full, or to record the files again with `KONTIKI_RECORD=1`, run both servers:
 //!
 //! ```text
 //! ETCD_BIN=$(tools/build-etcd) cargo test --test compat v2:: -- --ignored
@@ -22,16 +23,18 @@ use support::{
 
 use crate::dice::Dice;
 
-/// Requests to a new member.
+/// A seeded sequence of v2 requests for a fresh member, with etcd's responses in the fixture named `name`.
 struct Session {
     name: &'static str,
     subject: Subject,
     seed: u64,
-    /// How many requests the fixture has.
+    /// The number of requests whose responses the fixture holds.
     recorded: usize,
-    /// How many are sent to a running etcd, which `make test` has no time for.
+    /// The number of requests in the comparison with a running etcd. It may exceed `recorded`, which is kept small for
+    /// `make test`.
     all: usize,
-    /// Texts of responses that a session must be long enough to get.
+    /// Texts that must each occur in some response of etcd, which shows that the session is long enough to reach those
+    /// cases.
     reaches: &'static [&'static str],
 }
 

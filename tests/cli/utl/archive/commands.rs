@@ -1,4 +1,5 @@
-//! The flags of `utl archive` and of the server, on an archive in a directory.
+//! Tests the flags and exit codes of `utl archive`, and the server's backup flags, with real processes and an archive
+//! in a directory.
 
 use std::fs;
 

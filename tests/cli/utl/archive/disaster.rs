@@ -1,4 +1,5 @@
-//! What an archive is for: lost disks, a store that is away, and objects that are damaged or missing.
+//! Tests continuous backup in disasters, with real processes: all disks are lost, the object store is unavailable, or
+//! objects are damaged or missing.
 
 use std::{cell::Cell, fs, sync::Arc};
 
@@ -20,7 +21,8 @@ super::with_each_store! {
     a_damaged_or_missing_object_is_named_with_the_last_moment_before_it
 }
 
-/// Writes with several clients until `meanwhile` is done, and each has written some more.
+/// Writes with four clients until `meanwhile` completes, and then 20 more times with each. Returns the highest revision
+/// written.
 async fn under_load(servers: &[Arc<Server>], meanwhile: impl Future<Output = ()>) -> i64 {
     let done = Cell::new(false);
     let client = async |(number, server): (usize, &Arc<Server>)| {
@@ -135,7 +137,7 @@ async fn writes_go_on_while_the_store_is_away(store: Store) {
     assert_eq!(store.has(1, last).await.len(), 1, "there is a gap:\n{}", server.log());
     assert_eq!(store.hash(&format!("--revision {during}")).await, hash(&server, during).await);
 
-    // Nor does it keep a member from starting or stopping.
+    // An unavailable store does not keep a member from starting or stopping either.
     store.go_away();
     server.kill();
     let server = server.member.start().await;

@@ -1,4 +1,5 @@
-//! A backup that falls behind catches up from the WAL, and one that is broken looks broken.
+//! Tests continuous backup under outages and damage, with real members: a backup that falls behind catches up from the
+//! WAL, and a broken one shows in the metrics and the log.
 
 use std::{
     fs,

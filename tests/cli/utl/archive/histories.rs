@@ -1,4 +1,5 @@
-//! Several clusters in one archive: which history a restore, an undo and the log take.
+//! Tests an archive that holds the timelines of several clusters, such as an original and its restored or copied
+//! clones. With real processes, it checks which history a restore, `ctl undo` and `utl log` select.
 
 use support::{
     process::{Program, utl},
@@ -8,7 +9,8 @@ use support::{
 use super::store::{Store, hash, put};
 use crate::utl::{etcd::RESTORED, server::text};
 
-/// Restores a member that backs up to the same store. Returns it with the restore's standard error.
+/// Restores the archive with `flags` into the data directory `name`, and starts a member on it that backs up to the
+/// same store. Returns the member and the restore's stderr.
 async fn restore(store: &Store, name: &str, flags: &str) -> (Server, String) {
     let done = store.utl(&format!("restore {flags} --data-dir {}", text(&store.path(name)))).run().await;
     assert_eq!(done.code, Some(0), "{done:?}");

@@ -1,4 +1,5 @@
-//! Continuous backup on real processes: members write an archive, and `utl archive` reads it.
+//! Tests of continuous backup with real processes: members write an archive to a directory or an S3 bucket, and
+//! `utl archive` lists, verifies and restores it.
 
 mod commands;
 mod disaster;
@@ -7,7 +8,8 @@ mod histories;
 mod s3;
 mod store;
 
-/// Runs a scenario with a directory, and with a real S3 server.
+/// Defines two tests for each scenario function: one with the archive in a directory, and one with it on a real S3
+/// server.
 macro_rules! with_each_store {
     ($($scenario:ident)*) => {
         mod in_a_directory {

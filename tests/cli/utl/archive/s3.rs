@@ -1,4 +1,5 @@
-//! What only a bucket has: credentials, TLS, uploads in parts, and stores without conditional writes.
+//! Tests the parts of continuous backup that are specific to S3, mostly against a real SeaweedFS server: credentials,
+//! TLS, multipart uploads, paged listings, and stores without conditional writes.
 
 use support::{
     certs::Authority,
@@ -91,7 +92,7 @@ async fn a_large_snapshot_goes_in_parts_over_tls_without_conditional_writes() {
 async fn a_listing_has_all_its_pages() {
     let store = Store::s3().await;
     let server = store.member(Member::new()).start().await;
-    // They come before the timeline.
+    // These names sort before the timeline's objects, and fill the first page of a listing.
     for number in 0..1100 {
         store.replace(&format!("0000/{}/{number}", number % 3), Some(b"not of the archive")).await;
     }

@@ -1,4 +1,5 @@
-//! The place of an archive, and shorthands for the commands on it.
+//! The object store that the archive tests back up to, either a directory or an S3 server. Has helpers to make it
+//! unavailable, damage its objects and run `utl archive` on it.
 
 use std::{fs, os::unix::fs::symlink, path::PathBuf};
 
@@ -24,7 +25,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// Its URL leads through a link, which [`Self::go_away`] changes.
+    /// Creates a store in a temporary directory. Its URL leads through a symlink, which [`Self::go_away`] redirects to
+    /// simulate an outage.
     pub fn directory() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let url = format!("file://{}/mount/{PREFIX}", text(dir.path()));
@@ -43,7 +45,7 @@ impl Store {
         Self { url, variables, server: Some(server), dir: tempfile::tempdir().expect("a directory") }
     }
 
-    /// A place for a file of the test.
+    /// Returns the path of `name` in the test's temporary directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
@@ -54,7 +56,8 @@ impl Store {
             .expect("a link");
     }
 
-    /// A directory fails each call from now on, and a server responds to none.
+    /// Makes the store unavailable until `come_back` is called. Every operation on a directory store fails, and an S3
+    /// server stops responding.
     pub fn go_away(&self) {
         match &self.server {
             Some(server) => server.process.signal(Signal::STOP),
@@ -69,7 +72,7 @@ impl Store {
         }
     }
 
-    /// Replaces an object, or deletes it.
+    /// Overwrites the archive's object `name` with `bytes`, or deletes it if `bytes` is `None`.
     pub async fn replace(&self, name: &str, bytes: Option<&[u8]>) {
         let name = format!("{PREFIX}/{name}");
         match (&self.server, bytes) {
@@ -80,13 +83,13 @@ impl Store {
         }
     }
 
-    /// Has a member back up here.
+    /// Returns `member` configured to back up continuously to this store.
     pub fn member(&self, member: Member) -> Member {
         let member = member.flag("--backup-url").flag(&self.url).flag("--backup-max-lag=250ms");
         self.variables.iter().fold(member, |member, (name, value)| member.env(name, value))
     }
 
-    /// `utl archive` with a command and its flags.
+    /// Returns a `utl archive` command on this store. `line` holds the subcommand and its flags.
     pub fn utl(&self, line: &str) -> Program {
         let program = process::utl(["archive"]).line(line).arg(&self.url);
         self.variables.iter().fold(program, |program, (name, value)| program.env(name, value))
@@ -96,7 +99,7 @@ impl Store {
         serde_json::from_str(&self.utl(line).line("-w json").succeed().await).expect("JSON")
     }
 
-    /// The rows of `list --objects`.
+    /// Returns the objects of `timeline`, as `utl archive list --objects` prints them in JSON.
     pub async fn objects(&self, timeline: u32) -> Vec<Value> {
         self.json(&format!("list --objects --timeline {timeline}"))
             .await
@@ -105,7 +108,7 @@ impl Store {
             .clone()
     }
 
-    /// Waits until a timeline can be restored to `revision`, and returns its spans.
+    /// Waits until `timeline` can be restored to `revision`, and returns its restorable revision spans as JSON.
     pub async fn has(&self, timeline: u32, revision: i64) -> Vec<Value> {
         eventually(&format!("revision {revision} in timeline {timeline}"), async || {
             let listed = self.utl(&format!("list -w json --timeline {timeline}")).run().await.result()?;
@@ -116,7 +119,8 @@ impl Store {
         .await
     }
 
-    /// Restores a moment into a new file, and returns its `HashKV`.
+    /// Restores the archive to a temporary snapshot file, verifies the file, and returns its `HashKV` hash. `moment`
+    /// holds the flags that select a revision, time or timeline.
     pub async fn hash(&self, moment: &str) -> String {
         let file = self.path("restored.db");
         self.utl(&format!("restore {moment}")).arg("--output").arg(&file).succeed().await;
@@ -127,7 +131,7 @@ impl Store {
     }
 }
 
-/// Returns the revision.
+/// Puts a key, retrying until that succeeds, and returns the revision of the put.
 pub async fn put(server: &Server, key: &str, value: impl Into<Vec<u8>>) -> i64 {
     let request =
         PutRequest { key: key.to_owned().into(), value: value.into().into(), ..PutRequest::default() };
@@ -136,7 +140,7 @@ pub async fn put(server: &Server, key: &str, value: impl Into<Vec<u8>>) -> i64 {
     response.into_inner().header.expect("it has one").revision
 }
 
-/// The `HashKV` of a revision.
+/// Waits until `server` has `revision`, and returns its `HashKV` hash at that revision.
 pub async fn hash(server: &Server, revision: i64) -> String {
     let command = server.ctl().line(&format!("endpoint hashkv --rev {revision}"));
     let line = eventually("the member has the revision", async || command.run().await.result()).await;
