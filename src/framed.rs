@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn what_went_in_comes_out_and_nothing_else_does() {
+    fn frames_round_trip_and_any_damage_is_rejected() {
         let bytes = stream(&[b"one", b"another", b"3"]);
         let whole = read(&bytes, bytes.len()).expect("it is whole");
         assert_eq!(whole.0, [&b"one"[..], b"another", b"3"]);
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_has_a_size_at_most() {
+    fn oversized_frame_and_wrong_magic_are_rejected() {
         let head = |length: u32| {
             let mut frames = Frames::new(MAGIC);
             frames.push(MAGIC);
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_is_what_has_nothing_behind_it() {
+    fn finish_requires_the_end_marker_and_no_trailing_bytes() {
         let mut frames = Frames::new(MAGIC);
         frames.push(&stream(&[b"one"]));
         assert_eq!(frames.finish(), Err(Broken("file is truncated")), "nobody has read it");
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_that_are_lost_or_swapped_show() {
+    fn lost_or_swapped_frames_fail_the_checksum() {
         let [ab, ba] = [stream(&[b"aa", b"bb"]), stream(&[b"bb", b"aa"])];
         let first = MAGIC_BYTES..MAGIC_BYTES + HEAD_BYTES + 2;
         let lost = [&ab[..first.start], &ab[first.end..]].concat();

@@ -96,8 +96,8 @@ pub fn parse_nanoseconds(text: &str) -> Result<i64, String> {
     }
     let mut sum: i64 = 0;
     while !rest.is_empty() {
-        let (number, after) = rest.split_at(rest.find(|c: char| !is_of_number(c)).unwrap_or(rest.len()));
-        let (unit, after) = after.split_at(after.find(is_of_number).unwrap_or(after.len()));
+        let (number, after) = rest.split_at(rest.find(|c: char| !is_number_char(c)).unwrap_or(rest.len()));
+        let (unit, after) = after.split_at(after.find(is_number_char).unwrap_or(after.len()));
         if !number.contains(|c: char| c.is_ascii_digit()) || number.matches('.').count() > 1 {
             return Err(invalid());
         }
@@ -119,7 +119,7 @@ pub fn parse_nanoseconds(text: &str) -> Result<i64, String> {
     Ok(if text.starts_with('-') { -sum } else { sum })
 }
 
-fn is_of_number(c: char) -> bool {
+fn is_number_char(c: char) -> bool {
     c.is_ascii_digit() || c == '.'
 }
 
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_for_people() {
+    fn human_size_uses_rounded_decimal_units() {
         for (bytes, expect) in [
             (0, "0 B"),
             (9, "9 B"),

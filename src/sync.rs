@@ -37,7 +37,7 @@ pub fn observe_locks(observer: Option<fn(LockEvent)>) {
 }
 
 #[inline]
-fn tell(event: LockEvent) {
+fn notify(event: LockEvent) {
     if cfg!(debug_assertions)
         && let Some(observer) = OBSERVER.get()
     {
@@ -54,7 +54,7 @@ impl Section {
     #[inline]
     #[cfg_attr(debug_assertions, track_caller)]
     fn enter() -> Self {
-        tell(LockEvent::Locking(Location::caller()));
+        notify(LockEvent::Locking(Location::caller()));
         Self
     }
 
@@ -79,7 +79,7 @@ impl Section {
 impl Drop for Section {
     #[inline]
     fn drop(&mut self) {
-        tell(LockEvent::Unlocked);
+        notify(LockEvent::Unlocked);
     }
 }
 
@@ -207,21 +207,21 @@ mod tests {
     use super::*;
 
     thread_local! {
-        static TOLD: RefCell<Vec<(Option<u32>, bool)>> = const { RefCell::new(Vec::new()) };
+        static EVENTS: RefCell<Vec<(Option<u32>, bool)>> = const { RefCell::new(Vec::new()) };
     }
 
     static LOCK: Mutex<()> = Mutex::new(());
 
     #[test]
     #[cfg(debug_assertions)]
-    fn an_observer_hears_of_a_lock_while_it_is_free() {
+    fn observer_is_called_before_locking_and_after_unlocking() {
         observe_locks(Some(|event| {
             let line = if let LockEvent::Locking(at) = event { Some(at.line()) } else { None };
-            TOLD.with_borrow_mut(|told| told.push((line, LOCK.0.try_lock().is_ok())));
+            EVENTS.with_borrow_mut(|told| told.push((line, LOCK.0.try_lock().is_ok())));
         }));
         let (line, ()) = (line!(), drop(lock(&LOCK)));
         observe_locks(None);
-        assert_eq!(TOLD.take(), [(Some(line), true), (None, true)]);
+        assert_eq!(EVENTS.take(), [(Some(line), true), (None, true)]);
     }
 
     #[test]

@@ -251,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefixes_end_before_the_next_one() {
+    fn prefix_end_increments_the_last_byte_below_0xff() {
         assert_eq!(prefix_end(b"/a/"), &b"/a0"[..]);
         assert_eq!(prefix_end(b"a\xff"), &b"b"[..]);
         assert_eq!(prefix_end(b"\xff\xff"), &b"\0"[..]);

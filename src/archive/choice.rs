@@ -137,7 +137,7 @@ impl Timeline {
 
     /// Returns the branch point if this timeline has the same history id as its parent, which means that a copy of the
     /// same data directories continued the parent timeline.
-    pub(crate) fn left_a_copy(&self) -> Option<Parent> {
+    pub(crate) fn branch_from_copy(&self) -> Option<Parent> {
         self.parent().filter(|parent| parent.history.is_some() && parent.history == self.about.history)
     }
 

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_casts_doubt_on_all_earlier_times_of_its_clock_and_on_the_next_ones() {
+    fn clock_step_makes_earlier_and_nearby_later_times_uncertain() {
         let clocks = stepped(&[(50, -HOUR)]);
         let errors = [at(1, 0), at(51, -HOUR), at(61, -HOUR)].map(|at| clocks.errors(NodeId(1), at));
         assert_eq!(errors, [(-HOUR, 0), (0, HOUR), (0, 0)]);
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_returns_was_wrong_only_in_between() {
+    fn reverted_clock_step_affects_only_the_times_in_between() {
         let clocks = stepped(&[(2, HOUR), (4, -HOUR), (6, HOUR), (8, 9 - HOUR)]);
         let errors = [at(1, 0), at(3, HOUR), at(5, 0), at(7, HOUR), at(9, 0)];
         assert_eq!(
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_skew_counts_until_it_ends_unless_its_member_has_given_in() {
+    fn skew_applies_until_it_ends_unless_the_clock_was_corrected() {
         for (mut clocks, most) in [(stepped(&[]), HOUR), (stepped(&[(5, -HOUR)]), 0)] {
             for (from, millis) in [(6, 0), (3, HOUR)] {
                 clocks.add_skew(ClockSkew { member: NodeId(1), from: Index(from), millis });
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn old_records_expire_when_they_are_many() {
+    fn old_clock_records_expire_only_when_there_are_many() {
         let steps: Vec<_> = (0..CLOCK_RECORDS_MAX as u64).map(|after| (after, HOUR)).collect();
         assert_eq!(stepped(&steps[..9]).expired(Index(5)), (vec![], vec![]));
         let mut clocks = stepped(&steps);

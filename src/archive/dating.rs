@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_leaps_and_returns_blurs_only_the_time_between() {
+    fn temporary_clock_jump_makes_only_its_period_uncertain() {
         for wrong in [5, 900_000] {
             let times = [9010, 9020, wrong, wrong + 10, 9050, 9060];
             assert_eq!([9000, 9015, 9035, 9055].map(|time| place(&times, time)), ["0", "1", "2..4", "5"]);
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn times_in_the_future_are_wrong_unless_the_target_is_there_too() {
+    fn future_timestamps_are_uncertain_unless_the_target_is_in_the_future() {
         let times = [9010, 9020, 900_000, 900_010];
         assert_eq!([9015, 9050, 900_005].map(|time| place(&times, time)), ["1", "2..4", "3"]);
         assert_eq!(place(&[9010, 9020, 9030, 9090, 9120], 9015), "1..3");

@@ -59,7 +59,7 @@ impl Run<'_> {
 
 /// Returns the id of an encoded request if a restore does not need the request, and `None` if it can change data that a
 /// restore keeps. This keeps auth tokens, the v2 store, lease checkpoints and membership changes out of the archive.
-fn needless(bytes: &Bytes) -> Option<u64> {
+fn id_if_unneeded(bytes: &Bytes) -> Option<u64> {
     // The keys of the fields `put`, `delete_range` and `txn`. Most entries need not be decoded.
     const WRITES: [u8; 3] = [4 << 3 | 2, 5 << 3 | 2, 6 << 3 | 2];
     if bytes.first().is_some_and(|key| WRITES.contains(key)) {
@@ -131,7 +131,8 @@ fn put_run(run: &Run<'_>, is_last: bool, out: &mut BytesMut) {
             encode_varint(0, out);
             continue;
         };
-        let (field, placeholder) = (earliest.take().unwrap_or_default(), needless(request).map(placeholder));
+        let (field, placeholder) =
+            (earliest.take().unwrap_or_default(), id_if_unneeded(request).map(placeholder));
         let request = placeholder.as_ref().unwrap_or(request);
         encode_varint((field.len() + request.len()) as u64, out);
         out.put_slice(&field);
@@ -197,7 +198,7 @@ impl Delta {
             let mut entry = Entry { term, index, payload: Payload::Empty };
             if !request.is_empty() {
                 earliest.get_or_insert(time);
-                match needless(&request) {
+                match id_if_unneeded(&request) {
                     Some(id) => self.emptied.push(Link::new(index, term, id)),
                     None => entry.payload = Payload::Command(request),
                 }

@@ -57,5 +57,5 @@ pub(crate) use replay::{Observer, Step};
 pub use restore::{Caveat, Progress, Restore, Restored};
 pub(crate) use store::PAGE_MAX;
 pub use store::{ArchiveStore, Call, Listed, Upload};
+pub(crate) use verify::{CHUNK_BYTES, SnapshotCheck, verify_with};
 pub use verify::{Damage, verify};
-pub(crate) use verify::{PIECE_BYTES, SnapshotCheck, verify_with};

@@ -155,7 +155,7 @@ fn each_revision_and_time_is_restored_with_its_hash() {
 }
 
 #[test]
-fn a_revision_includes_what_came_before_the_next_one() {
+fn restore_to_a_revision_includes_entries_up_to_the_next_revision() {
     let mut cluster = Cluster::with_puts(2);
     cluster.snapshot();
     cluster.apply(Command::Auth(Action::RoleAdd { role: "reader".into() }));
@@ -172,7 +172,7 @@ fn a_revision_includes_what_came_before_the_next_one() {
 }
 
 #[test]
-fn a_missing_delta_is_named_with_the_last_moment_before_it() {
+fn missing_delta_is_reported_with_the_last_restorable_point() {
     let (cluster, _, deltas) = two_snapshots();
     cluster.store.objects().remove(&deltas[0]);
     assert_eq!(
@@ -193,7 +193,7 @@ fn a_missing_delta_is_named_with_the_last_moment_before_it() {
 }
 
 #[test]
-fn a_damaged_delta_is_named_unless_another_has_its_entries() {
+fn damaged_delta_fails_a_restore_unless_another_has_its_entries() {
     let (cluster, _, deltas) = two_snapshots();
     cluster.damage(&deltas[3]);
     let refusal = cluster.reach(Target::End);
@@ -207,7 +207,7 @@ fn a_damaged_delta_is_named_unless_another_has_its_entries() {
 }
 
 #[test]
-fn an_older_snapshot_stands_in_for_a_damaged_one() {
+fn restore_falls_back_to_an_older_snapshot_if_one_is_damaged() {
     let (cluster, snapshots, _) = two_snapshots();
     cluster.damage(&snapshots[1]);
     let (restored, _) = cluster.restore(Target::End).unwrap();
@@ -265,7 +265,7 @@ fn a_heartbeat_shows_that_the_newest_deltas_are_gone() {
 }
 
 #[test]
-fn a_delta_of_a_copy_is_told_from_a_second_upload() {
+fn delta_of_a_cloned_cluster_is_distinguished_from_a_duplicate() {
     let (cluster, ..) = two_snapshots();
     let caveats = |revision| cluster.restore(Target::Revision(Revision(revision))).unwrap().0.caveats;
     cluster.delta(8, 10);
@@ -277,7 +277,7 @@ fn a_delta_of_a_copy_is_told_from_a_second_upload() {
 }
 
 #[test]
-fn a_timeline_without_data_may_be_meant() {
+fn timeline_without_data_is_a_restore_candidate() {
     let (cluster, ..) = two_snapshots();
     let parent = cluster.timeline().branch(cluster.place(5).1, 999_999_995, UnixMillis(20_000));
     let [restored, emptied, contested] = [2, 3, 4].map(|number| TimelineId { number, ..TIMELINE });
@@ -310,7 +310,7 @@ fn a_time_that_two_clocks_put_at_different_revisions_is_refused() {
 }
 
 #[test]
-fn no_time_is_certain_once_the_records_of_clocks_are_full() {
+fn restore_by_time_fails_once_the_clock_records_are_full() {
     let (cluster, ..) = two_snapshots();
     for from in (20..).take(CLOCK_RECORDS_MAX).map(Index) {
         let skew = Fact::Skew(ClockSkew { member: NodeId(2), from, millis: 0 });
@@ -320,7 +320,7 @@ fn no_time_is_certain_once_the_records_of_clocks_are_full() {
 }
 
 #[test]
-fn a_child_whose_clock_was_ahead_may_have_existed_since_its_branch() {
+fn child_timeline_with_a_fast_clock_is_a_candidate_from_its_branch() {
     let (cluster, ..) = two_snapshots();
     let (parent, child) = (cluster.timeline(), TimelineId { number: 2, ..TIMELINE });
     let (at, time) = (cluster.place(5).1, UnixMillis(60_000));
@@ -342,7 +342,7 @@ fn a_child_whose_clock_was_ahead_may_have_existed_since_its_branch() {
 }
 
 #[test]
-fn members_that_were_restored_to_different_moments_share_the_earliest() {
+fn branch_point_is_the_earliest_that_any_member_was_restored_to() {
     let (cluster, ..) = two_snapshots();
     let mut about = About::default();
     for index in [10, 9, 11] {
@@ -352,7 +352,7 @@ fn members_that_were_restored_to_different_moments_share_the_earliest() {
 }
 
 #[test]
-fn a_lost_first_snapshot_is_told_from_an_expired_one() {
+fn lost_first_snapshot_is_distinguished_from_an_expired_one() {
     let (cluster, snapshots, _) = two_snapshots();
     let first = cluster.delta(2, 2);
     cluster.store.objects().extend(snapshots.iter().map(|name| (format!("{name}.verified"), Bytes::new())));
@@ -364,7 +364,7 @@ fn a_lost_first_snapshot_is_told_from_an_expired_one() {
 }
 
 #[test]
-fn a_parent_of_release_3_stays_the_parent_after_its_upgrade() {
+fn parent_timeline_of_release_0_3_stays_the_parent_after_upgrade() {
     let (cluster, ..) = two_snapshots();
     let branch = cluster.timeline().branch(cluster.place(5).1, 0, UnixMillis(20_000));
     let is_parent_with = |fact: Fact| {
@@ -394,7 +394,7 @@ fn tokens_stay_out_of_the_archive() {
 }
 
 #[test]
-fn names_say_what_they_hold() {
+fn delta_name_round_trips_and_unknown_names_are_ignored() {
     let name = Cluster::with_puts(5).delta_name(2, 5);
     let text = name.to_string();
     assert!(text.starts_with("0001-c1/deltas/0000000/0000000005_2-"), "{text}");
@@ -410,7 +410,7 @@ proptest! {
     /// Checks that a restore fails without a panic on a delta with arbitrary contents. The checksums are valid, so the
     /// bytes reach the entry decoder, and whatever that accepts reaches the state machine.
     #[test]
-    fn a_delta_may_hold_any_bytes(
+    fn delta_with_arbitrary_bytes_fails_the_restore_without_a_panic(
         head in prop::sample::select(vec![&[][..], &[0xb8, 0x17, 3, 1]]),
         body in prop::collection::vec(prop_oneof![0..4u8, any::<u8>()], 1..24),
     ) {
@@ -431,7 +431,7 @@ proptest! {
     }
 
     #[test]
-    fn a_name_may_be_any_text(at in 0..110usize, text in "[0-9a-f_/.r+-]{0,24}") {
+    fn mutated_delta_name_is_rejected_or_round_trips(at in 0..110usize, text in "[0-9a-f_/.r+-]{0,24}") {
         let mut name = Cluster::with_puts(2).delta_name(1, 2).to_string();
         name.insert_str(at.min(name.len()), &text);
         if let Some(Object::Delta(parsed)) = Object::parse(&name, 0) {

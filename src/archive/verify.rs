@@ -21,11 +21,11 @@ use crate::{
 };
 
 /// The number of bytes of a snapshot that one ranged read fetches from the store.
-pub(crate) const PIECE_BYTES: u64 = 8 << 20;
+pub(crate) const CHUNK_BYTES: u64 = 8 << 20;
 
 /// The maximum number of concurrent reads from the store. `READ_BYTES_MAX` limits their total size.
 const READS_MAX: usize = 32;
-const READ_BYTES_MAX: u64 = 4 * PIECE_BYTES;
+const READ_BYTES_MAX: u64 = 4 * CHUNK_BYTES;
 
 const HASH_BYTES: u64 = 32;
 
@@ -74,8 +74,8 @@ impl SnapshotCheck {
         Self { hash: Sha256::new(), body, whole_pages: has_checksum(bytes), expected: Vec::new() }
     }
 
-    pub fn push(&mut self, piece: &[u8]) {
-        let (body, rest) = piece.split_at(self.body.min(piece.len() as u64) as usize);
+    pub fn push(&mut self, chunk: &[u8]) {
+        let (body, rest) = chunk.split_at(self.body.min(chunk.len() as u64) as usize);
         self.hash.update(body);
         self.body -= body.len() as u64;
         self.expected.extend_from_slice(rest);
@@ -173,10 +173,10 @@ impl<'a> SnapshotReader<'a> {
     ) -> Checked<Database<D::File>> {
         let cannot_write = |error| Fault::io(format!("write {}", path.display()), error);
         let (mut file, mut offset) = (disk.open(path, OpenMode::Truncate).map_err(cannot_write)?, 0);
-        let mut take = |piece: &[u8]| {
-            file.write_at(offset, piece).map_err(cannot_write)?;
-            offset += piece.len() as u64;
-            count(piece.len() as u64);
+        let mut take = |chunk: &[u8]| {
+            file.write_at(offset, chunk).map_err(cannot_write)?;
+            offset += chunk.len() as u64;
+            count(chunk.len() as u64);
             Ok(())
         };
         if let Err(damage) = self.read(snapshot, &mut take).await? {
@@ -196,24 +196,24 @@ impl<'a> SnapshotReader<'a> {
     ) -> Checked<()> {
         let (store, text, bytes) = (self.store, snapshot.to_string(), snapshot.bytes);
         let name = text.as_str();
-        let read = move |piece: u64| {
-            let start = piece * PIECE_BYTES;
-            (PIECE_BYTES, store.get_range(name, start..bytes.min(start + PIECE_BYTES)))
+        let read = move |chunk: u64| {
+            let start = chunk * CHUNK_BYTES;
+            (CHUNK_BYTES, store.get_range(name, start..bytes.min(start + CHUNK_BYTES)))
         };
-        let mut pieces = ReadAhead::new((0..bytes.div_ceil(PIECE_BYTES)).map(read));
+        let mut chunks = ReadAhead::new((0..bytes.div_ceil(CHUNK_BYTES)).map(read));
         let mut check = SnapshotCheck::new(bytes);
         let fault = loop {
-            match pieces.next(text.clone()).await {
-                Ok(Ok(Some(piece))) => {
-                    check.push(&piece);
-                    take(&piece)?;
+            match chunks.next(text.clone()).await {
+                Ok(Ok(Some(chunk))) => {
+                    check.push(&chunk);
+                    take(&chunk)?;
                 }
                 Ok(Ok(None)) => return Ok(check.finish().map_err(|why| Damage::new(snapshot, why))),
                 Ok(Err(damage)) => return Ok(Err(damage)),
                 Err(fault) => break fault,
             }
         };
-        drop(pieces);
+        drop(chunks);
         match (&fault, store.list(&snapshot.timeline.snapshots_dir(), "", 1).await) {
             (Fault::Io { source, .. }, Ok(_)) => {
                 let damage = Damage::new(snapshot, format!("it can't be read: {source}"));
@@ -271,8 +271,8 @@ pub(crate) async fn verify_with(
     };
     let mut reader = SnapshotReader::new(store);
     for name in &timeline.snapshots {
-        let mut take = |piece: &[u8]| {
-            count(piece.len() as u64);
+        let mut take = |chunk: &[u8]| {
+            count(chunk.len() as u64);
             Ok(())
         };
         let read = match scratch {

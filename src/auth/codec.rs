@@ -53,7 +53,7 @@ fn put_bytes(out: &mut Vec<u8>, field: u8, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-pub(crate) fn put_some(out: &mut Vec<u8>, field: u8, bytes: &[u8]) {
+pub(crate) fn put_nonempty(out: &mut Vec<u8>, field: u8, bytes: &[u8]) {
     if !bytes.is_empty() {
         put_bytes(out, field, bytes);
     }
@@ -62,8 +62,8 @@ pub(crate) fn put_some(out: &mut Vec<u8>, field: u8, bytes: &[u8]) {
 /// Encodes a user as the `authpb.User` message that is stored in the backend.
 pub(super) fn encode_user(name: &str, user: &User) -> Vec<u8> {
     let mut out = Vec::new();
-    put_some(&mut out, 1, name.as_bytes());
-    put_some(&mut out, 2, &user.password);
+    put_nonempty(&mut out, 1, name.as_bytes());
+    put_nonempty(&mut out, 2, &user.password);
     for role in &user.roles {
         put_bytes(&mut out, 3, role.as_bytes());
     }
@@ -103,7 +103,7 @@ pub(crate) fn decode_user(mut bytes: &[u8]) -> Option<(String, User)> {
 /// Encodes a role as the `authpb.Role` message that is stored in the backend.
 pub(super) fn encode_role(name: &str, role: &Role) -> Vec<u8> {
     let mut out = Vec::new();
-    put_some(&mut out, 1, name.as_bytes());
+    put_nonempty(&mut out, 1, name.as_bytes());
     for permission in &role.permissions {
         let mut part = Vec::new();
         if permission.access.number() != 0 {
@@ -111,8 +111,8 @@ pub(super) fn encode_role(name: &str, role: &Role) -> Vec<u8> {
             // Negative numbers take ten bytes, as in any protobuf.
             put_varint(&mut part, i64::from(permission.access.number()) as u64);
         }
-        put_some(&mut part, 2, &permission.key);
-        put_some(&mut part, 3, &permission.range_end);
+        put_nonempty(&mut part, 2, &permission.key);
+        put_nonempty(&mut part, 3, &permission.range_end);
         put_bytes(&mut out, 2, &part);
     }
     out
@@ -156,7 +156,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_user_is_the_protobuf(
+        fn user_encoding_matches_protobuf(
             name in "[a-zä]{0,8}", password: Vec<u8>, roles in prop::collection::vec("[a-z]{0,4}", 0..4),
             no_password: Option<bool>,
         ) {
@@ -170,7 +170,7 @@ mod tests {
         }
 
         #[test]
-        fn a_role_is_the_protobuf(
+        fn role_encoding_matches_protobuf(
             name in "[a-z]{0,8}", permissions in prop::collection::vec((-3i32..5, any::<Vec<u8>>(), any::<Vec<u8>>()), 0..4),
         ) {
             let wire = permissions.iter().map(|(number, key, end)| authpb::Permission {
@@ -186,7 +186,7 @@ mod tests {
         }
 
         #[test]
-        fn never_panics(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
+        fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
             if let Some((name, user)) = decode_user(&bytes) {
                 prop_assert_eq!(decode_user(&encode_user(&name, &user)), Some((name, user)));
             }

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hashes_are_gos() {
+    fn hash_has_go_bcrypt_format_and_matches_only_its_password() {
         // The format is what `user add u:pw` stores in etcd 3.5.1.
         let hash = hash("pw", 4, [7; 16]);
         assert!(hash.starts_with("$2a$04$"), "{hash}");
@@ -67,14 +67,14 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_password_is_one() {
+    fn empty_password_can_be_hashed_and_verified() {
         let hash = hash("", 4, [7; 16]);
         assert!(matches("", hash.as_bytes()));
         assert!(!matches("x", hash.as_bytes()));
     }
 
     #[test]
-    fn a_password_does_not_show() {
+    fn debug_output_hides_the_password() {
         let password = Password { plain: "secret".into(), hashed: String::new() };
         assert_eq!(format!("{password:?}"), "plain");
     }

@@ -125,7 +125,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(300))]
         #[test]
-        fn covers_what_a_look_at_each_key_says(
+        fn cover_agrees_with_checking_each_key(
             granted in prop::collection::vec(range(), 0..6),
             wanted in prop::collection::vec(range(), 1..12),
         ) {
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_that_touch_are_one() {
+    fn adjacent_ranges_are_merged() {
         let range = |start: &'static str, end: &'static str| {
             KeyRange::from_wire(Bytes::from_static(start.as_bytes()), Bytes::from_static(end.as_bytes()))
         };

@@ -145,12 +145,12 @@ impl AuthStore {
             Need::SameUser(_) => self.is_root(who),
             Need::OwnRole(role) if self.has_role(&who.user, role) => Ok(()),
             Need::OwnRole(_) => self.is_root(who),
-            Need::Read(range) => self.reaches(who, range, Access::Read),
-            Need::Write(range) => self.reaches(who, range, Access::Write),
-            Need::ReadLeased(id) => self.reaches_each(who, attached(*id), Access::Read),
-            Need::WriteLeased(id) => self.reaches_each(who, attached(*id), Access::Write),
+            Need::Read(range) => self.check_access(who, range, Access::Read),
+            Need::Write(range) => self.check_access(who, range, Access::Write),
+            Need::ReadLeased(id) => self.check_leased_keys(who, attached(*id), Access::Read),
+            Need::WriteLeased(id) => self.check_leased_keys(who, attached(*id), Access::Write),
             Need::ReadAllLeased => {
-                self.reaches_each(who, leases.iter().map(|(_, lease)| lease), Access::Read)
+                self.check_leased_keys(who, leases.iter().map(|(_, lease)| lease), Access::Read)
             }
         }
     }
@@ -167,7 +167,7 @@ impl AuthStore {
         }
     }
 
-    fn reaches_each<'a>(
+    fn check_leased_keys<'a>(
         &self,
         who: &Who,
         leases: impl Iterator<Item = &'a Lease>,
@@ -183,14 +183,14 @@ impl AuthStore {
             // This runs for every put with a lease, so only the lease's first key in each permitted span is checked.
             let mut next = lease.keys().next();
             while let Some(key) = next {
-                self.reaches(who, &KeyRange::single(key.clone()), access)?;
+                self.check_access(who, &KeyRange::single(key.clone()), access)?;
                 next = spans.and_then(|spans| lease.key_from(spans.end_around(key)?));
             }
         }
         Ok(())
     }
 
-    fn reaches(&self, who: &Who, range: &KeyRange, access: Access) -> Result<(), Refusal> {
+    fn check_access(&self, who: &Who, range: &KeyRange, access: Access) -> Result<(), Refusal> {
         if who.revision == 0 {
             return Err(Refusal::UserEmpty);
         }

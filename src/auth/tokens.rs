@@ -18,19 +18,19 @@ const TOKENS_MAX: usize = 1 << 20;
 
 /// Using a token postpones its expiry only if that gains at least this many milliseconds, so that frequent uses cause
 /// few updates.
-const NOTE_MS: u64 = 500;
+const REFRESH_MIN_MS: u64 = 500;
 
 /// The simple tokens that one member accepts, each with its user. A token expires when it has been unused for the TTL.
 #[derive(Clone, Debug)]
 pub struct Tokens {
     ttl_ms: u64,
     tokens_max: usize,
-    tokens: BTreeMap<String, Held>,
-    ends: BTreeSet<(Instant, String)>,
+    tokens: BTreeMap<String, TokenInfo>,
+    expiries: BTreeSet<(Instant, String)>,
 }
 
 #[derive(Clone, Debug)]
-struct Held {
+struct TokenInfo {
     user: String,
     end: Instant,
 }
@@ -40,7 +40,7 @@ impl Tokens {
     /// 300 s.
     pub fn new(ttl_ms: u64) -> Self {
         let ttl_ms = if ttl_ms == 0 { TTL_DEFAULT_MS } else { ttl_ms };
-        Self { ttl_ms, tokens_max: TOKENS_MAX, tokens: BTreeMap::new(), ends: BTreeSet::new() }
+        Self { ttl_ms, tokens_max: TOKENS_MAX, tokens: BTreeMap::new(), expiries: BTreeSet::new() }
     }
 
     /// Issues or revokes tokens, as the `session` change from an applied log entry demands.
@@ -49,7 +49,7 @@ impl Tokens {
             Session::Issued { token, user } => self.issue(token, user, now),
             Session::Ended(user) => {
                 self.tokens.retain(|_, held| held.user != user);
-                self.ends.retain(|(_, token)| self.tokens.contains_key(token));
+                self.expiries.retain(|(_, token)| self.tokens.contains_key(token));
             }
             Session::AllEnded => self.clear(),
         }
@@ -58,7 +58,7 @@ impl Tokens {
     /// Removes all tokens.
     pub fn clear(&mut self) {
         self.tokens.clear();
-        self.ends.clear();
+        self.expiries.clear();
     }
 
     /// Returns whether the store is at capacity, so that issuing a token would evict another.
@@ -67,23 +67,23 @@ impl Tokens {
     }
 
     fn issue(&mut self, token: String, user: String, now: Instant) {
-        self.sweep(now);
+        self.remove_expired(now);
         if self.is_full()
-            && let Some((_, idle)) = self.ends.pop_first()
+            && let Some((_, idle)) = self.expiries.pop_first()
         {
             self.tokens.remove(&idle);
         }
         let end = now.after(self.ttl_ms);
-        if let Some(held) = self.tokens.insert(token.clone(), Held { user, end }) {
-            self.ends.remove(&(held.end, token.clone()));
+        if let Some(held) = self.tokens.insert(token.clone(), TokenInfo { user, end }) {
+            self.expiries.remove(&(held.end, token.clone()));
         }
-        self.ends.insert((end, token));
+        self.expiries.insert((end, token));
     }
 
     /// Returns the name of the user that `token` belongs to, and restarts the token's TTL. Returns `None` if the token
     /// is unknown or has expired.
     pub fn user_of(&mut self, token: &str, now: Instant) -> Option<String> {
-        self.sweep(now);
+        self.remove_expired(now);
         let own_form;
         let token = if self.tokens.contains_key(token) {
             token
@@ -93,19 +93,19 @@ impl Tokens {
         };
         let held = self.tokens.get_mut(token)?;
         let end = now.after(self.ttl_ms);
-        if end.since(held.end) >= NOTE_MS {
-            self.ends.remove(&(held.end, token.to_owned()));
+        if end.since(held.end) >= REFRESH_MIN_MS {
+            self.expiries.remove(&(held.end, token.to_owned()));
             held.end = end;
-            self.ends.insert((end, token.to_owned()));
+            self.expiries.insert((end, token.to_owned()));
         }
         Some(held.user.clone())
     }
 
-    fn sweep(&mut self, now: Instant) {
-        while let Some((end, _)) = self.ends.first()
+    fn remove_expired(&mut self, now: Instant) {
+        while let Some((end, _)) = self.expiries.first()
             && *end < now
         {
-            if let Some((_, token)) = self.ends.pop_first() {
+            if let Some((_, token)) = self.expiries.pop_first() {
                 self.tokens.remove(&token);
             }
         }
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_lives_while_it_is_used() {
+    fn token_expires_only_when_unused_for_the_ttl() {
         let mut tokens = Tokens::new(1_000);
         tokens.note(issued("a.1", "u"), Instant(0));
         for now in [600, 1_200, 2_000] {
@@ -163,11 +163,11 @@ mod tests {
         }
         assert_eq!(tokens.user_of("a.1", Instant(3_001)), None);
         assert!(tokens.is_empty());
-        assert!(tokens.ends.is_empty());
+        assert!(tokens.expiries.is_empty());
     }
 
     #[test]
-    fn tokens_end_with_their_user_or_all_at_once() {
+    fn tokens_are_revoked_per_user_or_all_at_once() {
         let mut tokens = Tokens::new(0);
         for (token, user) in [("a.1", "u"), ("b.2", "v"), ("c.3", "u"), ("d.4", "w")] {
             tokens.note(issued(token, user), Instant(5));
@@ -175,13 +175,13 @@ mod tests {
         tokens.note(Session::Ended("u".into()), Instant(5));
         assert_eq!(tokens.user_of("a.1", Instant(5)), None);
         assert_eq!(tokens.user_of("b.2", Instant(5)).as_deref(), Some("v"));
-        assert_eq!((tokens.len(), tokens.ends.len()), (2, 2));
+        assert_eq!((tokens.len(), tokens.expiries.len()), (2, 2));
         tokens.note(Session::AllEnded, Instant(5));
-        assert!(tokens.is_empty() && tokens.ends.is_empty());
+        assert!(tokens.is_empty() && tokens.expiries.is_empty());
     }
 
     #[test]
-    fn the_idle_one_makes_room() {
+    fn least_recently_used_token_is_evicted_at_capacity() {
         let mut tokens = Tokens { tokens_max: 2, ..Tokens::new(10_000) };
         tokens.note(issued("a.1", "u"), Instant(0));
         tokens.note(issued("b.2", "u"), Instant(1));
@@ -189,11 +189,11 @@ mod tests {
         tokens.note(issued("c.3", "u"), Instant(5_001));
         assert_eq!(tokens.user_of("b.2", Instant(5_001)), None);
         assert!(tokens.user_of("a.1", Instant(5_001)).is_some());
-        assert_eq!((tokens.len(), tokens.ends.len()), (2, 2));
+        assert_eq!((tokens.len(), tokens.expiries.len()), (2, 2));
     }
 
     #[test]
-    fn both_forms_are_one_token() {
+    fn token_is_accepted_with_own_or_preceding_index() {
         let mut tokens = Tokens::new(1_000);
         tokens.note(issued("a.10", "u"), Instant(0));
         assert_eq!(with_preceding_index("a.10").as_deref(), Some("a.9"));
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_names_its_entry() {
+    fn index_of_parses_only_well_formed_tokens() {
         assert_eq!(index_of("IPYFgnYQqSffALtC.108"), Some(Index(108)));
         for wrong in ["", "abc", "a.b", "a.1.2", "a.", "a.-1", "a.+1", "a.99999999999999999999999"] {
             assert_eq!(index_of(wrong), None, "{wrong}");

@@ -38,7 +38,7 @@ impl Opened {
     pub async fn open(url: &str) -> Result<Self, Failure> {
         let refused = |why| Failure::args(format!("cannot open the archive: {why}"));
         let url = ArchiveUrl::parse(url).map_err(refused)?;
-        let store = store::of_command(&url, |text| tell!("Warning: {text}.")).map_err(refused)?;
+        let store = store::of_command(&url, |text| diag!("Warning: {text}.")).map_err(refused)?;
         let catalog = Catalog::read(&*store).await.map_err(failure)?.listed_at(now());
         if catalog.timelines.is_empty() {
             let text = format!("there is no archive at {url}: give the --backup-url of the cluster");
@@ -105,7 +105,7 @@ impl Opened {
         let restored =
             restore.into_backend(&OsDisk, &scratch.path().join("fetched"), &tables).await.map_err(failure)?;
         drop(step);
-        restored.damaged.iter().for_each(|damage| tell!("Warning: {damage}; the restore did without it."));
+        restored.damaged.iter().for_each(|damage| diag!("Warning: {damage}; the restore did without it."));
         Ok((tables, restored))
     }
 }
@@ -124,7 +124,7 @@ pub fn choose_among<'a>(why: &str, timelines: impl IntoIterator<Item = &'a Timel
         let remarks = [
             timeline.snapshots.is_empty().then_some("; has no snapshot"),
             timeline
-                .left_a_copy()
+                .branch_from_copy()
                 .map(|_| "; the two are copies of one cluster, and either may be the original"),
         ];
         let remarks: String = remarks.into_iter().flatten().collect();

@@ -200,12 +200,12 @@ pub fn read(
         let name = key.to_lowercase();
         match entry {
             Entry::Section(values) if SECTIONS.contains(&name.as_str()) => {
-                take_section(&name, &key, values, flags, settings, &mut unknown)?;
+                apply_section(&name, &key, values, flags, settings, &mut unknown)?;
             }
             Entry::Value(value) if !value.is_null() && SECTIONS.contains(&name.as_str()) => {
                 return Err(FileError::Kind { key, found: "a value", wanted: "struct" });
             }
-            entry => take(&key, &flag_name(None, &name), entry, flags, settings, &mut unknown)?,
+            entry => apply_entry(&key, &flag_name(None, &name), entry, flags, settings, &mut unknown)?,
         }
     }
     let config = &mut settings.config;
@@ -222,7 +222,7 @@ pub fn read(
 
 /// Applies the values of one section of the configuration file to `settings`, recursing into the subsections of
 /// `discovery-config`. `path` is the section's dotted key, for messages; unknown keys are added to `unknown`.
-fn take_section(
+fn apply_section(
     section: &str,
     path: &str,
     values: BTreeMap<String, Entry>,
@@ -234,17 +234,22 @@ fn take_section(
         let path = format!("{path}.{key}");
         match entry {
             Entry::Section(values) if section == "discovery-config" => {
-                take_section(section, &path, values, flags, settings, unknown)?;
+                apply_section(section, &path, values, flags, settings, unknown)?;
             }
-            entry => {
-                take(&path, &flag_name(Some(section), &key.to_lowercase()), entry, flags, settings, unknown)?
-            }
+            entry => apply_entry(
+                &path,
+                &flag_name(Some(section), &key.to_lowercase()),
+                entry,
+                flags,
+                settings,
+                unknown,
+            )?,
         }
     }
     Ok(())
 }
 
-fn take(
+fn apply_entry(
     key: &str,
     name: &str,
     entry: Entry,
@@ -290,8 +295,8 @@ fn text_of(key: &str, entry: &Entry, flag: &Flag<Settings>) -> Result<Option<Str
     match (value, wanted) {
         (Yaml::Null, _) => Ok(None),
         (Yaml::Bool(value), "bool") => Ok(Some(value.to_string())),
-        (Yaml::String(text), "bool") if let Some(value) = older_bool(text) => Ok(Some(value.to_string())),
-        (Yaml::String(text), "uint" | "int") if let Some(number) = older_number(text) => {
+        (Yaml::String(text), "bool") if let Some(value) = yaml_1_1_bool(text) => Ok(Some(value.to_string())),
+        (Yaml::String(text), "uint" | "int") if let Some(number) = yaml_1_1_number(text) => {
             Ok(Some(number.to_string()))
         }
         (Yaml::String(text), "uint" | "int") if let Some(bytes) = size::without_unit(flag.name, text) => {
@@ -317,7 +322,7 @@ fn text_of(key: &str, entry: &Entry, flag: &Flag<Settings>) -> Result<Option<Str
 }
 
 /// Parses the booleans that only YAML 1.1 has, such as `yes` and `off`. etcd reads its configuration file as YAML 1.1.
-fn older_bool(text: &str) -> Option<bool> {
+fn yaml_1_1_bool(text: &str) -> Option<bool> {
     match text.to_lowercase().as_str() {
         "y" | "yes" | "on" => Some(true),
         "n" | "no" | "off" => Some(false),
@@ -326,7 +331,7 @@ fn older_bool(text: &str) -> Option<bool> {
 }
 
 /// Parses the integer forms that only YAML 1.1 has: underscores as in `1_000`, and octal as in `010` for 8.
-fn older_number(text: &str) -> Option<i64> {
+fn yaml_1_1_number(text: &str) -> Option<i64> {
     let digits = text.replace('_', "");
     match digits.strip_prefix('0') {
         Some(octal) if !octal.is_empty() => i64::from_str_radix(octal, 8).ok(),

@@ -13,7 +13,7 @@ pub async fn discover(domain: &str, suffix: &str, insecure: bool) -> Result<Vec<
     endpoints.retain(|endpoint| {
         let accepted = insecure || endpoint.starts_with("https://");
         if !accepted {
-            tell!("ignoring discovered insecure endpoint {endpoint:?}");
+            diag!("ignoring discovered insecure endpoint {endpoint:?}");
         }
         accepted
     });

@@ -105,7 +105,7 @@ pub fn code(outcome: Outcome) -> i32 {
         Ok(()) => Exit::Success as i32,
         Err(failure) => {
             if let Some(text) = failure.text {
-                tell!("Error: {text}");
+                diag!("Error: {text}");
             }
             failure.program.unwrap_or(failure.exit as i32)
         }

@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_stand_anywhere_until_the_dashes() {
+    fn flags_are_accepted_anywhere_before_double_dash() {
         let flags = parse(&[
             "a",
             "-iw",
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_have_the_known_words() {
+    fn error_messages_match_etcdctl() {
         assert_eq!(refusal(&["--nosuch"]), "unknown flag: --nosuch");
         assert_eq!(refusal(&["-k"]), "unknown shorthand flag: 'k' in -k");
         assert_eq!(refusal(&["-ik"]), "unknown shorthand flag: 'k' in -ik");

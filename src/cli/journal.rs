@@ -67,7 +67,7 @@ mod tests {
     use super::{Journal, connect};
 
     #[test]
-    fn a_line_is_one_entry_whatever_it_holds() {
+    fn log_line_cannot_inject_journal_fields() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("socket");
         let journal = UnixDatagram::bind(&path).expect("a socket");

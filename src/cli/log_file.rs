@@ -57,7 +57,7 @@ impl LogFile {
     }
 
     fn rotate(&mut self, rotation: LogRotation, now: Duration) -> io::Result<()> {
-        match fs::rename(&self.path, self.path.with_file_name(Names::of(&self.path).at(now))) {
+        match fs::rename(&self.path, self.path.with_file_name(RotatedNames::of(&self.path).at(now))) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             // The file may already have been moved by another process.
             Ok(()) | Err(_) => {}
@@ -68,8 +68,8 @@ impl LogFile {
         *self = Self { compressing: self.compressing.take(), ..next };
         let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let names = fs::read_dir(dir)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-        let mut names = Names::of(&self.path).older(names.collect());
-        for name in Names::of(&self.path).outdated(&names, rotation, now) {
+        let mut names = RotatedNames::of(&self.path).older(names.collect());
+        for name in RotatedNames::of(&self.path).outdated(&names, rotation, now) {
             fs::remove_file(self.path.with_file_name(&name))?;
             names.retain(|kept| *kept != name);
         }
@@ -108,22 +108,22 @@ fn compress(path: &Path) -> io::Result<()> {
 }
 
 /// The naming pattern of a log's rotated files: the log's file name with a timestamp inserted before the extension.
-struct Names {
-    before: String,
-    behind: String,
+struct RotatedNames {
+    prefix: String,
+    suffix: String,
 }
 
-impl Names {
+impl RotatedNames {
     fn of(path: &Path) -> Self {
         let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
         let extension = text(path.extension());
-        let behind = if extension.is_empty() { extension } else { format!(".{extension}") };
-        Self { before: format!("{}-", text(path.file_stem())), behind }
+        let suffix = if extension.is_empty() { extension } else { format!(".{extension}") };
+        Self { prefix: format!("{}-", text(path.file_stem())), suffix }
     }
 
     fn at(&self, since: Duration) -> String {
         let time = rfc3339(since).replace(':', "-");
-        format!("{}{}{}", self.before, time.trim_end_matches('Z'), self.behind)
+        format!("{}{}{}", self.prefix, time.trim_end_matches('Z'), self.suffix)
     }
 
     /// Returns the file names in `names` that belong to rotated files of this log, newest first.
@@ -131,7 +131,7 @@ impl Names {
         let length = self.at(Duration::ZERO).len();
         names.retain(|name| {
             let name = name.strip_suffix(ZIPPED).unwrap_or(name);
-            name.len() == length && name.starts_with(&self.before) && name.ends_with(&self.behind)
+            name.len() == length && name.starts_with(&self.prefix) && name.ends_with(&self.suffix)
         });
         // The names sort in the order of their timestamps.
         names.sort_by(|a, b| b.cmp(a));
@@ -157,12 +157,12 @@ mod tests {
 
     use flate2::read::GzDecoder;
 
-    use super::{DAY, LogFile, Names};
+    use super::{DAY, LogFile, RotatedNames};
     use crate::server::settings::LogRotation;
 
     #[test]
-    fn old_files_go_by_number_and_by_age() {
-        let names = Names::of(Path::new("/var/log/etcd.log"));
+    fn rotated_files_expire_by_count_and_by_age() {
+        let names = RotatedNames::of(Path::new("/var/log/etcd.log"));
         assert_eq!(names.at(Duration::from_millis(1_795_226_710_824)), "etcd-2026-11-21T02-05-10.824.log");
         let days = |days: u32| names.at(days * DAY);
         let others = ["etcd.log", "etcd-notes.log", "other-2026-11-21T02-05-10.824.log"].map(str::to_owned);
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_is_followed_by_another() {
+    fn full_log_file_is_rotated() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("etcd.log");
         let rotation = LogRotation { megabytes_max: 1, backups_max: 1, ..LogRotation::default() };
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn older_files_are_compressed_if_asked_for_and_keep_their_mode() {
+    fn rotated_files_are_compressed_and_keep_their_mode() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("etcd.log");
         let rotation = LogRotation { megabytes_max: 1, compress: true, ..LogRotation::default() };

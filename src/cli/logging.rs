@@ -260,7 +260,7 @@ mod tests {
     use super::Output;
 
     #[test]
-    fn a_file_may_be_a_url_and_an_error_names_it() {
+    fn log_output_accepts_file_url_and_error_names_the_path() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("etcd.log");
         assert!(Output::open(&format!("file://{}", path.display()), None).is_ok() && path.exists());

@@ -8,7 +8,7 @@
 /// Writes a diagnostic line to standard error. Unlike `eprintln!`, it ignores write errors, so a closed pipe does not
 /// stop the command.
 #[cfg(not(fuzzing))]
-macro_rules! tell {
+macro_rules! diag {
     ($($text:tt)*) => {{
         use std::io::Write as _;
         let _ = writeln!(std::io::stderr(), $($text)*);
@@ -112,7 +112,7 @@ pub fn role(args: &[String]) -> (Role, &[String]) {
 /// Parses the server's flags, runs the server until it stops, and returns the exit code for the process.
 #[cfg(not(fuzzing))]
 pub fn run_server(args: &[String]) -> i32 {
-    outlive_signals();
+    ignore_unused_signals();
     let managed = args.first().is_some_and(|word| word == "managed");
     let args = &args[usize::from(managed)..];
     let variables = std::env::vars_os().map(|(name, value)| (words::text(name), words::text(value)));
@@ -186,14 +186,14 @@ fn serve(mut start: server::Start, extensions: crate::server::settings::Extensio
             1
         }
         Err(Exit::Removed | Exit::Stopped) => 0,
-        Ok(number) => end_by(number),
+        Ok(number) => exit_by_signal(number),
     }
 }
 
 /// Terminates the process with `signal`, as etcd does, so that the parent sees that the signal killed it. For PID 1 in
 /// a container this returns the exit code 0 instead, because the kernel ignores signals that PID 1 has no handler for.
 #[cfg(not(any(madsim, fuzzing)))]
-fn end_by(signal: i32) -> i32 {
+fn exit_by_signal(signal: i32) -> i32 {
     if std::process::id() == 1 {
         return 0;
     }
@@ -204,7 +204,7 @@ fn end_by(signal: i32) -> i32 {
 /// Installs no-op handlers for `SIGALRM`, `SIGUSR1` and `SIGUSR2`, so that they don't terminate the process. etcd
 /// survives these signals because Go's runtime catches them.
 #[cfg(not(any(madsim, fuzzing)))]
-fn outlive_signals() {
+fn ignore_unused_signals() {
     use signal_hook::{
         consts::{SIGALRM, SIGUSR1, SIGUSR2},
         flag,

@@ -15,7 +15,7 @@ const LINE_BYTES_MIN: u64 = 4 << 20;
 /// Returns a progress meter for work measured in bytes. It draws a bar on a terminal, and otherwise prints periodic
 /// lines for large steps.
 pub fn meter() -> Meter {
-    meter_with(|samples| samples.filter(is_large).for_each(|sample| tell!("{sample}")))
+    meter_with(|samples| samples.filter(is_large).for_each(|sample| diag!("{sample}")))
 }
 
 /// Returns a progress meter that draws a bar if standard error is a terminal, and otherwise reports through the

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_all_that_is_taken() {
+    fn reading_a_line_leaves_the_rest_of_the_input() {
         let mut input = &b"one\ntwo\n"[..];
         assert_eq!(line(&mut input, false).expect("bytes").as_deref(), Some("one"));
         assert_eq!(input, b"two\n");
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_terminals_line_is_edited() {
+    fn editing_keys_are_handled_in_terminal_input() {
         assert_eq!(read("px\x7fw\r", true).as_deref(), Some("pw"));
         assert_eq!(read("wrong\x15pw\n", true).as_deref(), Some("pw"));
         assert_eq!(read("\x7f\x7fpw\x04", true).as_deref(), Some("pw"));

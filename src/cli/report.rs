@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_have_a_form_in_each_format() {
+    fn rows_print_in_every_format_except_protobuf() {
         let columns = [Column("NAME", "Name", "name"), Column("SIZE", "Size", "size")];
         let rows = [[Cell::text(b"a b"), Cell::size(20_480)]];
         let text = |format, count| {

@@ -97,7 +97,7 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         if let Err(error) = self.remove() {
-            tell!("Warning: failed to remove {}: {}.", self.0.display(), go::io_text(&error));
+            diag!("Warning: failed to remove {}: {}.", self.0.display(), go::io_text(&error));
         }
     }
 }

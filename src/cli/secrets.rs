@@ -55,7 +55,7 @@ mod tests {
     use super::without_userinfo;
 
     #[test]
-    fn urls_lose_their_user_and_password_and_nothing_else() {
+    fn only_user_and_password_of_urls_are_redacted() {
         for (line, shown) in [
             (r#"{"url":"http://me:p@ss@host:1/a@b"}"#, r#"{"url":"http://xxxxx@host:1/a@b"}"#),
             ("a=http://a:1,b=https://token@b:1", "a=http://a:1,b=https://xxxxx@b:1"),

@@ -256,7 +256,7 @@ fn check(settings: Settings, mut notes: Vec<Note>) -> Result<(Start, Extensions)
             "there is no continuous backup: the other --backup flags have no effect without --backup-url";
         notes.push(Note::new("warn", text, Vec::new()));
     }
-    notes.extend(idle_notes(&config));
+    notes.extend(no_effect_notes(&config));
     notes.extend(config.warnings().iter().map(|warning| Note::new("warn", warning, Vec::new())));
     Ok((Start { config, notes }, extensions))
 }
@@ -346,7 +346,7 @@ fn variable(flag: &str) -> String {
 
 /// Flags without an effect for which etcd 3.7 logs a specific message, each with the message to log here. Scripts may
 /// wait for these messages.
-const LATER: [(&str, &str); 2] = [
+const LOGGED_AS_IN_3_7: [(&str, &str); 2] = [
     (
         "max-snapshots",
         "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8 of etcd. This server still \
@@ -357,9 +357,10 @@ const LATER: [(&str, &str); 2] = [
 
 /// Returns log messages about the given flags and feature gates that have no effect in Kontiki. Each message gives the
 /// option's own reason; flags without one share a general message.
-fn idle_notes(config: &Config) -> Vec<Note> {
+fn no_effect_notes(config: &Config) -> Vec<Note> {
     let idle = IGNORED.iter().filter(|flag| {
-        matches!(flag.value, Value::Ignored(_)) && LATER.iter().all(|(later, _)| *later != flag.name)
+        matches!(flag.value, Value::Ignored(_))
+            && LOGGED_AS_IN_3_7.iter().all(|(later, _)| *later != flag.name)
     });
     let (explained, others): (Vec<_>, Vec<_>) =
         idle.filter(|flag| config.given.contains(flag.name)).partition(|flag| !flag.help.is_empty());
@@ -370,7 +371,7 @@ fn idle_notes(config: &Config) -> Vec<Note> {
             Note::new("info", &format!("{option} has no effect on this server: {why}"), Vec::new())
         })
         .collect();
-    let later = LATER.iter().filter(|(flag, _)| config.given.contains(flag));
+    let later = LOGGED_AS_IN_3_7.iter().filter(|(flag, _)| config.given.contains(flag));
     notes.extend(later.map(|(_, text)| Note::new("info", text, Vec::new())));
     if !others.is_empty() {
         let names: Vec<_> = others.iter().map(|flag| flag.name).collect();

@@ -452,7 +452,7 @@ mod tests {
     use super::{SECTIONS, Settings};
 
     #[test]
-    fn the_help_tells_the_defaults_that_are() {
+    fn defaults_in_the_help_match_the_real_defaults() {
         for flag in SECTIONS.iter().flat_map(|(_, flags)| *flags) {
             if flag.name == "snap-db-interval" {
                 assert_eq!(flag.default_text(), "", "no duration stands for its default");

@@ -113,7 +113,7 @@ mod tests {
     use super::{UnixMillis, clock, parse};
 
     #[test]
-    fn the_usual_spellings_give_the_same_time() {
+    fn common_time_formats_parse_to_the_same_instant() {
         for (text, millis) in [
             ("2026-03-01T14:30:07.123Z", 7123),
             ("20260301T143007.123Z", 7123),
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_time_comes_with_the_spelling_to_use() {
+    fn error_for_invalid_time_suggests_a_valid_format() {
         let refusal = |text| parse("--time", text).expect_err(text).text.unwrap();
         for text in ["2026-07-04 08:15", "Sat Jul  4 08:15:00 CST 2026", "2026-07-04 08:15 UTC+1"] {
             assert!(refusal(text).contains("2026-07-04T08:15:00Z for UTC"), "{text}");

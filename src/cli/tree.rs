@@ -244,7 +244,7 @@ pub fn usage<A>(found: &Found<A>) -> String {
 /// Prints the error `text` and the command's usage for an invalid command line. Returns a failure with the same text,
 /// so the error is printed a second time at exit.
 pub fn misused<A>(found: &Found<A>, text: String) -> Failure {
-    tell!("Error: {text}\n{}", usage(found));
+    diag!("Error: {text}\n{}", usage(found));
     Failure::new(Exit::Error, text)
 }
 

@@ -78,14 +78,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_bytes_arrive() {
+    fn arbitrary_bytes_survive_the_round_trip() {
         for word in [&b"key"[..], b"", "ключ".as_bytes(), b"\xff", b"a\x80b\xc3", b"\xff\xff\xfe"] {
             assert_eq!(bytes(&text(OsString::from_vec(word.to_vec()))), word);
         }
     }
 
     #[test]
-    fn the_last_characters_of_unicode_are_not_taken_for_bytes() {
+    fn escape_code_points_in_the_input_survive_the_round_trip() {
         let word = "\u{10ff7f}\u{10ff80}\u{10ffff}";
         assert_eq!(utf8(&text(word.into())).as_deref(), Ok(word));
         assert!(utf8(&of_bytes(b"\xff")).is_err());

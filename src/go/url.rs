@@ -53,7 +53,7 @@ pub(crate) fn parse(text: &str) -> Result<Url, String> {
     url.text += query;
     if !fragment.is_empty() {
         url.text.push('#');
-        url.text += &respell(fragment, &unescape(fragment, Part::Fragment)?, Part::Fragment);
+        url.text += &output_form(fragment, &unescape(fragment, Part::Fragment)?, Part::Fragment);
     }
     Ok(url)
 }
@@ -87,7 +87,7 @@ impl Url {
 
     fn read_path(&mut self, path: &str) -> Result<(), String> {
         let plain = unescape(path, Part::Path)?;
-        self.text += &respell(path, &plain, Part::Path);
+        self.text += &output_form(path, &plain, Part::Path);
         self.path = lossy(&plain);
         Ok(())
     }
@@ -217,7 +217,7 @@ fn escape(plain: &[u8], part: Part) -> String {
 
 /// Returns the output form of a URL's path or fragment. As in Go, that is the original text `given`, unless it contains
 /// a byte that must be percent-encoded. In that case, the decoded bytes `plain` are encoded afresh.
-fn respell(given: &str, plain: &[u8], part: Part) -> String {
+fn output_form(given: &str, plain: &[u8], part: Part) -> String {
     let is_valid = given.bytes().all(|byte| part.keeps(byte) || b"!'()*[]%".contains(&byte));
     if is_valid { given.into() } else { escape(plain, part) }
 }

@@ -43,17 +43,17 @@ pub fn adopt<D: Disk>(disk: &D, database: &Path, snapshot: &Snapshot, body: &Pat
     Book::load(&database)?;
     AuthStore::load(&database)?;
     Alarms::load(&database)?;
-    let raised = mvcc::compaction_revision(&database, SCHEDULED)?;
+    let compacted = mvcc::compaction_revision(&database, SCHEDULED)?;
     let rows = iter::once(Ok(v2.to_rows())).chain(Reborn::continued(&database, &members, &snapshot.meta)?);
-    snapshot_body::keep_body(disk, body, rows.map(|batch| checked(batch?, raised, &name)))
+    snapshot_body::keep_body(disk, body, rows.map(|batch| checked(batch?, compacted, &name)))
 }
 
 /// Returns `batch` unchanged if all its revision rows are valid, and a corruption error naming the file `name`
-/// otherwise. `raised` is the database's scheduled compaction revision.
-fn checked(batch: Batch, raised: Revision, name: &str) -> Result<Batch, Fault> {
+/// otherwise. `compacted` is the database's scheduled compaction revision.
+fn checked(batch: Batch, compacted: Revision, name: &str) -> Result<Batch, Fault> {
     for write in &batch.writes {
         if let Write::Put(Table::Rev, row, value) = write {
-            examine::check(row, value, raised).map_err(|why| Fault::corrupt(format!("{name}: {why}")))?;
+            examine::check(row, value, compacted).map_err(|why| Fault::corrupt(format!("{name}: {why}")))?;
         }
     }
     Ok(batch)

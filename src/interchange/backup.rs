@@ -16,7 +16,7 @@ const SECTOR_BYTES: u64 = 512;
 const READ_BYTES: usize = 1 << 20;
 
 /// The newest etcd version, as (major, minor), whose databases Kontiki can read.
-const NEWEST: (u64, u64) = (3, 7);
+const NEWEST_VERSION: (u64, u64) = (3, 7);
 
 /// The result of verifying a backup file against the SHA-256 appended to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,12 +114,12 @@ pub fn summarize<F: DiskFile>(database: &Database<F>) -> Result<Summary, Fault> 
 /// Rejects a database that has an unknown bucket or the storage version of a newer etcd, because Kontiki would lose the
 /// data that it does not understand.
 pub fn check_version<F: DiskFile>(database: &Database<F>, name: &str) -> Result<(), Fault> {
-    let (major, minor) = NEWEST;
+    let (major, minor) = NEWEST_VERSION;
     if let Some(version) = database.get(Table::Meta, b"storageVersion")? {
         let text = String::from_utf8_lossy(&version).into_owned();
         let mut numbers = text.split('.').map(str::parse::<u64>);
         let known = match (numbers.next(), numbers.next()) {
-            (Some(Ok(of)), Some(Ok(number))) => (of, number) <= NEWEST,
+            (Some(Ok(of)), Some(Ok(number))) => (of, number) <= NEWEST_VERSION,
             _ => false,
         };
         if !known {

@@ -60,9 +60,9 @@ impl<V: OneMoment> Plan<V> {
 /// Returns the first three pages and the length in bytes of the bbolt file that would hold the rows of `tables`,
 /// without writing the file.
 fn measure(tables: &impl Tables) -> Result<(Bytes, u64), Fault> {
-    let (out, fault) = (Out::default(), |error| Fault::io("create a backup", error));
+    let (out, fault) = (PageSink::default(), |error| Fault::io("create a backup", error));
     let mut writer = Writer::new(out.clone()).map_err(fault)?.dry();
-    Rows::default().put(tables, &mut writer, &mut || false)?;
+    RowCursor::default().put(tables, &mut writer, &mut || false)?;
     let bytes = writer.finish().map_err(fault)?;
     Ok((std::mem::take(&mut out.lock().opening).into(), bytes))
 }
@@ -109,17 +109,17 @@ impl<V: OneMoment> Sweep<V> {
 
 /// Encodes backend rows as bbolt pages, and returns them in chunks of a requested size.
 struct Reader {
-    out: Out,
+    out: PageSink,
     /// The bbolt writer that encodes the rows, or `None` once the whole file has been produced.
-    writer: Option<Writer<Out>>,
-    rows: Rows,
+    writer: Option<Writer<PageSink>>,
+    rows: RowCursor,
 }
 
 impl Reader {
     fn new() -> Self {
-        let out = Out::default();
+        let out = PageSink::default();
         let writer = Writer::new(out.clone()).expect("failed to create the bbolt writer");
-        Self { writer: Some(writer), out, rows: Rows::default() }
+        Self { writer: Some(writer), out, rows: RowCursor::default() }
     }
 
     fn ended(&self) -> bool {
@@ -143,14 +143,14 @@ impl Reader {
 
     fn sum(&self) -> (Bytes, u64) {
         let out = self.out.lock();
-        (Bytes::copy_from_slice(&out.opening), OPENING_BYTES + out.taken)
+        (Bytes::copy_from_slice(&out.opening), OPENING_BYTES + out.body_bytes)
     }
 }
 
 /// An in-memory `DiskFile` that collects the output of a bbolt [`Writer`] for streaming. Pages must arrive in order,
 /// except the first three, which are written last.
 #[derive(Clone, Default)]
-struct Out(Arc<Mutex<Written>>);
+struct PageSink(Arc<Mutex<Written>>);
 
 #[derive(Default)]
 struct Written {
@@ -158,18 +158,18 @@ struct Written {
     /// The bbolt pages that have been written but not yet returned in a chunk.
     pages: Vec<u8>,
     /// The total bytes written after the first three pages of the file, including those already returned.
-    taken: u64,
+    body_bytes: u64,
 }
 
-impl Out {
+impl PageSink {
     fn lock(&self) -> MutexGuard<'_, Written> {
         lock(&self.0)
     }
 }
 
-impl DiskFile for Out {
+impl DiskFile for PageSink {
     fn len(&self) -> io::Result<u64> {
-        Ok(OPENING_BYTES + self.lock().taken)
+        Ok(OPENING_BYTES + self.lock().body_bytes)
     }
 
     fn read_at(&self, _: u64, _: &mut [u8]) -> io::Result<usize> {
@@ -184,8 +184,8 @@ impl DiskFile for Out {
             written.opening[at..at + bytes.len()].copy_from_slice(bytes);
             return Ok(());
         }
-        assert!(offset == OPENING_BYTES + written.taken, "bbolt pages written out of order");
-        written.taken += bytes.len() as u64;
+        assert!(offset == OPENING_BYTES + written.body_bytes, "bbolt pages written out of order");
+        written.body_bytes += bytes.len() as u64;
         written.pages.extend_from_slice(bytes);
         Ok(())
     }
@@ -209,7 +209,7 @@ impl DiskFile for Out {
 
 /// A cursor over all backend tables, which lets the copy of their rows into a bbolt file pause and resume.
 #[derive(Default)]
-pub(super) struct Rows {
+pub(super) struct RowCursor {
     /// The position in [`Table::ALL`] of the table being copied. `begun` says whether its bucket has been started.
     table: usize,
     begun: bool,
@@ -217,7 +217,7 @@ pub(super) struct Rows {
     next: Vec<u8>,
 }
 
-impl Rows {
+impl RowCursor {
     /// Copies rows from `view` to `writer` until `enough` returns true, and returns whether rows remain. Omits
     /// Kontiki's own `meta` rows and lease checkpoints, because any database file may end up being used by etcd.
     pub(super) fn put<F: DiskFile>(
@@ -266,7 +266,7 @@ mod tests {
     };
 
     #[test]
-    fn the_pieces_are_the_file_however_large_they_are() {
+    fn streamed_chunks_equal_the_written_file_at_any_chunk_size() {
         let backend = MemBackend::new();
         let mut batch = Batch::default();
         for n in 0..300_u32 {

@@ -37,7 +37,7 @@ impl Finding {
 
 /// The maximum number of invalid rows that one validation reports individually. Further invalid revisions are only
 /// counted.
-const NAMED_MAX: usize = 10;
+const REPORTED_MAX: usize = 10;
 
 /// Validates the keys, leases, users and roles, members, alarms, v2 store and applied index in `tables`. Returns the
 /// findings for each of these parts.
@@ -75,34 +75,34 @@ fn revisions(tables: &impl Tables) -> Vec<Finding> {
     const PART: &str = "keys";
     let (mut count, mut newest, mut broken) = (0_u64, Revision(0), 0_usize);
     let mut findings = Vec::new();
-    let raised = mvcc::compaction_revision(tables, SCHEDULED).unwrap_or_else(|fault| {
+    let compacted = mvcc::compaction_revision(tables, SCHEDULED).unwrap_or_else(|fault| {
         findings.push(Finding::of("compaction", Err(fault)));
         Revision(0)
     });
     let read = tables.scan(Table::Rev, b"", None, &mut |row, bytes| {
         count += 1;
-        match check(row, bytes, raised) {
+        match check(row, bytes, compacted) {
             Ok(main) => newest = main,
             Err(why) => {
                 broken += 1;
-                if broken <= NAMED_MAX {
+                if broken <= REPORTED_MAX {
                     findings.push(Finding::wrong(PART, why));
                 }
             }
         }
         Ok(Scan::Continue)
     });
-    if broken > NAMED_MAX {
-        findings.push(Finding::wrong(PART, format!("and {} more", broken - NAMED_MAX)));
+    if broken > REPORTED_MAX {
+        findings.push(Finding::wrong(PART, format!("and {} more", broken - REPORTED_MAX)));
     }
     findings.push(Finding::of(PART, read.map(|()| format!("{count} revisions, the latest is {newest}"))));
     findings
 }
 
-/// Validates one revision row with the key `row` and the value `bytes`, and returns its main revision. `raised` is the
+/// Validates one revision row with the key `row` and the value `bytes`, and returns its main revision. `compacted` is the
 /// scheduled compaction revision, up to which empty rows are allowed. The error names the client's key if the row can
 /// be decoded.
-pub(super) fn check(row: &[u8], bytes: &[u8], raised: Revision) -> Result<Revision, String> {
+pub(super) fn check(row: &[u8], bytes: &[u8], compacted: Revision) -> Result<Revision, String> {
     let (at, tombstone) =
         SubRevision::from_key(row).ok_or_else(|| format!("{row:02x?} is not a valid revision"))?;
     let SubRevision { main, sub } = at;
@@ -110,7 +110,7 @@ pub(super) fn check(row: &[u8], bytes: &[u8], raised: Revision) -> Result<Revisi
     let wrong =
         |why: &str| Err(format!("revision {main}.{sub}, key {:?}: {why}", String::from_utf8_lossy(kv.key)));
     // `--bump-revision` leaves an empty row at a compacted revision.
-    if kv.key.is_empty() && !(bytes.is_empty() && main <= raised) {
+    if kv.key.is_empty() && !(bytes.is_empty() && main <= compacted) {
         return wrong("key is empty");
     }
     if tombstone || bytes.is_empty() {
@@ -136,7 +136,7 @@ fn leased<T: Tables>(tables: &Arc<T>, leases: &Book) -> Vec<Finding> {
     let (mut count, mut findings) = (0_u64, Vec::new());
     store.leased(&mut |lease, key| {
         count += 1;
-        if leases.get(lease).is_none() && findings.len() < NAMED_MAX {
+        if leases.get(lease).is_none() && findings.len() < REPORTED_MAX {
             let key = String::from_utf8_lossy(&key).into_owned();
             findings.push(Finding::wrong(PART, format!("lease {:x} of key {key:?} does not exist", lease.0)));
         }

@@ -122,7 +122,7 @@ mod tests {
     };
 
     #[test]
-    fn a_lease_has_its_whole_time() {
+    fn lease_checkpoints_are_cleared_in_the_lease_table_only() {
         let tables = MemBackend::new();
         let mut batch = Batch::default();
         batch.put(Table::Lease, &b"l"[..], codec::encode(LeaseId(7), 60, 40));

@@ -114,7 +114,7 @@ pub fn hand_over<D: Disk>(disk: &D, from: &Paths, to: &Paths, tables: &impl Tabl
     let survey = wal::survey(disk, &from.wal)?;
     let base = survey.snapshot_records.iter().map(|record| record.last.index).max().unwrap_or_default();
     if applied < base {
-        return Err(older_tables(from));
+        return Err(stale_backend_error(from));
     }
     let log = wal::read(disk, &from.wal, None)?;
     let last = log.entries.last().map_or(base, |entry| entry.index);
@@ -143,13 +143,13 @@ pub fn caught_up<D: Disk, B: Backend>(
     let log = wal::read(disk, &from.wal, None)?;
     let applied = state::position(tables)?.last.index;
     if applied < log.start.last.index {
-        return Err(older_tables(from));
+        return Err(stale_backend_error(from));
     }
     replay::replay(copy.clone(), replay::acknowledged(&log.entries, log.hard_state.commit), B::write)?;
     Ok(copy)
 }
 
-fn older_tables(paths: &Paths) -> Fault {
+fn stale_backend_error(paths: &Paths) -> Fault {
     Fault::Refused(format!(
         "the backend in {} is older than the latest snapshot: start the server once, then stop it",
         paths.backend.display()

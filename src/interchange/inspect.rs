@@ -28,8 +28,8 @@ use crate::{
 
 /// The number of bytes of etcd's database to read within one transaction. It is small because a busy etcd commits every
 /// few milliseconds.
-const PIECE_BYTES: u64 = 256 << 10;
-const PIECE_TRIES: usize = 1_000;
+const CHUNK_BYTES: u64 = 256 << 10;
+const CHUNK_TRIES: usize = 1_000;
 const DIRECTORY_TRIES: usize = 4;
 
 /// The state of an etcd data directory and the obstacles to taking it over, as reported by [`inspect`].
@@ -117,12 +117,12 @@ fn undecodable(entry: &Entry) -> Option<String> {
 }
 
 /// Runs `read` on the database of a possibly running etcd, retrying until etcd commits no transaction during the read.
-/// Fails after `PIECE_TRIES` attempts.
+/// Fails after `CHUNK_TRIES` attempts.
 fn in_one_transaction<F: DiskFile, T>(
     database: &mut Database<F>,
     read: impl Fn(&Database<F>) -> Result<T, Fault>,
 ) -> Result<T, Fault> {
-    for _ in 0..PIECE_TRIES {
+    for _ in 0..CHUNK_TRIES {
         let result = read(database);
         if !database.refresh()? {
             return result;
@@ -138,20 +138,20 @@ fn in_one_transaction<F: DiskFile, T>(
 fn check_rows<F: DiskFile>(database: &mut Database<F>, table: Table) -> Result<u64, Fault> {
     let (mut next, mut total) = (Some(Vec::new()), 0);
     while let Some(start) = next {
-        let (bytes, rest) = in_one_transaction(database, |database| check_piece(database, table, &start))?;
+        let (bytes, rest) = in_one_transaction(database, |database| check_chunk(database, table, &start))?;
         total += bytes;
         next = rest;
     }
     Ok(total)
 }
 
-/// Validates about `PIECE_BYTES` of the rows in `table`, from the key `start`. Returns their size in bytes, and the key
+/// Validates about `CHUNK_BYTES` of the rows in `table`, from the key `start`. Returns their size in bytes, and the key
 /// to resume at (`None` at the end of the table).
-fn check_piece(tables: &impl Tables, table: Table, start: &[u8]) -> Result<(u64, Option<Vec<u8>>), Fault> {
+fn check_chunk(tables: &impl Tables, table: Table, start: &[u8]) -> Result<(u64, Option<Vec<u8>>), Fault> {
     let compacted = mvcc::compaction_revision(tables, SCHEDULED)?;
     let (mut bytes, mut rest) = (0, None);
     tables.scan(table, start, None, &mut |key, value| {
-        if bytes >= PIECE_BYTES {
+        if bytes >= CHUNK_BYTES {
             rest = Some(key.to_vec());
             return Ok(Scan::Stop);
         }

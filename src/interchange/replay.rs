@@ -10,7 +10,7 @@ use crate::{
     wire::command,
 };
 
-const RUN_ENTRIES: usize = 1_000;
+const BATCH_ENTRIES: usize = 1_000;
 
 /// Returns the prefix of `entries` to apply to an offline copy of a member. It includes entries after `commit`, up to
 /// the first membership change, because they may have been acknowledged to clients.
@@ -31,7 +31,7 @@ pub(crate) fn replay<T: Tables>(
         return Ok(());
     }
     let mut machine = Machine::open(tables, MachineOptions::default())?;
-    for run in entries.chunks(RUN_ENTRIES) {
+    for run in entries.chunks(BATCH_ENTRIES) {
         let (batch, _) = machine.apply(run, &command::decode)?;
         write(machine.tables(), batch)?;
         machine.publish();

@@ -15,7 +15,7 @@ use crate::{
     mvcc::{self, SCHEDULED},
     raft::Entry,
     state,
-    storage::{Overlay, wal::Remains},
+    storage::{Overlay, wal::SalvagedLog},
     sync::{Mutex, MutexGuard, lock},
     table::{RowFn, Scan, Table, Tables},
     types::{Index, Revision, SubRevision},
@@ -35,7 +35,11 @@ impl Salvaged {
     /// Salvages the readable rows of the backend `tables`, and applies the entries of `log` that follow its applied
     /// index. `lost` describes rows that are already known to be missing. No entries are applied if `lost` is not
     /// empty, or if rows other than revisions are unreadable.
-    pub fn of(tables: impl Tables + 'static, mut lost: Vec<String>, log: &Remains) -> Result<Self, Fault> {
+    pub fn of(
+        tables: impl Tables + 'static,
+        mut lost: Vec<String>,
+        log: &SalvagedLog,
+    ) -> Result<Self, Fault> {
         let readable = Arc::new(Readable { tables, holes: Mutex::default() });
         for table in Table::ALL {
             readable.scan(table, b"", None, &mut |_, _| Ok(Scan::Continue))?;

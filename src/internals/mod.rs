@@ -60,7 +60,7 @@ pub async fn audit<R: Runtime>(
     run: impl FnOnce(&dyn Fn(MemBackend) -> Result<(), Fault>) + Send + 'static,
 ) -> Result<(), Refusal> {
     let audited = member.clone();
-    member.look(move |machine| run(&|copy| audited.audit(machine, copy))).await
+    member.inspect_machine(move |machine| run(&|copy| audited.audit(machine, copy))).await
 }
 
 pub async fn audit_node<R: Runtime>(member: &Handle<R>) -> Result<bool, Refusal> {
@@ -142,7 +142,7 @@ impl Backup {
     /// Returns the timeline in `catalog` that holds the continuous backup of this member's cluster, if there is one.
     /// `undo --archive` reads this timeline.
     pub fn owned<'a>(&self, catalog: &'a Catalog) -> Option<&'a Timeline> {
-        catalog.owned(self.0.known().owned?)
+        catalog.owned(self.0.summary().owned?)
     }
 }
 

@@ -64,14 +64,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn is_the_protobuf(id: i64, ttl: i64, remaining: i64) {
+        fn encoding_matches_the_protobuf_message(id: i64, ttl: i64, remaining: i64) {
             let row = internalpb::Lease { id, ttl, remaining_ttl: remaining };
             prop_assert_eq!(encode(LeaseId(id), ttl, remaining), row.encode_to_vec());
             prop_assert_eq!(decode(&row.encode_to_vec()), Some((LeaseId(id), ttl, remaining)));
         }
 
         #[test]
-        fn never_panics(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
+        fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
             if let Some((id, ttl, remaining)) = decode(&bytes) {
                 prop_assert_eq!(decode(&encode(id, ttl, remaining)), Some((id, ttl, remaining)));
             }

@@ -35,8 +35,10 @@ pub(crate) fn compare(these: &[Url], those: &[Url], resolved: &Resolved) -> Resu
     let (these, those) = unpaired(these, those, resolved);
     let describe = |url: &Url| -> Result<String, String> {
         let text = url.to_string();
-        let places = places(url, resolved).map_err(|why| format!("failed to resolve {text:?} ({why})"))?;
-        let place = places.first().map_or(text.clone(), |place| format!("{}://{place}", url.scheme().name()));
+        let addresses_of =
+            addresses_of(url, resolved).map_err(|why| format!("failed to resolve {text:?} ({why})"))?;
+        let place =
+            addresses_of.first().map_or(text.clone(), |place| format!("{}://{place}", url.scheme().name()));
         Ok(format!("{place:?}(resolved from {text:?})"))
     };
     match these.first().zip(those.first()) {
@@ -49,7 +51,7 @@ pub(crate) fn compare(these: &[Url], those: &[Url], resolved: &Resolved) -> Resu
 /// are paired before those that only resolve to the same address.
 fn unpaired<'a>(these: &'a [Url], those: &'a [Url], resolved: &Resolved) -> (Vec<&'a Url>, Vec<&'a Url>) {
     let same_text = |a: &Url, b: &Url| a.address() == b.address();
-    let same_place = |a: &Url, b: &Url| match (places(a, resolved), places(b, resolved)) {
+    let same_place = |a: &Url, b: &Url| match (addresses_of(a, resolved), addresses_of(b, resolved)) {
         (Ok(these), Ok(those)) => these.iter().any(|place| those.contains(place)),
         _ => false,
     };
@@ -70,7 +72,7 @@ fn is_literal(url: &Url) -> bool {
 }
 
 /// Returns each `address:port` that `url` resolves to, in canonical form. Fails for an invalid port or a failed lookup.
-fn places(url: &Url, resolved: &Resolved) -> Result<Vec<String>, String> {
+fn addresses_of(url: &Url, resolved: &Resolved) -> Result<Vec<String>, String> {
     if is_literal(url) {
         return Ok(vec![url.address().into()]);
     }
@@ -94,7 +96,7 @@ mod tests {
     /// Compares with the results of etcd's `netutil.URLStringsEqual`, which `tests/go/names` recorded with the same DNS
     /// entries.
     #[test]
-    fn lists_are_equal_if_they_are_for_etcd() {
+    fn url_list_comparison_matches_etcd() {
         let hosts = [
             ("four.test", "10.0.0.1"),
             ("FOUR.test", "10.0.0.1"),
@@ -115,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn only_names_that_decide_are_looked_up() {
+    fn only_names_that_affect_the_comparison_are_resolved() {
         let names = |these, those| Vec::from_iter(names_to_resolve(&urls(these), &urls(those)));
         assert_eq!(names("http://a:1,http://b:1", "http://a:1,http://10.0.0.2:1"), ["b"]);
         assert!(names("http://a:1", "http://b:1,http://c:1").is_empty());
@@ -123,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn any_address_of_a_name_will_do_once() {
+    fn name_matches_any_of_its_addresses_but_only_one_url() {
         let resolved = Resolved::from([
             ("both".into(), Ok(vec!["::1".into(), "10.0.0.1".into()])),
             ("new".into(), Err("lookup new: no such host".into())),

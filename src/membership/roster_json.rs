@@ -28,10 +28,10 @@ impl From<&Member> for MemberJson {
     fn from(member: &Member) -> Self {
         Self {
             id: member.id.0,
-            peer_urls: filled(&member.peer_urls),
+            peer_urls: non_empty(&member.peer_urls),
             learner: member.learner,
             name: member.name.clone(),
-            client_urls: filled(&member.client_urls),
+            client_urls: non_empty(&member.client_urls),
             promote: false,
         }
     }
@@ -54,7 +54,7 @@ fn is_false(value: &bool) -> bool {
 }
 
 /// Returns a copy of `list`, or `None` if it is empty.
-pub(super) fn filled(list: &[String]) -> Option<Vec<String>> {
+pub(super) fn non_empty(list: &[String]) -> Option<Vec<String>> {
     (!list.is_empty()).then(|| list.to_vec())
 }
 

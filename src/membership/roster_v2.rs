@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Member, Roster, roster_json::filled};
+use super::{Member, Roster, roster_json::non_empty};
 use crate::{go, types::NodeId};
 
 #[derive(Serialize, Deserialize)]
@@ -143,10 +143,11 @@ impl Roster {
 
 fn member_node(member: &Member) -> Node {
     let path = format!("/0/members/{}", member.id);
-    let raft = RaftAttributes { peer_urls: filled(&member.peer_urls), learner: member.learner };
+    let raft = RaftAttributes { peer_urls: non_empty(&member.peer_urls), learner: member.learner };
     let mut files = vec![Node::file(format!("{path}/raftAttributes"), go::json(&raft))];
     if member.is_started() || member.has_published() {
-        let attributes = Attributes { name: member.name.clone(), client_urls: filled(&member.client_urls) };
+        let attributes =
+            Attributes { name: member.name.clone(), client_urls: non_empty(&member.client_urls) };
         files.push(Node::file(format!("{path}/attributes"), go::json(&attributes)));
     }
     Node::dir(&path, files)

@@ -206,7 +206,7 @@ mod tests {
     proptest! {
         /// The merged set contains exactly the keys that are in one of the inserted ranges, ignoring unbounded ranges.
         #[test]
-        fn intervals_are_their_union(
+        fn merged_intervals_equal_the_union_of_their_ranges(
             added in proptest::collection::vec(("[a-d]{1,2}", "[a-d]{0,2}|\\x00"), 0..12),
             key in "[a-d]{1,3}",
         ) {

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use super::{
     Error,
     index::KeyIndex,
-    places::{PLACE_BYTES, Places},
-    range::{ROW_BYTES, RangeChunk, Run, end_of},
+    locators::{LOCATOR_BYTES, RowLocators},
+    range::{ROW_BYTES, RangeChunk, RangeScan, end_of},
     request::{KvBytes, RangeRequest},
     sort::Item,
     store::{Store, View},
@@ -32,14 +32,14 @@ pub(crate) struct DeferredRead {
     pub(super) now: Revision,
     /// If the operation ran partway through its transaction, how many changes (sub-revisions) of revision `now`
     /// preceded it. `None` if the read sees whole revisions.
-    pub(super) cut: Option<u32>,
+    pub(super) sub_limit: Option<u32>,
 }
 
 impl DeferredRead {
     /// Describes a read at revision `now` for the operation at position `slot`. `changes` is the number of key changes
     /// that the same transaction made before that operation.
     pub(super) fn new(slot: usize, request: RangeRequest, now: Revision, changes: u32) -> Self {
-        Self { slot, cut: (changes > 0 && request.revision.0 <= 0).then_some(changes), request, now }
+        Self { slot, sub_limit: (changes > 0 && request.revision.0 <= 0).then_some(changes), request, now }
     }
 }
 
@@ -48,7 +48,7 @@ impl DeferredRead {
 pub(crate) struct CursorMemory {
     /// Bytes for buffered rows and for sorting, which are needed until the last chunk is read.
     pub working: usize,
-    /// Bytes for the row locators ([`Places`]) of all chunks of the range.
+    /// Bytes for the row locators ([`RowLocators`]) of all chunks of the range.
     pub places: usize,
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct CursorMemory {
 pub struct RangeCursor<T: Tables> {
     store: Arc<Store<T>>,
     view: View<'static>,
-    run: Run,
+    scan: RangeScan,
     resting: bool,
     /// The progress of [`Self::memory`]: the number of keys counted so far, and the key at which counting resumes.
     counted: (usize, Option<Bytes>),
@@ -69,65 +69,65 @@ impl<T: Tables> RangeCursor<T> {
     pub fn next_chunk(&mut self) -> Result<Option<RangeChunk>, Error> {
         if self.resting {
             let index = self.store.index();
-            if self.run.oldest() < index.compacted {
+            if self.scan.oldest() < index.compacted {
                 return Err(Refusal::Compacted.into());
             }
-            self.store.pin_owned(&index, self.run.oldest());
+            self.store.pin_owned(&index, self.scan.oldest());
             self.resting = false;
         }
-        self.run.next_chunk(&self.store, &self.view)
+        self.scan.next_chunk(&self.store, &self.view)
     }
 
     /// Estimates the memory that the range read needs apart from values. Each call counts at most one chunk of keys;
     /// `None` means that counting is unfinished and the caller must call again.
     pub(crate) fn memory(&mut self) -> Option<CursorMemory> {
-        let (request, chunk) = (&self.run.request, self.store.options.chunk_keys_max);
-        let sorts = self.run.sorter.is_some();
+        let (request, chunk) = (&self.scan.request, self.store.options.chunk_keys_max);
+        let sorts = self.scan.sorter.is_some();
         let keys = match (&request.range.end, self.counted.1.take()) {
             _ if request.count_only => 0,
             (RangeEnd::Single, _) => 1,
             (_, None) => self.counted.0,
-            _ if self.run.fetch_max <= chunk => self.run.fetch_max,
+            _ if self.scan.fetch_max <= chunk => self.scan.fetch_max,
             (_, Some(start)) => {
                 let index = self.store.index();
-                let (keys, next) = index.count(&start, end_of(&request.range), self.run.oldest(), chunk);
+                let (keys, next) = index.count(&start, end_of(&request.range), self.scan.oldest(), chunk);
                 self.counted = (self.counted.0 + keys, next.map(Bytes::copy_from_slice));
-                if next.is_some() && self.counted.0 < self.run.fetch_max {
+                if next.is_some() && self.counted.0 < self.scan.fetch_max {
                     return None;
                 }
-                self.counted.0.min(self.run.fetch_max)
+                self.counted.0.min(self.scan.fetch_max)
             }
         };
         let working = keys.min(chunk) * ROW_BYTES + if sorts { keys * size_of::<Item>() } else { 0 };
-        Some(CursorMemory { working, places: keys.min(self.run.limit) * PLACE_BYTES })
+        Some(CursorMemory { working, places: keys.min(self.scan.limit) * LOCATOR_BYTES })
     }
 
     /// Returns the backend row locators of the key-values in the most recently read chunk.
-    pub(crate) fn places(&self) -> Places {
-        Places::new(self.run.places.as_deref().unwrap_or_default(), self.keys_only())
+    pub(crate) fn places(&self) -> RowLocators {
+        RowLocators::new(self.scan.places.as_deref().unwrap_or_default(), self.keys_only())
     }
 
     /// Sets whether later chunks contain their key-values (`true`), or only record [row locators](Self::places) for
     /// reading them later.
     pub(crate) fn read_values(&mut self, reads: bool) {
-        self.run.defers = !reads;
+        self.scan.defers = !reads;
     }
 
     /// Returns and resets the number of value bytes that the cursor has read from the backend rather than from the
     /// cache.
     pub(crate) fn take_loaded_bytes(&mut self) -> usize {
-        std::mem::take(&mut self.run.loaded_bytes)
+        std::mem::take(&mut self.scan.loaded_bytes)
     }
 
     pub(crate) fn keys_only(&self) -> bool {
-        self.run.request.keys_only
+        self.scan.request.keys_only
     }
 
     /// Unpins the cursor's revision until the next chunk is read, so that a slow client does not block compaction.
     pub fn rest(&mut self) {
         // Set the flag first: if the thread unwinds after the release, `drop` must not release the pin again.
         if !std::mem::replace(&mut self.resting, true) {
-            self.store.unpin(self.run.oldest());
+            self.store.unpin(self.scan.oldest());
         }
     }
 }
@@ -143,27 +143,27 @@ impl<T: Tables> Store<T> {
     pub fn range_cursor(self: &Arc<Self>, request: &RangeRequest) -> Result<RangeCursor<T>, Error> {
         let index = self.index();
         let view = Self::published_view(&index);
-        Ok(self.cursor(&index, view, Run::new(request, &view)?))
+        Ok(self.cursor(&index, view, RangeScan::new(request, &view)?))
     }
 
     /// Opens a cursor for a read that the writer deferred. Call this before the write is published, because a
     /// compaction may be published along with it, and read from the cursor afterwards.
     pub(crate) fn deferred_cursor(self: &Arc<Self>, read: &DeferredRead) -> RangeCursor<T> {
-        self.late_cursor(read).expect("deferred read has an unreadable revision")
+        self.try_deferred_cursor(read).expect("deferred read has an unreadable revision")
     }
 
     /// Opens a cursor for a deferred read at any time after its write was published. Returns `None` if the revision to
     /// read has been compacted.
-    pub(crate) fn late_cursor(self: &Arc<Self>, read: &DeferredRead) -> Option<RangeCursor<T>> {
+    pub(crate) fn try_deferred_cursor(self: &Arc<Self>, read: &DeferredRead) -> Option<RangeCursor<T>> {
         let index = self.index();
         let view = View { now: read.now, ..Self::published_view(&index) };
-        let mut run = Run::new(&read.request, &view).ok()?;
-        run.cut = read.cut;
-        (run.oldest() >= index.compacted).then(|| self.cursor(&index, view, run))
+        let mut scan = RangeScan::new(&read.request, &view).ok()?;
+        scan.sub_limit = read.sub_limit;
+        (scan.oldest() >= index.compacted).then(|| self.cursor(&index, view, scan))
     }
 
     /// Finds the key-value of `key` just before revision `before`, like [`Store::prev_kv`], but returns a
-    /// [placeholder](Places::into_placeholder) that only locates its row. The caller reads the row later, from a view
+    /// [placeholder](RowLocators::into_placeholder) that only locates its row. The caller reads the row later, from a view
     /// of [`Self::tables`] that it must have taken before this call.
     pub(crate) fn prev_placeholder(
         self: &Arc<Self>,
@@ -186,10 +186,15 @@ impl<T: Tables> Store<T> {
         &self.tables
     }
 
-    fn cursor(self: &Arc<Self>, index: &KeyIndex, view: View<'static>, mut run: Run) -> RangeCursor<T> {
-        self.pin_owned(index, run.oldest());
-        run.places = Some(Vec::new());
-        let counted = (0, Some(run.request.range.start.clone()));
-        RangeCursor { store: Arc::clone(self), view, run, resting: false, counted }
+    fn cursor(
+        self: &Arc<Self>,
+        index: &KeyIndex,
+        view: View<'static>,
+        mut scan: RangeScan,
+    ) -> RangeCursor<T> {
+        self.pin_owned(index, scan.oldest());
+        scan.places = Some(Vec::new());
+        let counted = (0, Some(scan.request.range.start.clone()));
+        RangeCursor { store: Arc::clone(self), view, scan, resting: false, counted }
     }
 }

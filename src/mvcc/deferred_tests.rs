@@ -78,7 +78,7 @@ fn apply(
                 )?);
             }
         }
-        operations[slot].extend(Places::key_values(&fields.into()));
+        operations[slot].extend(RowLocators::key_values(&fields.into()));
     }
     Ok(response)
 }
@@ -91,7 +91,7 @@ fn again(store: &Arc<Store<MemBackend>>, txn: &TxnRequest, first: &TxnResponse) 
     let (mut response, reads) = from_outline(&Op::Txn(txn.clone()), begin, &outline).expect("it fits");
     let mut operations = response.operations();
     for read in reads {
-        let mut cursor = store.late_cursor(&read)?;
+        let mut cursor = store.try_deferred_cursor(&read)?;
         while let Some(chunk) = cursor.next_chunk().expect("it is pinned") {
             if let (OpResponse::Range(range), Some(tail)) = (&mut *operations[read.slot], chunk.tail) {
                 (range.revision, range.more, range.count) = (tail.revision, tail.more, tail.count);
@@ -104,7 +104,7 @@ fn again(store: &Arc<Store<MemBackend>>, txn: &TxnRequest, first: &TxnResponse) 
 
 proptest! {
     #[test]
-    fn an_outline_gives_the_response_again(txns in vec((vec(operation(), 1..6), any::<bool>()), 1..8), compacted in 0..4_i64) {
+    fn response_is_rebuilt_from_its_outline(txns in vec((vec(operation(), 1..6), any::<bool>()), 1..8), compacted in 0..4_i64) {
         let (store, mut batch, mut done) = (open(), Batch::default(), Vec::new());
         let never = Compare { range: KeyRange::single("a".into()), result: CompareResult::Less, target: CompareTarget::Version(0) };
         for (ops, succeeds) in txns {
@@ -127,7 +127,7 @@ proptest! {
     }
 
     #[test]
-    fn deferred_responses_are_the_same(txns in vec(vec(operation(), 1..6), 1..8), pieces in 1..300_usize) {
+    fn deferred_responses_equal_immediate_ones(txns in vec(vec(operation(), 1..6), 1..8), pieces in 1..300_usize) {
         let (at_once, later) = (open(), open());
         let limit = |store: &Store<MemBackend>| ["", "a", "ab", "aa", "b"].map(|prefix| store.set_quota(prefix.as_bytes(), QuotaLimits { keys: Some(1), bytes: None }));
         limit(&later);

@@ -6,7 +6,7 @@ use super::{
     request::{Event, KvBytes},
     rows::decode,
     store::Store,
-    write::{buried, size},
+    write::{deletion_event, size},
 };
 use crate::{
     error::{Fault, Refusal},
@@ -57,8 +57,11 @@ impl<T: Tables> Store<T> {
         };
         let (mut events, mut bytes) = (Vec::new(), 0);
         for &(at, deleted) in places.iter().take(revisions_max) {
-            let event =
-                if deleted { buried(at, key) } else { event_of(&at.to_key(false), &self.load(at, &view)?)? };
+            let event = if deleted {
+                deletion_event(at, key)
+            } else {
+                event_of(&at.to_key(false), &self.load(at, &view)?)?
+            };
             bytes += size(&event);
             events.push(event);
             if bytes >= bytes_max {
@@ -118,7 +121,7 @@ fn event_of(row: &[u8], stored: &[u8]) -> Result<Event, Fault> {
     let (at, tombstone) = SubRevision::from_key(row).ok_or_else(strange)?;
     let kv = decode(stored, at)?;
     if tombstone {
-        return Ok(buried(at, kv.key));
+        return Ok(deletion_event(at, kv.key));
     }
     let bytes = Bytes::copy_from_slice(stored);
     let key = bytes.slice_ref(decode(&bytes, at)?.key);

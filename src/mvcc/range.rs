@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::{
     Error,
     index::{Entry, Seen, Size, past_end},
-    places::Place,
+    locators::RowLocator,
     request::{KvBytes, RangeRequest, RangeResponse, SortOrder, SortTarget},
     rows::decode,
     sort::Sorter,
@@ -72,7 +72,7 @@ impl<T: Tables> Store<T> {
             }
             (view, self.pin(&index, revision))
         };
-        self.gathered(request, &view, room)
+        self.read_whole_range(request, &view, room)
     }
 
     /// Counts the live keys in a multi-key range, including unpublished changes, in logarithmic time.
@@ -91,16 +91,16 @@ impl<T: Tables> Store<T> {
 
     /// Reads a range as of `view`. The caller must have pinned the revisions to be read, or be the writer.
     pub(super) fn range_in(&self, request: &RangeRequest, view: &View<'_>) -> Result<RangeResponse, Error> {
-        self.gathered(request, view, &mut |_| Ok(()))
+        self.read_whole_range(request, view, &mut |_| Ok(()))
     }
 
-    fn gathered(
+    fn read_whole_range(
         &self,
         request: &RangeRequest,
         view: &View<'_>,
         room: &mut dyn FnMut(usize) -> Result<(), Refusal>,
     ) -> Result<RangeResponse, Error> {
-        let mut run = Run::new(request, view)?;
+        let mut run = RangeScan::new(request, view)?;
         let mut response = RangeResponse { revision: view.now, ..RangeResponse::default() };
         while let Some(mut chunk) = run.next_chunk(self, view)? {
             room(chunk.kvs.iter().map(|kv| kv.0.len()).sum())?;
@@ -177,18 +177,18 @@ struct Row {
     at: SubRevision,
     size: Size,
     /// The key's create revision and version, if they are known yet. The index has them only for a key's newest state.
-    born: Option<(Revision, i64)>,
+    creation: Option<(Revision, i64)>,
     bytes: Option<Bytes>,
     /// Whether to add the key's value to the cache once it is fetched from the backend.
     keep: bool,
 }
 
 /// The bytes of memory that a range cursor uses for each key of its current chunk, apart from the key-value.
-pub(super) const ROW_BYTES: usize = size_of::<Row>() + size_of::<Place>();
+pub(super) const ROW_BYTES: usize = size_of::<Row>() + size_of::<RowLocator>();
 
 impl Row {
     fn stored(at: SubRevision, size: Size) -> Self {
-        Self { at, size, born: None, bytes: None, keep: false }
+        Self { at, size, creation: None, bytes: None, keep: false }
     }
 
     /// Returns the size in bytes of the row's key-value, using the index's record if it has not been fetched yet.
@@ -206,17 +206,17 @@ impl Row {
 const FIRST_BATCH_ROWS: Knob<usize> = Knob::new("range.first_batch_rows", 16, 1..=4);
 
 /// The state of a range read in progress, which produces the result chunk by chunk.
-pub(super) struct Run {
+pub(super) struct RangeScan {
     pub(super) request: RangeRequest,
     /// The revision to read at.
     revision: Revision,
     /// If set, the read sees only this many changes (sub-revisions) of `revision`, because it ran partway through a
     /// transaction.
-    pub(super) cut: Option<u32>,
+    pub(super) sub_limit: Option<u32>,
     /// Sorts the matching keys; `None` if the result is in ascending key order.
     pub(super) sorter: Option<Sorter>,
     /// The row locators of the key-values in the most recent chunk. Recorded only for a cursor, and `None` otherwise.
-    pub(super) places: Option<Vec<Place>>,
+    pub(super) places: Option<Vec<RowLocator>>,
     /// Whether chunks omit their key-values and only record row locators, so that the values can be read later.
     pub(super) defers: bool,
     /// How many bytes of uncached values the read has requested from the backend.
@@ -237,7 +237,7 @@ pub(super) struct Run {
     ended: bool,
 }
 
-impl Run {
+impl RangeScan {
     pub(super) fn new(request: &RangeRequest, view: &View<'_>) -> Result<Self, Refusal> {
         let revision = view.resolve(request.revision)?;
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
@@ -248,7 +248,7 @@ impl Run {
         let sorts = descends || !matches!(request.sort_target, SortTarget::Key | SortTarget::Unknown);
         Ok(Self {
             revision,
-            cut: None,
+            sub_limit: None,
             sorter: sorts.then(|| Sorter::new(descends, limit.saturating_add(1))),
             places: None,
             defers: false,
@@ -307,7 +307,7 @@ impl Run {
             let kv = if is_known { None } else { Some(self.emit(row, store, view)?) };
             let bytes = kv.as_ref().map_or(stored, |kv| kv.0.len());
             if let Some(places) = &mut self.places {
-                places.push(Place { at, bytes, skipped: stored.saturating_sub(bytes) });
+                places.push(RowLocator { at, bytes, skipped: stored.saturating_sub(bytes) });
             }
             kvs.extend(kv.filter(|_| !self.defers));
             (self.emitted, size) = (self.emitted + 1, size + bytes);
@@ -323,7 +323,7 @@ impl Run {
 
     /// Returns the oldest revision that the read needs, which must be protected from compaction.
     pub(super) fn oldest(&self) -> Revision {
-        Revision(self.revision.0 - i64::from(self.cut.is_some()))
+        Revision(self.revision.0 - i64::from(self.sub_limit.is_some()))
     }
 
     /// Returns whether the read can skip fetching rows whose exact size is in the index. That is so if it records only
@@ -354,8 +354,8 @@ impl Run {
         let Some(mut sorter) = self.sorter.take() else { return Ok(true) };
         while let Some(mut row) = self.rows.pop_front() {
             let number = match self.request.sort_target {
-                SortTarget::Version => Some(Self::born(&mut row, store, view)?.1),
-                SortTarget::Create => Some(Self::born(&mut row, store, view)?.0.0),
+                SortTarget::Version => Some(Self::creation(&mut row, store, view)?.1),
+                SortTarget::Create => Some(Self::creation(&mut row, store, view)?.0.0),
                 SortTarget::Mod => Some(row.at.main.0),
                 SortTarget::Key | SortTarget::Value | SortTarget::Unknown => None,
             };
@@ -387,7 +387,7 @@ impl Run {
     }
 
     fn seen<'e>(&self, entry: &'e Entry) -> Option<Seen<'e>> {
-        self.cut.map_or_else(|| entry.seen(self.revision), |sub| entry.seen_before(self.revision, sub))
+        self.sub_limit.map_or_else(|| entry.seen(self.revision), |sub| entry.seen_before(self.revision, sub))
     }
 
     /// Scans the next chunk of the index, counting its keys and buffering in `rows` those that may be returned.
@@ -406,10 +406,13 @@ impl Run {
         let copies = self.request.keys_only && self.sorter.is_none();
         let (mut bytes, mut lacking) = (0, 0);
         // The index's key counts apply only to whole revisions, so a read partway through one can't use them.
-        let entries =
-            if self.cut.is_none() { index.live_from(&start, self.revision) } else { index.from(&start) };
+        let entries = if self.sub_limit.is_none() {
+            index.live_from(&start, self.revision)
+        } else {
+            index.from(&start)
+        };
         for (visited, entry) in entries.enumerate() {
-            if !self.takes_more() && self.cut.is_none() {
+            if !self.takes_more() && self.sub_limit.is_none() {
                 let visits = store.options.chunk_keys_max;
                 let (keys, next) =
                     index.count(entry.key(), end_of(&self.request.range), self.revision, visits);
@@ -454,7 +457,7 @@ impl Run {
         self.rows.push_back(match seen {
             Seen::Head(head) => {
                 let row =
-                    Row { born: Some((head.created(), head.version())), ..Row::stored(at, head.size()) };
+                    Row { creation: Some((head.created(), head.version())), ..Row::stored(at, head.size()) };
                 if self.sorter.is_some() || self.trusts_sizes() {
                     row
                 } else if request.keys_only {
@@ -478,20 +481,24 @@ impl Run {
         Ok(bytes)
     }
 
-    fn born<T: Tables>(row: &mut Row, store: &Store<T>, view: &View<'_>) -> Result<(Revision, i64), Error> {
-        if let Some(born) = row.born {
-            return Ok(born);
+    fn creation<T: Tables>(
+        row: &mut Row,
+        store: &Store<T>,
+        view: &View<'_>,
+    ) -> Result<(Revision, i64), Error> {
+        if let Some(creation) = row.creation {
+            return Ok(creation);
         }
         let bytes = Self::bytes(row, store, view)?;
         let kv = decode(&bytes, row.at)?;
-        row.born = Some((kv.created, kv.version));
+        row.creation = Some((kv.created, kv.version));
         Ok((kv.created, kv.version))
     }
 
     /// Returns whether the row's key passes the request's `min_create_revision` and `max_create_revision` filters.
     fn admits<T: Tables>(&self, row: &mut Row, store: &Store<T>, view: &View<'_>) -> Result<bool, Error> {
         let (min, max) = (self.request.min_create_revision, self.request.max_create_revision);
-        Ok((min, max) == (Revision(0), Revision(0)) || within(Self::born(row, store, view)?.0, min, max))
+        Ok((min, max) == (Revision(0), Revision(0)) || within(Self::creation(row, store, view)?.0, min, max))
     }
 
     fn emit<T: Tables>(&self, mut row: Row, store: &Store<T>, view: &View<'_>) -> Result<KvBytes, Error> {
@@ -502,7 +509,7 @@ impl Run {
                 return Ok(KvRef { value: &[], ..kv }.encode());
             }
         } else if row.keep {
-            store.remember(bytes.slice_ref(decode(&bytes, row.at)?.key), row.at, bytes.clone());
+            store.cache_value(bytes.slice_ref(decode(&bytes, row.at)?.key), row.at, bytes.clone());
         }
         Ok(KvBytes(bytes))
     }
@@ -546,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn copied_keys_do_not_wait_between_chunks() {
+    fn keys_only_range_buffers_at_most_one_row_between_chunks() {
         for (changed_every, value_bytes) in [(1_000, 0), (3, 0), (3, 4_000), (40, 4_000)] {
             let options = StoreOptions { chunk_bytes_max: 10_000, ..StoreOptions::default() };
             let store = Store::open(MemBackend::new(), options).expect("empty tables open");
@@ -555,7 +562,7 @@ mod tests {
             let request = RangeRequest { keys_only: true, revision: store.revision(), ..all };
             put(&store, (0..300).step_by(changed_every), 0);
             let view = Store::<MemBackend>::published_view(&store.index());
-            let mut run = Run::new(&request, &view).expect("the revision exists");
+            let mut run = RangeScan::new(&request, &view).expect("the revision exists");
             while run.next_chunk(&store, &view).expect("it is read").is_some() {
                 assert!(run.rows.len() <= 1, "{} rows wait ({changed_every}, {value_bytes})", run.rows.len());
             }

@@ -208,7 +208,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_saved_index_saves_reading_and_changes_nothing(steps in steps()) {
+    fn saved_index_loads_the_same_index_as_a_backend_scan(steps in steps()) {
         let mut member = Member::new();
         for step in &steps {
             member.step(step);
@@ -217,7 +217,7 @@ proptest! {
     }
 
     #[test]
-    fn the_index_knows_the_sizes_of_the_rows_and_the_history_of_each_key(steps in steps()) {
+    fn index_sizes_and_key_histories_match_the_backend(steps in steps()) {
         let mut member = Member::new();
         steps.iter().for_each(|step| member.step(step));
         member.publish();
@@ -245,7 +245,7 @@ proptest! {
     }
 
     #[test]
-    fn a_saved_index_outlives_compactions(before in steps(), after in steps()) {
+    fn saved_index_stays_usable_after_compactions(before in steps(), after in steps()) {
         let mut member = Member::new();
         before.iter().for_each(|step| member.step(step));
         for step in &after {
@@ -275,7 +275,7 @@ proptest! {
 
     /// Loading arbitrary bytes as a saved index either fails or yields an index with sorted keys, and never panics.
     #[test]
-    fn no_bytes_break_it(
+    fn loading_arbitrary_bytes_never_panics(
         at in 0..9_u8,
         piece in prop::collection::vec(prop_oneof![0..6_u8, any::<u8>()], 0..60),
     ) {
@@ -288,7 +288,7 @@ proptest! {
 }
 
 #[test]
-fn a_saved_index_goes_on_behind_what_was_written_meanwhile() {
+fn saving_the_index_completes_despite_concurrent_writes() {
     let mut member = Member::new();
     let script = "ppPppPcPPddPcccpPcccccccccccccccccc";
     for step in script.chars() {
@@ -307,7 +307,7 @@ fn a_saved_index_goes_on_behind_what_was_written_meanwhile() {
 }
 
 #[test]
-fn a_name_is_taken_out_of_the_tables() {
+fn saved_index_name_can_be_stored_and_removed() {
     let tables = MemBackend::new();
     let name = SavedIndexName { at: Revision(9), checksum: 7 };
     for (batch, left) in [(name.batch(), Some(name)), (SavedIndexName::forget(), None)] {
@@ -319,7 +319,7 @@ fn a_name_is_taken_out_of_the_tables() {
 /// A saved key omits the prefix that it shares with the previous key, and a chunk holds as many keys as its byte limit
 /// allows.
 #[test]
-fn a_piece_has_many_keys() {
+fn chunk_holds_many_prefix_compressed_keys() {
     let mut counts = Vec::new();
     for bytes in [40, 1000] {
         let mut member = Member::with(StoreOptions { chunk_bytes_max: bytes, ..CONFIG });
@@ -342,7 +342,7 @@ fn a_piece_has_many_keys() {
 }
 
 #[test]
-fn entries_come_in_order_and_once() {
+fn reordered_or_repeated_chunks_are_rejected() {
     let mut member = Member::new();
     for key in 0..3 {
         member.step(&Step::Put(key, 0));
@@ -371,7 +371,7 @@ fn an_index_without_sizes_is_not_used() {
 }
 
 #[test]
-fn an_index_from_a_release_without_recorded_tombstones_is_used_until_a_compaction_passes_it() {
+fn index_without_tombstone_records_is_used_until_a_later_compaction() {
     let mut member = Member::new();
     [Step::Put(0, 0), Step::Publish].iter().for_each(|step| member.step(step));
     while member.named.is_none() {
@@ -423,7 +423,7 @@ fn a_small_compaction_of_a_large_store_hashes_only_if_it_must() {
 }
 
 #[test]
-fn a_resumed_compaction_gives_no_length_of_a_row_that_is_gone() {
+fn resumed_compaction_reports_no_length_for_a_deleted_row() {
     use Step::{Compact, Open, Piece, Publish, Put, Remove};
     for steps in 0..30 {
         let mut member = Member::new();

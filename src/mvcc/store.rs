@@ -282,7 +282,7 @@ impl<T: Tables> Store<T> {
         }
         writing.pending.clear();
         // Eviction takes at most two sweeps of the index. The first may find that all values were read recently.
-        while index.cool(self.options.cache_bytes_max, COOL_VISITS_MAX.get()) {
+        while index.evict_unread(self.options.cache_bytes_max, COOL_VISITS_MAX.get()) {
             drop(index);
             index = self.index_mut();
         }
@@ -433,7 +433,7 @@ impl<T: Tables> Store<T> {
 
     /// Queues a value that a read fetched from the backend for the cache. It enters the key index at the next
     /// [`Store::publish`], or when the queue is full. Under lock contention the value may be dropped.
-    pub(super) fn remember(&self, key: Bytes, at: SubRevision, bytes: Bytes) {
+    pub(super) fn cache_value(&self, key: Bytes, at: SubRevision, bytes: Bytes) {
         let Ok(mut warm) = self.warm.try_lock() else { return };
         let is_full = |warm: &[(_, _, Bytes)]| {
             warm.len() == WARM_MAX.get()
@@ -449,7 +449,7 @@ impl<T: Tables> Store<T> {
             for (key, at, bytes) in warm.drain(..) {
                 index.warm(&key, at, bytes);
             }
-            while index.cool(self.options.cache_bytes_max, COOL_VISITS_MAX.get()) {
+            while index.evict_unread(self.options.cache_bytes_max, COOL_VISITS_MAX.get()) {
                 drop(index);
                 let Ok(again) = self.index.try_write() else { return };
                 index = again;
@@ -464,7 +464,7 @@ mod tests {
     use crate::storage::MemBackend;
 
     #[test]
-    fn reads_are_open_while_they_hold_a_revision() {
+    fn open_reads_counts_every_pin() {
         let store = Store::open(MemBackend::new(), StoreOptions::default()).expect("empty tables open");
         let pins = [1, 1, 2].map(|revision| store.pin(&store.index(), Revision(revision)));
         assert_eq!(store.open_reads(), 3);

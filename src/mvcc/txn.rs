@@ -6,7 +6,7 @@
 use super::{
     Error, Leases,
     index::{Seen, past_end},
-    range::Run,
+    range::RangeScan,
     request::{
         Compare, CompareResult, CompareTarget, Op, OpResponse, PutRequest, RangeRequest, TxnRequest,
         TxnResponse,
@@ -29,7 +29,7 @@ pub(super) struct Path {
 }
 
 /// Returns the transaction's `success` or `failure` operations, whichever `path` selects.
-pub(super) fn taken<'r>(request: &'r TxnRequest, path: &Path) -> &'r [Op] {
+pub(super) fn branch_ops<'r>(request: &'r TxnRequest, path: &Path) -> &'r [Op] {
     if path.succeeded { &request.success } else { &request.failure }
 }
 
@@ -37,7 +37,7 @@ pub(super) fn taken<'r>(request: &'r TxnRequest, path: &Path) -> &'r [Op] {
 /// replaced by their own operations.
 fn flatten<'r>(request: &'r TxnRequest, path: &Path, out: &mut Vec<&'r Op>) {
     let mut nested = path.nested.iter();
-    for op in taken(request, path) {
+    for op in branch_ops(request, path) {
         match op {
             Op::Txn(inner) => {
                 if let Some(path) = nested.next() {
@@ -66,7 +66,7 @@ impl<T: Tables> Store<T> {
     fn read_ops(&self, request: &TxnRequest, path: &Path, view: &View<'_>) -> Result<TxnResponse, Error> {
         let mut responses = Vec::new();
         let mut nested = path.nested.iter();
-        for op in taken(request, path) {
+        for op in branch_ops(request, path) {
             responses.push(match op {
                 Op::Range(range) => OpResponse::Range(self.range_in(range, view)?),
                 Op::Txn(inner) => {
@@ -94,7 +94,7 @@ impl<T: Tables> Store<T> {
                 break;
             }
         }
-        for op in taken(request, &path) {
+        for op in branch_ops(request, &path) {
             if let Op::Txn(nested) = op {
                 path.nested.push(self.path(nested, view)?);
             }
@@ -124,7 +124,7 @@ impl<T: Tables> Store<T> {
         }
         let mut request = RangeRequest::of(compare.range.clone());
         request.keys_only = !by_value;
-        let mut run = Run::new(&request, view)?;
+        let mut run = RangeScan::new(&request, view)?;
         let mut empty = true;
         while let Some(chunk) = run.next_chunk(self, view)? {
             for kv in &chunk.kvs {
@@ -176,7 +176,7 @@ impl<T: Tables> Store<T> {
         for op in ops {
             match op {
                 Op::Put(put) => {
-                    self.check_keeps(put, view)?;
+                    self.check_ignore_flags(put, view)?;
                     check_lease(put, leases)?;
                 }
                 Op::Missing => return Err(Refusal::KeyNotFound.into()),
@@ -187,7 +187,7 @@ impl<T: Tables> Store<T> {
     }
 
     /// Rejects a put with `ignore_value` or `ignore_lease` if its key does not exist.
-    pub(super) fn check_keeps(&self, put: &PutRequest, view: &View<'_>) -> Result<(), Error> {
+    pub(super) fn check_ignore_flags(&self, put: &PutRequest, view: &View<'_>) -> Result<(), Error> {
         if (put.ignore_value || put.ignore_lease) && self.find(&put.key, view.now, view)?.is_none() {
             return Err(Refusal::KeyNotFound.into());
         }

@@ -17,7 +17,7 @@ use super::{
     },
     rows::{SCHEDULED, decode},
     store::{Store, View, Writing},
-    txn::{Path, check_lease, no_path, taken},
+    txn::{Path, branch_ops, check_lease, no_path},
     values::KvRef,
 };
 use crate::{
@@ -31,7 +31,7 @@ const NEWEST: &str = "new revision is not above all revisions in the key index";
 
 /// How many extra elements a range deletion reserves in the event and write lists, so that later changes in the same
 /// apply batch don't reallocate those large lists.
-const RUN_ENTRIES: usize = 64;
+const SPARE_CAPACITY: usize = 64;
 
 /// Applies writes to a [`Store`] in log order, and sees its own writes before they are published. It holds no lock
 /// between calls.
@@ -117,7 +117,7 @@ impl<T: Tables> Writer<'_, T> {
     ) -> Result<PutResponse, Error> {
         check_lease(request, leases)?;
         let mut writing = self.store.writing();
-        self.store.check_keeps(request, &self.view(&writing, writing.revision))?;
+        self.store.check_ignore_flags(request, &self.view(&writing, writing.revision))?;
         let mut applied = Request { leases, batch, events, begin: writing.revision, changes: 0, slot: 0 };
         let response = self.put_one(request, &mut applied, &mut writing)?;
         writing.revision = applied.now();
@@ -158,7 +158,7 @@ impl<T: Tables> Writer<'_, T> {
         let mut applied = Request { leases, batch, events, begin: writing.revision, changes: 0, slot: 0 };
         let response = self.run(request, &path, &mut applied, &mut writing)?;
         for read in self.deferred.iter_mut().flatten() {
-            read.cut.take_if(|cut| *cut == applied.changes);
+            read.sub_limit.take_if(|sub_limit| *sub_limit == applied.changes);
         }
         writing.revision = applied.now();
         Ok(response)
@@ -212,7 +212,7 @@ impl<T: Tables> Writer<'_, T> {
     ) -> Result<TxnResponse, Error> {
         let mut responses = Vec::new();
         let mut nested = path.nested.iter();
-        for op in taken(request, path) {
+        for op in branch_ops(request, path) {
             responses.push(match op {
                 Op::Range(range) => OpResponse::Range(self.read(range, applied, writing)?),
                 Op::Put(put) => OpResponse::Put(self.put_one(put, applied, writing)?),
@@ -297,18 +297,18 @@ impl<T: Tables> Writer<'_, T> {
         let mut next = (!range.is_empty()).then(|| range.start.clone());
         if range.end != RangeEnd::Single {
             let keys = self.store.count_now(range);
-            applied.events.reserve(keys + RUN_ENTRIES);
-            applied.batch.writes.reserve(keys + RUN_ENTRIES);
+            applied.events.reserve(keys + SPARE_CAPACITY);
+            applied.batch.writes.reserve(keys + SPARE_CAPACITY);
         }
         while let Some(start) = next {
-            next = self.bury(range, &start, applied)?;
+            next = self.delete_chunk(range, &start, applied)?;
         }
         Ok(DeleteResponse { revision: applied.now(), deleted: (applied.changes - before).into(), prev_kvs })
     }
 
     /// Deletes the keys of `range` from `start` to the end of one index leaf, writing their tombstones and events.
     /// Returns the key at which to resume, or `None` at the end of the range.
-    fn bury(
+    fn delete_chunk(
         &self,
         range: &KeyRange,
         start: &[u8],
@@ -366,7 +366,7 @@ fn move_lease(key: &Bytes, from: LeaseId, to: LeaseId, applied: &mut Request<'_>
 
 /// Builds the watch event for the deletion of `key` at revision `at`. Unlike the stored tombstone, its key-value
 /// includes the mod revision.
-pub(super) fn buried(at: SubRevision, key: &[u8]) -> Event {
+pub(super) fn deletion_event(at: SubRevision, key: &[u8]) -> Event {
     let kv = KvRef { key, modified: at.main, ..KvRef::default() }.encode();
     // Take the key from the encoded bytes, so that both share one buffer.
     let key = KvRef::decode(&kv.0)

@@ -36,19 +36,19 @@ pub struct Compactor {
     retention: Retention,
     /// The store's revision at each sampling time, oldest first.
     samples: VecDeque<(Instant, Revision)>,
-    next_cut: Instant,
+    next_due: Instant,
     cut: Revision,
 }
 
 impl Compactor {
     /// Creates a compactor whose first compaction interval starts at `now`.
     pub fn new(retention: Retention, now: Instant) -> Self {
-        let mut compactor = Self { retention, samples: VecDeque::new(), next_cut: now, cut: Revision(0) };
-        compactor.next_cut = now.after(compactor.cut_every_ms().unwrap_or(0));
+        let mut compactor = Self { retention, samples: VecDeque::new(), next_due: now, cut: Revision(0) };
+        compactor.next_due = now.after(compactor.interval_ms().unwrap_or(0));
         compactor
     }
 
-    fn cut_every_ms(&self) -> Option<u64> {
+    fn interval_ms(&self) -> Option<u64> {
         match self.retention {
             Retention::All => None,
             Retention::Period(period) => Some((period.as_millis() as u64).clamp(SAMPLES, PERIOD_MAX_MS)),
@@ -58,13 +58,13 @@ impl Compactor {
 
     /// Returns the interval at which to call [`Compactor::look`], or `None` if automatic compaction is off.
     pub fn every(&self) -> Option<Duration> {
-        self.cut_every_ms().map(|ms| Duration::from_millis(ms / SAMPLES))
+        self.interval_ms().map(|ms| Duration::from_millis(ms / SAMPLES))
     }
 
     /// Samples the store's current `revision`. Returns the revision to compact to, if a compaction is due and this
     /// member is the leader.
     pub fn look(&mut self, now: Instant, revision: Revision, leads: bool) -> Option<Revision> {
-        let every = self.cut_every_ms()?;
+        let every = self.interval_ms()?;
         let target = match self.retention {
             Retention::All => return None,
             Retention::Revisions(kept) => Revision(revision.0 - kept),
@@ -82,10 +82,10 @@ impl Compactor {
                 oldest
             }
         };
-        if now < self.next_cut || !leads || target <= self.cut || target.0 <= 0 {
+        if now < self.next_due || !leads || target <= self.cut || target.0 <= 0 {
             return None;
         }
-        self.next_cut = now.after(every);
+        self.next_due = now.after(every);
         self.cut = target;
         Some(target)
     }
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_period_keeps_what_is_younger() {
+    fn periodic_compaction_keeps_revisions_within_the_period() {
         let mut compactor = Compactor::new(Retention::Period(Duration::from_secs(600)), Instant(0));
         assert_eq!(compactor.every(), Some(Duration::from_secs(60)));
         let cuts: Vec<_> =
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_period_of_hours_is_cut_each_hour() {
+    fn long_retention_period_is_compacted_hourly() {
         let mut compactor = Compactor::new(Retention::Period(Duration::from_secs(3 * 3600)), Instant(0));
         let looks = (0..=360).step_by(6);
         let cuts: Vec<_> =
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn revisions_are_counted_every_five_minutes() {
+    fn revision_mode_compacts_every_five_minutes() {
         let mut compactor = Compactor::new(Retention::Revisions(10), Instant(0));
         assert_eq!(at(&mut compactor, 4, 500), None);
         assert_eq!(at(&mut compactor, 5, 500), Some(490));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_keeps_samples_and_cuts_nothing() {
+    fn follower_samples_revisions_but_never_compacts() {
         let mut compactor = Compactor::new(Retention::Period(Duration::from_secs(600)), Instant(0));
         for minute in 0..20 {
             assert_eq!(compactor.look(Instant(minute * 60_000), Revision(minute as i64 + 1), false), None);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn all_is_kept_by_default() {
+    fn nothing_is_compacted_by_default() {
         let mut compactor = Compactor::new(Retention::All, Instant(0));
         assert_eq!(compactor.every(), None);
         assert_eq!(at(&mut compactor, 1000, 1000), None);

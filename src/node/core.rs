@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+mod admission;
 #[cfg(feature = "internals")]
 mod audit;
 mod divergence;
-mod intake;
 mod mixed;
 mod priority;
 mod retry;
@@ -56,7 +56,7 @@ pub struct Node<W> {
     retries: retry::Retries,
     successors: priority::Successors,
     /// The responses that a removed leader holds back until a quorum of the other members knows of its removal.
-    farewells: Vec<(W, Result<Answer, Refusal>)>,
+    held_replies: Vec<(W, Result<Answer, Refusal>)>,
     leases: Leases<W>,
     /// A hard state in which only the commit index changed. It needs no WAL write of its own, so it is saved with the
     /// next write, or at the next tick.
@@ -67,14 +67,14 @@ pub struct Node<W> {
     state_hashes: StateHashes,
     /// Whether this leader's state hash differs from the quorum's, so that it must transfer leadership at the next
     /// tick.
-    unfit: bool,
+    is_outvoted: bool,
     /// When each member was last reported as corrupt because its state hash differs.
-    accused: BTreeMap<NodeId, Instant>,
+    reported_at: BTreeMap<NodeId, Instant>,
     /// The peers for which a snapshot is being built, each with the applied index when the build began. Raft repeats
     /// its request during a long build, and this prevents a second one.
     building: BTreeMap<NodeId, Index>,
     /// The number of received snapshots that are still being verified.
-    looked_at: usize,
+    verifying: usize,
     effects: Vec<Effect<W>>,
 }
 
@@ -113,14 +113,14 @@ impl<W> Node<W> {
             etcd: mixed::EtcdMembers::default(),
             retries: retry::Retries::default(),
             successors: priority::Successors::default(),
-            farewells: Vec::new(),
+            held_replies: Vec::new(),
             unsaved: None,
             installing: None,
             state_hashes: StateHashes::default(),
-            unfit: false,
-            accused: BTreeMap::new(),
+            is_outvoted: false,
+            reported_at: BTreeMap::new(),
             building: BTreeMap::new(),
-            looked_at: 0,
+            verifying: 0,
             effects: Vec::new(),
         })
     }
@@ -137,10 +137,10 @@ impl<W> Node<W> {
             Event::Message(message) => self.message(message),
             Event::Unreachable(peer) => self.input(Input::Unreachable(peer)),
             Event::SnapshotSent { to, ok } => self.input(Input::SnapshotSent { to, ok }),
-            Event::SnapshotArrived => self.looked_at += 1,
-            Event::SnapshotUnfit => self.looked_at = self.looked_at.saturating_sub(1),
+            Event::SnapshotArrived => self.verifying += 1,
+            Event::SnapshotUnfit => self.verifying = self.verifying.saturating_sub(1),
             Event::SnapshotReceived { from, term, snapshot } => {
-                self.looked_at = self.looked_at.saturating_sub(1);
+                self.verifying = self.verifying.saturating_sub(1);
                 self.snapshot_received(from, term, snapshot);
             }
             Event::SnapshotBuilt { to, snapshot } => {
@@ -163,7 +163,7 @@ impl<W> Node<W> {
             self.input(Input::Campaign);
         }
         self.propose_queued();
-        if let Some(id) = self.reads.ask(self.now, self.options.read_retry_ms)
+        if let Some(id) = self.reads.next_request(self.now, self.options.read_retry_ms)
             && self.raft.step(Input::Read(id)).is_err()
         {
             // The read index is requested again when there is a leader, or after the retry interval.
@@ -174,10 +174,10 @@ impl<W> Node<W> {
         }
         if !self.raft.is_leaving() {
             self.effects
-                .extend(self.farewells.drain(..).map(|(waiter, answer)| Effect::Answer(waiter, answer)));
+                .extend(self.held_replies.drain(..).map(|(waiter, answer)| Effect::Answer(waiter, answer)));
         }
         self.answer_reads();
-        self.keep_log_short();
+        self.trim_log();
         std::mem::take(&mut self.effects)
     }
 
@@ -217,7 +217,7 @@ impl<W> Node<W> {
     }
 
     fn message(&mut self, message: Message) {
-        let Some(message) = self.sift(message) else { return };
+        let Some(message) = self.screen(message) else { return };
         // A usable snapshot arrives with its body, as `Event::SnapshotReceived`. A bare message has nothing to install.
         if matches!(message.body, Body::Snapshot(_)) {
             return;
@@ -249,7 +249,7 @@ impl<W> Node<W> {
         self.compare_state_hashes();
         self.time_out(now);
         self.forwarded.expire(now);
-        self.log.look_at_peers(|| self.raft.peers(), now);
+        self.log.track_peers(|| self.raft.peers(), now);
         self.follow_priorities();
         for transfer in self.transfers.extract_if(.., |transfer| transfer.deadline <= now) {
             self.effects.push(Effect::Answer(transfer.waiter, Err(Refusal::LeaderTransferTimeout)));
@@ -257,11 +257,11 @@ impl<W> Node<W> {
         for waiter in self.leases.expire(now) {
             self.effects.push(Effect::Answer(waiter, Err(Refusal::Timeout)));
         }
-        self.look_at_leases();
+        self.tick_leases();
         self.clear_lease_checkpoints();
     }
 
-    fn look_at_leases(&mut self) {
+    fn tick_leases(&mut self) {
         // A leader that has just stepped down must not expire leases, because its successor extends them.
         let term = self.raft.term();
         let Some(expirer) = self.leases.expirer().filter(|_| self.raft.role() == RoleKind::Leader) else {
@@ -287,18 +287,18 @@ impl<W> Node<W> {
             return;
         }
         let me = self.raft.id();
-        if std::mem::take(&mut self.unfit)
+        if std::mem::take(&mut self.is_outvoted)
             && let Some(transferee) = self.raft.configuration().quorum().incoming.iter().find(|id| **id != me)
         {
             self.input(Input::Transfer(*transferee));
         }
         for member in self.state_hashes.differing(me, self.raft.configuration()) {
-            let reported = self.accused.get(&member);
+            let reported = self.reported_at.get(&member);
             if reported.is_some_and(|then| self.now.since(*then) < self.options.request_timeout_ms) {
                 continue;
             }
-            self.accused.insert(member, self.now);
-            self.unfit |= member == me;
+            self.reported_at.insert(member, self.now);
+            self.is_outvoted |= member == me;
             self.effects.push(Effect::Corrupt(self.raft.term(), member));
         }
     }
@@ -402,7 +402,7 @@ impl<W> Node<W> {
         self.effects.extend(snapshots.into_iter().map(Effect::SendSnapshot));
         // While a received snapshot is being verified, appends may not match this member's log, but they will once it
         // is installed. A rejection would make the leader build another snapshot.
-        if self.looked_at > 0 {
+        if self.verifying > 0 {
             messages.retain(|m| !matches!(m.body, Body::AppendRejected { .. }));
         }
         if !messages.is_empty() {
@@ -435,7 +435,7 @@ impl<W> Node<W> {
             return;
         }
         if lead.leader.is_some() {
-            self.reads.ask_again();
+            self.reads.retry_now();
             if lead.leader != self.lead.leader {
                 self.led_since = Some(self.now);
             }
@@ -452,8 +452,8 @@ impl<W> Node<W> {
         }
         if self.leads() {
             self.state_hashes.forget_peers();
-            self.accused.clear();
-            self.unfit = false;
+            self.reported_at.clear();
+            self.is_outvoted = false;
         }
         for transfer in self.transfers.extract_if(.., |transfer| lead.leader == Some(transfer.to)) {
             self.effects.push(Effect::Answer(transfer.waiter, Ok(Answer::Transferred)));
@@ -533,7 +533,7 @@ impl<W> Node<W> {
             let Some(waiter) = self.proposals.take(id) else { continue };
             let answer = reply.map(|reply| Answer::Applied(reply, revision));
             if self.raft.is_leaving() {
-                self.farewells.push((waiter, answer));
+                self.held_replies.push((waiter, answer));
             } else {
                 self.effects.push(Effect::Answer(waiter, answer));
             }
@@ -580,7 +580,7 @@ impl<W> Node<W> {
         self.leases.expirer().filter(|_| leads).ok_or(Refusal::NotLeader)
     }
 
-    fn keep_log_short(&mut self) {
+    fn trim_log(&mut self) {
         // Term 1 has only the initial members' entries. Startup recognizes a restored member by a snapshot of that
         // term.
         let applied = self.raft.applied();

@@ -93,7 +93,7 @@ impl fmt::Display for HistoryId {
 /// published itself. A member compares its own record with the cluster's to detect a different history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Past {
+pub(crate) struct MemberRecord {
     /// The history id, or `None` if the member that holds the state has not learned it yet, or runs a release without
     /// history ids.
     pub history: Option<HistoryId>,
@@ -113,7 +113,7 @@ pub(crate) enum Relation {
     Other(String),
 }
 
-impl Past {
+impl MemberRecord {
     /// Whether two members have applied the same log to different data: they were restored to different revisions, and
     /// connected before they could detect that. A quorum then confirms both states, so neither proves the other wrong.
     pub fn shares_only_log(&self, other: &Self) -> bool {
@@ -143,7 +143,7 @@ impl Past {
 
 /// What a member does when some of its peers belong to a different cluster history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standoff {
+pub(crate) enum HistoryConflict {
     /// The member continues, and ignores the peers that have a different history.
     Ignores,
     /// The voters that share the member's history are too few for a quorum. The member stops, unless a leader shows
@@ -155,7 +155,7 @@ pub(crate) enum Standoff {
     Outnumbered,
 }
 
-impl Standoff {
+impl HistoryConflict {
     pub fn of(voters: &[NodeId], foreign: &[NodeId]) -> Self {
         let own = voters.iter().filter(|id| !foreign.contains(id)).count();
         if voters.is_empty() {
@@ -189,14 +189,14 @@ mod tests {
             (Some(first), None, 20, false, "Other"),
             (None, Some(again), 20, false, "Other"),
         ] {
-            let past = Past { history: own, applied: 10, published: true };
-            let relation = format!("{:?}", past.relation_to(&Past { history, applied, published }));
+            let past = MemberRecord { history: own, applied: 10, published: true };
+            let relation = format!("{:?}", past.relation_to(&MemberRecord { history, applied, published }));
             assert!(relation.starts_with(expected), "{own:?} and {history:?}: {relation}");
         }
     }
 
     #[test]
-    fn origins_contradict_each_other_only_in_what_both_know() {
+    fn origins_conflict_only_in_parts_that_both_know() {
         let (empty, restored) = (Origin::at(Revision(1)), Origin::at(Revision(12)));
         let origin = |revision, command| HistoryId::of_first_command(Revision(revision), command).origin;
         let (first, again) = (origin(1, b"first"), origin(1, b"again"));
@@ -218,25 +218,25 @@ mod tests {
     }
 
     #[test]
-    fn the_same_first_command_on_other_data_is_told_from_another_log() {
-        let past = |(revision, command): (i64, &[u8; 5])| Past {
+    fn same_log_on_different_data_is_distinguished_from_another_log() {
+        let past = |(revision, command): (i64, &[u8; 5])| MemberRecord {
             history: Some(HistoryId::of_first_command(Revision(revision), command)),
-            ..Past::default()
+            ..MemberRecord::default()
         };
         let others = [(2, b"first"), (3, b"first"), (3, b"again")].map(past);
         assert_eq!(others.map(|other| others[0].shares_only_log(&other)), [false, true, false]);
     }
 
     #[test]
-    fn the_smaller_side_stops() {
+    fn member_stops_if_peers_of_another_history_outnumber_its_own() {
         let of = |voters: &[u64], foreign: &[u64]| {
             let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
-            Standoff::of(&ids(voters), &ids(foreign))
+            HistoryConflict::of(&ids(voters), &ids(foreign))
         };
-        assert_eq!(of(&[1, 2, 3], &[3]), Standoff::Ignores);
-        assert_eq!(of(&[1, 2, 3], &[2, 3]), Standoff::LacksQuorum);
-        assert_eq!(of(&[1, 2, 3], &[4, 5]), Standoff::Ignores);
-        assert_eq!(of(&[1], &[2]), Standoff::Ignores);
-        assert_eq!(of(&[1], &[2, 3]), Standoff::Outnumbered);
+        assert_eq!(of(&[1, 2, 3], &[3]), HistoryConflict::Ignores);
+        assert_eq!(of(&[1, 2, 3], &[2, 3]), HistoryConflict::LacksQuorum);
+        assert_eq!(of(&[1, 2, 3], &[4, 5]), HistoryConflict::Ignores);
+        assert_eq!(of(&[1], &[2]), HistoryConflict::Ignores);
+        assert_eq!(of(&[1], &[2, 3]), HistoryConflict::Outnumbered);
     }
 }

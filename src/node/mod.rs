@@ -55,7 +55,7 @@ pub use self::{
     options::NodeOptions,
 };
 pub(crate) use self::{
-    history::{HistoryId, Origin, Past, Relation, Standoff},
+    history::{HistoryConflict, HistoryId, MemberRecord, Origin, Relation},
     pending_leases::PendingLeases,
     policy::CATCH_UP_SHARE,
     repair::{Condition, PeerHealth, Remedy, RepairEvent},

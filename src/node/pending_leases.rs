@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_that_is_granted_again_is_left_alone() {
+    fn regranted_lease_id_is_neither_revoked_nor_checkpointed() {
         let (revoke, grant) = (Command::LeaseRevoke { id: ID }, Command::LeaseGrant { id: ID, ttl: 5 });
         assert_eq!(behind(&[&revoke, &grant]), (false, false));
         // A client that keeps requesting an id that is in use must not keep that lease alive.
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn beside_etcd_checkpoints_are_only_cleared() {
+    fn mixed_cluster_only_clears_lease_checkpoints() {
         for (all_run_kontiki, kept) in [(true, 2), (false, 1)] {
             let mut left = vec![(ID, 0), (LeaseId(8), 5)];
             PendingLeases::retain_checkpoints(&mut left, all_run_kontiki, PendingLeases::default);
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn no_checkpoint_follows_one_that_is_being_cleared() {
+    fn lease_is_not_checkpointed_while_its_checkpoint_is_being_cleared() {
         assert_eq!(behind(&[&Command::LeaseCheckpoint(vec![(ID, 0)])]), (true, false));
         assert_eq!(behind(&[&Command::LeaseCheckpoint(vec![(ID, 3)])]), (true, true));
     }

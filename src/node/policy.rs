@@ -49,7 +49,7 @@ const ENTRY_BYTES: u64 = 100;
 
 /// The approximate maximum number of entries dropped from memory at once. It bounds the time for which the node is
 /// blocked.
-const CUT_MAX: Knob<u64> = Knob::new("policy.cut_max", 10_000, 1..=16);
+const DROPPED_MAX: Knob<u64> = Knob::new("policy.cut_max", 10_000, 1..=16);
 
 /// The in-memory log is compacted only when it exceeds its limit by more than `1 / SLACK` of the limit, so that it is
 /// not compacted after every entry.
@@ -128,7 +128,7 @@ impl LogPolicy {
 
     /// Updates from the followers' replication progress which entries must stay in memory. `peers` returns an empty map
     /// unless this member is the leader.
-    pub fn look_at_peers(&mut self, peers: impl FnOnce() -> PeerStatuses, now: Instant) {
+    pub fn track_peers(&mut self, peers: impl FnOnce() -> PeerStatuses, now: Instant) {
         let peers = peers();
         let following = peers.values().filter(|peer| peer.state == PeerState::Replicate);
         self.slowest = following.map(|peer| peer.matched).min();
@@ -158,7 +158,7 @@ impl LogPolicy {
             let bearable = bytes + ENTRY_BYTES * entries < CATCH_UP_SHARE * options.catchup_bytes;
             let lagging = entries < options.catchup_entries && self.slowest.is_some_and(|held| last > held);
             let needed = bearable && (lagging || needed.is_some_and(|held| last > held));
-            let enough = cut.is_some() && last.0 - self.dropped.0 > CUT_MAX.get();
+            let enough = cut.is_some() && last.0 - self.dropped.0 > DROPPED_MAX.get();
             if last > applied || fits || needed || enough {
                 break;
             }
@@ -210,14 +210,14 @@ mod tests {
     }
 
     #[test]
-    fn large_entries_wait_for_a_slow_follower() {
+    fn large_entries_stay_in_memory_for_a_slow_follower() {
         let options = NodeOptions { catchup_bytes: 100_000, ..options() };
         let cut = |state| {
             let slow =
                 PeerStatus { matched: Index(2), next: Index(7), state, recent_active: true, inflight: 4 };
             let mut policy = LogPolicy::new(Index(0));
             (1..=6).for_each(|last| policy.handed(Index(last), 100_000));
-            policy.look_at_peers(|| [(NodeId(2), slow)].into(), Instant(0));
+            policy.track_peers(|| [(NodeId(2), slow)].into(), Instant(0));
             (policy.compact_to(Index(6), &options), policy.bytes_held())
         };
         assert_eq!(cut(PeerState::Replicate), (Some(Index(2)), 400_000));
@@ -227,7 +227,7 @@ mod tests {
     /// The entries that a member needs after its snapshot stay in memory, within the limits of time and size.
     /// Afterwards they are dropped in chunks.
     #[test]
-    fn a_member_that_catches_up_is_waited_for() {
+    fn entries_after_a_snapshot_are_kept_for_its_receiver() {
         let options = NodeOptions { catchup_bytes: 1_000_000, ..options() };
         let status = |state, matched| {
             let (matched, next) = (Index(matched), Index(matched + 1));
@@ -244,19 +244,19 @@ mod tests {
         policy.snapshot_wanted(to, Index(0), Instant(0));
         assert!(grown(&mut policy, 50_000).is_empty());
         // The member has installed the snapshot, and needs the entries after it.
-        policy.look_at_peers(
+        policy.track_peers(
             || [(to, status(PeerState::Replicate, 20_000))].into(),
             Instant(CATCH_UP_MS.get() - 1),
         );
         assert_eq!(grown(&mut policy, 50_000), [10_000, 20_000]);
         // The member takes too long to catch up.
-        policy.look_at_peers(|| [(to, status(PeerState::Probe, 20_000))].into(), Instant(CATCH_UP_MS.get()));
+        policy.track_peers(|| [(to, status(PeerState::Probe, 20_000))].into(), Instant(CATCH_UP_MS.get()));
         assert_eq!(grown(&mut policy, 50_000), [30_000, 40_000, 49_990]);
         // Too much would be kept.
         policy.snapshot_wanted(to, Index(50_000), Instant(0));
         assert_eq!(grown(&mut policy, 200_000).last(), Some(&120_790));
         // This member is no longer the leader.
-        policy.look_at_peers(PeerStatuses::default, Instant(0));
+        policy.track_peers(PeerStatuses::default, Instant(0));
         assert_eq!(grown(&mut policy, 200_000).last(), Some(&199_990));
     }
 
@@ -314,7 +314,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn checkpoints_and_memory_go_by_the_limits(steps in prop::collection::vec(step(), 1..60)) {
+        fn checkpoints_and_compactions_match_the_model(steps in prop::collection::vec(step(), 1..60)) {
             let (options, mut policy, mut model) = (options(), LogPolicy::new(Index(0)), Model::default());
             for step in steps {
                 match step {

@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn time_ends_only_a_withdrawal() {
+    fn waiting_for_a_snapshot_ends_only_the_withdrawn_condition() {
         let ended = ALL.into_iter().filter(|condition| condition.after(NoSource, true) != *condition);
         assert_eq!(ended.collect::<Vec<_>>(), [Withdrawn]);
     }
@@ -214,7 +214,7 @@ mod tests {
     /// Each case has one character per voter: `*` is the damaged member that decides, and the others can supply a
     /// snapshot (`s`), or are connected (`c`), damaged (`d`), lagging (`l`) or unreachable (`-`).
     #[test]
-    fn a_damaged_member_withdraws_only_if_the_others_keep_a_quorum() {
+    fn damaged_member_stops_only_if_the_others_keep_a_quorum() {
         for (voters, repairs, expected) in [
             ("*", true, "Alarm"),
             ("*s", true, "Alarm"),

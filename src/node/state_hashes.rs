@@ -19,9 +19,9 @@ use crate::{
 pub(super) struct StateHashes {
     /// This member's state hashes, at the indices for which peers may report theirs.
     own: BTreeMap<Index, u64>,
-    /// This member's state hash at its applied index. `rested` says whether a tick has passed since it was computed.
+    /// This member's state hash at its applied index. `is_idle` says whether a tick has passed since it was computed.
     last: Option<StateHash>,
-    rested: bool,
+    is_idle: bool,
     /// The newest state hash that each peer has reported to this leader, and the result of that peer's last comparison.
     heard: BTreeMap<NodeId, (StateHash, Option<Verdict>)>,
     /// The number of consecutive comparisons in which hashes differed, but members that have not reported could still
@@ -56,7 +56,7 @@ impl StateHashes {
         max: usize,
     ) -> Option<StateHash> {
         self.last = last;
-        self.rested = false;
+        self.is_idle = false;
         for state_hash in meeting {
             self.keep(*state_hash, max);
         }
@@ -71,8 +71,8 @@ impl StateHashes {
     /// Advances by one tick. If nothing was applied since the previous tick, returns the hash at the applied index,
     /// once, for heartbeats to carry.
     pub fn tick(&mut self, max: usize) -> Option<StateHash> {
-        let rested = std::mem::replace(&mut self.rested, true);
-        let last = self.last.filter(|state_hash| rested && !self.own.contains_key(&state_hash.index))?;
+        let is_idle = std::mem::replace(&mut self.is_idle, true);
+        let last = self.last.filter(|state_hash| is_idle && !self.own.contains_key(&state_hash.index))?;
         self.keep(last, max);
         Some(last)
     }

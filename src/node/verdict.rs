@@ -23,10 +23,10 @@ pub(crate) enum HashMismatch {
 }
 
 impl HashMismatch {
-    pub fn of(outvoted_at: Option<Index>, decides_itself: bool, is_accused: bool) -> Self {
+    pub fn of(outvoted_at: Option<Index>, decides_itself: bool, has_alarm: bool) -> Self {
         match outvoted_at {
             Some(index) if decides_itself => Self::Outvoted(StateHash::unmarked(index)),
-            _ if is_accused => Self::Known,
+            _ if has_alarm => Self::Known,
             _ => Self::Alarm,
         }
     }

@@ -147,7 +147,7 @@ impl<W> Reads<W> {
 
     /// Returns the id of a read index request to make now: for a new round of reads, or to retry one that has had no
     /// response for `retry_ms`. Returns `None` if no request is due.
-    pub fn ask(&mut self, now: Instant, retry_ms: u64) -> Option<ReadId> {
+    pub fn next_request(&mut self, now: Instant, retry_ms: u64) -> Option<ReadId> {
         let due = match &self.round {
             None => !self.next.is_empty(),
             Some(round) => round.asked.is_none_or(|asked| now.since(asked) >= retry_ms),
@@ -186,7 +186,7 @@ impl<W> Reads<W> {
     }
 
     /// Makes the read index request in flight due again immediately. Called when there is a new leader.
-    pub fn ask_again(&mut self) {
+    pub fn retry_now(&mut self) {
         if let Some(round) = &mut self.round {
             round.asked = None;
         }
@@ -279,8 +279,8 @@ mod tests {
         reads.push(Reader { waiter, purpose: Purpose::Read, deadline: Instant(deadline) });
     }
 
-    fn ask(reads: &mut Reads<char>, now: u64) -> Option<ReadId> {
-        reads.ask(Instant(now), RETRY_MS)
+    fn next_request(reads: &mut Reads<char>, now: u64) -> Option<ReadId> {
+        reads.next_request(Instant(now), RETRY_MS)
     }
 
     fn waiters(readers: Vec<Reader<char>>) -> Vec<char> {
@@ -292,25 +292,25 @@ mod tests {
     }
 
     #[test]
-    fn a_question_is_put_again_once_it_is_lost_or_late() {
+    fn request_is_resent_after_loss_or_timeout() {
         let mut reads = Reads::default();
-        assert_eq!(ask(&mut reads, 0), None, "nobody wants to know");
+        assert_eq!(next_request(&mut reads, 0), None, "nobody wants to know");
         push(&mut reads, 'a', 9000);
-        let first = ask(&mut reads, 0).expect("a new round");
+        let first = next_request(&mut reads, 0).expect("a new round");
         push(&mut reads, 'b', 9000);
-        assert_eq!(ask(&mut reads, 499), None);
-        let second = ask(&mut reads, 500).expect("late");
+        assert_eq!(next_request(&mut reads, 499), None);
+        let second = next_request(&mut reads, 500).expect("late");
         assert_ne!(first, second);
         reads.dropped(first);
-        assert_eq!(ask(&mut reads, 501), None, "the second is still under way");
+        assert_eq!(next_request(&mut reads, 501), None, "the second is still under way");
         reads.dropped(second);
-        let third = ask(&mut reads, 501).expect("lost");
-        assert_eq!(ask(&mut reads, 502), None);
+        let third = next_request(&mut reads, 501).expect("lost");
+        assert_eq!(next_request(&mut reads, 502), None);
         reads.refused(third);
-        assert_eq!(ask(&mut reads, 1000), None, "refused a moment ago");
-        reads.ask_again();
-        let fourth = ask(&mut reads, 1000).expect("another leader");
-        assert_eq!(ask(&mut reads, 1499), None);
+        assert_eq!(next_request(&mut reads, 1000), None, "refused a moment ago");
+        reads.retry_now();
+        let fourth = next_request(&mut reads, 1000).expect("another leader");
+        assert_eq!(next_request(&mut reads, 1499), None);
         // A response to any request of the round counts, except to a rejected one. Later reads wait for the next round.
         reads.confirm(third, Index(3));
         assert!(ready(&mut reads, 9).is_empty());
@@ -318,24 +318,24 @@ mod tests {
         assert!(ready(&mut reads, 2).is_empty());
         assert_eq!(ready(&mut reads, 3), ['a']);
         assert_eq!(reads.len(), 1);
-        let next = ask(&mut reads, 1001).expect("a new round");
+        let next = next_request(&mut reads, 1001).expect("a new round");
         reads.confirm(fourth, Index(4));
         assert!(ready(&mut reads, 9).is_empty());
         reads.confirm(next, Index(4));
         assert_eq!(ready(&mut reads, 9), ['b']);
-        assert_eq!((reads.len(), ask(&mut reads, 9999)), (0, None));
+        assert_eq!((reads.len(), next_request(&mut reads, 9999)), (0, None));
     }
 
     #[test]
-    fn time_is_up_wherever_a_read_waits() {
+    fn reads_time_out_at_every_stage() {
         let mut reads = Reads::default();
         push(&mut reads, 'a', 10);
         push(&mut reads, 'b', 20);
-        let first = ask(&mut reads, 0).expect("a new round");
+        let first = next_request(&mut reads, 0).expect("a new round");
         reads.confirm(first, Index(5));
         push(&mut reads, 'c', 20);
         push(&mut reads, 'd', 30);
-        ask(&mut reads, 0).expect("a new round");
+        next_request(&mut reads, 0).expect("a new round");
         push(&mut reads, 'e', 20);
         push(&mut reads, 'f', 40);
         assert_eq!((waiters(reads.expire(Instant(9))), reads.len()), (vec![], 6));
@@ -343,15 +343,15 @@ mod tests {
         assert_eq!((waiters(reads.expire(Instant(20))), reads.len()), (vec!['e', 'c', 'b'], 2));
         assert!(ready(&mut reads, 9).is_empty());
         // A round without readers is over.
-        assert_eq!(ask(&mut reads, 29), None);
+        assert_eq!(next_request(&mut reads, 29), None);
         assert_eq!((waiters(reads.expire(Instant(30))), reads.len()), (vec!['d'], 1));
-        let last = ask(&mut reads, 30).expect("a new round");
+        let last = next_request(&mut reads, 30).expect("a new round");
         reads.confirm(last, Index(7));
         assert_eq!((ready(&mut reads, 7), reads.len()), (vec!['f'], 0));
     }
 
     #[test]
-    fn proposals_wait_until_they_are_answered_or_late() {
+    fn proposals_wait_until_answered_or_timed_out() {
         let mut proposals = Proposals::default();
         for (id, since) in [(1, 0), (2, 5), (3, 5)] {
             assert_eq!(proposals.insert(id, "first", Instant(since), Instant(since + 10)), None);

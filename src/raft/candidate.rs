@@ -32,7 +32,7 @@ pub(super) struct PreCandidate {
 impl PreCandidate {
     /// Starts a pre-vote by sending requests to the other voters. `undecided` is this member's timed-out election in
     /// the current term, if any.
-    pub fn ask(common: &mut Common, undecided: Option<Candidate>) -> Self {
+    pub fn begin_request(common: &mut Common, undecided: Option<Candidate>) -> Self {
         let (term, last) = (next_term(common.term), common.log.last());
         request_votes(common, term, true, last, false);
         Self { votes: BTreeMap::from([(common.id(), true)]), undecided }
@@ -76,7 +76,7 @@ impl Candidate {
     /// Handles a completed log write. Once the candidate's own vote and log are durable, counts that vote and sends the
     /// vote requests.
     pub fn persisted(&mut self, common: &mut Common) -> Next {
-        if self.asked || !common.promises_kept(self.last.index) {
+        if self.asked || !common.is_durable_to(self.last.index) {
             return Next::Stay;
         }
         assert!(self.last == common.log.last(), "log changed during a campaign");

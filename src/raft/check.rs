@@ -31,7 +31,7 @@ pub(super) fn check_log(base: LogId, entries: &[Entry]) -> Result<LogId, Restore
 ///
 /// A leader or candidate may be a member that this one has not learned of yet. A member that responds, or requests
 /// something from the leader, is known to its recipient.
-pub(super) fn stranger(
+pub(super) fn sender_defect(
     message: &Message,
     own: NodeId,
     term: Term,

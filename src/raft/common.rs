@@ -16,7 +16,7 @@ const STRETCH_MAX: u64 = 6;
 
 /// The number of failed campaigns after which a candidate without pre-vote begins to back off. The first few may be
 /// split votes, which need no backoff.
-const SETBACKS_FREE: u64 = 3;
+const BACKOFF_AFTER: u64 = 3;
 
 /// The role transition that a role requests after handling an input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,13 +59,13 @@ pub(super) struct Common {
     /// Without pre-vote, the number of this member's campaigns since the last leader that got a rejection or a late
     /// vote, and the term of the last such campaign. The member backs off by this count, because each of its campaigns
     /// aborts the elections of members with slower disks.
-    pub setbacks: (u64, Term),
+    pub failed_campaigns: (u64, Term),
     /// The index up to which the log is known to match that of the current term's leader.
     pub verified: Index,
     /// The term in which the commit index last advanced. The leader of every later term has all entries up to the
     /// commit index.
     pub commit_term: Term,
-    pub questions: u64,
+    pub read_requests: u64,
     pub nonce: u64,
     pub state_hash: Option<StateHash>,
     /// Whether some peers run etcd, which does not respond to heartbeats during an fsync.
@@ -120,10 +120,10 @@ impl Common {
             elapsed: 0,
             timeout: 0,
             random,
-            setbacks: (0, Term(0)),
+            failed_campaigns: (0, Term(0)),
             verified: Index(0),
             commit_term: hard.term,
-            questions: 0,
+            read_requests: 0,
             nonce,
             state_hash: None,
             etcd_peers: false,
@@ -172,7 +172,7 @@ impl Common {
         let is_electing = self.log.last().term < self.term;
         let stretched = is_electing && (self.vote == Some(self.id()) || !self.options.pre_vote);
         let election = self.options.election_ticks;
-        let backoff = self.setbacks.0.saturating_sub(SETBACKS_FREE).min(STRETCH_MAX);
+        let backoff = self.failed_campaigns.0.saturating_sub(BACKOFF_AFTER).min(STRETCH_MAX);
         let wait = self.sync_timeout().max(backoff * election);
         self.elapsed >= if stretched { self.timeout * wait / election } else { self.timeout }
     }
@@ -181,15 +181,15 @@ impl Common {
     /// term counts as a failed campaign, once per term.
     pub fn note_vote(&mut self, term: Term, granted: bool) {
         let is_setback = term < self.term || term == self.term && !granted;
-        if is_setback && !self.options.pre_vote && term > self.setbacks.1 {
-            self.setbacks = (self.setbacks.0 + 1, term);
+        if is_setback && !self.options.pre_vote && term > self.failed_campaigns.1 {
+            self.failed_campaigns = (self.failed_campaigns.0 + 1, term);
         }
     }
 
     /// Whether, without pre-vote, this member's vote for `candidate` is still being synced. Entering that candidate's
     /// next term would drop the vote, and the candidate would never learn that it times out too soon.
     pub fn owes_vote(&self, candidate: NodeId) -> bool {
-        !self.options.pre_vote && self.vote == Some(candidate) && !self.promises_kept(Index(0))
+        !self.options.pre_vote && self.vote == Some(candidate) && !self.is_durable_to(Index(0))
     }
 
     /// Returns how many ticks to wait for peers that must fsync before they respond: three times this member's own
@@ -202,7 +202,7 @@ impl Common {
 
     /// Whether a log write has been pending for more than `persist_ticks_max` ticks, so that another member should
     /// lead.
-    pub fn disk_is_stuck(&self) -> bool {
+    pub fn disk_is_stalled(&self) -> bool {
         self.log.oldest_write() > self.options.persist_ticks_max
     }
 
@@ -213,7 +213,7 @@ impl Common {
         let unapplied_change = !self.log.changes(self.log.applied(), self.log.commit()).is_empty();
         let unapplied_snapshot = self.log.applied() < self.log.base().index || self.log.installing();
         let voter = self.members.is_voter(self.options.id);
-        voter && !unapplied_change && !unapplied_snapshot && !self.disk_is_stuck()
+        voter && !unapplied_change && !unapplied_snapshot && !self.disk_is_stalled()
     }
 
     /// Advances to a newer `term`, with `vote` as this member's vote in it. Does nothing if `term` is the current term.
@@ -283,7 +283,7 @@ impl Common {
             Body::Append { commit, .. } | Body::Heartbeat { commit, .. } => {
                 assert!(voted_for(from), "leader's own vote is not durable");
                 assert!(
-                    *commit <= log.commit_told(),
+                    *commit <= log.commit_to_send(),
                     "commit index sent before a configuration change's commit is durable"
                 );
             }
@@ -310,7 +310,7 @@ impl Common {
     /// Sends a message as soon as the term, the vote, and the log up to index `log` are durable.
     pub fn send_when_durable(&mut self, to: NodeId, log: Index, body: Body) {
         let message = Message { from: self.options.id, to, term: self.term, body };
-        if self.promises_kept(log) {
+        if self.is_durable_to(log) {
             self.send_latest(message);
         } else if self.withheld.last().is_none_or(|held| held.message != message) {
             // While the disk is stalled, all of the leader's probes get the same response, so keep only one.
@@ -337,14 +337,14 @@ impl Common {
     }
 
     /// Whether the current term and vote, and the log up to index `log`, are durable.
-    pub fn promises_kept(&self, log: Index) -> bool {
+    pub fn is_durable_to(&self, log: Index) -> bool {
         self.log.durable() >= log && self.log.vote_durable(self.term, self.vote)
     }
 
     /// Sends the held-back messages whose term, vote and entries have become durable.
     pub fn send_withheld(&mut self) {
         let (kept, withheld): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.withheld).into_iter().partition(|held| self.promises_kept(held.log));
+            std::mem::take(&mut self.withheld).into_iter().partition(|held| self.is_durable_to(held.log));
         self.withheld = withheld;
         for held in kept {
             assert_eq!(held.message.term, self.term, "held message is from another term");
@@ -364,11 +364,11 @@ impl Common {
     ) {
         let free = self.vote.is_none() && leader.is_none();
         let may = self.vote == Some(from) || free || (pre && term > self.term);
-        if !may || !self.has_what_counts(from, last) {
+        if !may || !self.is_up_to_date(from, last) {
             return self.send(from, Body::VoteReply { pre, granted: false });
         }
         // A vote that is still being synced may decide this term's election, which the next term would cut short.
-        if pre && self.vote.is_some() && !self.promises_kept(Index(0)) {
+        if pre && self.vote.is_some() && !self.is_durable_to(Index(0)) {
             return;
         }
         if pre {
@@ -387,7 +387,7 @@ impl Common {
     /// only the entries that it knows to be committed: after those, it may hold entries from when it was the leader
     /// that no other member will ever see. A candidate that does not know yet that this member is no longer a voter may
     /// need its vote, or no leader could ever be elected again.
-    fn has_what_counts(&self, candidate: NodeId, last: LogId) -> bool {
+    fn is_up_to_date(&self, candidate: NodeId, last: LogId) -> bool {
         if last >= self.log.last() {
             return true;
         }

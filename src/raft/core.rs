@@ -12,11 +12,11 @@ use super::{
     Body, Dropped, HardState, Input, Message, Payload, PersistId, RaftOptions, ReadId, Ready, RestoreError,
     Restored, RoleKind, Snapshot, Standing, StepError,
     candidate::{Candidate, PreCandidate},
-    check::{defect, stranger},
+    check::{defect, sender_defect},
     common::{Common, Next},
     follower::Follower,
     leader::Leader,
-    reads::Asker,
+    reads::Requester,
     role::Role,
 };
 use crate::{
@@ -122,7 +122,7 @@ impl Raft {
     pub fn poll_ready(&mut self) -> Option<Ready> {
         let common = &mut self.common;
         match &mut self.role {
-            Role::Follower(follower) => follower.ask_due_reads(common),
+            Role::Follower(follower) => follower.request_read_index(common),
             Role::PreCandidate(_) | Role::Candidate(_) => {}
             Role::Leader(leader) => {
                 leader.open_due_round(common);
@@ -225,14 +225,14 @@ impl Raft {
         match &mut self.role {
             Role::Follower(follower) => follower.read(&self.common, id),
             Role::PreCandidate(_) | Role::Candidate(_) => Err(StepError::ReadDropped(Dropped::NoLeader)),
-            Role::Leader(leader) => leader.read(&mut self.common, Asker::Here(id)),
+            Role::Leader(leader) => leader.read(&mut self.common, Requester::Here(id)),
         }
     }
 
     /// Handles a peer's read index request. A member that is not the leader drops it, and the peer retries.
     fn read_for_peer(&mut self, from: NodeId, context: Bytes) -> Result<(), StepError> {
         match &mut self.role {
-            Role::Leader(leader) => leader.read(&mut self.common, Asker::Peer { from, context }),
+            Role::Leader(leader) => leader.read(&mut self.common, Requester::Peer { from, context }),
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {
                 Err(StepError::ReadDropped(Dropped::NoLeader))
             }
@@ -264,7 +264,7 @@ impl Raft {
         let own = self.id();
         let what = if message.to == own {
             defect(message.term, &message.body)
-                .or_else(|| stranger(&message, own, self.term(), &self.common.members))
+                .or_else(|| sender_defect(&message, own, self.term(), &self.common.members))
         } else {
             Some("addressed to another member")
         };
@@ -302,7 +302,7 @@ impl Raft {
                     if !transfer && self.common.owes_vote(from) {
                         return false;
                     }
-                    self.make_way(from, term);
+                    self.enter_for_vote(from, term);
                 }
             }
             // A granted pre-vote carries the term that this member would campaign in, so don't enter it yet.
@@ -327,7 +327,7 @@ impl Raft {
     ///
     /// A candidate that got this member's vote and still did not win may be unable to receive messages, and so request
     /// votes in every term. In that case a new random timeout is chosen, because a long one would never expire.
-    fn make_way(&mut self, candidate: NodeId, term: Term) {
+    fn enter_for_vote(&mut self, candidate: NodeId, term: Term) {
         let (elapsed, timeout) = (self.common.elapsed, self.common.timeout);
         let asks_again = self.common.vote == Some(candidate) && self.leader().is_none();
         let leads = matches!(self.role, Role::Leader(_));
@@ -470,7 +470,7 @@ impl Raft {
             let candidate = Candidate::new(&mut self.common, transfer);
             return self.become_role(Role::Candidate(candidate));
         }
-        let candidate = PreCandidate::ask(&mut self.common, self.role.undecided_campaign());
+        let candidate = PreCandidate::begin_request(&mut self.common, self.role.undecided_campaign());
         let next = candidate.count(&self.common);
         self.become_role(Role::PreCandidate(candidate));
         self.turn(next);
@@ -511,12 +511,12 @@ impl Raft {
         self.common.restart_timer();
         if self.leader().is_some() {
             self.failover = None;
-            self.common.setbacks = (0, self.term());
+            self.common.failed_campaigns = (0, self.term());
         }
     }
 
     /// Whether all entries are durable, and all committed ones are applied.
-    pub(crate) fn has_worked_off_log(&self) -> bool {
+    pub(crate) fn is_log_settled(&self) -> bool {
         let log = &self.common.log;
         log.durable() >= log.last().index && log.applied() >= log.commit()
     }

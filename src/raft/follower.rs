@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::{
     Body, Dropped, Entry, LogId, Payload, ReadId, Snapshot, StepError,
     common::Common,
-    reads::{Questions, context},
+    reads::{FollowerReads, context},
 };
 use crate::types::{Index, NodeId, Term};
 
@@ -16,7 +16,7 @@ pub(super) struct Follower {
     /// The ticks since the current leader first sent an entry that conflicts with a committed one. `None` if it has
     /// not, or if its log has since matched up to the commit index.
     contradicted: Option<u64>,
-    reads: Questions,
+    reads: FollowerReads,
 }
 
 impl Follower {
@@ -157,13 +157,13 @@ impl Follower {
 
     /// Sends a read index request to the leader, if reads are waiting and no request is in flight, or if the last
     /// request is overdue.
-    pub fn ask_due_reads(&mut self, common: &mut Common) {
+    pub fn request_read_index(&mut self, common: &mut Common) {
         if let Some(leader) = self.leader
             && self.reads.due()
         {
-            common.questions += 1;
-            let context = context(common.nonce, common.questions);
-            self.reads.ask(context.clone());
+            common.read_requests += 1;
+            let context = context(common.nonce, common.read_requests);
+            self.reads.begin_request(context.clone());
             common.send_in(Term(0), leader, Body::ReadIndex { context });
         }
     }

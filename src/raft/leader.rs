@@ -9,8 +9,8 @@ use super::{
     Body, Dropped, Entry, LogId, Payload, PeerState, PeerStatus, PeerStatuses, ReadId, Snapshot, StepError,
     common::{Common, Next},
     log::Log,
-    progress::{Pace, Progress},
-    reads::{Asker, Rounds},
+    progress::{Progress, SendMode},
+    reads::{Requester, Rounds},
 };
 use crate::{
     membership::{Change, Transition, VoteResult},
@@ -39,7 +39,7 @@ pub(super) struct Leader {
     last_change: Index,
     /// If this leader is no longer a voter, the index of the empty entry that it appended on learning that. It steps
     /// down once that entry is committed.
-    farewell: Option<Index>,
+    final_entry: Option<Index>,
     since_heartbeat: u64,
     since_quorum: u64,
 }
@@ -61,7 +61,7 @@ impl Leader {
         let unapplied = common.log.changes(common.members_index, common.log.commit());
         assert!(unapplied.is_empty(), "elected with an unapplied configuration change");
         let last = common.log.last().index;
-        assert!(common.promises_kept(last), "elected with non-durable entries");
+        assert!(common.is_durable_to(last), "elected with non-durable entries");
         assert!(common.log.last().term < common.term, "log already has an entry of this term");
         let others = common.members.members().filter(|id| *id != common.id());
         let peers = others.map(|id| (id, Progress::new(last.next(), false))).collect();
@@ -70,7 +70,7 @@ impl Leader {
             rounds: Rounds::default(),
             transfer: None,
             last_change: last,
-            farewell: None,
+            final_entry: None,
             since_heartbeat: 0,
             since_quorum: 0,
         };
@@ -87,7 +87,7 @@ impl Leader {
     /// Whether this leader is no longer a voter, and keeps leading only until a quorum of the remaining voters knows
     /// that.
     pub fn is_leaving(&self) -> bool {
-        self.farewell.is_some()
+        self.final_entry.is_some()
     }
 
     /// Consumes the leader state when it steps down, and returns the pending reads of this member's own clients.
@@ -150,15 +150,15 @@ impl Leader {
             self.open_round(common);
         }
         self.send_heartbeats(common);
-        self.hand_over_if_ready(common);
+        self.transfer_if_ready(common);
     }
 
     /// Advances the snapshot timers. Requests a snapshot again every election timeout until it is built or has failed,
     /// and gives up on one that is not reported within `snapshot_ticks_max`.
     fn tick_snapshots(&mut self, common: &mut Common) {
         for (id, peer) in &mut self.peers {
-            peer.snapshot_rest = peer.snapshot_rest.saturating_sub(1);
-            if let Pace::Snapshot { sent, ticks } = &mut peer.pace {
+            peer.snapshot_backoff = peer.snapshot_backoff.saturating_sub(1);
+            if let SendMode::Snapshot { sent, ticks } = &mut peer.mode {
                 *ticks += 1;
                 let asked = sent.is_none();
                 if *ticks >= common.options.snapshot_ticks_max {
@@ -173,7 +173,7 @@ impl Leader {
     fn send_heartbeats(&mut self, common: &mut Common) {
         self.since_heartbeat = 0;
         let context = self.rounds.context(common.term);
-        let commit = common.log.commit_told();
+        let commit = common.log.commit_to_send();
         // Send no commit index beyond the peer's match index: the peer can't tell whether its later entries are the
         // leader's.
         let beats: Vec<_> = self.peers.iter().map(|(id, peer)| (*id, peer.matched.min(commit))).collect();
@@ -265,9 +265,9 @@ impl Leader {
         // appended.) That entry carries the commit index with it. So every member that can win the next election knows
         // that the change is committed, and does not wait for the vote of a member that may be shut down.
         if common.members.is_voter(own) {
-            self.farewell = None;
-        } else if self.farewell.is_none() {
-            self.farewell = Some(next);
+            self.final_entry = None;
+        } else if self.final_entry.is_none() {
+            self.final_entry = Some(next);
             self.append(common, Payload::Empty);
         }
         // A smaller quorum may have been reached already.
@@ -295,7 +295,7 @@ impl Leader {
         }
         self.confirm_reads(common);
         let commit = common.log.commit();
-        if self.farewell.is_some_and(|last| last <= commit) {
+        if self.final_entry.is_some_and(|last| last <= commit) {
             assert!(!common.members.is_voter(own), "stepping down while still a voter");
             self.send_appends(common);
             return Next::Follow;
@@ -305,9 +305,9 @@ impl Leader {
 
     /// Handles a read index request from a local client or a peer. Replies immediately if the peer and this leader form
     /// a quorum, and otherwise queues the read for a round of heartbeats.
-    pub fn read(&mut self, common: &mut Common, asker: Asker) -> Result<(), StepError> {
+    pub fn read(&mut self, common: &mut Common, requester: Requester) -> Result<(), StepError> {
         // The peer confirms this leader by accepting the reply: see "Why reads are linearizable" in the module `raft`.
-        if let Asker::Peer { from, context } = &asker
+        if let Requester::Peer { from, context } = &requester
             && common.committed_in_term()
             && makes_quorum(common, *from)
         {
@@ -317,7 +317,7 @@ impl Leader {
         if self.rounds.count() >= common.options.reads_max {
             return Err(StepError::ReadDropped(Dropped::Overload));
         }
-        self.rounds.push(asker);
+        self.rounds.push(requester);
         Ok(())
     }
 
@@ -350,10 +350,10 @@ impl Leader {
         for round in self.rounds.take(confirmed.unwrap_or(0)) {
             let index = round.index;
             assert!(index <= common.log.commit(), "read index is beyond commit index");
-            for asker in round.askers {
-                match asker {
-                    Asker::Here(id) => common.out.reads.push((id, index)),
-                    Asker::Peer { from, context } => {
+            for requester in round.requesters {
+                match requester {
+                    Requester::Here(id) => common.out.reads.push((id, index)),
+                    Requester::Peer { from, context } => {
                         common.send(from, Body::ReadIndexReply { index, context });
                     }
                 }
@@ -381,7 +381,7 @@ impl Leader {
         assert!(peer.matched <= last, "match index is beyond the leader's log");
         let next = self.advance_commit(common);
         if next == Next::Stay {
-            self.hand_over_if_ready(common);
+            self.transfer_if_ready(common);
         }
         next
     }
@@ -397,7 +397,7 @@ impl Leader {
     /// Sends each peer the entries or the commit index that it lacks, as far as flow control allows. Requests a
     /// snapshot for a peer that needs compacted entries.
     pub fn send_appends(&mut self, common: &mut Common) {
-        let (base, commit) = (common.log.base().index, common.log.commit_told());
+        let (base, commit) = (common.log.base().index, common.log.commit_to_send());
         for (&id, peer) in &mut self.peers {
             loop {
                 match plan(peer, &common.log, peer.is_full(&common.options)) {
@@ -444,7 +444,7 @@ impl Leader {
             return Err(StepError::BadTransferee(target));
         }
         self.transfer = Some(Transfer { target, ticks: 0 });
-        self.hand_over_if_ready(common);
+        self.transfer_if_ready(common);
         Ok(())
     }
 
@@ -454,7 +454,7 @@ impl Leader {
     fn faster_voter(&self, common: &Common) -> Option<NodeId> {
         // If every quorum includes this member, the next leader would wait for the same disk.
         let others = |id| Some(id != common.id());
-        if !common.disk_is_stuck() || common.members.quorum().vote_result(others) != VoteResult::Won {
+        if !common.disk_is_stalled() || common.members.quorum().vote_result(others) != VoteResult::Won {
             return None;
         }
         let faster = self.peers.iter().filter(|(id, peer)| {
@@ -468,7 +468,7 @@ impl Leader {
 
     /// Sends `TimeoutNow` to the transferee once it has the whole log. This is repeated with each heartbeat, because
     /// messages may be lost.
-    fn hand_over_if_ready(&self, common: &mut Common) {
+    fn transfer_if_ready(&self, common: &mut Common) {
         let Some(target) = self.transferee() else { return };
         assert!(common.members.is_voter(target) && target != common.id(), "transferee is not another voter");
         let last = common.log.last().index;
@@ -479,7 +479,7 @@ impl Leader {
 
     pub fn unreachable(&mut self, id: NodeId) {
         if let Some(peer) = self.peers.get_mut(&id)
-            && matches!(peer.pace, Pace::Replicate { .. })
+            && matches!(peer.mode, SendMode::Replicate { .. })
         {
             peer.probe(false);
         }
@@ -491,8 +491,8 @@ impl Leader {
         to: NodeId,
         snapshot: Snapshot,
     ) -> Result<(), StepError> {
-        let Some(Pace::Snapshot { sent: sent @ None, ticks }) =
-            self.peers.get_mut(&to).map(|peer| &mut peer.pace)
+        let Some(SendMode::Snapshot { sent: sent @ None, ticks }) =
+            self.peers.get_mut(&to).map(|peer| &mut peer.mode)
         else {
             return Err(StepError::SnapshotUnwanted);
         };
@@ -505,7 +505,7 @@ impl Leader {
 
     pub fn snapshot_sent(&mut self, common: &Common, to: NodeId, ok: bool) {
         if let Some(peer) = self.peers.get_mut(&to)
-            && let Pace::Snapshot { sent, ticks: _ } = &mut peer.pace
+            && let SendMode::Snapshot { sent, ticks: _ } = &mut peer.mode
         {
             if !ok {
                 *sent = None;
@@ -541,23 +541,23 @@ fn makes_quorum(common: &Common, peer: NodeId) -> bool {
 fn plan(peer: &Progress, log: &Log, full: bool) -> Plan {
     let news = peer.next <= log.last().index;
     let behind = peer.next <= log.base().index;
-    match &peer.pace {
-        Pace::Snapshot { .. } | Pace::Probe { waiting: true, .. } => Plan::Nothing,
+    match &peer.mode {
+        SendMode::Snapshot { .. } | SendMode::Probe { waiting: true, .. } => Plan::Nothing,
         // A peer that does not answer can't take a snapshot.
-        Pace::Probe { .. } | Pace::Replicate { .. }
-            if behind && (!peer.recent_active || peer.snapshot_rest > 0) =>
+        SendMode::Probe { .. } | SendMode::Replicate { .. }
+            if behind && (!peer.recent_active || peer.snapshot_backoff > 0) =>
         {
             Plan::Nothing
         }
-        Pace::Probe { .. } | Pace::Replicate { .. } if behind => Plan::Snapshot,
-        Pace::Probe { waiting: false, empty } => Plan::Append { entries: news && !empty },
-        Pace::Replicate { .. } if news && !full => Plan::Append { entries: true },
+        SendMode::Probe { .. } | SendMode::Replicate { .. } if behind => Plan::Snapshot,
+        SendMode::Probe { waiting: false, empty } => Plan::Append { entries: news && !empty },
+        SendMode::Replicate { .. } if news && !full => Plan::Append { entries: true },
         // All appends of a full pipeline may have been lost. An empty append after them detects that.
-        Pace::Replicate { .. } if peer.poke => Plan::Append { entries: false },
-        Pace::Replicate { .. } if peer.sent_commit < log.commit_told() && !full => {
+        SendMode::Replicate { .. } if peer.poke => Plan::Append { entries: false },
+        SendMode::Replicate { .. } if peer.sent_commit < log.commit_to_send() && !full => {
             Plan::Append { entries: false }
         }
-        Pace::Replicate { .. } => Plan::Nothing,
+        SendMode::Replicate { .. } => Plan::Nothing,
     }
 }
 

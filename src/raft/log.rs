@@ -153,7 +153,7 @@ impl Log {
     /// Returns the commit index that may be sent to peers. It covers a configuration change only once this member would
     /// still know after a restart that the change is committed. A removed member exits when it learns of that commit,
     /// and could then neither tell this member about it again nor vote for it.
-    pub fn commit_told(&self) -> Index {
+    pub fn commit_to_send(&self) -> Index {
         if self.change > self.commit_durable { self.change.prev() } else { self.commit }
     }
 

@@ -8,7 +8,7 @@ use crate::types::Index;
 
 /// The mode in which the leader replicates to a peer, with the state of that mode.
 #[derive(Debug)]
-pub(super) enum Pace {
+pub(super) enum SendMode {
     /// The leader is finding where the peer's log matches. It sends one append, and then waits for a response to that
     /// or to a heartbeat.
     Probe {
@@ -33,7 +33,7 @@ pub(super) enum Pace {
 pub(super) struct Progress {
     pub matched: Index,
     pub next: Index,
-    pub pace: Pace,
+    pub mode: SendMode,
     pub recent_active: bool,
     pub latency: Latency,
     /// The commit index that the last append to the peer carried.
@@ -47,7 +47,7 @@ pub(super) struct Progress {
     /// The number of consecutive snapshots that could not be sent to the peer. It determines the backoff before the
     /// next one.
     snapshots_failed: u32,
-    pub snapshot_rest: u64,
+    pub snapshot_backoff: u64,
 }
 
 impl Progress {
@@ -55,7 +55,7 @@ impl Progress {
         Self {
             matched: Index(0),
             next,
-            pace: Pace::Probe { waiting: false, empty: false },
+            mode: SendMode::Probe { waiting: false, empty: false },
             recent_active,
             latency: Latency::default(),
             sent_commit: Index(0),
@@ -63,14 +63,14 @@ impl Progress {
             answered_in_tick: false,
             round: 0,
             snapshots_failed: 0,
-            snapshot_rest: 0,
+            snapshot_backoff: 0,
         }
     }
 
     /// Asserts the invariants between the match index, the next index and the appends in flight.
     fn check(&self) {
         assert!(self.matched < self.next, "next index is not above match index");
-        if let Pace::Replicate { inflight, bytes } = &self.pace {
+        if let SendMode::Replicate { inflight, bytes } = &self.mode {
             let (first, last) = (inflight.front(), inflight.back());
             assert!(
                 first.is_none_or(|(index, _)| *index > self.matched),
@@ -85,33 +85,36 @@ impl Progress {
     }
 
     pub fn probe(&mut self, waiting: bool) {
-        let sent = match self.pace {
-            Pace::Snapshot { sent, ticks: _ } => sent.unwrap_or_default(),
-            Pace::Probe { .. } | Pace::Replicate { .. } => Index(0),
+        let sent = match self.mode {
+            SendMode::Snapshot { sent, ticks: _ } => sent.unwrap_or_default(),
+            SendMode::Probe { .. } | SendMode::Replicate { .. } => Index(0),
         };
         self.next = self.matched.max(sent).next();
         self.sent_commit = Index(0);
-        self.pace = Pace::Probe { waiting, empty: false };
+        self.mode = SendMode::Probe { waiting, empty: false };
         self.check();
     }
 
     fn replicate(&mut self) {
         self.next = self.matched.next();
-        self.pace = Pace::Replicate { inflight: VecDeque::new(), bytes: 0 };
+        self.mode = SendMode::Replicate { inflight: VecDeque::new(), bytes: 0 };
     }
 
     /// Records that a snapshot could not be sent. The first retry is immediate. Building a snapshot is expensive, so
     /// further retries back off exponentially, up to eight election timeouts.
     pub fn snapshot_failed(&mut self, election_ticks: u64) {
         if self.snapshots_failed > 0 {
-            self.snapshot_rest = election_ticks << (self.snapshots_failed - 1).min(3);
+            self.snapshot_backoff = election_ticks << (self.snapshots_failed - 1).min(3);
         }
         self.snapshots_failed += 1;
     }
 
     pub fn await_snapshot(&mut self) {
-        assert!(!matches!(self.pace, Pace::Snapshot { .. }), "a snapshot is already pending for this peer");
-        self.pace = Pace::Snapshot { sent: None, ticks: 0 };
+        assert!(
+            !matches!(self.mode, SendMode::Snapshot { .. }),
+            "a snapshot is already pending for this peer"
+        );
+        self.mode = SendMode::Snapshot { sent: None, ticks: 0 };
     }
 
     /// Records that the peer has acknowledged entries up to `matched`. `base` is the last index that the leader has
@@ -121,17 +124,17 @@ impl Progress {
         // The response to an empty probe advances nothing, but confirms the probed position. Other responses that
         // advance nothing are to duplicates: if each caused the window to be resent, a full send queue would multiply
         // them.
-        let probed = matches!(self.pace, Pace::Probe { empty: true, .. }) && matched.next() == self.next;
+        let probed = matches!(self.mode, SendMode::Probe { empty: true, .. }) && matched.next() == self.next;
         self.matched = self.matched.max(matched);
         if news {
             self.snapshots_failed = 0;
         }
         self.next = self.next.max(self.matched.next());
-        match &mut self.pace {
-            Pace::Probe { .. } if news || probed => self.replicate(),
-            Pace::Snapshot { .. } if news && self.matched >= base => self.replicate(),
-            Pace::Probe { .. } | Pace::Snapshot { .. } => {}
-            Pace::Replicate { inflight, bytes } => {
+        match &mut self.mode {
+            SendMode::Probe { .. } if news || probed => self.replicate(),
+            SendMode::Snapshot { .. } if news && self.matched >= base => self.replicate(),
+            SendMode::Probe { .. } | SendMode::Snapshot { .. } => {}
+            SendMode::Replicate { inflight, bytes } => {
                 while let Some((_, size)) = inflight.pop_front_if(|(last, _)| *last <= matched) {
                     *bytes -= size;
                 }
@@ -143,14 +146,14 @@ impl Progress {
     /// Records that the peer rejected the append that follows index `prev`, and returns to probing. `agree` is the
     /// highest index at which the two logs may match.
     pub fn rejected(&mut self, prev: Index, agree: Index) {
-        match self.pace {
-            Pace::Replicate { .. } if prev > self.matched => self.probe(false),
-            Pace::Probe { .. } if prev.next() == self.next => {
+        match self.mode {
+            SendMode::Replicate { .. } if prev > self.matched => self.probe(false),
+            SendMode::Probe { .. } if prev.next() == self.next => {
                 self.next = prev.min(agree.next()).max(self.matched.next());
-                self.pace = Pace::Probe { waiting: false, empty: false };
+                self.mode = SendMode::Probe { waiting: false, empty: false };
             }
             // A stale rejection, of an append that has been superseded.
-            Pace::Replicate { .. } | Pace::Probe { .. } | Pace::Snapshot { .. } => {}
+            SendMode::Replicate { .. } | SendMode::Probe { .. } | SendMode::Snapshot { .. } => {}
         }
         self.check();
     }
@@ -163,30 +166,30 @@ impl Progress {
         if std::mem::replace(&mut self.answered_in_tick, true) {
             return;
         }
-        match &mut self.pace {
-            Pace::Probe { waiting, empty } => *empty |= std::mem::take(waiting),
-            Pace::Replicate { .. } => self.poke = self.matched < last,
-            Pace::Snapshot { .. } => {}
+        match &mut self.mode {
+            SendMode::Probe { waiting, empty } => *empty |= std::mem::take(waiting),
+            SendMode::Replicate { .. } => self.poke = self.matched < last,
+            SendMode::Snapshot { .. } => {}
         }
     }
 
     /// Whether the appends in flight to the peer have reached the limit on their number or size.
     pub fn is_full(&self, options: &RaftOptions) -> bool {
-        match &self.pace {
-            Pace::Replicate { inflight, bytes } => {
+        match &self.mode {
+            SendMode::Replicate { inflight, bytes } => {
                 inflight.len() >= options.inflight_max || *bytes >= options.inflight_bytes_max
             }
-            Pace::Probe { .. } | Pace::Snapshot { .. } => false,
+            SendMode::Probe { .. } | SendMode::Snapshot { .. } => false,
         }
     }
 
     /// Records that an append was sent to the peer, with entries up to index `last` and of `size` bytes.
     pub fn sent(&mut self, last: Index, size: usize) {
-        let waits = matches!(self.pace, Pace::Probe { waiting: true, .. } | Pace::Snapshot { .. });
+        let waits = matches!(self.mode, SendMode::Probe { waiting: true, .. } | SendMode::Snapshot { .. });
         assert!(!waits, "append sent while the peer is paused");
-        match &mut self.pace {
-            Pace::Probe { waiting, empty } => (*waiting, *empty) = (true, last < self.next),
-            Pace::Replicate { inflight, bytes } => {
+        match &mut self.mode {
+            SendMode::Probe { waiting, empty } => (*waiting, *empty) = (true, last < self.next),
+            SendMode::Replicate { inflight, bytes } => {
                 if size > 0 {
                     inflight.push_back((last, size));
                     *bytes += size;
@@ -194,16 +197,16 @@ impl Progress {
                 assert!(last.next() >= self.next, "append ends before next index");
                 self.next = last.next();
             }
-            Pace::Snapshot { .. } => {}
+            SendMode::Snapshot { .. } => {}
         }
         self.check();
     }
 
     pub fn status(&self) -> PeerStatus {
-        let (state, inflight) = match &self.pace {
-            Pace::Probe { .. } => (PeerState::Probe, 0),
-            Pace::Replicate { inflight, bytes: _ } => (PeerState::Replicate, inflight.len()),
-            Pace::Snapshot { .. } => (PeerState::Snapshot, 0),
+        let (state, inflight) = match &self.mode {
+            SendMode::Probe { .. } => (PeerState::Probe, 0),
+            SendMode::Replicate { inflight, bytes: _ } => (PeerState::Replicate, inflight.len()),
+            SendMode::Snapshot { .. } => (PeerState::Snapshot, 0),
         };
         PeerStatus {
             matched: self.matched,

@@ -22,7 +22,7 @@ use crate::{
 
 /// The origin of a read index request on the leader: a local client, or a peer.
 #[derive(Debug)]
-pub(super) enum Asker {
+pub(super) enum Requester {
     Here(ReadId),
     Peer { from: NodeId, context: Bytes },
 }
@@ -31,14 +31,14 @@ pub(super) enum Asker {
 pub(super) struct Round {
     pub id: u64,
     pub index: Index,
-    pub askers: Vec<Asker>,
+    pub requesters: Vec<Requester>,
 }
 
 /// The reads that wait on a leader for a quorum to confirm its leadership. They are batched into rounds of heartbeats.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
     /// The reads that wait for the next round of heartbeats to be opened.
-    pub waiting: Vec<Asker>,
+    pub waiting: Vec<Requester>,
     /// The rounds of heartbeats that a quorum has not confirmed yet, oldest first.
     open: VecDeque<Round>,
     last: u64,
@@ -50,9 +50,9 @@ impl Rounds {
         self.count
     }
 
-    pub fn push(&mut self, asker: Asker) {
+    pub fn push(&mut self, requester: Requester) {
         self.count += 1;
-        self.waiting.push(asker);
+        self.waiting.push(requester);
     }
 
     pub fn idle(&self) -> bool {
@@ -65,8 +65,8 @@ impl Rounds {
         assert!(!self.waiting.is_empty(), "read round has no requests");
         self.last += 1;
         assert!(self.open.back().is_none_or(|round| round.index <= index), "read index regressed");
-        let askers = std::mem::take(&mut self.waiting);
-        self.open.push_back(Round { id: self.last, index, askers });
+        let requesters = std::mem::take(&mut self.waiting);
+        self.open.push_back(Round { id: self.last, index, requesters });
     }
 
     /// Returns the context for heartbeats: the term and the id of the newest open round of reads, or empty bytes if no
@@ -86,7 +86,7 @@ impl Rounds {
     pub fn take(&mut self, confirmed: u64) -> Vec<Round> {
         let mut done = Vec::new();
         while let Some(round) = self.open.pop_front_if(|round| round.id <= confirmed) {
-            self.count -= round.askers.len();
+            self.count -= round.requesters.len();
             done.push(round);
         }
         assert!(self.count >= self.waiting.len(), "pending read count is too low");
@@ -97,37 +97,37 @@ impl Rounds {
     /// Consumes the rounds when the leader steps down, and returns the pending reads of its own clients. Peers' reads
     /// are dropped.
     pub fn into_own(self) -> impl Iterator<Item = ReadId> {
-        let open = self.open.into_iter().flat_map(|round| round.askers);
-        open.chain(self.waiting).filter_map(|asker| match asker {
-            Asker::Here(id) => Some(id),
-            Asker::Peer { .. } => None,
+        let open = self.open.into_iter().flat_map(|round| round.requesters);
+        open.chain(self.waiting).filter_map(|requester| match requester {
+            Requester::Here(id) => Some(id),
+            Requester::Peer { .. } => None,
         })
     }
 }
 
 /// The reads that wait on a follower for a read index, and the requests for it that are in flight to the leader.
 #[derive(Debug, Default)]
-pub(super) struct Questions {
+pub(super) struct FollowerReads {
     /// The reads that no read index request covers yet.
     waiting: Vec<ReadId>,
     /// The read index requests in flight, oldest first. Each has the reads that arrived since the previous request.
-    asked: VecDeque<Question>,
+    asked: VecDeque<IndexRequest>,
     /// The ticks since the last read index request was sent, to decide when to resend it.
     ticks: u64,
     overdue: bool,
 }
 
 #[derive(Debug)]
-struct Question {
+struct IndexRequest {
     context: Bytes,
     ids: Vec<ReadId>,
 }
 
 /// The maximum number of read index requests that a follower tracks at once. Beyond that it forgets the oldest, whose
 /// reads move to the next request.
-const QUESTIONS_MAX: Knob<usize> = Knob::new("reads.questions_max", 16, 2..=4);
+const REQUESTS_MAX: Knob<usize> = Knob::new("reads.questions_max", 16, 2..=4);
 
-impl Questions {
+impl FollowerReads {
     pub fn count(&self) -> usize {
         self.waiting.len() + self.asked.iter().map(|question| question.ids.len()).sum::<usize>()
     }
@@ -144,18 +144,18 @@ impl Questions {
 
     /// Records that a read index request is sent with the id `context`. It covers the waiting reads, and those of all
     /// earlier requests.
-    pub fn ask(&mut self, context: Bytes) {
+    pub fn begin_request(&mut self, context: Bytes) {
         assert!(self.asked.iter().all(|asked| asked.context != context), "read index context is reused");
         let ids = std::mem::take(&mut self.waiting);
-        self.asked.push_back(Question { context, ids });
+        self.asked.push_back(IndexRequest { context, ids });
         (self.ticks, self.overdue) = (0, false);
-        if self.asked.len() > QUESTIONS_MAX.get()
+        if self.asked.len() > REQUESTS_MAX.get()
             && let Some(oldest) = self.asked.pop_front()
             && let Some(next) = self.asked.front_mut()
         {
             next.ids.splice(0..0, oldest.ids);
         }
-        assert!(self.asked.len() <= QUESTIONS_MAX.get(), "too many pending read index requests");
+        assert!(self.asked.len() <= REQUESTS_MAX.get(), "too many pending read index requests");
     }
 
     /// Advances the resend timer by one tick. After `ticks_max` ticks without a response, another read index request is

@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_limit_lowers_the_default() {
+    fn low_memory_limit_lowers_the_default_budget() {
         let limits = [Some(1 << 20), Some(512 << 20), Some(64 << 30), None];
         assert_eq!(limits.map(|limit| MemoryBudget::within(limit).bytes() >> 20), [64, 256, 1024, 1024]);
     }

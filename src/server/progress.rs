@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// The delay before the first progress report. An operation that finishes sooner is not reported.
-const QUIET: Duration = Duration::from_secs(3);
+const REPORT_DELAY: Duration = Duration::from_secs(3);
 
 /// The interval between two progress reports that are written as log lines.
 pub(crate) const LINE_PERIOD: Duration = Duration::from_secs(5);
@@ -107,7 +107,7 @@ impl Meter {
     /// of the step, so that a series of short steps is reported, too.
     fn pause(&self) -> Duration {
         let elapsed = self.began.elapsed();
-        let Some(since_first) = elapsed.checked_sub(QUIET) else { return QUIET - elapsed };
+        let Some(since_first) = elapsed.checked_sub(REPORT_DELAY) else { return REPORT_DELAY - elapsed };
         self.period - Duration::from_nanos((since_first.as_nanos() % self.period.as_nanos()) as u64)
     }
 

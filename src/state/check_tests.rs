@@ -75,7 +75,7 @@ fn change(machine: &Machine<MemBackend>, fill: impl FnOnce(&mut Batch)) {
 }
 
 #[test]
-fn a_digest_differs_with_the_contents_alone() {
+fn digest_depends_only_on_logical_contents() {
     let usual = digest(&filled("AAAA"), usize::MAX);
     let compacted = filled("BBBB");
     while let Some(batch) = compacted.store().compact_step(1).expect("no fault") {
@@ -98,7 +98,7 @@ fn a_digest_differs_with_the_contents_alone() {
 }
 
 #[test]
-fn a_check_gives_members_with_and_without_a_state_hash_the_same_one() {
+fn restarting_the_state_hash_gives_all_members_the_same_hash() {
     let (with, without) = (filled("AAAA"), filled("BBBB"));
     change(&without, |batch| batch.delete(Table::Meta, "kontiki_state_hash"));
     let mut members = [with, open(without.tables())];

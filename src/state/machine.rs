@@ -179,7 +179,7 @@ impl<T: Tables> Machine<T> {
         entries: &[Entry],
         decode: &dyn Fn(&Bytes) -> Result<Request, Fault>,
     ) -> Result<(Batch, Applied), Fault> {
-        self.apply_run(entries, decode, &|_, _| false)
+        self.apply_batch(entries, decode, &|_, _| false)
     }
 
     /// Applies entries like [`Machine::apply`], but gives each entry that changes users or roles an apply batch of its
@@ -192,7 +192,7 @@ impl<T: Tables> Machine<T> {
         entries: &[Entry],
         decode: &dyn Fn(&Bytes) -> Result<Request, Fault>,
     ) -> Result<(Batch, Applied), Fault> {
-        self.apply_run(entries, decode, &|command, check| match command {
+        self.apply_batch(entries, decode, &|command, check| match command {
             Command::Auth(action) => action.changes(),
             Command::SetMemberAttributes { .. } => check.is_some(),
             Command::Range(_)
@@ -210,7 +210,7 @@ impl<T: Tables> Machine<T> {
         })
     }
 
-    fn apply_run(
+    fn apply_batch(
         &mut self,
         entries: &[Entry],
         decode: &dyn Fn(&Bytes) -> Result<Request, Fault>,
@@ -235,8 +235,8 @@ impl<T: Tables> Machine<T> {
             assert!(entry.index == due, "applying entry {}, expected {due}", entry.index);
             self.core.meta.check_term(entry)?;
             let task = Task::of(entry, decode)?;
-            let announcement = task.announcement(entry);
-            let check = announcement.and_then(Check::of);
+            let attributes_request = task.attributes_request(entry);
+            let check = attributes_request.and_then(Check::of);
             let alone = matches!(&task, Task::Request(request) if alone(&request.command, check));
             if alone && self.core.meta.applied > before {
                 break;
@@ -249,7 +249,9 @@ impl<T: Tables> Machine<T> {
             if check.is_some_and(|check| check.restarts_hash) {
                 self.core.meta.restart_hash(&mut batch);
             }
-            announcement.and_then(QuotaChange::of).inspect(|change| change.apply(&self.store, &mut batch));
+            attributes_request
+                .and_then(QuotaChange::of)
+                .inspect(|change| change.apply(&self.store, &mut batch));
             if entry.index.0.is_multiple_of(STATE_HASH_EVERY) {
                 applied.state_hashes.extend(self.state_hash());
             }
@@ -519,11 +521,11 @@ impl Core {
             }
             Command::SetClusterVersion(version) => {
                 self.roster.set_version(version, batch);
-                Ok(self.cluster_was_set(true, applied))
+                Ok(self.note_cluster_change(true, applied))
             }
             Command::SetMemberAttributes { id, name, client_urls } => {
                 let listed = self.roster.set_attributes(*id, name, client_urls, batch);
-                Ok(self.cluster_was_set(listed, applied))
+                Ok(self.note_cluster_change(listed, applied))
             }
             Command::SetDowngrade { enabled, version } => {
                 self.roster.set_downgrade(version, *enabled, batch);
@@ -551,7 +553,7 @@ impl Core {
 
     /// Records that the cluster version or a member's attributes changed, if `set` is true. As in etcd, such a change
     /// consumes an index of the v2 store.
-    fn cluster_was_set(&mut self, set: bool, applied: &mut Applied) -> Reply {
+    fn note_cluster_change(&mut self, set: bool, applied: &mut Applied) -> Reply {
         if set {
             applied.members_changed = true;
             self.v2.write().count(v2::Action::Set, &mut self.v2_effects);

@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_configuration_is_etcds_json() {
+    fn configuration_is_encoded_as_etcd_json() {
         let json = |config: &Configuration| String::from_utf8(config_json(config)).expect("JSON is text");
         let config = Configuration::of_voters([NodeId(7), NodeId(2)]);
         assert_eq!(json(&config), r#"{"voters":[2,7],"auto_leave":false}"#);

@@ -111,16 +111,16 @@ mod tests {
     use crate::types::LeaseId;
 
     #[test]
-    fn a_busy_proposer_pushes_out_only_its_own_receipts() {
+    fn busy_proposer_evicts_only_its_own_receipts() {
         let (mut receipts, lease) = (Receipts::default(), LeaseId(7));
         let reply = |id: u64| Reply::LeaseGrant { id: lease, ttl: (id & 0xffff) as i64 };
-        let (own, sick, busy) = (1 << 48, 0xffff << 48 | 5, 3 << 48);
-        for id in [own, sick].into_iter().chain(busy..=busy + 20_000) {
+        let (own, degraded, busy) = (1 << 48, 0xffff << 48 | 5, 3 << 48);
+        for id in [own, degraded].into_iter().chain(busy..=busy + 20_000) {
             receipts
                 .keep(NodeId(1), &[Replied { id, command: "", revision: Revision(9), reply: Ok(reply(id)) }]);
         }
         for (id, is_kept) in
-            [(own, false), (sick, true), (sick + 1, false), (busy, false), (busy + 20_000, true)]
+            [(own, false), (degraded, true), (degraded + 1, false), (busy, false), (busy + 20_000, true)]
         {
             let found = receipts.find(id, &Command::LeaseGrant { id: lease, ttl: 0 });
             assert_eq!(found.map(|found| (found.0, found.1)), is_kept.then(|| (reply(id), Revision(9))));

@@ -35,7 +35,7 @@ impl<'a> Task<'a> {
 
     /// Returns the encoded request of `entry` if it sets a member's attributes, the only kind of request that can carry
     /// a consistency check or a quota change.
-    pub fn announcement<'e>(&self, entry: &'e Entry) -> Option<&'e [u8]> {
+    pub fn attributes_request<'e>(&self, entry: &'e Entry) -> Option<&'e [u8]> {
         match (self, &entry.payload) {
             (
                 Self::Request(Request { command: Command::SetMemberAttributes { .. }, .. }),

@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_counts_if_it_is_the_one_that_is_named() {
+    fn index_file_is_used_only_if_intact_and_recorded_in_the_backend() {
         let (disk, paths) = (MemDisk::new(), Paths::new(Path::new("/data"), None));
         disk.create_dir_all(&paths.member).expect("no fault");
         let (backend, store) = filled();
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_file_takes_no_space() {
+    fn failed_write_removes_the_partial_index_file() {
         let (disk, paths) = (MemDisk::new(), Paths::new(Path::new("/data"), None));
         let (_, store) = filled();
         disk.create_dir_all(&paths.index).expect("no fault");

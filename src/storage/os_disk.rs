@@ -53,7 +53,7 @@ impl OsDisk {
 
     /// Returns the path at which to create a new file for `path`. That is `path` itself, unless it is a dangling
     /// symbolic link: then it is the link's target, because a rename to `path` would replace the link.
-    pub(crate) fn place_of_new_file(self, path: &Path) -> io::Result<PathBuf> {
+    pub(crate) fn path_for_new_file(self, path: &Path) -> io::Result<PathBuf> {
         if path.is_symlink() && !path.try_exists()? { self.resolve(path) } else { Ok(path.to_owned()) }
     }
 

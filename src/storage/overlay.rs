@@ -115,7 +115,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_reads_as_tables_that_took_the_batch(
+        fn overlay_reads_like_a_backend_that_applied_the_batch(
             first in any_batch(), second in any_batch(), start in any_key(), end in prop::option::of(any_key()), most in 1..9usize
         ) {
             let (base, model) = (MemBackend::new(), MemBackend::new());

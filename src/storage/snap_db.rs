@@ -152,7 +152,7 @@ mod tests {
     use crate::storage::MemDisk;
 
     #[test]
-    fn a_backup_is_etcds_once_either_meta_page_is_rewritten() {
+    fn backup_counts_as_etcd_database_once_a_meta_page_is_rewritten() {
         let (disk, paths) = (MemDisk::new(), Paths::new(Path::new("/data"), None));
         disk.create_dir_all(&paths.snap).expect("no fault");
         let of = |bytes: &[u8]| {

@@ -33,13 +33,13 @@ pub(crate) fn applied_index(tables: &impl Tables) -> Result<Index, Fault> {
 
 /// The free disk space, in bytes, that writing a snapshot body must leave for the WAL. It is enough for two WAL
 /// segments.
-pub(crate) const ROOM_MIN: u64 = 128 << 20;
+pub(crate) const FREE_BYTES_MIN: u64 = 128 << 20;
 
 /// Returns an error if the disk that holds `dir` has too little free space to write more of a snapshot body. The
 /// remaining space is reserved for the WAL, because a member stops if a WAL write finds the disk full.
-pub(crate) fn check_room(disk: &impl Disk, dir: &Path) -> Result<(), Fault> {
+pub(crate) fn check_free_space(disk: &impl Disk, dir: &Path) -> Result<(), Fault> {
     match disk.room(dir) {
-        Ok(room) if room < ROOM_MIN => Err(Fault::Refused(format!(
+        Ok(room) if room < FREE_BYTES_MIN => Err(Fault::Refused(format!(
             "not enough disk space: only {room} bytes are free, which this member needs for its WAL"
         ))),
         Ok(_) => Ok(()),
@@ -115,7 +115,7 @@ pub(crate) fn check_received(disk: &impl Disk, paths: &Paths, index: Index) -> R
     if snapshot_dir::is_received(disk, paths, index)? {
         return Ok(());
     }
-    verify(disk, paths, index).map_err(|fault| not_whole(paths, index, fault))
+    verify(disk, paths, index).map_err(|fault| corrupt_body_error(paths, index, fault))
 }
 
 /// Replaces the backend `old` with one built from the received body of the snapshot at `index`, removes the body, and
@@ -159,7 +159,7 @@ fn replace<B: Backend>(disk: &impl Disk, paths: &Paths, old: &B, index: Index) -
 }
 
 /// Adds the path of the received body of the snapshot at `index` to a corruption error. Returns other errors unchanged.
-fn not_whole(paths: &Paths, index: Index, fault: Fault) -> Fault {
+fn corrupt_body_error(paths: &Paths, index: Index, fault: Fault) -> Fault {
     match fault {
         Fault::Corrupt(why) => {
             Fault::corrupt(format!("the snapshot {} is corrupt: {why}", paths.received(index).display()))
@@ -216,7 +216,7 @@ mod tests {
     };
 
     #[test]
-    fn a_body_counts_only_if_it_is_whole_and_of_its_index() {
+    fn verify_rejects_a_damaged_body_or_one_for_another_index() {
         let (disk, paths) = (MemDisk::new(), Paths::new(Path::new("/data"), None));
         disk.create_dir_all(&paths.snap).expect("a directory");
         let of_seven = || Batch {

@@ -22,7 +22,7 @@ fn at(term: u64, index: u64) -> LogId {
 }
 
 #[test]
-fn etcds_file_reads_and_comes_out_the_same() {
+fn snap_file_from_etcd_round_trips_byte_for_byte() {
     let disk = MemDisk::new();
     disk.put(&dir().join(NAME), &etcds()).expect("put");
     let snapshot = read_snapshot(&disk, &dir().join(NAME)).expect("read");
@@ -36,7 +36,7 @@ fn etcds_file_reads_and_comes_out_the_same() {
 }
 
 #[test]
-fn the_newest_whole_one_that_the_log_names_is_loaded() {
+fn newest_intact_snapshot_with_a_wal_record_is_loaded() {
     let disk = MemDisk::new();
     let snapshot = |term, index| Snapshot {
         meta: SnapshotMeta { last: at(term, index), ..SnapshotMeta::default() },

@@ -21,7 +21,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::{
     Disk, DiskFile, OpenMode,
-    snapshot_body::ROOM_MIN,
+    snapshot_body::FREE_BYTES_MIN,
     snapshot_dir::{self, KEY_INDEX, PREFIX},
     tables_dir::TablesDir,
 };
@@ -44,7 +44,7 @@ const PARTIAL: &str = "partial";
 
 /// Returns whether `name` is a valid name for a file in a snapshot: `CURRENT`, a MANIFEST, an SST file or the saved key
 /// index. No such name can escape the snapshot's directory.
-fn is_part(name: &str) -> bool {
+fn is_snapshot_file(name: &str) -> bool {
     let number = |digits: Option<&str>, radix| {
         digits.is_some_and(|text| (1..=20).contains(&text.len()) && text.chars().all(|c| c.is_digit(radix)))
     };
@@ -57,7 +57,7 @@ fn is_part(name: &str) -> bool {
 /// Returns the names and sizes of the files to send from the outgoing snapshot directory `dir`. Omits RocksDB's options
 /// file, because the receiver has its own options, and RocksDB's log, which is empty.
 pub(crate) fn list(disk: &impl Disk, dir: &Path) -> io::Result<Sizes> {
-    let names = disk.list(dir)?.into_iter().filter(|name| is_part(name));
+    let names = disk.list(dir)?.into_iter().filter(|name| is_snapshot_file(name));
     names.map(|name| disk.open(&dir.join(&name), OpenMode::Read)?.len().map(|size| (name, size))).collect()
 }
 
@@ -65,7 +65,7 @@ fn invalid(why: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, why)
 }
 
-fn found(result: io::Result<()>) -> io::Result<()> {
+fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,
@@ -85,7 +85,7 @@ pub(crate) struct Inbox<D: Disk> {
     dir: PathBuf,
     offered: Sizes,
     /// The checksums of the offered snapshot files that have been received completely and synced.
-    whole: Checksums,
+    complete: Checksums,
     partial: Option<Partial<D::File>>,
 }
 
@@ -102,7 +102,7 @@ impl<D: Disk> Inbox<D> {
     /// Creates the inbox for snapshots inside the backend directory `home`, without accessing the disk.
     pub fn new(disk: D, link: Link<D>, home: &Path) -> Self {
         let (home, dir) = (home.to_owned(), home.join(format!("{PREFIX}in")));
-        Self { disk, link, home, dir, offered: Sizes::new(), whole: Checksums::new(), partial: None }
+        Self { disk, link, home, dir, offered: Sizes::new(), complete: Checksums::new(), partial: None }
     }
 
     /// Returns the directory in which incoming snapshot files are stored.
@@ -117,28 +117,29 @@ impl<D: Disk> Inbox<D> {
         if offered.len() > FILES_MAX {
             return Err(invalid(format!("{} files exceed the limit of {FILES_MAX}", offered.len())));
         }
-        if let Some((name, size)) = offered.iter().find(|(name, size)| !is_part(name) || **size == 0) {
+        if let Some((name, size)) = offered.iter().find(|(name, size)| !is_snapshot_file(name) || **size == 0)
+        {
             return Err(invalid(format!("{name:.64?} with {size} bytes is not a file of a snapshot")));
         }
         let before = std::mem::take(&mut self.offered);
-        let mut known = std::mem::take(&mut self.whole);
+        let mut known = std::mem::take(&mut self.complete);
         known.retain(|name, _| before.get(name) == offered.get(name));
         self.partial = None;
         self.disk.create_dir_all(&self.dir)?;
         self.link_installed(&offered)?;
-        let mut whole = Checksums::new();
+        let mut complete = Checksums::new();
         for name in self.disk.list(&self.dir)? {
             let path = self.dir.join(&name);
             let read = || self.checksum(&path, *offered.get(&name)?).ok().flatten();
             match known.get(&name).copied().or_else(read) {
-                Some(checksum) => _ = whole.insert(name, checksum),
+                Some(checksum) => _ = complete.insert(name, checksum),
                 None => self.disk.remove_file(&path)?,
             }
         }
-        let missing = offered.iter().filter(|(name, _)| !whole.contains_key(*name));
-        self.check_room(missing.fold(0, |sum: u64, (_, size)| sum.saturating_add(*size)))?;
-        (self.offered, self.whole) = (offered, whole);
-        Ok(self.whole.clone())
+        let missing = offered.iter().filter(|(name, _)| !complete.contains_key(*name));
+        self.check_free_space(missing.fold(0, |sum: u64, (_, size)| sum.saturating_add(*size)))?;
+        (self.offered, self.complete) = (offered, complete);
+        Ok(self.complete.clone())
     }
 
     /// Hard-links into the inbox any `offered` SST files that this member has from earlier snapshots. If the leader
@@ -178,43 +179,43 @@ impl<D: Disk> Inbox<D> {
 
     /// Checks that storing `bytes` more would leave enough disk space for the WAL. If not, aborts the snapshot
     /// transfer, removes its files, and returns an error.
-    fn check_room(&mut self, bytes: u64) -> io::Result<()> {
+    fn check_free_space(&mut self, bytes: u64) -> io::Result<()> {
         let room = self.disk.room(&self.home)?;
-        if room >= ROOM_MIN.saturating_add(bytes) {
+        if room >= FREE_BYTES_MIN.saturating_add(bytes) {
             return Ok(());
         }
         self.clear()?;
         let why = format!(
-            "not enough disk space: the snapshot needs {bytes} more bytes and the WAL {ROOM_MIN}, but only \
+            "not enough disk space: the snapshot needs {bytes} more bytes and the WAL {FREE_BYTES_MIN}, but only \
              {room} are free in {}",
             self.home.display()
         );
         Err(io::Error::new(io::ErrorKind::StorageFull, why))
     }
 
-    /// Writes the next chunk, `piece`, of the offered snapshot file `name`. A chunk at `offset` 0 restarts the file;
+    /// Writes the next chunk, `chunk`, of the offered snapshot file `name`. A chunk at `offset` 0 restarts the file;
     /// any other must directly follow the previous chunk.
-    pub fn write(&mut self, name: &str, offset: u64, piece: &[Bytes]) -> io::Result<()> {
-        let length = piece.iter().map(|bytes| bytes.len() as u64).sum();
+    pub fn write(&mut self, name: &str, offset: u64, chunk: &[Bytes]) -> io::Result<()> {
+        let length = chunk.iter().map(|bytes| bytes.len() as u64).sum();
         let size = self.offered.get(name).copied().filter(|size| offset.saturating_add(length) <= *size);
         let unfit = |why| invalid(format!("{length} bytes at offset {offset} of {name:.64?} {why}"));
         let size = size.ok_or_else(|| unfit("were not offered"))?;
-        self.check_room(length)?;
+        self.check_free_space(length)?;
         let (path, staged) = (self.dir.join(name), self.dir.join(PARTIAL));
         let mut partial = if offset == 0 {
-            self.whole.remove(name);
+            self.complete.remove(name);
             self.partial = None;
-            found(self.disk.remove_file(&path))?;
+            ignore_not_found(self.disk.remove_file(&path))?;
             let file = self.disk.open(&staged, OpenMode::Truncate)?;
             Partial { name: name.to_owned(), file, written: 0, synced: 0, hasher: Xxh3::new() }
         } else {
             let next = self.partial.take_if(|partial| partial.name == name && partial.written == offset);
             next.ok_or_else(|| unfit("do not follow the last piece"))?
         };
-        partial.append(piece, size)?;
+        partial.append(chunk, size)?;
         if partial.written == size {
             self.disk.rename(&staged, &path)?;
-            self.whole.insert(partial.name, partial.hasher.digest128());
+            self.complete.insert(partial.name, partial.hasher.digest128());
         } else {
             self.partial = Some(partial);
         }
@@ -226,7 +227,7 @@ impl<D: Disk> Inbox<D> {
         if self.offered.is_empty() || !expected.keys().eq(self.offered.keys()) {
             return Err(invalid("the checksums are not those of the offered files".into()));
         }
-        match expected.iter().find(|(name, checksum)| self.whole.get(*name) != Some(checksum)) {
+        match expected.iter().find(|(name, checksum)| self.complete.get(*name) != Some(checksum)) {
             Some((name, _)) => Err(invalid(format!("checksum mismatch: {name} is incomplete or damaged"))),
             None => Ok(()),
         }
@@ -237,8 +238,8 @@ impl<D: Disk> Inbox<D> {
     pub fn commit(&mut self, index: Index) -> io::Result<PathBuf> {
         // Forget the checksums first: even if the commit fails, the files may have moved, and the next offer may link
         // others under their names.
-        let whole = std::mem::take(&mut self.whole);
-        assert!(whole.keys().eq(self.offered.keys()), "snapshot committed before all files arrived");
+        let complete = std::mem::take(&mut self.complete);
+        assert!(complete.keys().eq(self.offered.keys()), "snapshot committed before all files arrived");
         let body = snapshot_dir::received(&self.home, index);
         // Keep an existing body for this index, because the WAL may already refer to it.
         if !self.disk.exists(&body)? {
@@ -252,15 +253,15 @@ impl<D: Disk> Inbox<D> {
 
     /// Aborts any snapshot transfer in progress, and removes the files received so far.
     pub fn clear(&mut self) -> io::Result<()> {
-        (self.offered, self.whole, self.partial) = (Sizes::new(), Checksums::new(), None);
-        found(self.disk.remove_dir_all(&self.dir))
+        (self.offered, self.complete, self.partial) = (Sizes::new(), Checksums::new(), None);
+        ignore_not_found(self.disk.remove_dir_all(&self.dir))
     }
 }
 
 impl<F: DiskFile> Partial<F> {
-    fn append(&mut self, piece: &[Bytes], size: u64) -> io::Result<()> {
+    fn append(&mut self, chunk: &[Bytes], size: u64) -> io::Result<()> {
         let start = self.written;
-        for bytes in piece {
+        for bytes in chunk {
             self.hasher.update(bytes);
             self.file.write_at(self.written, bytes)?;
             self.written += bytes.len() as u64;

@@ -48,8 +48,8 @@ fn send(inbox: &mut Inbox<MemDisk>, files: &Files) -> io::Result<usize> {
     let there = inbox.offer(sizes(files))?;
     let mut sent = 0;
     for (name, bytes) in files.iter().filter(|(name, bytes)| there.get(*name) != Some(&xxh3_128(bytes))) {
-        for (piece, offset) in bytes.chunks(1000).zip((0..).step_by(1000)) {
-            inbox.write(name, offset, &[Bytes::copy_from_slice(piece)])?;
+        for (chunk, offset) in bytes.chunks(1000).zip((0..).step_by(1000)) {
+            inbox.write(name, offset, &[Bytes::copy_from_slice(chunk)])?;
         }
         sent += 1;
     }
@@ -70,7 +70,7 @@ fn install(disk: &MemDisk) -> io::Result<()> {
 
 /// Returns the contents of the snapshot files in `dir`, by name, or `None` if `dir` does not exist.
 fn held(disk: &MemDisk, dir: &Path) -> Option<Files> {
-    let names = disk.list(dir).ok()?.into_iter().filter(|name| is_part(name));
+    let names = disk.list(dir).ok()?.into_iter().filter(|name| is_snapshot_file(name));
     Some(names.map(|name| (name.clone(), disk.contents(&dir.join(name)).expect("a file"))).collect())
 }
 
@@ -88,7 +88,7 @@ fn crashes(disk: &MemDisk) -> impl Iterator<Item = MemDisk> {
 }
 
 #[test]
-fn after_a_crash_a_body_is_whole_or_missing_and_the_next_try_resumes() {
+fn crash_leaves_the_body_complete_or_missing_and_a_retry_resumes() {
     let (files, body) = (files(1), snapshot_dir::received(home(), AT));
     let mut fewest = files.len();
     for step in 0.. {
@@ -116,7 +116,7 @@ fn after_a_crash_a_body_is_whole_or_missing_and_the_next_try_resumes() {
 }
 
 #[test]
-fn after_disk_errors_the_next_try_reuses_only_files_that_are_right_and_durable() {
+fn retry_after_disk_errors_reuses_only_correct_durable_files() {
     let (files, earlier) = (files(1), files(11));
     let (first, second) = (AT.next(), AT.next().next());
     let received = disk();
@@ -142,7 +142,7 @@ fn after_disk_errors_the_next_try_reuses_only_files_that_are_right_and_durable()
 }
 
 #[test]
-fn after_a_crash_in_an_install_the_new_tables_are_in_use_or_can_be_installed() {
+fn crash_during_install_leaves_the_snapshot_installed_or_installable() {
     let (files, received) = (files(1), disk());
     transfer(&mut inbox(&received), &files, AT).expect("no fault");
     for step in 0.. {
@@ -193,7 +193,7 @@ fn a_later_snapshot_needs_only_the_table_files_that_are_not_installed() {
 }
 
 #[test]
-fn a_damaged_file_is_refused_and_only_that_is_sent_again() {
+fn damaged_file_is_rejected_and_is_the_only_one_resent() {
     let disk = disk();
     let (mut inbox, files) = (inbox(&disk), files(1));
     let mut damaged = files.clone();

@@ -82,7 +82,7 @@ mod tests {
     use crate::storage::{EIO, MemDisk, read_all};
 
     #[test]
-    fn a_file_is_there_whole_or_not_at_all() {
+    fn staged_file_appears_complete_or_not_at_all() {
         let (dir, path) = (Path::new("/snap"), Path::new("/snap/name"));
         let write = |disk: &MemDisk| {
             let mut file = StagedFile::create(disk.clone(), dir, "name", 1)?;

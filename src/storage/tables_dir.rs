@@ -37,7 +37,7 @@ fn number_in(name: &str) -> Option<u64> {
     name.strip_suffix(STAGING).unwrap_or(name).strip_prefix(PREFIX)?.parse().ok()
 }
 
-fn found(result: io::Result<()>) -> io::Result<()> {
+fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,
@@ -74,7 +74,7 @@ impl TablesDir {
     pub fn stage(&self, disk: &impl Disk) -> io::Result<PathBuf> {
         assert!(self.number > 0, "the initial backend directory cannot replace another");
         let staging = self.staging();
-        found(disk.remove_dir_all(&staging))?;
+        ignore_not_found(disk.remove_dir_all(&staging))?;
         Ok(staging)
     }
 
@@ -84,7 +84,7 @@ impl TablesDir {
 
     /// Makes this backend generation the current one by durably renaming its staging directory, which must already be
     /// filled and synced.
-    pub fn establish(&self, disk: &impl Disk) -> io::Result<()> {
+    pub fn activate(&self, disk: &impl Disk) -> io::Result<()> {
         self.adopt(disk, &self.staging())
     }
 
@@ -98,17 +98,17 @@ impl TablesDir {
     }
 
     /// Removes the staging directory of this backend generation, to abandon an unfinished replacement.
-    pub fn give_up(&self, disk: &impl Disk) -> io::Result<()> {
-        found(disk.remove_dir_all(&self.staging()))
+    pub fn discard_staging(&self, disk: &impl Disk) -> io::Result<()> {
+        ignore_not_found(disk.remove_dir_all(&self.staging()))
     }
 
     /// Removes the files of this backend generation, after a newer one has replaced it.
     pub fn remove(&self, disk: &impl Disk) -> io::Result<()> {
         if self.number > 0 {
-            return found(disk.remove_dir_all(&self.path()));
+            return ignore_not_found(disk.remove_dir_all(&self.path()));
         }
         for name in self.names(disk)?.iter().filter(|name| number_in(name).is_none()) {
-            found(disk.remove_file(&self.home.join(name)))?;
+            ignore_not_found(disk.remove_file(&self.home.join(name)))?;
         }
         Ok(())
     }
@@ -131,9 +131,9 @@ impl TablesDir {
         for name in self.names(disk)? {
             match number_in(&name) {
                 Some(number) if number == self.number && !name.ends_with(STAGING) => {}
-                Some(_) => found(disk.remove_dir_all(&self.home.join(name)))?,
+                Some(_) => ignore_not_found(disk.remove_dir_all(&self.home.join(name)))?,
                 None if self.number == 0 => {}
-                None => found(disk.remove_file(&self.home.join(name)))?,
+                None => ignore_not_found(disk.remove_file(&self.home.join(name)))?,
             }
         }
         Ok(())
@@ -167,12 +167,12 @@ mod tests {
         let old = TablesDir::current(disk, home())?;
         let new = old.next();
         fill(disk, &new.stage(disk)?, with)?;
-        new.establish(disk)?;
+        new.activate(disk)?;
         old.remove(disk)
     }
 
     #[test]
-    fn wherever_it_is_cut_short_the_old_or_the_new_ones_count_whole() {
+    fn interrupted_replacement_leaves_the_old_or_new_backend_complete() {
         for (old, new) in [(b"1", b"2"), (b"2", b"3")] {
             let whole = MemDisk::new();
             fill(&whole, home(), b"1").expect("no fault");

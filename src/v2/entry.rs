@@ -5,11 +5,11 @@ use bytes::Bytes;
 
 use super::{Method, Request, Timestamp};
 use crate::{
-    auth::codec::{Field, put_some, take_field},
+    auth::codec::{Field, put_nonempty, take_field},
     varint::put_varint,
 };
 
-/// The protobuf field number, in a v2 log entry, for the `index` of [`Base::First`].
+/// The protobuf field number, in a v2 log entry, for the `index` of [`ProposerIndex::First`].
 const FIRST: u64 = 1_000_000;
 const SEEN: u64 = 1_000_001;
 const FIRST_APPLIED: u64 = 1_000_002;
@@ -17,7 +17,7 @@ const FIRST_APPLIED: u64 = 1_000_002;
 /// The proposer's v2 store index, as attached to a v2 log entry. Members use it to agree on an index at the first
 /// write, and later to detect that they have missed writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Base {
+pub(crate) enum ProposerIndex {
     /// The entry carries no v2 index, as with entries that etcd proposes.
     #[default]
     Unknown,
@@ -34,7 +34,7 @@ pub(crate) struct Entry {
     /// The proposer's id for the request.
     pub id: u64,
     pub request: Request,
-    pub base: Base,
+    pub base: ProposerIndex,
 }
 
 impl Entry {
@@ -50,7 +50,7 @@ impl Entry {
             (6, request.prev_value.as_str()),
         ];
         for (field, text) in texts {
-            put_some(&mut out, field, text.as_bytes());
+            put_nonempty(&mut out, field, text.as_bytes());
         }
         let numbers: [(u64, u64); 7] = [
             (1, *id),
@@ -63,9 +63,9 @@ impl Entry {
         ];
         let prev_exist = request.prev_exist.map(|exists| (8, u64::from(exists)));
         let base = match *base {
-            Base::Unknown => vec![],
-            Base::First { index, applied } => vec![(FIRST, index), (FIRST_APPLIED, applied)],
-            Base::Seen(index) => vec![(SEEN, index)],
+            ProposerIndex::Unknown => vec![],
+            ProposerIndex::First { index, applied } => vec![(FIRST, index), (FIRST_APPLIED, applied)],
+            ProposerIndex::Seen(index) => vec![(SEEN, index)],
         };
         for (field, number) in
             numbers.into_iter().filter(|(_, number)| *number != 0).chain(prev_exist).chain(base)
@@ -90,7 +90,8 @@ impl Entry {
 
     /// Decodes all fields of a v2 request except its method. Also returns the raw bytes of the method field.
     fn decode_fields(mut bytes: &[u8]) -> Option<(Self, &[u8])> {
-        let (mut id, mut request, mut base, mut method) = (0, Request::default(), Base::Unknown, &b""[..]);
+        let (mut id, mut request, mut base, mut method) =
+            (0, Request::default(), ProposerIndex::Unknown, &b""[..]);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         while !bytes.is_empty() {
             match take_field(&mut bytes)? {
@@ -106,13 +107,13 @@ impl Entry {
                 (12, Field::Number(recursive)) => request.recursive = recursive != 0,
                 (15, Field::Number(time)) => request.time = Timestamp(time as i64),
                 (17, Field::Number(refresh)) => request.refresh = refresh != 0,
-                (FIRST, Field::Number(index)) => base = Base::First { index, applied: u64::MAX },
+                (FIRST, Field::Number(index)) => base = ProposerIndex::First { index, applied: u64::MAX },
                 (FIRST_APPLIED, Field::Number(applied)) => {
-                    if let Base::First { index, .. } = base {
-                        base = Base::First { index, applied };
+                    if let ProposerIndex::First { index, .. } = base {
+                        base = ProposerIndex::First { index, applied };
                     }
                 }
-                (SEEN, Field::Number(index)) => base = Base::Seen(index),
+                (SEEN, Field::Number(index)) => base = ProposerIndex::Seen(index),
                 _ => {}
             }
         }

@@ -44,8 +44,8 @@ pub use request::{Method, Request};
 pub use stats::Stats;
 pub use timestamp::Timestamp;
 
-pub(crate) use entry::{Base, Entry};
-pub(crate) use store::{SharedStore, Standing, Store, WatchStart};
+pub(crate) use entry::{Entry, ProposerIndex};
+pub(crate) use store::{IndexState, SharedStore, Store, WatchStart};
 pub(crate) use watchers::{Watcher, Watchers};
 pub(crate) use write::{Effects, Outcome};
 

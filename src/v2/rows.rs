@@ -9,7 +9,7 @@
 
 use bytes::{Buf as _, BufMut as _};
 
-use super::{Event, Standing, Store, Timestamp, tree::Stored};
+use super::{Event, IndexState, Store, Timestamp, tree::Stored};
 use crate::{
     error::Fault,
     table::{Batch, Scan, Table, Tables},
@@ -19,9 +19,9 @@ const HEAD: &[u8] = b"kontiki_v2/head";
 const EVENT: &[u8] = b"kontiki_v2/event";
 const NODE: &[u8] = b"kontiki_v2/node";
 
-/// All [`Standing`] variants, each at the position of the number that encodes it in the head row.
-const STANDINGS: [Standing; 4] =
-    [Standing::Counted, Standing::Uncounted, Standing::Written, Standing::Diverged];
+/// All [`IndexState`] variants, each at the position of the number that encodes it in the head row.
+const INDEX_STATES: [IndexState; 4] =
+    [IndexState::Counted, IndexState::Uncounted, IndexState::Written, IndexState::Diverged];
 
 impl Store {
     /// Loads the v2 store from the backend. If the backend has no v2 rows, the store is empty: `new` means that the
@@ -43,7 +43,7 @@ impl Store {
 
     /// Returns a history event with its values, reading them from the backend if they were dropped from memory. The
     /// event's row can't be deleted while the caller holds the store's lock.
-    pub fn whole_event(&self, event: Event, tables: &impl Tables) -> Result<Event, Fault> {
+    pub fn event_with_values(&self, event: Event, tables: &impl Tables) -> Result<Event, Fault> {
         if !self.history.is_shed(event.index()) {
             return Ok(event);
         }
@@ -63,18 +63,18 @@ impl Store {
         Ok(store)
     }
 
-    /// Loads only the v2 store's head row, with its index and [`Standing`], leaving nodes and history empty. `new` is
+    /// Loads only the v2 store's head row, with its index and [`IndexState`], leaving nodes and history empty. `new` is
     /// as for [`Store::load`].
     pub fn load_head(tables: &impl Tables, new: bool) -> Result<Self, Fault> {
         let mut store = Self::default();
         let Some(mut row) = tables.get(Table::Meta, HEAD)? else {
-            return Ok(if new { store } else { Self { standing: Standing::Uncounted, ..store } });
+            return Ok(if new { store } else { Self { index_state: IndexState::Uncounted, ..store } });
         };
         let mut read = || {
             let (index, cleared) = (row.try_get_u64().ok()?, row.try_get_u64().ok()?);
-            Some((index, cleared, *STANDINGS.get(usize::from(row.try_get_u8().ok()?))?))
+            Some((index, cleared, *INDEX_STATES.get(usize::from(row.try_get_u8().ok()?))?))
         };
-        (store.index, store.history.cleared, store.standing) = read().ok_or_else(|| unreadable(HEAD))?;
+        (store.index, store.history.cleared, store.index_state) = read().ok_or_else(|| unreadable(HEAD))?;
         Ok(store)
     }
 
@@ -89,7 +89,9 @@ impl Store {
 
     pub fn put_head(&self, batch: &mut Batch) {
         let mut row = [self.index, self.history.cleared].map(u64::to_be_bytes).concat();
-        row.extend(STANDINGS.iter().position(|standing| *standing == self.standing).map(|at| at as u8));
+        row.extend(
+            INDEX_STATES.iter().position(|index_state| *index_state == self.index_state).map(|at| at as u8),
+        );
         batch.put(Table::Meta, HEAD, row);
     }
 }

@@ -17,7 +17,7 @@ use serde::{
 };
 
 use super::{
-    Action, Event, KEYS, Node, Standing, Store, Timestamp,
+    Action, Event, IndexState, KEYS, Node, Store, Timestamp,
     history::EVENTS_MAX,
     path::{CLUSTER, is_within, name},
     tree::{Stored, is_root},
@@ -131,7 +131,7 @@ impl Store {
         events.retain(|event| !is_within(event.key(), CLUSTER));
         events.sort_by_key(Event::index);
         if is_written || !events.is_empty() || store.tree.count() > 0 {
-            store.standing = Standing::Written;
+            store.index_state = IndexState::Written;
         }
         events.into_iter().for_each(|event| store.history.push(event));
         store.history.cleared = start_index.saturating_sub(1);

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::{
-    AUTH, Action, Base, DEPTH_MAX, Error, ErrorCode, Event, KEYS, Method, Node, Request, Timestamp,
+    AUTH, Action, DEPTH_MAX, Error, ErrorCode, Event, KEYS, Method, Node, ProposerIndex, Request, Timestamp,
     history::History,
     path::{CLUSTER, ancestors, clean, is_hidden, is_within},
     tree::{Stored, Tree, is_root},
@@ -13,7 +13,7 @@ use crate::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// Whether this member's v2 store is known to have the same index and nodes as those of the other members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum IndexState {
     /// No client has written to the v2 store, and its index has counted every change to the cluster's members and
     /// version.
     #[default]
@@ -32,7 +32,7 @@ pub(crate) enum Standing {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Store {
     pub(super) index: u64,
-    pub(super) standing: Standing,
+    pub(super) index_state: IndexState,
     pub(super) tree: Tree,
     pub(super) history: History,
 }
@@ -51,7 +51,7 @@ impl Store {
     /// written, the contents are kept; otherwise the store is reset, with one index consumed for each member.
     pub fn for_new_cluster(self, members: usize) -> Self {
         match self.is_written() {
-            true => Self { standing: Standing::Written, ..self },
+            true => Self { index_state: IndexState::Written, ..self },
             false => Self { index: members as u64, ..Self::default() },
         }
     }
@@ -61,13 +61,13 @@ impl Store {
         self.index
     }
 
-    pub fn standing(&self) -> Standing {
-        self.standing
+    pub fn index_state(&self) -> IndexState {
+        self.index_state
     }
 
     /// Returns whether a client's v2 write has ever been applied, even one that failed.
     pub fn is_written(&self) -> bool {
-        matches!(self.standing, Standing::Written | Standing::Diverged)
+        matches!(self.index_state, IndexState::Written | IndexState::Diverged)
     }
 
     /// Returns the size of the v2 store's nodes in bytes, as counted against the storage quota.
@@ -78,7 +78,7 @@ impl Store {
     /// Returns the earliest expiration time of any node, or `None` if no node has a TTL. A diverged store can't know
     /// that time, so it always returns one in the past.
     pub fn next_expiration(&self) -> Option<Timestamp> {
-        if self.standing == Standing::Diverged {
+        if self.index_state == IndexState::Diverged {
             return Some(Timestamp::default());
         }
         self.tree.next_expiration().map(|(at, _)| *at)
@@ -102,13 +102,13 @@ impl Store {
     /// Returns the v2 index to attach to a proposal, by which members agree on the index or detect divergence.
     /// `applied` is the proposer's applied log index. `beside_etcd` is whether any member runs etcd, which can't adopt
     /// a proposed index.
-    pub fn base(&self, applied: u64, beside_etcd: bool) -> Base {
-        match self.standing {
-            Standing::Written | Standing::Diverged => Base::Seen(self.index),
-            Standing::Counted | Standing::Uncounted if beside_etcd => Base::Unknown,
-            Standing::Counted => Base::First { index: self.index, applied },
+    pub fn base(&self, applied: u64, beside_etcd: bool) -> ProposerIndex {
+        match self.index_state {
+            IndexState::Written | IndexState::Diverged => ProposerIndex::Seen(self.index),
+            IndexState::Counted | IndexState::Uncounted if beside_etcd => ProposerIndex::Unknown,
+            IndexState::Counted => ProposerIndex::First { index: self.index, applied },
             // No log entry consumes more than two v2 indexes, so adopting this one lowers no member's index.
-            Standing::Uncounted => Base::First { index: applied.saturating_mul(2), applied },
+            IndexState::Uncounted => ProposerIndex::First { index: applied.saturating_mul(2), applied },
         }
     }
 
@@ -154,7 +154,7 @@ impl Store {
         request: &Request,
         now: Timestamp,
     ) -> Result<Node, Error> {
-        let mut node = stored.show(path);
+        let mut node = stored.to_node(path);
         node.set_ttl(now);
         if !stored.is_dir() || (levels == 0 && !request.recursive) {
             return Ok(node);

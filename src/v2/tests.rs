@@ -112,14 +112,14 @@ impl Runner {
             refresh: args.lookup_parse("refresh")?.unwrap_or_default(),
             ..Request::new(method, path)
         };
-        let first = args.lookup_parse("first")?.map(|index| Base::First { index, applied: 0 });
-        let base = first.or(args.lookup_parse("seen")?.map(Base::Seen));
+        let first = args.lookup_parse("first")?.map(|index| ProposerIndex::First { index, applied: 0 });
+        let base = first.or(args.lookup_parse("seen")?.map(ProposerIndex::Seen));
         args.reject_rest()?;
         Ok(Entry { id: 1, request, base: base.unwrap_or_default() })
     }
 
     fn apply(&mut self, entry: Entry) -> Result<String, Box<dyn StdError>> {
-        let (mut effects, mut out, before) = (Effects::default(), String::new(), self.store.standing());
+        let (mut effects, mut out, before) = (Effects::default(), String::new(), self.store.index_state());
         assert_eq!(Entry::decode(&entry.encode()).as_ref(), Some(&entry));
         self.store.apply(1, &entry, &mut effects);
         self.rows.write(effects.batch);
@@ -128,7 +128,7 @@ impl Runner {
             let Ok(event) = result else { continue };
             self.watchers.notify(&event, &removed, |name| writeln!(out, "  wakes {name}").is_ok());
         }
-        if self.store.standing() == Standing::Diverged && before != Standing::Diverged {
+        if self.store.index_state() == IndexState::Diverged && before != IndexState::Diverged {
             out += "diverged\n";
         }
         Ok(out)
@@ -153,13 +153,13 @@ fn assert_snapshot_keeps(store: &Store) {
     assert_eq!(Roster::from_snapshot(&json), Ok(Roster::default()));
     let read = Store::from_snapshot(&json).expect("it was just written");
     assert_eq!(read.is_written(), store.is_written());
-    assert_eq!(&Store { standing: store.standing, ..read }, store);
+    assert_eq!(&Store { index_state: store.index_state, ..read }, store);
 }
 
 #[test]
-fn a_snapshot_keeps_the_index_that_a_failed_write_has_settled() {
+fn snapshot_keeps_the_index_agreed_at_a_failed_first_write() {
     let request = Request::new(Method::Delete, format!("{KEYS}/missing"));
-    let entry = Entry { id: 1, request, base: Base::First { index: 0, applied: 0 } };
+    let entry = Entry { id: 1, request, base: ProposerIndex::First { index: 0, applied: 0 } };
     let mut sender = Store::default();
     sender.apply(3, &entry, &mut Effects::default());
     let mut receiver =
@@ -194,7 +194,7 @@ impl goldenscript::Runner for Runner {
             }
             "upgrade" => {
                 *self = Self { store: Store::load(&Rows::default(), false)?, ..Self::default() };
-                return Ok(format!("{:?}", self.store.standing()));
+                return Ok(format!("{:?}", self.store.index_state()));
             }
             other => return Err(format!("unknown command {other}").into()),
         };
@@ -214,11 +214,11 @@ fn scripts() {
 
 fn put(store: &mut Store, path: &str, value: &str) {
     let request = Request { value: value.into(), ..Request::new(Method::Put, path) };
-    store.apply(1, &Entry { id: 1, request, base: Base::Unknown }, &mut Effects::default());
+    store.apply(1, &Entry { id: 1, request, base: ProposerIndex::Unknown }, &mut Effects::default());
 }
 
 #[test]
-fn a_path_beyond_the_limits_is_refused_but_kept_if_etcd_wrote_it() {
+fn path_beyond_the_limits_is_rejected_but_kept_if_etcd_wrote_it() {
     let path = |levels: usize| format!("{KEYS}{}", "/d".repeat(levels));
     let check = |method, path: String| Request::new(method, path).checked().map(drop).map_err(|e| e.cause);
     assert_eq!(check(Method::Put, path(DEPTH_MAX)), Ok(()));
@@ -257,10 +257,10 @@ fn a_damaged_snapshot_is_an_error() {
 }
 
 #[test]
-fn an_entry_may_be_wrapped_and_hold_any_bytes() {
+fn entry_decodes_bare_or_wrapped_and_with_invalid_utf8() {
     let bare = b"\x08\x07\x12\x03PUT\x1a\x04/1/a\x22\x01\xff";
     let request = Request { value: "\u{fffd}".into(), ..Request::new(Method::Put, "/1/a") };
-    let expected = Some(Entry { id: 7, request, base: Base::Unknown });
+    let expected = Some(Entry { id: 7, request, base: ProposerIndex::Unknown });
     assert_eq!(Entry::decode(bare), expected);
     assert_eq!(Entry::decode(&[&[0x12, bare.len() as u8][..], &bare[..]].concat()), expected);
     assert_eq!(Entry::decode(b"\x22\x03\x0a\x01k"), None, "a put of the v3 API");

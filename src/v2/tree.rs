@@ -28,7 +28,7 @@ impl Stored {
 
     /// Converts the stored node at `path` to the form that clients see. The result has no children, and no TTL, which
     /// depends on the current time.
-    pub fn show(&self, path: &str) -> Node {
+    pub fn to_node(&self, path: &str) -> Node {
         Node {
             value: self.value.clone(),
             dir: self.is_dir(),

@@ -2,7 +2,8 @@
 //! 3.5.1, because Kontiki and etcd members in one cluster apply the same log.
 
 use super::{
-    Action, Base, Entry, Error, ErrorCode, Event, Method, Node, Request, Standing, Store, Timestamp,
+    Action, Entry, Error, ErrorCode, Event, IndexState, Method, Node, ProposerIndex, Request, Store,
+    Timestamp,
     path::{CLUSTER, clean, is_within},
     rows,
     tree::{Stored, is_root},
@@ -69,7 +70,7 @@ impl Store {
             (Method::Delete, _) if compares => Action::CompareAndDelete,
             (Method::Delete, _) => Action::Delete,
         };
-        self.agree(at, *base);
+        self.reconcile_index(at, *base);
         let path = match request.method {
             Method::Post => format!("{}/{:020}", request.path, self.index.saturating_add(1)),
             _ => request.path.clone(),
@@ -103,18 +104,18 @@ impl Store {
 
     /// Reconciles the store's index with the proposer's, given in the entry at log index `at`. At the first client
     /// write, all members adopt the same index. Later, a store that is behind the proposer's is marked as diverged.
-    fn agree(&mut self, at: u64, base: Base) {
-        self.standing = match (self.standing, base) {
-            (Standing::Counted | Standing::Uncounted, Base::First { index, applied }) => {
+    fn reconcile_index(&mut self, at: u64, base: ProposerIndex) {
+        self.index_state = match (self.index_state, base) {
+            (IndexState::Counted | IndexState::Uncounted, ProposerIndex::First { index, applied }) => {
                 // Each entry that the proposer had not applied may have consumed two indexes, and no member's index may
                 // decrease.
                 let unseen = at.saturating_sub(applied).saturating_sub(1);
                 (self.index, self.history.cleared) = (index.saturating_add(unseen.saturating_mul(2)), 0);
-                Standing::Written
+                IndexState::Written
             }
-            (Standing::Uncounted | Standing::Diverged, _) => Standing::Diverged,
-            (_, Base::Seen(index)) if self.index < index => Standing::Diverged,
-            (Standing::Counted | Standing::Written, _) => Standing::Written,
+            (IndexState::Uncounted | IndexState::Diverged, _) => IndexState::Diverged,
+            (_, ProposerIndex::Seen(index)) if self.index < index => IndexState::Diverged,
+            (IndexState::Counted | IndexState::Written, _) => IndexState::Written,
         };
     }
 
@@ -177,7 +178,7 @@ impl Write<'_> {
             Some(node) if node.is_dir() => return Err(self.error(ErrorCode::NOT_FILE)),
             Some(_) | None => {}
         }
-        let before = before.map(|node| node.show(&self.path));
+        let before = before.map(|node| node.to_node(&self.path));
         let dir = Stored { created: self.index, modified: self.index, ..Stored::default() };
         for parent in &parents {
             self.put(parent, dir.clone());
@@ -202,7 +203,7 @@ impl Write<'_> {
         let Request { refresh, expiration, .. } = *self.request;
         let value = if refresh { before.value.clone() } else { Some(self.request.value.clone()) };
         let node = Stored { created: before.created, modified: self.index, expiration, value };
-        let before = before.show(&self.path);
+        let before = before.to_node(&self.path);
         Ok(self.replace(Some(before), node, refresh))
     }
 
@@ -220,7 +221,7 @@ impl Write<'_> {
             _ => {}
         }
         let node = Node { dir: before.is_dir(), ..Node::new(&self.path, before.created, self.index) };
-        let prev_node = Some(before.show(&self.path));
+        let prev_node = Some(before.to_node(&self.path));
         self.removed = below.chain([self.path.clone()]).collect();
         for path in &self.removed {
             self.store.tree.remove(path);
@@ -249,7 +250,7 @@ impl Write<'_> {
 
     fn replace(&mut self, prev_node: Option<Node>, node: Stored, refresh: bool) -> Event {
         let event =
-            Event { prev_node, refresh, ..Event::new(self.action, node.show(&self.path), self.index) };
+            Event { prev_node, refresh, ..Event::new(self.action, node.to_node(&self.path), self.index) };
         self.put(&self.path.clone(), node);
         event
     }

@@ -9,14 +9,14 @@ use std::{
 use super::{
     Frame, History, Hub, StreamId, WatchEvent, WatchId,
     index::{WatchIndex, WatchKey},
-    ledger::{EVENT_BYTES, Holding, Lane},
+    ledger::{EVENT_BYTES, Lane, Reservation},
     split::{RESPONSE_BYTES_MAX, field_bytes, run_lengths, runs},
     stream::{Queued, bytes_sent},
 };
 use crate::{
     error::Fault,
     knob::Knob,
-    mvcc::{Event, KvBytes, Places},
+    mvcc::{Event, KvBytes, RowLocators},
     types::Revision,
 };
 
@@ -67,13 +67,18 @@ impl Hub {
             }
             match stream.pop() {
                 None => break,
-                Some(Queued::Control(frame)) => self.send(id, frame, Holding::default(), out),
+                Some(Queued::Control(frame)) => self.send(id, frame, Reservation::default(), out),
                 Some(Queued::Progress { id: watch_id, revision }) => {
-                    self.send(id, Frame { watch_id, revision, ..Frame::default() }, Holding::default(), out);
+                    self.send(
+                        id,
+                        Frame { watch_id, revision, ..Frame::default() },
+                        Reservation::default(),
+                        out,
+                    );
                 }
-                Some(Queued::Events { id: watch, revision, events, holding }) => {
+                Some(Queued::Events { id: watch, revision, events, reservation }) => {
                     let key = WatchKey { stream: id, id: watch };
-                    drop(holding);
+                    drop(reservation);
                     let last = events[events.len() - 1].at.main;
                     if !self.send_revisions(key, events, last, history, out)? {
                         self.overflow(key, revision);
@@ -88,9 +93,15 @@ impl Hub {
         Ok(())
     }
 
-    fn send(&mut self, id: StreamId, frame: Frame, holding: Holding, out: &mut Vec<(StreamId, Frame)>) {
+    fn send(
+        &mut self,
+        id: StreamId,
+        frame: Frame,
+        reservation: Reservation,
+        out: &mut Vec<(StreamId, Frame)>,
+    ) {
         if let Some(stream) = self.streams.get_mut(&id) {
-            stream.hands_out(&frame, holding);
+            stream.record_in_flight(&frame, reservation);
             out.push((id, frame));
         }
     }
@@ -106,15 +117,15 @@ impl Hub {
         out: &mut Vec<(StreamId, Frame)>,
     ) -> Result<bool, Fault> {
         let revisions: Vec<Revision> = events.iter().map(|event| event.at.main).collect();
-        let Some((mut sent, holding)) = self.prepare(key, events, history)? else { return Ok(false) };
+        let Some((mut sent, reservation)) = self.prepare(key, events, history)? else { return Ok(false) };
         let sizes: Vec<_> = revisions.into_iter().zip(sent.iter().map(wire_size)).collect();
         let lengths = run_lengths(&sizes, RESPONSE_BYTES_MAX.get(), |(_, size)| *size, |a, b| a.0 == b.0);
         for &length in &lengths[..lengths.len() - 1] {
             // Some clients resume from the header's revision, so the header must not be ahead of unsent events.
             let (revision, _) = sizes[sizes.len() - sent.len() + length - 1];
-            self.send_events(key, revision, (sent.drain(..length).collect(), Holding::default()), out);
+            self.send_events(key, revision, (sent.drain(..length).collect(), Reservation::default()), out);
         }
-        self.send_events(key, through, (sent, holding), out);
+        self.send_events(key, through, (sent, reservation), out);
         Ok(true)
     }
 
@@ -125,7 +136,7 @@ impl Hub {
         key: WatchKey,
         events: Vec<Event>,
         history: &dyn History,
-    ) -> Result<Option<(Vec<WatchEvent>, Holding)>, Fault> {
+    ) -> Result<Option<(Vec<WatchEvent>, Reservation)>, Fault> {
         let watch = self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id));
         let (prev_kv, mut sent) =
             (watch.is_some_and(|watch| watch.prev_kv), Vec::with_capacity(events.len()));
@@ -143,12 +154,12 @@ impl Hub {
         }
         let Some(stream) = self.streams.get(&key.stream) else { return Ok(None) };
         if stream.stays_small(sent.len(), bytes_sent(&sent)) {
-            return Ok(Some((sent, Holding::default())));
+            return Ok(Some((sent, Reservation::default())));
         }
         let lane = Lane::of(sent.len(), bytes_sent(&sent));
         let kvs = sent.iter_mut().flat_map(|event| event.prev_kv.iter_mut().chain([&mut event.kv]));
-        if let Some(holding) = self.ledger.hold(lane, kvs, self.ledger.bytes_max) {
-            return Ok(Some((sent, holding)));
+        if let Some(reservation) = self.ledger.hold(lane, kvs, self.ledger.bytes_max) {
+            return Ok(Some((sent, reservation)));
         }
         self.park(key.stream, lane);
         Ok(None)
@@ -160,7 +171,7 @@ impl Hub {
         &mut self,
         key: WatchKey,
         revision: Revision,
-        (sent, mut holding): (Vec<WatchEvent>, Holding),
+        (sent, mut reservation): (Vec<WatchEvent>, Reservation),
         out: &mut Vec<(StreamId, Frame)>,
     ) {
         let Some(watch) = self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id)) else {
@@ -168,7 +179,7 @@ impl Hub {
         };
         if !watch.fragment {
             let frame = Frame { watch_id: key.id, revision, events: sent, ..Frame::default() };
-            return self.send(key.stream, frame, holding, out);
+            return self.send(key.stream, frame, reservation, out);
         }
         let mut parts =
             runs(sent, self.options.fragment_bytes_max, wire_size, |_, _| false).into_iter().peekable();
@@ -178,7 +189,7 @@ impl Hub {
             self.send(
                 key.stream,
                 frame,
-                if fragment { Holding::default() } else { std::mem::take(&mut holding) },
+                if fragment { Reservation::default() } else { std::mem::take(&mut reservation) },
                 out,
             );
         }
@@ -210,9 +221,9 @@ impl Hub {
         // would fit if each wanted every event.
         let (events_max, watches_max) = (self.ledger.bytes_max / EVENT_BYTES, self.options.poll_frames_max);
         let mut served = self.served(leader, from, chunk.through, watches_max);
-        let mut frames = self.sort_out(&served, &chunk.events, events_max).unwrap_or_else(|| {
+        let mut frames = self.match_events(&served, &chunk.events, events_max).unwrap_or_else(|| {
             served = self.served(leader, from, chunk.through, events_max / chunk.events.len());
-            self.sort_out(&served, &chunk.events, usize::MAX).expect("there is no limit")
+            self.match_events(&served, &chunk.events, usize::MAX).expect("there is no limit")
         });
         for key in served.into_keys() {
             if let Some(events) = frames.remove(&key)
@@ -220,7 +231,7 @@ impl Hub {
             {
                 continue;
             }
-            self.catch_on(key, chunk.through.next());
+            self.advance_watch(key, chunk.through.next());
         }
         Ok(())
     }
@@ -271,7 +282,7 @@ impl Hub {
 
     /// Returns, for each watch in `served`, the events that match it. Returns `None` if there are more than
     /// `events_max` matches in total.
-    fn sort_out(
+    fn match_events(
         &self,
         served: &BTreeMap<WatchKey, Revision>,
         events: &[Event],
@@ -312,7 +323,9 @@ fn after<T: Copy + Ord>(set: &std::collections::BTreeSet<T>, last: T) -> Option<
 /// Returns the encoded size of an event in bytes. A placeholder counts with the size of the previous key-value that it
 /// stands for.
 fn wire_size(event: &WatchEvent) -> usize {
-    let prev =
-        event.prev_kv.as_ref().map_or(0, |kv| field_bytes(Places::stands_for(&kv.0).unwrap_or(kv.0.len())));
+    let prev = event
+        .prev_kv
+        .as_ref()
+        .map_or(0, |kv| field_bytes(RowLocators::placeholder_len(&kv.0).unwrap_or(kv.0.len())));
     (if event.deleted { 2 } else { 0 }) + field_bytes(event.kv.0.len()) + prev
 }

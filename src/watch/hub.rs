@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::{
     Create, Frame, HubOptions, StreamId, WatchId, WatchRequest,
     index::{Span, WatchIndex, WatchKey, scramble},
-    ledger::{Holding, Lane, Ledger},
+    ledger::{Lane, Ledger, Reservation},
     split::run_lengths,
     stream::{Queued, Slot, Stream, Watch, bytes_of},
 };
@@ -333,8 +333,8 @@ impl Hub {
         }
         // A stream with a backlog leaves half of the memory to those without one.
         let limit = self.ledger.bytes_max / if stream.stays_small(0, 0) { 1 } else { 2 };
-        let holding = match stream.has_room(bytes, &self.options) {
-            true if stream.stays_small(events.len(), bytes) => Some(Holding::default()),
+        let reservation = match stream.has_capacity(bytes, &self.options) {
+            true if stream.stays_small(events.len(), bytes) => Some(Reservation::default()),
             true => self.ledger.hold(
                 Lane::of(events.len(), bytes),
                 events.iter_mut().map(|event| &mut event.kv),
@@ -342,16 +342,16 @@ impl Hub {
             ),
             false => None,
         };
-        let Some(holding) = holding else { return self.overflow(key, revision) };
+        let Some(reservation) = reservation else { return self.overflow(key, revision) };
         stream.queued_bytes += bytes;
-        self.push(key.stream, Queued::Events { id: key.id, revision, events, holding });
+        self.push(key.stream, Queued::Events { id: key.id, revision, events, reservation });
     }
 
     /// Handles a watch whose events from `revision` on can't be queued. All queued events of its stream are dropped,
     /// and the affected watches become unsynced and continue from history.
     pub(super) fn overflow(&mut self, key: WatchKey, revision: Revision) {
         let Some(stream) = self.streams.get_mut(&key.stream) else { return };
-        let mut lost = stream.lose();
+        let mut lost = stream.drop_queued();
         let behind = stream.watch(key.id).filter(|watch| watch.behind).map(|watch| watch.next);
         lost.insert(key.id, lost.get(&key.id).copied().into_iter().chain(behind).fold(revision, Ord::min));
         if stream.progress_wanted.is_some() {
@@ -380,7 +380,7 @@ impl Hub {
 
     /// Records that an unsynced watch has been sent all events below `next`. If it has reached the hub's revision, it
     /// becomes synced.
-    pub(super) fn catch_on(&mut self, key: WatchKey, next: Revision) {
+    pub(super) fn advance_watch(&mut self, key: WatchKey, next: Revision) {
         let Some(stream) = self.streams.get_mut(&key.stream) else { return };
         let Some(watch) = stream.watch_mut(key.id) else { return };
         assert!(watch.behind, "catching up a synced watcher");
@@ -501,7 +501,7 @@ impl Hub {
         }
         let up_to_date =
             stream.watch(key.id).is_some_and(|watch| !watch.behind && watch.next <= revision.next());
-        if up_to_date && stream.has_room(0, &self.options) {
+        if up_to_date && stream.has_capacity(0, &self.options) {
             self.push(key.stream, Queued::Progress { id: key.id, revision });
         }
     }
@@ -520,7 +520,7 @@ impl Hub {
         if wanted > revision
             || !stream.behind.is_empty()
             || !stream.starts.is_empty()
-            || !stream.has_room(0, &self.options)
+            || !stream.has_capacity(0, &self.options)
         {
             self.waiting.insert(id);
             return;

@@ -334,7 +334,7 @@ mod tests {
 
     /// Lookups are recursive, so clients must not be able to make the tree deep by creating watches in key order.
     #[test]
-    fn ranges_that_come_in_order_make_no_list() {
+    fn sorted_inserts_keep_the_tree_shallow() {
         fn depth(tree: &Tree, at: Link) -> usize {
             at.map_or(0, |at| 1 + depth(tree, tree.node(at).left).max(depth(tree, tree.node(at).right)))
         }
@@ -351,7 +351,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(200))]
         #[test]
-        fn finds_what_a_scan_finds(
+        fn lookup_matches_a_linear_scan(
             ranges in prop::collection::vec(range(), 1..60),
             gone in prop::collection::vec(any::<prop::sample::Index>(), 0..40),
         ) {
@@ -380,7 +380,7 @@ mod tests {
         }
 
         #[test]
-        fn knows_the_furthest_ends(ranges in prop::collection::vec(range(), 1..60)) {
+        fn nodes_bound_their_childrens_range_ends_and_priorities(ranges in prop::collection::vec(range(), 1..60)) {
             let mut index = WatchIndex::default();
             for (n, range) in ranges.iter().enumerate() {
                 index.insert(&Span::of(range), WatchKey { stream: StreamId(0), id: WatchId(n as i64) });

@@ -11,7 +11,7 @@ use std::{
 
 use crate::{
     knob::Knob,
-    mvcc::{Event, KvBytes, KvRef, Places},
+    mvcc::{Event, KvBytes, KvRef, RowLocators},
     types::Revision,
 };
 
@@ -44,7 +44,7 @@ type SharedValue = (KvBytes, Counted);
 
 /// The memory reservation for one list of events, which is released on drop. The default value reserves nothing.
 #[derive(Debug, Default)]
-pub(super) struct Holding(Option<Box<Held>>);
+pub(super) struct Reservation(Option<Box<Held>>);
 
 #[derive(Debug)]
 struct Held {
@@ -53,7 +53,7 @@ struct Held {
     _shared: Vec<Arc<SharedValue>>,
 }
 
-impl Holding {
+impl Reservation {
     /// Returns the memory pool (`Lane`) in which the reservation is counted, or `None` if it reserves nothing.
     pub fn lane(&self) -> Option<Lane> {
         self.0.as_ref().map(|held| held.lane)
@@ -110,11 +110,12 @@ impl Ledger {
         lane: Lane,
         kvs: impl Iterator<Item = &'k mut KvBytes>,
         limit: usize,
-    ) -> Option<Holding> {
+    ) -> Option<Reservation> {
         let (before, mut own, mut shared) = (self.bytes(lane), 0, Vec::new());
         let mut buffer = 0;
         for kv in kvs {
-            buffer = buffer.max(Places::stands_for(&kv.0).map_or(0, |bytes| bytes + PLACEHOLDERS_BYTES));
+            buffer =
+                buffer.max(RowLocators::placeholder_len(&kv.0).map_or(0, |bytes| bytes + PLACEHOLDERS_BYTES));
             own += EVENT_BYTES;
             match self.share(lane, kv) {
                 Some(value) => shared.push(value),
@@ -123,7 +124,7 @@ impl Ledger {
         }
         let held = Box::new(Held { lane, _own: self.count(lane, own + buffer), _shared: shared });
         (before < limit || self.bytes(lane) - before <= 4 * STREAM_BYTES_MIN.get())
-            .then_some(Holding(Some(held)))
+            .then_some(Reservation(Some(held)))
     }
 
     fn count(&self, lane: Lane, bytes: usize) -> Counted {

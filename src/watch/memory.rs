@@ -77,7 +77,7 @@ impl Hub {
 
     /// Returns the streams, with the bytes that each holds, whose memory blocks a waiting stream that holds none. The
     /// caller evicts those that have stalled.
-    pub(crate) fn in_the_way(&self) -> BTreeMap<StreamId, usize> {
+    pub(crate) fn blocking_streams(&self) -> BTreeMap<StreamId, usize> {
         let holds_nothing = |id| self.streams.get(id).is_some_and(|stream| stream.bytes() == 0);
         let starved = self.parked.each_ref().map(|parked| parked.iter().any(holds_nothing));
         let all = self.streams.iter().take_while(|_| starved.contains(&true));
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn the_watches_of_a_large_revision_leave_it_after_a_bounded_number_of_visits() {
+    fn watches_become_unsynced_when_a_revision_needs_too_many_matches() {
         let mut hub = Hub::new(HubOptions::default(), NOW);
         hub.share_memory(1_000 * EVENT_BYTES);
         let stream = hub.open_stream();
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn responses_that_catch_up_are_within_4_mib_and_name_no_later_revision() {
+    fn catch_up_responses_fit_4_mib_and_carry_their_last_revision() {
         let (mut hub, mut sent) = (Hub::new(HubOptions::default(), NOW), 0);
         stall(&mut hub, 0);
         while hub.has_work() {
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn watches_that_want_little_of_a_chunk_share_one_read() {
+    fn unsynced_watches_with_few_matches_share_one_history_read() {
         let mut hub = Hub::new(HubOptions::default(), Revision(800));
         hub.ledger.bytes_max = 2_000 * EVENT_BYTES;
         let stream = hub.open_stream();
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_that_is_read_again_is_held_once() {
+    fn event_read_for_many_streams_is_held_in_memory_once() {
         let mut hub = Hub::new(HubOptions::default(), NOW);
         let frames = large_frames(&mut hub, [0; 50].into_iter());
         let buffers: Vec<_> = frames.iter().map(|(_, frame)| frame.events[0].kv.0.as_ptr()).collect();
@@ -334,18 +334,18 @@ mod tests {
     }
 
     #[test]
-    fn a_large_event_waits_until_another_is_taken() {
+    fn large_event_waits_until_another_stream_frees_memory() {
         let mut hub = Hub::new(HubOptions::default(), NOW);
         let frames = large_frames(&mut hub, 0..21);
-        assert_eq!((frames.len(), hub.in_the_way().len()), (20, 20));
+        assert_eq!((frames.len(), hub.blocking_streams().len()), (20, 20));
         hub.drained(frames[0].0, 2);
         // The new stream starts in the future.
-        assert_eq!((large_frames(&mut hub, 200..201).len(), hub.in_the_way().len()), (1, 0));
+        assert_eq!((large_frames(&mut hub, 200..201).len(), hub.blocking_streams().len()), (1, 0));
     }
 
     /// If canceling each watch scanned the stream's whole queue, this test would take hours.
     #[test]
-    fn a_compaction_ends_many_watches_of_one_stream() {
+    fn compaction_cancels_many_watches_of_one_stream_quickly() {
         let mut hub = Hub::new(HubOptions::default(), NOW);
         let stream = hub.open_stream();
         for _ in 0..200_000 {

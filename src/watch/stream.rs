@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::{
     Frame, HubOptions, WatchEvent, WatchId,
     index::Span,
-    ledger::{EVENT_BYTES, Holding, Lane, STREAM_BYTES_MIN},
+    ledger::{EVENT_BYTES, Lane, Reservation, STREAM_BYTES_MIN},
 };
 use crate::{
     mvcc::{Event, KvRef},
@@ -50,7 +50,7 @@ pub(super) enum Queued {
     /// queue.
     Control(Frame),
     /// One watch's events of one or more whole revisions, of which `revision` is the first.
-    Events { id: WatchId, revision: Revision, events: Vec<Event>, holding: Holding },
+    Events { id: WatchId, revision: Revision, events: Vec<Event>, reservation: Reservation },
     /// A progress notification for one watch, or for the whole stream if `id` is -1.
     Progress { id: WatchId, revision: Revision },
 }
@@ -70,7 +70,7 @@ struct InFlight {
     bytes: usize,
     /// The frame's watch id and the revision of its first event, or `None` if it has no events.
     first: Option<(WatchId, Revision)>,
-    holding: Holding,
+    reservation: Reservation,
 }
 
 #[derive(Debug, Default)]
@@ -157,15 +157,15 @@ impl Stream {
         oldest
     }
 
-    /// Records that `frame` is in flight to the client. Its memory reservation, `holding`, is kept until the frame is
+    /// Records that `frame` is in flight to the client. Its memory reservation, `reservation`, is kept until the frame is
     /// consumed.
-    pub fn hands_out(&mut self, frame: &Frame, holding: Holding) {
+    pub fn record_in_flight(&mut self, frame: &Frame, reservation: Reservation) {
         let bytes = bytes_sent(&frame.events);
         let first = frame.events.first().and_then(|event| KvRef::decode(&event.kv.0).ok());
         self.in_flight.push_back(InFlight {
             bytes,
             first: first.map(|kv| (frame.watch_id, kv.modified)),
-            holding,
+            reservation,
         });
         self.in_flight_bytes += bytes;
     }
@@ -179,7 +179,7 @@ impl Stream {
     }
 
     /// Whether the queue has capacity for a response with `bytes` bytes of events. An empty queue accepts any size.
-    pub fn has_room(&self, bytes: usize, options: &HubOptions) -> bool {
+    pub fn has_capacity(&self, bytes: usize, options: &HubOptions) -> bool {
         self.queue.is_empty()
             || (self.queue.len() < options.stream_queue_max
                 && self.queued_bytes + bytes <= options.stream_bytes_max)
@@ -194,10 +194,10 @@ impl Stream {
     /// Returns the memory pool (`Lane`) of each reservation that the stream's queued and in-flight events hold.
     pub fn lanes(&self) -> impl Iterator<Item = Lane> {
         let queued = self.queue.range(..self.droppable).filter_map(|queued| match queued {
-            Queued::Events { holding, .. } => Some(holding),
+            Queued::Events { reservation, .. } => Some(reservation),
             Queued::Control(_) | Queued::Progress { .. } => None,
         });
-        self.in_flight.iter().map(|frame| &frame.holding).chain(queued).filter_map(Holding::lane)
+        self.in_flight.iter().map(|frame| &frame.reservation).chain(queued).filter_map(Reservation::lane)
     }
 
     pub fn push(&mut self, queued: Queued) {
@@ -265,7 +265,7 @@ impl Stream {
 
     /// Drops all events and progress notifications from the queue. Returns each watch that loses events, with the first
     /// lost revision. A dropped response to a progress request is sent again later.
-    pub fn lose(&mut self) -> BTreeMap<WatchId, Revision> {
+    pub fn drop_queued(&mut self) -> BTreeMap<WatchId, Revision> {
         let mut lost = BTreeMap::new();
         let mut kept = Vec::new();
         for queued in self.queue.drain(..std::mem::take(&mut self.droppable)) {

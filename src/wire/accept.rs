@@ -25,18 +25,18 @@ pub fn check(payload: &Payload) -> Result<(), Refusal> {
     match payload {
         Payload::Empty => Ok(()),
         Payload::Command(bytes) => {
-            fits(bytes)?;
+            check_size(bytes)?;
             if is_put(bytes) {
                 return Ok(());
             }
             // Every command that Kontiki encodes can be decoded, except transactions that are nested too deeply.
             command::decode(bytes).map(drop).map_err(|_| Refusal::TooManyOps)
         }
-        Payload::Change(change) => fits(&raft::encode_change(change).1),
+        Payload::Change(change) => check_size(&raft::encode_change(change).1),
     }
 }
 
-fn fits(bytes: &Bytes) -> Result<(), Refusal> {
+fn check_size(bytes: &Bytes) -> Result<(), Refusal> {
     if bytes.len() > PAYLOAD_BYTES_MAX { Err(Refusal::RequestTooLarge) } else { Ok(()) }
 }
 
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_enters_as_deep_as_the_log_can_be_read() {
+    fn nested_txn_is_accepted_up_to_the_decodable_depth() {
         for levels in 1..=TXN_LEVELS_MAX {
             let (request, payload) = encoded(nested(levels));
             assert_eq!(check(&payload), Ok(()), "{levels} levels");
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_log_can_not_hold_is_refused() {
+    fn oversized_payload_is_rejected() {
         let put = PutRequest { value: vec![b'v'; 11 << 20].into(), ..put() };
         assert_eq!(check(&encoded(Command::Put(put)).1), Ok(()));
         // Zeroed pages that are never touched take no memory.
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_passes_for_a_put_is_one() {
+    fn bytes_accepted_by_is_put_decode_as_a_put() {
         let Payload::Command(bytes) = encoded(Command::Put(put())).1 else { unreachable!("it is a command") };
         assert!(is_put(&bytes));
         for at in 0..bytes.len() {

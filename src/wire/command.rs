@@ -107,11 +107,11 @@ pub(crate) fn request_id(payload: &[u8]) -> Option<u64> {
 /// that transaction, so it can't be skipped. No Kontiki member lets either into its log; see [`super::accept`].
 pub fn decode(bytes: &Bytes) -> Result<Request, Fault> {
     let Ok(wire) = internalpb::InternalRaftRequest::decode(bytes.clone()) else {
-        if let Some(request) = deep(bytes) {
+        if let Some(request) = decode_deep_txn(bytes) {
             return request;
         }
         let legacy = internalpb::LegacyRequest::decode(bytes.clone());
-        let legacy = legacy.or_else(|error| lossy(bytes).ok_or(error)).map_err(|error| {
+        let legacy = legacy.or_else(|error| decode_lossy_v2(bytes).ok_or(error)).map_err(|error| {
             Fault::corrupt(format!("failed to decode a request of {} bytes: {error}", bytes.len()))
         })?;
         return legacy_request(legacy);
@@ -131,7 +131,7 @@ pub fn decode(bytes: &Bytes) -> Result<Request, Fault> {
 
 /// Decodes a v2 request whose key or value is not valid UTF-8, replacing the invalid bytes. Returns `None` if the bytes
 /// are not a v2 request.
-fn lossy(bytes: &Bytes) -> Option<internalpb::LegacyRequest> {
+fn decode_lossy_v2(bytes: &Bytes) -> Option<internalpb::LegacyRequest> {
     let v2::Entry { id, request, .. } = v2::Entry::decode(bytes)?;
     let v2::Request { method, path, value: val, .. } = request;
     Some(internalpb::LegacyRequest { id, method: method.name().into(), path, val })
@@ -139,7 +139,7 @@ fn lossy(bytes: &Bytes) -> Option<internalpb::LegacyRequest> {
 
 /// Decodes a log entry whose transaction is nested beyond prost's recursion limit, level by level. Returns `None` if
 /// the bytes are not a transaction request.
-fn deep(bytes: &Bytes) -> Option<Result<Request, Fault>> {
+fn decode_deep_txn(bytes: &Bytes) -> Option<Result<Request, Fault>> {
     let wire = internalpb::DeepRequest::decode(bytes.clone()).ok()?;
     // A bare request of the v2 API has its method in this field.
     let txn = wire.txn.filter(|_| wire.v2.is_none())?;

@@ -67,9 +67,9 @@ impl Framing {
         self.visit(chunk, |_, _| {})
     }
 
-    /// Consumes the next chunk like [`Self::pass`], and calls `on_piece` with each part of a message in it, without the
+    /// Consumes the next chunk like [`Self::pass`], and calls `on_part` with each part of a message in it, without the
     /// prefix. The callback's flag is `true` for the last part of a message.
-    pub fn visit(&mut self, mut chunk: &[u8], mut on_piece: impl FnMut(&[u8], bool)) -> Passed {
+    pub fn visit(&mut self, mut chunk: &[u8], mut on_part: impl FnMut(&[u8], bool)) -> Passed {
         let mut passed = Passed::default();
         while !chunk.is_empty() {
             let was_in_prefix = self.seen < PREFIX_BYTES;
@@ -88,7 +88,7 @@ impl Framing {
             }
             let (now, rest) = chunk.split_at(chunk.len().min(PREFIX_BYTES + length - self.seen));
             (self.seen, chunk) = ((self.seen + now.len()) % (PREFIX_BYTES + length), rest);
-            on_piece(now, self.seen == 0);
+            on_part(now, self.seen == 0);
             passed.messages += u64::from(self.seen == 0);
         }
         passed
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_prefix_is_found_in_any_pieces() {
+    fn last_prefix_is_found_at_any_chunk_size() {
         let bytes = b"\0\0\0\0\x03abc\0\0\0\0\0\0\0\0\0\x02d";
         for piece in 1..bytes.len() {
             let mut framing = Framing::default();
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_counted_however_they_are_cut() {
+    fn messages_are_counted_at_any_chunk_size() {
         let all = [0, 1, 4, 5, 300, 0, 0, 70_000].map(|bytes| framed(&vec![7; bytes])).concat();
         for size in [1, 2, 3, 7, 64, 100_000] {
             let mut framing = Framing::default();
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_is_not_whole_does_not_count() {
+    fn incomplete_message_is_not_counted() {
         let mut framing = Framing::default();
         assert_eq!(framing.pass(&framed(&[7; 10])[..14]).messages, 0);
         assert_eq!(framing.pass(&[7]).messages, 1);

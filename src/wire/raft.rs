@@ -433,7 +433,7 @@ fn body_from_wire(wire: raftpb::Message) -> Result<Body, WireError> {
             Ok(Body::Propose { payloads: payloads.collect::<Result<_, _>>()? })
         }
         T::MsgApp => {
-            let entries = following(at.index, wire.entries)?;
+            let entries = decode_consecutive(at.index, wire.entries)?;
             Ok(Body::Append { prev: at, entries, commit: index(wire.commit)? })
         }
         T::MsgAppResp if wire.reject => {
@@ -474,7 +474,7 @@ fn body_from_wire(wire: raftpb::Message) -> Result<Body, WireError> {
 }
 
 /// Decodes the entries of an append message, checking that their indexes follow `prev` without a gap.
-fn following(prev: Index, entries: Vec<raftpb::Entry>) -> Result<Vec<Entry>, WireError> {
+fn decode_consecutive(prev: Index, entries: Vec<raftpb::Entry>) -> Result<Vec<Entry>, WireError> {
     let mut expected = prev;
     let mut out = Vec::with_capacity(entries.len());
     for wire in entries {

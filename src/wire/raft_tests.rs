@@ -22,7 +22,7 @@ fn without_snapshot(bytes: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn etcds_messages_decode_and_come_out_the_same_but_for_the_empty_snapshot() {
+fn etcd_messages_round_trip_except_for_the_empty_snapshot() {
     let heartbeat = fixture("post-raft-body.bin");
     let message = decode_message(&heartbeat[..]).expect("a heartbeat");
     assert_eq!(
@@ -108,7 +108,7 @@ fn bodies() -> Vec<Body> {
 }
 
 #[test]
-fn every_message_comes_back() {
+fn every_message_type_round_trips() {
     for body in bodies() {
         let message = Message { from: NodeId(1), to: NodeId(2), term: Term(3), body };
         assert_eq!(decode_message(&encode_message(&message)[..]), Ok(message));
@@ -120,7 +120,7 @@ fn every_message_comes_back() {
 }
 
 #[test]
-fn what_raft_can_not_work_with_is_refused() {
+fn invalid_messages_and_entries_are_rejected() {
     let wire = |kind| raftpb::Message { r#type: kind, ..Default::default() };
     for local in [0, 1, 10, 11, 12, 19, 22] {
         assert_eq!(Message::try_from(wire(local)), Err(WireError::Local(local)));

@@ -40,7 +40,7 @@ pub(crate) struct Context {
     pub locks: u32,
     /// Whether the outermost lock that the fiber holds is exempt from injected pauses, so that releasing it must not
     /// pause the fiber.
-    pub is_passing: bool,
+    pub is_lock_exempt: bool,
     /// Whether the task is exempt from injected pauses because it was paused recently and needs time to catch up.
     pub spared: bool,
 }
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fibers_that_stop_inside_streams_keep_their_items() {
+    fn fibers_suspended_inside_streams_keep_their_items() {
         let mut fibers = [1, 2].map(|item| {
             Fiber::new(Context::default(), move || {
                 let items = async_stream::stream! {

@@ -38,7 +38,7 @@ mod tests {
     use super::caught;
 
     #[test]
-    fn a_panic_is_told_with_its_place() {
+    fn caught_panic_is_reported_with_its_source_location() {
         assert_eq!(caught(|| {}), None);
         let told = caught(|| panic!("two\nlines")).expect("it panics");
         assert!(told.starts_with("panic: panicked at ") && told.contains("panics.rs:"), "{told}");

@@ -40,7 +40,7 @@ use crate::{
 pub const ROOT: &str = "root";
 
 /// The request timeout of the clients that check the cluster's liveness.
-pub(crate) const PATIENCE: Micros = 7_000_000;
+pub(crate) const CHECK_TIMEOUT: Micros = 7_000_000;
 
 /// The gRPC metadata that a client sends with each request, as key-value pairs.
 pub(crate) type Metadata = &'static [(&'static str, &'static str)];
@@ -301,9 +301,9 @@ impl<H: Host> Client<H> {
     /// Sends a call to `member` with the client's current credentials, and records it in the history. It neither logs
     /// in nor retries.
     pub async fn call_once(&self, member: Address, call: Call) -> Outcome {
-        let noted = self.note_call(member, &call);
+        let noted = self.record_call(member, &call);
         let answer = self.within(self.exchange(member, call, self.shown().0)).await;
-        self.note_answer(noted, answer)
+        self.record_response(noted, answer)
     }
 
     /// Sends a request that must be rejected, without recording it in the history. Most oracles would treat it as a
@@ -322,7 +322,7 @@ impl<H: Host> Client<H> {
 
     /// Pipelines keep-alive requests for `leases` on one stream. The history records each renewal as a separate call.
     pub async fn renew_together(&self, member: Address, leases: &[i64]) {
-        let note = |&id| self.note_call(member, &pb::LeaseKeepAliveRequest { id }.into());
+        let note = |&id| self.record_call(member, &pb::LeaseKeepAliveRequest { id }.into());
         let noted: Vec<_> = leases.iter().map(note).collect();
         let proof = self.shown().0;
         let exchange = async {
@@ -341,13 +341,13 @@ impl<H: Host> Client<H> {
         let answers = self.within(exchange).await.map(|all| all.unwrap_or_else(|status| vec![Err(status)]));
         let mut answers = answers.into_iter().flatten();
         for noted in noted {
-            self.note_answer(noted, answers.next().map(|answer| answer.map(Reply::from)));
+            self.record_response(noted, answers.next().map(|answer| answer.map(Reply::from)));
         }
     }
 
     /// Records the start of a call in the history and the trace. Returns the call's index in the history and its method
     /// name.
-    pub(super) fn note_call(&self, member: Address, call: &Call) -> (u64, &'static str) {
+    pub(super) fn record_call(&self, member: Address, call: &Call) -> (u64, &'static str) {
         let world = &self.world;
         let (start, user) = (world.time(), self.shown().1);
         let place = world.record(|history| {
@@ -373,9 +373,9 @@ impl<H: Host> Client<H> {
         (place, call.name())
     }
 
-    /// Records the result of a call that [`Self::note_call`] began, and returns its outcome. `answer` is `None` after a
+    /// Records the result of a call that [`Self::record_call`] began, and returns its outcome. `answer` is `None` after a
     /// timeout.
-    pub(super) fn note_answer(
+    pub(super) fn record_response(
         &self,
         (place, name): (u64, &'static str),
         answer: Option<Result<Reply, Status>>,

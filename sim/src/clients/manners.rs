@@ -13,7 +13,7 @@ pub(crate) struct Manners {
     /// The lease ids that grants reuse. If this is empty, each grant has a unique id.
     pub leases: &'static [i64],
     /// The probability, per million, that a lease grant lets the member choose the id.
-    pub nameless: u32,
+    pub auto_ids: u32,
     /// The probability, per million, that a call is sent twice concurrently, and that a step is followed by a replay of
     /// any client's earlier request.
     pub repeats: u32,
@@ -36,7 +36,7 @@ impl Manners {
         let rate = |low, high| if rng.chance(650_000) { rng.log_between(low, high) as u32 } else { 0 };
         Self {
             leases: &FEW_LEASES[..*rng.pick(&[0, 1, 1, 2, 2, 3])],
-            nameless: rate(30_000, 200_000),
+            auto_ids: rate(30_000, 200_000),
             repeats: rate(20_000, 200_000),
             gives_up: rate(20_000, 300_000),
             same_value: rate(100_000, 900_000),

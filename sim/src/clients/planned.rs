@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kontiki::wire::etcdserverpb as pb;
 
 use super::{
-    client::{Client, PATIENCE},
+    client::{CHECK_TIMEOUT, Client},
     stream::{Reading, Wanted, keep_watching},
     worker::{Shared, Worker},
     workload::{Setup, Workload},
@@ -38,7 +38,7 @@ pub(crate) struct Witness;
 
 impl<H: Host> Workload<H> for Witness {
     fn start(&Setup { world, plan, settled_at, ends_at, .. }: &Setup<'_, H>) -> Option<Self> {
-        let client = Client::new(world.clone(), 0, PATIENCE).as_root();
+        let client = Client::new(world.clone(), 0, CHECK_TIMEOUT).as_root();
         let create = pb::WatchCreateRequest {
             key: vec![0].into(),
             range_end: vec![0].into(),

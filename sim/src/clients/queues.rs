@@ -25,7 +25,7 @@ use crate::{
 
 /// The request timeout of the lock check. It is shorter than the time that a call may take in the liveness phase, so
 /// that a timeout counts as the client's own cancellation.
-const PATIENCE: Micros = 4_900_000;
+const TIMEOUT: Micros = 4_900_000;
 
 /// The time within which a lock's queue must react to a release or a cancellation.
 const MOVES_WITHIN: Micros = 3_500_000;
@@ -34,7 +34,7 @@ const MOVES_WITHIN: Micros = 3_500_000;
 const SHARED_STAYS: Micros = 4_000_000;
 
 /// The minimum interval between two reads that check whether a waiter's key still exists.
-const LOOK_EVERY: Micros = 50_000;
+const POLL_INTERVAL: Micros = 50_000;
 
 /// How many times the lock or election is passed between the two leases.
 const TURNS: usize = 3;
@@ -50,7 +50,7 @@ pub(crate) async fn pass_turns<H: Host>(world: &World<H>, seed: u64, serve: &[Ad
         return;
     }
     // Lock calls don't retry after a login, so use a certificate, which does not expire.
-    let client = Client::new(world.clone(), 940, PATIENCE).certified(true).as_root();
+    let client = Client::new(world.clone(), 940, TIMEOUT).certified(true).as_root();
     let member = *rng.pick(serve);
     let mut leases = Vec::new();
     for _ in 0..2 {
@@ -110,7 +110,7 @@ impl<H: Host> Queue<'_, H> {
     /// removed. Returns the violation, if any. Other failures of calls are left to the liveness oracle.
     async fn pass(&self, (mut holder, mut waiter): (i64, i64)) -> Option<String> {
         let (host, began) = (&self.world.host, self.world.host.now());
-        self.wait(holder, PATIENCE).await.reply()?;
+        self.wait(holder, TIMEOUT).await.reply()?;
         // Time the release to fall while the waiter joins the queue, reads it, or begins to watch.
         let commit = host.now() - began;
         self.world.probe.count("turns passed in a healthy cluster");
@@ -123,10 +123,10 @@ impl<H: Host> Queue<'_, H> {
                     .reply()
                     .map(|_| host.now())
             };
-            let (outcome, released) = join(self.wait(waiter, PATIENCE), release).await;
+            let (outcome, released) = join(self.wait(waiter, TIMEOUT), release).await;
             if outcome.reply().is_none() {
                 let waited = outcome == Outcome::Unknown(Outcome::NO_ANSWER.into());
-                let is_late = waited && released? + MOVES_WITHIN < asked + PATIENCE;
+                let is_late = waited && released? + MOVES_WITHIN < asked + TIMEOUT;
                 return (is_late && !self.may_miss_its_entry(self.member, joined, self.world.time())).then(
                     || format!("locks/woken: lease {waiter:x} still waits long after the holder let go"),
                 );
@@ -149,7 +149,7 @@ impl<H: Host> Queue<'_, H> {
             pb::RangeRequest { key: key_of(&self.name, waiter), ..Default::default() },
         );
         loop {
-            host.sleep(2 * commit + LOOK_EVERY).await;
+            host.sleep(2 * commit + POLL_INTERVAL).await;
             let (late, now) = (host.now() > due, self.world.time());
             match self.client.call(self.member, get.clone()).await {
                 Outcome::Ok(Reply::Range(found)) if found.count > 0 && late => {

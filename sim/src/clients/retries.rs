@@ -30,9 +30,9 @@ impl<H: Host> Worker<H> {
                 return;
             }
             self.world.probe.count("call abandoned and repeated");
-            let delay = if self.rng.chance(300_000) { self.moment() } else { 0 };
-            let (abandoned, noticed) = (self.moment(), 4 * self.moment());
-            self.beside(delay, call(self.client.patient(abandoned + noticed), self.member));
+            let delay = if self.rng.chance(300_000) { self.random_delay() } else { 0 };
+            let (abandoned, noticed) = (self.random_delay(), 4 * self.random_delay());
+            self.spawn_after(delay, call(self.client.patient(abandoned + noticed), self.member));
             self.world.host.sleep(abandoned).await;
             let mut others = self.world.addresses();
             others.retain(|other| *other != self.member);

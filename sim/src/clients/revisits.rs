@@ -35,7 +35,7 @@ use crate::{
 const FIRST_CLIENT: u32 = 200_000;
 
 const TIMEOUT: Micros = 500_000;
-const LOOK_EVERY: Micros = 50_000;
+const POLL_INTERVAL: Micros = 50_000;
 
 /// How long the final round of repeated calls waits for all members to have a leader.
 const READY_WITHIN: Micros = 2_000_000;
@@ -92,7 +92,7 @@ impl<H: Host> Workload<H> for Revisits<H> {
         let (world, due) = (&self.world, self.world.host.now() + READY_WITHIN);
         let is_ready = |member| world.handle(member).is_some_and(|handle| handle.leader().borrow().is_some());
         while world.host.now() < due && !world.living().into_iter().all(is_ready) {
-            world.host.sleep(LOOK_EVERY).await;
+            world.host.sleep(POLL_INTERVAL).await;
         }
         join_all((0..LAST).map(|_| self.revisit(world.living()))).await;
     }
@@ -105,7 +105,7 @@ impl<H: Host> Revisits<H> {
             let installed = tokio::select! {
                 biased;
                 member = world.moments.next(Moment::Installs, 0) => member.ok(),
-                () = world.host.sleep(LOOK_EVERY) => None,
+                () = world.host.sleep(POLL_INTERVAL) => None,
             };
             let started: Vec<Address> =
                 world.record(|history| history.ups.iter().skip(seen).map(|up| up.member).collect());

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The first client number for the clients that keep using one auth token and never log in again.
-const STUBBORN: u32 = 100_000;
+const STALE_TOKEN_CLIENTS: u32 = 100_000;
 
 /// The number of requests that a client sends with an auth token that may have been invalidated.
 const TOKEN_USES: usize = 6;
@@ -32,20 +32,24 @@ const RECENT: u64 = 4;
 
 impl<H: Host> Worker<H> {
     /// Returns a random duration between 100 µs, far less than a commit takes, and one election timeout.
-    pub(super) fn moment(&self) -> Micros {
+    pub(super) fn random_delay(&self) -> Micros {
         let knobs = &self.world.knobs;
         self.rng.log_between(100, knobs.election())
     }
 
     /// Returns a client for one call, with the timeout `patience`. At the rate `gives_up` it gets a random timeout
     /// instead, which may expire before a response can arrive.
-    pub(super) fn fickle(&self, patience: Micros) -> Client<H> {
-        self.client.patient(if self.rng.chance(self.manners.gives_up) { self.moment() } else { patience })
+    pub(super) fn maybe_impatient(&self, patience: Micros) -> Client<H> {
+        self.client.patient(if self.rng.chance(self.manners.gives_up) {
+            self.random_delay()
+        } else {
+            patience
+        })
     }
 
     /// Spawns `work` to run after the delay `wait`, concurrently with the worker's steps. It is skipped if the fault
     /// phase has ended by then.
-    pub(super) fn beside(&self, wait: Micros, work: impl Future<Output: Send> + Send + 'static) {
+    pub(super) fn spawn_after(&self, wait: Micros, work: impl Future<Output: Send> + Send + 'static) {
         let (host, until) = (self.world.host.clone(), self.until);
         let later = async move {
             host.sleep(wait).await;
@@ -58,9 +62,9 @@ impl<H: Host> Worker<H> {
 
     /// Sends `call` to a random member in the background, after the delay `wait`.
     pub(super) fn send(&self, wait: Micros, call: impl Into<Call>) {
-        let (client, call) = (self.fickle(self.client.patience), call.into());
+        let (client, call) = (self.maybe_impatient(self.client.patience), call.into());
         let member = self.world.anywhere(&self.rng).unwrap_or(self.member);
-        self.beside(wait, async move { client.call(member, call).await });
+        self.spawn_after(wait, async move { client.call(member, call).await });
     }
 
     fn one_of<T: Clone>(&self, all: &[T]) -> Option<T> {
@@ -74,7 +78,7 @@ impl<H: Host> Worker<H> {
         if self.manners.repeats > 0 && !matches!(call, Call::Range(_)) {
             lock(&self.shared.requests).push(call.clone());
             if self.rng.chance(self.manners.repeats) {
-                self.send(self.moment() / 16, call.clone());
+                self.send(self.random_delay() / 16, call.clone());
             }
         }
     }
@@ -97,7 +101,7 @@ impl<H: Host> Worker<H> {
         if self.rng.chance(self.manners.meddles.saturating_mul(3)) {
             let key = key_of(name, lease);
             let rev = lock(&self.shared.places).iter().rfind(|old| old.key == key).map_or(0, |old| old.rev);
-            self.meddle(self.moment() / 4, LeaderKey { name: name.clone(), key, rev, lease });
+            self.meddle(self.random_delay() / 4, LeaderKey { name: name.clone(), key, rev, lease });
         }
     }
 
@@ -105,18 +109,19 @@ impl<H: Host> Worker<H> {
     /// by then: proclaim, resign, delete, put, or join the queue again.
     fn meddle(&self, wait: Micros, place: LeaderKey) {
         self.world.probe.count("use of an old place in a queue");
-        let (client, member, key) = (self.fickle(self.client.patience), self.member, place.key.clone());
+        let (client, member, key) =
+            (self.maybe_impatient(self.client.patience), self.member, place.key.clone());
         let value = Bytes::from(format!("{} meddles", client.number));
         match self.rng.below(10) {
-            0 | 1 => self.beside(wait, async move { proclaim(&client, member, place, value).await }),
-            2 | 3 => self.beside(wait, async move { resign(&client, member, place).await }),
+            0 | 1 => self.spawn_after(wait, async move { proclaim(&client, member, place, value).await }),
+            2 | 3 => self.spawn_after(wait, async move { resign(&client, member, place).await }),
             4 => self.send(wait, pb::DeleteRangeRequest { key, ..Default::default() }),
             5 => self
                 .send(wait, pb::PutRequest { key, value, lease: self.shared.lease(0), ..Default::default() }),
             // Queue again with the same lease, either while its key still exists or after unlocking it.
             kind => {
-                let patience = self.moment() * 2;
-                self.beside(wait, async move {
+                let patience = self.random_delay() * 2;
+                self.spawn_after(wait, async move {
                     if kind < 8 {
                         unlock(&client, member, key).await;
                     }
@@ -139,7 +144,7 @@ impl<H: Host> Worker<H> {
         if ttl.is_some() && self.rng.chance(700_000) {
             self.send(wait, pb::LeaseRevokeRequest { id });
         }
-        for within in [self.world.knobs.link.delay.1, self.moment()] {
+        for within in [self.world.knobs.link.delay.1, self.random_delay()] {
             let ttl = self.rng.log_between(1, (self.until / 2_000_000).clamp(2, 12)) as i64;
             self.send(wait + self.rng.below(within), pb::LeaseGrantRequest { id, ttl });
         }
@@ -171,12 +176,13 @@ impl<H: Host> Worker<H> {
             _ => return Vec::new(),
         };
         self.keep_a_token(user_name(user));
-        self.world.host.sleep(self.moment() / 8).await;
+        self.world.host.sleep(self.random_delay() / 8).await;
         again
     }
 
     fn keep_a_token(&self, user: String) {
-        let client = self.client.other(STUBBORN + self.world.probe.turn("token kept through a change"));
+        let client =
+            self.client.other(STALE_TOKEN_CLIENTS + self.world.probe.turn("token kept through a change"));
         client.become_user(Some(user));
         let anywhere = || self.world.anywhere(&self.rng).unwrap_or(self.member);
         let draw = |_| {
@@ -194,7 +200,7 @@ impl<H: Host> Worker<H> {
         };
         let (uses, member): (Vec<_>, _) = ((0..TOKEN_USES).map(draw).collect(), anywhere());
         let (host, until) = (self.world.host.clone(), self.until);
-        self.beside(0, async move {
+        self.spawn_after(0, async move {
             if !client.log_in(member).await {
                 return;
             }

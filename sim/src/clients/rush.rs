@@ -68,7 +68,7 @@ pub async fn rush<H: Host>(world: World<H>, rng: Rng, Rush { hit, looks, leases,
             _ if looks && elsewhere && rng.chance(400_000) => {
                 let write =
                     pb::PutRequest { key: keys[0].clone(), value: value.into(), ..Default::default() };
-                look(&world, (client, member, write), (clients[0].clone(), hit));
+                write_then_read(&world, (client, member, write), (clients[0].clone(), hit));
                 continue;
             }
             _ if leases && rng.chance(600_000) => pb::LeaseKeepAliveRequest { id: lease.0 }.into(),
@@ -80,7 +80,7 @@ pub async fn rush<H: Host>(world: World<H>, rng: Rng, Rush { hit, looks, leases,
 
 /// Spawns a task that sends a put to one member and, as soon as it is acknowledged, reads the key from another member
 /// with a second client.
-fn look<H: Host>(
+fn write_then_read<H: Host>(
     world: &World<H>,
     (writer, at, write): (Client<H>, Address, pb::PutRequest),
     (reader, there): (Client<H>, Address),

@@ -44,7 +44,7 @@ const LOCK_TRIES_MAX: usize = 20;
 const LOCK_PAUSE: Micros = 200_000;
 
 /// The timeout of a `Lock` or `Campaign` call.
-const TURN_PATIENCE: Micros = 20_000_000;
+const LOCK_TIMEOUT: Micros = 20_000_000;
 
 /// The TTL, in seconds, of the lease that a member grants for a `Lock` or `Campaign` call without one.
 pub(super) const SESSION_TTL: i64 = 60;
@@ -241,7 +241,7 @@ impl<H: Host> Worker<H> {
         .await;
         for _ in 0..2 {
             let outcome =
-                queue_for(&self.fickle(TURN_PATIENCE), self.member, name.clone(), lease, again).await;
+                queue_for(&self.maybe_impatient(LOCK_TIMEOUT), self.member, name.clone(), lease, again).await;
             match outcome {
                 Outcome::Ok(Reply::Lock(reply)) => {
                     return Some(LeaderKey { name, key: reply.key, rev: 0, lease });
@@ -327,7 +327,7 @@ impl<H: Host> Worker<H> {
     /// Spawns a task that grants leases, attaches keys to them, renews them for a while, and then revokes them or lets
     /// them expire.
     pub(crate) fn hold_leases(&self, step: &SessionsStep) {
-        let life = Life {
+        let holder = LeaseHolder {
             world: self.world.clone(),
             client: self.client.clone(),
             rng: self.rng.clone(),
@@ -336,7 +336,7 @@ impl<H: Host> Worker<H> {
             until: self.until,
             step: step.clone(),
         };
-        self.world.host.spawn(Process::WORLD, Box::pin(life.live()));
+        self.world.host.spawn(Process::WORLD, Box::pin(holder.run()));
     }
 
     /// Takes a lock with the recipe of etcd's client library: each contender puts a leased key under the lock's prefix,
@@ -438,7 +438,7 @@ impl<H: Host> Worker<H> {
 
 /// The state of the task that executes one `SessionsStep`: it grants some leases, renews them, and revokes them or lets
 /// them expire.
-struct Life<H: Host> {
+struct LeaseHolder<H: Host> {
     world: World<H>,
     client: Client<H>,
     rng: Rng,
@@ -449,7 +449,7 @@ struct Life<H: Host> {
     step: SessionsStep,
 }
 
-impl<H: Host> Life<H> {
+impl<H: Host> LeaseHolder<H> {
     async fn call(&mut self, call: impl Into<Call>) -> Outcome {
         let outcome = self.client.call(self.member, call).await;
         if outcome.is_unknown() {
@@ -462,7 +462,7 @@ impl<H: Host> Life<H> {
         self.world.host.now() >= self.until
     }
 
-    async fn live(mut self) {
+    async fn run(mut self) {
         let mut leases = Vec::new();
         for number in 0..self.step.count {
             let id = self.ids.get(usize::from(number)).copied().unwrap_or(0);
@@ -522,7 +522,7 @@ impl<H: Host> Life<H> {
     }
 }
 
-impl<H: Host> Life<H> {
+impl<H: Host> LeaseHolder<H> {
     /// Sends many keep-alives to random members for leases that may have expired, without waiting for responses. This
     /// aims at the short window between a lease's expiry and its revocation.
     async fn renew_late(&self, leases: &[i64]) {

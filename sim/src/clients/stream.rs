@@ -23,13 +23,13 @@ use crate::{
 };
 
 /// How long a client takes to detect that its watch stream is broken, after a lost message or a cut link.
-const BREAK: Micros = 1_000_000;
+const BREAK_TIMEOUT: Micros = 1_000_000;
 
 /// The maximum number of responses that a member may buffer for one watch stream.
 const RESPONSES_MAX: usize = 8;
 
 /// The maximum number of responses of one watch stream that may be in flight on the network.
-const COMING_MAX: usize = 8;
+const IN_FLIGHT_MAX: usize = 8;
 
 /// The number of unanswered progress requests at which a client slows down to one per `BACKOFF`. A stream's requests
 /// are served in order, so its other requests would otherwise wait behind an unbounded backlog.
@@ -72,13 +72,13 @@ enum Phase {
     /// The watch's create request is to be sent at this time.
     Due(Micros),
     /// The create request has been sent, but not answered. Holds the watch's index in the history.
-    Asked(u64),
+    Requested(u64),
     /// The watch is active. Holds its index in the history, its watch id, and the time at which the client will cancel
     /// it, if any.
     Live(u64, i64, Option<Micros>),
     /// The client has sent a cancel request, and awaits the confirmation. Holds the watch's index in the history and
     /// its watch id.
-    Leaving(u64, i64),
+    Canceling(u64, i64),
     /// The watch was canceled or rejected, and will not be resumed.
     Done,
 }
@@ -113,7 +113,7 @@ impl Wanted {
     /// Returns the watch's index in `History::watches`, or `None` if it is not on the current stream.
     const fn log(&self) -> Option<u64> {
         match self.phase {
-            Phase::Asked(log) | Phase::Live(log, ..) | Phase::Leaving(log, _) => Some(log),
+            Phase::Requested(log) | Phase::Live(log, ..) | Phase::Canceling(log, _) => Some(log),
             Phase::Due(_) | Phase::Done => None,
         }
     }
@@ -212,7 +212,7 @@ impl<'a, H: Host> Stream<'a, H> {
         let world = self.world;
         match world.net.passage(CLIENTS, self.member) {
             Some(delay) => world.net.travel(delay).await,
-            None => return world.host.sleep(BREAK).await,
+            None => return world.host.sleep(BREAK_TIMEOUT).await,
         }
         let Some((process, api)) = world.api(self.member) else { return };
         let (requests, asked) = mpsc::unbounded_channel();
@@ -222,7 +222,7 @@ impl<'a, H: Host> Stream<'a, H> {
         let mut coming: VecDeque<(Micros, Micros, pb::WatchResponse)> = VecDeque::new();
         let mut ended = false;
         let mut ask_next = world.host.now() + reading.ask_progress;
-        let mut ping_next = world.host.now() + BREAK;
+        let mut ping_next = world.host.now() + BREAK_TIMEOUT;
         while !(ended && coming.is_empty()) {
             let now = world.host.now();
             while let Some(request) = self.due(now) {
@@ -242,14 +242,14 @@ impl<'a, H: Host> Stream<'a, H> {
             let sent = tokio::select! {
                 biased;
                 () = world.host.sleep_until(first), if !coming.is_empty() => None,
-                sent = answered.recv(), if !ended && coming.len() < COMING_MAX => Some(sent),
+                sent = answered.recv(), if !ended && coming.len() < IN_FLIGHT_MAX => Some(sent),
                 () = waiting, if wake.is_some() => continue,
                 // Like gRPC's keepalive pings, give up a connection whose link is cut.
                 () = world.host.sleep_until(ping_next) => {
                     if world.net.link(CLIENTS, self.member).cut || world.net.link(self.member, CLIENTS).cut {
                         return;
                     }
-                    ping_next += BREAK;
+                    ping_next += BREAK_TIMEOUT;
                     continue;
                 }
             };
@@ -260,7 +260,7 @@ impl<'a, H: Host> Stream<'a, H> {
                 };
                 // A stream never skips a response, so a lost message breaks the connection.
                 let Some(delay) = world.net.passage(self.member, CLIENTS) else {
-                    return world.host.sleep(BREAK).await;
+                    return world.host.sleep(BREAK_TIMEOUT).await;
                 };
                 // A response never arrives before an earlier one.
                 let behind = coming.back().map_or(0, |(sent, at, _)| world.net.due(*sent, *at));
@@ -269,7 +269,7 @@ impl<'a, H: Host> Stream<'a, H> {
                 continue;
             }
             let Some((.., response)) = coming.pop_front() else { continue };
-            self.hear(response);
+            self.receive(response);
             let over = self.wanted.iter().all(|one| one.phase == Phase::Done);
             if over || self.asks_who {
                 return;
@@ -288,7 +288,7 @@ impl<'a, H: Host> Stream<'a, H> {
         let leaving = |one: &Wanted| matches!(one.phase, Phase::Live(_, _, Some(at)) if at <= now);
         if let Some(one) = self.wanted.iter_mut().find(|one| leaving(one)) {
             let Phase::Live(log, watch_id, _) = one.phase else { return None };
-            one.phase = Phase::Leaving(log, watch_id);
+            one.phase = Phase::Canceling(log, watch_id);
             let mut successors = std::mem::take(&mut one.successors);
             if let Some(mut next) = successors.pop() {
                 (next.create.watch_id, next.phase) = (watch_id, Phase::Due(now + next.wait));
@@ -303,22 +303,22 @@ impl<'a, H: Host> Stream<'a, H> {
             });
             return Some(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
         }
-        if self.wanted.iter().any(|one| matches!(one.phase, Phase::Asked(_))) {
+        if self.wanted.iter().any(|one| matches!(one.phase, Phase::Requested(_))) {
             return None;
         }
         let place = self.wanted.iter().position(|one| matches!(one.phase, Phase::Due(at) if at <= now))?;
         let log = self.note(place);
-        self.wanted[place].phase = Phase::Asked(log);
+        self.wanted[place].phase = Phase::Requested(log);
         Some(RequestUnion::CreateRequest(self.wanted[place].create.clone()))
     }
 
     /// Returns the time at which the next create or cancel request is due, if any is scheduled.
     fn next_due(&self) -> Option<Micros> {
-        let asking = self.wanted.iter().any(|one| matches!(one.phase, Phase::Asked(_)));
+        let asking = self.wanted.iter().any(|one| matches!(one.phase, Phase::Requested(_)));
         let at = |one: &Wanted| match one.phase {
             Phase::Due(at) if !asking => Some(at),
             Phase::Live(_, _, cancel) => cancel,
-            Phase::Due(_) | Phase::Asked(_) | Phase::Leaving(..) | Phase::Done => None,
+            Phase::Due(_) | Phase::Requested(_) | Phase::Canceling(..) | Phase::Done => None,
         };
         self.wanted.iter().filter_map(at).min()
     }
@@ -361,7 +361,7 @@ impl<'a, H: Host> Stream<'a, H> {
         });
     }
 
-    fn hear(&mut self, response: pb::WatchResponse) {
+    fn receive(&mut self, response: pb::WatchResponse) {
         let world = self.world;
         world.probe.fold(&prost::Message::encode_to_vec(&response));
         world.probe.watch(&response);
@@ -377,7 +377,7 @@ impl<'a, H: Host> Stream<'a, H> {
                     self.member, self.client.number
                 )),
             }
-            let live = |one: &&Wanted| matches!(one.phase, Phase::Live(..) | Phase::Leaving(..));
+            let live = |one: &&Wanted| matches!(one.phase, Phase::Live(..) | Phase::Canceling(..));
             self.wanted.iter().filter(live).filter_map(Wanted::log).collect()
         } else {
             let known = self.ids.get(&response.watch_id).copied();
@@ -415,14 +415,14 @@ impl<'a, H: Host> Stream<'a, H> {
     /// index of that watch, or nothing if none was outstanding.
     fn created(&mut self, response: &pb::WatchResponse) -> Vec<u64> {
         let now = self.world.host.now();
-        let Some(one) = self.wanted.iter_mut().find(|one| matches!(one.phase, Phase::Asked(_))) else {
+        let Some(one) = self.wanted.iter_mut().find(|one| matches!(one.phase, Phase::Requested(_))) else {
             self.world.fail(format!(
                 "watch/stray: member {} created a watch for client {}, which had not requested one",
                 self.member, self.client.number
             ));
             return Vec::new();
         };
-        let Phase::Asked(log) = one.phase else { return Vec::new() };
+        let Phase::Requested(log) = one.phase else { return Vec::new() };
         if response.canceled {
             one.phase = Phase::Done;
             if asks_who(&response.cancel_reason) && self.client.is_somebody() {
@@ -442,11 +442,11 @@ impl<'a, H: Host> Stream<'a, H> {
     fn canceled(&mut self, response: &pb::WatchResponse) {
         let now = self.world.host.now();
         let ours = |one: &&mut Wanted| match one.phase {
-            Phase::Live(_, id, _) | Phase::Leaving(_, id) => id == response.watch_id,
-            Phase::Due(_) | Phase::Asked(_) | Phase::Done => false,
+            Phase::Live(_, id, _) | Phase::Canceling(_, id) => id == response.watch_id,
+            Phase::Due(_) | Phase::Requested(_) | Phase::Done => false,
         };
         let Some(one) = self.wanted.iter_mut().find(ours) else { return };
-        let left = matches!(one.phase, Phase::Leaving(..));
+        let left = matches!(one.phase, Phase::Canceling(..));
         one.phase = Phase::Done;
         if !left && one.again && response.compact_revision > 0 {
             one.create.start_revision = response.compact_revision;
@@ -469,11 +469,11 @@ impl<'a, H: Host> Stream<'a, H> {
         });
         for one in self.wanted.iter_mut() {
             match one.phase {
-                Phase::Asked(log) | Phase::Live(log, ..) => {
+                Phase::Requested(log) | Phase::Live(log, ..) => {
                     one.before = Some(log);
                     one.phase = Phase::Due(now);
                 }
-                Phase::Leaving(..) => one.phase = Phase::Done,
+                Phase::Canceling(..) => one.phase = Phase::Done,
                 Phase::Due(_) | Phase::Done => {}
             }
         }
@@ -522,26 +522,26 @@ mod tests {
     }
 
     #[test]
-    fn what_is_heard_is_of_a_watch_that_was_asked_for() {
+    fn response_for_an_unrequested_watch_fails_the_run() {
         let created = pb::WatchResponse { created: true, ..about(7) };
         let right = failures(|stream| {
             assert!(stream.due(0).is_some());
-            stream.hear(created.clone());
-            stream.hear(about(7));
+            stream.receive(created.clone());
+            stream.receive(about(7));
             stream.ask_progress();
-            stream.hear(about(-1));
+            stream.receive(about(-1));
         });
         assert!(right.is_empty(), "{right:?}");
         let unknown = failures(|stream| {
             assert!(stream.due(0).is_some());
-            stream.hear(created.clone());
-            stream.hear(about(8));
+            stream.receive(created.clone());
+            stream.receive(about(8));
         });
         assert_eq!(
             unknown,
             ["watch/stray: client 5 received a response for unknown watch 8 on a stream of member 3"]
         );
-        let unasked = failures(|stream| stream.hear(created.clone()));
+        let unasked = failures(|stream| stream.receive(created.clone()));
         assert_eq!(
             unasked,
             ["watch/stray: member 3 created a watch for client 5, which had not requested one"]

@@ -47,14 +47,14 @@ const FIRST_CLIENT: u32 = 800;
 /// The minimum and maximum pause between two calls of a v2 client. The pauses are long enough that all events fit into
 /// the v2 store's event history.
 const PAUSE: (Micros, Micros) = (20_000, 800_000);
-const PATIENCE: Micros = 3_000_000;
+const TIMEOUT: Micros = 3_000_000;
 /// The interval between reads of the v2 store in the liveness phase. After `READ_FOR`, the store is emptied.
 const READ_EVERY: Micros = 500_000;
 const READ_FOR: Micros = 15_000_000;
 /// The factor by which the clients' pauses and `READ_FOR` are shortened in a run with [`Extra::V2`].
-const HASTE: Micros = 12;
+const SPEEDUP: Micros = 12;
 /// How long after the fault phase the v2 history is checked in a run with `Extra::V2`, which ends early.
-const JUDGED_AFTER: Micros = 6_000_000;
+const CHECKED_AFTER: Micros = 6_000_000;
 
 /// Returns whether the run of `seed` has v2 clients. Runs without them show that an unused v2 store stays idle.
 pub(crate) fn are_in<H: Host>(world: &World<H>, seed: u64) -> bool {
@@ -69,7 +69,7 @@ pub(crate) struct V2Clients<H: Host>(World<H>, Micros);
 impl<H: Host> Workload<H> for V2Clients<H> {
     fn start(&Setup { world, plan, settled_at, .. }: &Setup<'_, H>) -> Option<Self> {
         are_in(world, plan.seed).then_some(())?;
-        let early = plan.calm_from + JUDGED_AFTER;
+        let early = plan.calm_from + CHECKED_AFTER;
         let end = if world.has(Extra::V2) { early } else { settled_at };
         world.host.spawn(Process::WORLD, Box::pin(run(world.clone(), plan.clone(), end)));
         Some(Self(world.clone(), early))
@@ -83,12 +83,12 @@ impl<H: Host> Workload<H> for V2Clients<H> {
 /// Runs the v2 clients until `end`, and then fails the run for each violation that the v2 oracle finds in their
 /// history.
 async fn run<H: Host>(world: World<H>, plan: Plan, end: Micros) {
-    let jumps = plan.faults.iter().map(|fault| match *fault.what.sprung() {
+    let jumps = plan.faults.iter().map(|fault| match *fault.what.inner_fault() {
         Fault::WallJump { by_ms, .. } => by_ms.max(0),
         _ => 0,
     });
-    let haste = if world.has(Extra::V2) { HASTE } else { 1 };
-    let clients = Clients { world, plan: &plan, haste, ahead_ms: jumps.sum(), ops: Arc::default() };
+    let speedup = if world.has(Extra::V2) { SPEEDUP } else { 1 };
+    let clients = Clients { world, plan: &plan, speedup, ahead_ms: jumps.sum(), ops: Arc::default() };
     let work = async {
         join_all((0..CLIENTS).map(|number| clients.work(number))).await;
         if clients.world.has(Extra::V2) {
@@ -109,8 +109,8 @@ async fn run<H: Host>(world: World<H>, plan: Plan, end: Micros) {
 struct Clients<'a, H: Host> {
     world: World<H>,
     plan: &'a Plan,
-    /// The divisor for the clients' pauses: [`HASTE`] in a run with `Extra::V2`, otherwise 1.
-    haste: Micros,
+    /// The divisor for the clients' pauses: [`SPEEDUP`] in a run with `Extra::V2`, otherwise 1.
+    speedup: Micros,
     /// An upper bound, in milliseconds, on how far the plan's clock jumps can set a member's wall clock ahead.
     ahead_ms: i64,
     ops: Arc<Mutex<Vec<V2Op>>>,
@@ -121,7 +121,7 @@ impl<H: Host> Clients<'_, H> {
         let rng = Rng::of(self.plan.seed, &format!("v2 client {number}"));
         let mut last = None;
         for step in 0.. {
-            self.world.host.sleep(rng.log_between(PAUSE.0, PAUSE.1) / self.haste).await;
+            self.world.host.sleep(rng.log_between(PAUSE.0, PAUSE.1) / self.speedup).await;
             if self.world.host.now() >= self.plan.calm_from {
                 return;
             }
@@ -294,7 +294,7 @@ impl<H: Host> Clients<'_, H> {
         let rng = Rng::of(self.plan.seed, "v2 reader");
         let mut read = Request::new(Method::Get, TOP);
         (read.recursive, read.hidden) = (true, self.world.has(Extra::EveryOption));
-        while self.world.host.now() < self.plan.calm_from + READ_FOR / self.haste {
+        while self.world.host.now() < self.plan.calm_from + READ_FOR / self.speedup {
             for quorum in [true, false] {
                 read.quorum = quorum;
                 self.call(0, &rng, read.clone()).await;
@@ -324,7 +324,7 @@ impl<H: Host> Clients<'_, H> {
         let wall_min = (world.host.now() > self.plan.calm_from).then(|| self.slowest_wall()).flatten();
         let trace = |text: String| probe::Event::Watch { client, text: format!("v2 at {member}: {text}") };
         world.probe.event(|| trace(format!("{request:?}")));
-        let sender = Client::new(world.clone(), client, PATIENCE);
+        let sender = Client::new(world.clone(), client, TIMEOUT);
         let rpc = Rpc::with_options(|| Options::of_v2(&request));
         let served = sender.in_member(member, |handle| serve(world.host.clone(), handle, request));
         let Served { result, start_index, further } = served.await.flatten()?;
@@ -365,7 +365,7 @@ async fn serve<H: Host>(host: H, handle: SimHandle<H>, request: Request) -> Opti
                 let first = watch.events.next().await?;
                 start_index = Some(watch.start_index);
                 if is_stream {
-                    further = watch.events.take_until(host.sleep(PATIENCE / 3)).collect().await;
+                    further = watch.events.take_until(host.sleep(TIMEOUT / 3)).collect().await;
                 }
                 Ok(first)
             }

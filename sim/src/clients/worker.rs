@@ -156,7 +156,7 @@ impl<H: Host> Worker<H> {
 
     async fn grant(&mut self, slot: u8, ttl: i64) {
         let few = self.manners.leases;
-        let id = match self.rng.chance(self.manners.nameless) {
+        let id = match self.rng.chance(self.manners.auto_ids) {
             true => 0,
             false => self.shared.next_lease(slot, few.get(usize::from(slot) % few.len().max(1)).copied()),
         };
@@ -177,7 +177,7 @@ impl<H: Host> Worker<H> {
         if let Call::LeaseRevoke(request) = &call {
             self.grant_again(request.id, None);
         }
-        let outcome = self.fickle(self.client.patience).call(self.member, call).await;
+        let outcome = self.maybe_impatient(self.client.patience).call(self.member, call).await;
         match &outcome {
             Outcome::Ok(reply) => {
                 self.seen = self.seen.max(reply.header().map_or(0, |header| header.revision));
@@ -273,8 +273,8 @@ impl<H: Host> Worker<H> {
     /// Spawns a task that runs the watches of `step` on one stream. If the stream breaks, the task resumes them on a
     /// random member.
     fn watch(&self, step: &StreamStep) {
-        let wanted = step.watches.iter().map(|watch| self.rudely(step, self.wanted(watch))).collect();
-        let span = self.rng.chance(self.manners.gives_up).then(|| self.moment()).or(step.span_micros);
+        let wanted = step.watches.iter().map(|watch| self.with_shared_id(step, self.wanted(watch))).collect();
+        let span = self.rng.chance(self.manners.gives_up).then(|| self.random_delay()).or(step.span_micros);
         let reading = Reading {
             // Without a duration, the stream stays open until the run ends.
             until: span.map_or(Micros::MAX, |span| self.world.host.now() + span),
@@ -289,20 +289,20 @@ impl<H: Host> Worker<H> {
 
     /// Sometimes makes a watch misbehave: it requests a watch id that may be in use, and may soon be canceled so that
     /// other watches on the stream reuse its id.
-    fn rudely(&self, stream: &StreamStep, wanted: Wanted) -> Wanted {
+    fn with_shared_id(&self, stream: &StreamStep, wanted: Wanted) -> Wanted {
         if !self.rng.chance(self.manners.watch_ids) {
             return wanted;
         }
         let successor = |_| {
-            let gap = if self.rng.chance(600_000) { 1 } else { self.moment() };
+            let gap = if self.rng.chance(600_000) { 1 } else { self.random_delay() };
             self.wanted(&WatchStep {
                 wait: gap,
-                cancel: Some(self.moment()),
+                cancel: Some(self.random_delay()),
                 ..self.rng.pick(&stream.watches).clone()
             })
         };
         let successors = (0..self.rng.below(3)).map(successor).collect();
-        wanted.sharing(self.rng.below(3) as i64, self.moment(), successors)
+        wanted.sharing(self.rng.below(3) as i64, self.random_delay(), successors)
     }
 
     fn wanted(&self, step: &WatchStep) -> Wanted {

@@ -60,10 +60,10 @@ pub type OnBatch = Arc<dyn Fn(Change) + Send + Sync>;
 
 /// A callback that is invoked after a backend has written a batch, with the backend, the batch and the resulting
 /// applied index.
-type Took = Arc<dyn Fn(&MemBackend, &Batch, u64) + Send + Sync>;
+type OnApplied = Arc<dyn Fn(&MemBackend, &Batch, u64) + Send + Sync>;
 
 /// A callback that receives the applied index before and after a batch, and the batch's writes.
-pub(super) type Wrote = Arc<dyn Fn((u64, u64), &[Write]) + Send + Sync>;
+pub(super) type OnWrites = Arc<dyn Fn((u64, u64), &[Write]) + Send + Sync>;
 
 /// What a member's backend needs in a run with a continuous backup: the member's archive, and the callbacks that keep
 /// the backup oracles informed.
@@ -71,7 +71,7 @@ pub(super) type Wrote = Arc<dyn Fn((u64, u64), &[Write]) + Send + Sync>;
 pub(crate) struct Archiving {
     /// The archive that the member backs up to. `None` if the member has no `--backup-url`.
     pub archive: Option<Archive>,
-    pub took: Took,
+    pub took: OnApplied,
     pub replaced: Arc<dyn Fn() + Send + Sync>,
 }
 
@@ -86,7 +86,7 @@ pub struct SimBackend {
     /// The speed and free space of the member's disk. A flush fails while the disk is full.
     pace: Pace,
     archiving: Option<Archiving>,
-    wrote: Option<Wrote>,
+    wrote: Option<OnWrites>,
     flawed: Flawed,
     /// The member's disk if snapshots are sent as table files in this run, and otherwise `None`.
     disk: Option<MemDisk>,
@@ -127,7 +127,7 @@ impl SimBackend {
         self.archiving.as_ref()?.archive.clone()
     }
 
-    pub(super) fn noting(self, wrote: Wrote) -> Self {
+    pub(super) fn with_write_log(self, wrote: OnWrites) -> Self {
         Self { wrote: Some(wrote), ..self }
     }
 

@@ -12,7 +12,7 @@ use kontiki::{
     types::Revision,
 };
 
-use super::truth::{self, Rest};
+use super::truth::{self, MetaState};
 
 /// The start and the exclusive end of the key range in the `Meta` table that holds the v2 store's nodes.
 const V2_NODES: (&[u8], &[u8]) = (b"kontiki_v2/node", b"kontiki_v2/nodf");
@@ -24,7 +24,7 @@ pub(crate) struct Contents {
     pub roster: Roster,
     /// The store's current revision, and the `HashKV` checksum at that revision.
     keys: (Revision, u32),
-    rest: Rest,
+    rest: MetaState,
     v2: Vec<(Bytes, Bytes)>,
 }
 
@@ -39,7 +39,7 @@ impl Contents {
             position: state::position(tables)?,
             roster: Roster::load(tables)?,
             keys: truth::hash_kv(tables).map_err(Fault::corrupt)?,
-            rest: Rest::of(tables)?,
+            rest: MetaState::of(tables)?,
             v2,
         })
     }

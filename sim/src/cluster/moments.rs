@@ -36,7 +36,7 @@ enum Awaited {
 struct Waiting {
     /// The number of occurrences of the event that remain to be skipped before the waiter is notified.
     skip: u64,
-    tell: oneshot::Sender<Address>,
+    notify: oneshot::Sender<Address>,
 }
 
 impl Moments {
@@ -59,21 +59,21 @@ impl Moments {
 
     /// Reports that `moment` has occurred in `member`, and wakes the faults that wait for it.
     pub fn come(&self, moment: Moment, member: Address) {
-        self.tell(&Awaited::Moment(moment), member);
+        self.notify(&Awaited::Moment(moment), member);
     }
 
     /// Reports that `member` has sent a message or response, and wakes the faults that wait for that.
     pub(crate) fn output(&self, member: Address, output: Output) {
-        self.tell(&Awaited::Output(member, output), member);
+        self.notify(&Awaited::Output(member, output), member);
     }
 
     fn wait_for(&self, awaited: Awaited, skip: u64) -> oneshot::Receiver<Address> {
-        let (tell, told) = oneshot::channel();
-        lock(&self.0).entry(awaited).or_default().push(Waiting { skip, tell });
+        let (notify, told) = oneshot::channel();
+        lock(&self.0).entry(awaited).or_default().push(Waiting { skip, notify });
         told
     }
 
-    fn tell(&self, awaited: &Awaited, member: Address) {
+    fn notify(&self, awaited: &Awaited, member: Address) {
         let mut all = lock(&self.0);
         let Some(waiting) = all.get_mut(awaited) else { return };
         for one in std::mem::take(waiting) {
@@ -81,7 +81,7 @@ impl Moments {
                 waiting.push(Waiting { skip: one.skip - 1, ..one });
             } else {
                 // The waiter may have been dropped.
-                let _ = one.tell.send(member);
+                let _ = one.notify.send(member);
             }
         }
     }
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moment_is_told_once_to_who_waits_for_it() {
+    fn waiter_is_notified_after_skipping_the_given_occurrences() {
         let moments = Moments::default();
         let (mut first, mut third) = (moments.next(Moment::Leads, 0), moments.next(Moment::Leads, 2));
         moments.come(Moment::Votes, 9);

@@ -167,7 +167,7 @@ impl Observer {
     }
 
     /// Turns off all invariant checks for the rest of the run. From then on, [`Self::broken`] reports `oracle/blind`.
-    pub fn look_away(&self) {
+    pub fn disable_checks(&self) {
         Excuse::UnobservedWorld.count();
         lock(&self.0).broken = Some("oracle/blind: promises are not judged in this world".into());
     }
@@ -236,7 +236,7 @@ impl Observer {
     }
 
     /// Records the Raft message or snapshot in `event`, which is being put into the inbox of the member `to`.
-    pub fn comes(&self, to: NodeId, event: &PeerEvent) {
+    pub fn received_event(&self, to: NodeId, event: &PeerEvent) {
         let receive = |message: &Message| {
             self.judge(to.0, |promises, machine, _| {
                 promises.received(to.0, message, (machine.clock)());

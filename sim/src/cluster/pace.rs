@@ -76,7 +76,7 @@ impl Pace {
     }
 
     /// Stalls the member's apply worker until the time `until`.
-    pub(crate) fn stall_applier(&self, until: Micros) {
+    pub(crate) fn stall_apply_worker(&self, until: Micros) {
         self.lock().applies_from = until;
     }
 

@@ -45,7 +45,7 @@ use crate::{
 };
 
 /// How often a worker thread that waits for a slow disk checks whether the disk has recovered.
-const LOOK_EVERY: Micros = 500_000;
+const POLL_INTERVAL: Micros = 500_000;
 
 /// The `Runtime` of one process of a simulated member. Each restart of the member creates another one.
 #[derive(Clone)]
@@ -178,7 +178,7 @@ impl<H: Host> Runtime for SimRuntime<H> {
                 if let Some((low, high, not_before)) = pace.of(work) {
                     let mut done = (host.now() + rng.between(low, high)).max(not_before);
                     while host.now() < done {
-                        host.sleep_until(done.min(host.now() + LOOK_EVERY)).await;
+                        host.sleep_until(done.min(host.now() + POLL_INTERVAL)).await;
                         // Once a slow disk has recovered, a job in progress takes no longer than a fresh one would.
                         if let Some((_, high, not_before)) = pace.of(work) {
                             done = done.min((host.now() + high).max(not_before));

@@ -46,12 +46,12 @@ pub enum Work {
 }
 
 thread_local! {
-    static AT_WORK: Cell<Option<Work>> = const { Cell::new(None) };
+    static CURRENT_WORKER: Cell<Option<Work>> = const { Cell::new(None) };
 }
 
 /// Returns whether the calling code runs on a simulated worker thread with the role `work`.
 pub(super) fn is_at(work: Work) -> bool {
-    AT_WORK.get() == Some(work)
+    CURRENT_WORKER.get() == Some(work)
 }
 
 /// A simulated worker thread. It runs batches of jobs one after another on a fiber, so that it can be preempted in the
@@ -97,14 +97,14 @@ impl<T: Send + 'static> Thread<T> {
     /// Runs the thread until it finishes its batch or is preempted. Returns the duration of the preemption, or `None`
     /// if the batch is finished.
     pub fn go_on(&mut self) -> Option<Micros> {
-        /// A guard that clears `AT_WORK` when the thread stops running, even if its job panics.
+        /// A guard that clears `CURRENT_WORKER` when the thread stops running, even if its job panics.
         struct Over;
         impl Drop for Over {
             fn drop(&mut self) {
-                AT_WORK.set(None);
+                CURRENT_WORKER.set(None);
             }
         }
-        AT_WORK.set(Some(self.work));
+        CURRENT_WORKER.set(Some(self.work));
         let _over = Over;
         match self.fiber.resume() {
             Turn::Stopped(span) => Some(span),
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_is_overtaken_and_goes_on() {
+    fn preempted_job_resumes_where_it_stopped() {
         let stops = Stops::new(Rng::of(1, "stops"), 1_000_000, 9);
         let seen = Arc::new(Mutex::new(Vec::new()));
         let (note, own) = (seen.clone(), stops.clone());
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spare_stack_holds_nothing_of_its_thread() {
+    fn pooled_stack_keeps_no_reference_of_its_dropped_thread() {
         let held = Arc::new(());
         for jobs in [0, 1, 0, 2] {
             let own = held.clone();

@@ -38,7 +38,7 @@ pub(crate) fn quota_rows(tables: &MemBackend) -> Result<BTreeMap<Bytes, QuotaLim
 
 /// A summary of a backend's state apart from its revisions: quotas, leases, auth data, alarms and the compact revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Rest {
+pub(crate) struct MetaState {
     quotas: BTreeMap<Bytes, QuotaLimits>,
     /// The id and the granted TTL of each lease.
     leases: Vec<(i64, i64)>,
@@ -48,7 +48,7 @@ pub(crate) struct Rest {
     compacted: Option<Bytes>,
 }
 
-impl Rest {
+impl MetaState {
     pub fn of(tables: &MemBackend) -> Result<Self, Fault> {
         let hash = |of: &[Table]| {
             let mut hash = Xxh3::new();
@@ -77,7 +77,7 @@ pub(crate) struct Truth {
     /// Every row that was ever written to the revision table, including those that were compacted since.
     rows: BTreeMap<Bytes, Bytes>,
     /// The state other than revisions, at each applied index where a member's batch has ended.
-    rest: BTreeMap<u64, Rest>,
+    rest: BTreeMap<u64, MetaState>,
     /// Pairs of an applied index and the time at which the first member reached it, in ascending order. Indices inside
     /// a batch are not listed.
     reached: Vec<(u64, Micros)>,
@@ -126,14 +126,16 @@ impl Truth {
 
     /// Returns the time at which the state other than revisions first differed from `rest` after the entry `index`, or
     /// `None` if it never did.
-    pub fn changed_after(&self, index: u64, rest: &Rest) -> Option<Micros> {
+    pub fn changed_after(&self, index: u64, rest: &MetaState) -> Option<Micros> {
         self.applied_at(*self.rest.range(index + 1..).find(|(_, later)| *later != rest)?.0)
     }
 
     /// Records that a member's backend `tables` has written `batch` and reached the applied index `index`. Only the
     /// first member to reach an index is recorded.
     pub fn take(&mut self, tables: &MemBackend, batch: &Batch, index: u64, now: Micros) {
-        self.rest.entry(index).or_insert_with(|| Rest::of(tables).expect("a member's leases can be read"));
+        self.rest
+            .entry(index)
+            .or_insert_with(|| MetaState::of(tables).expect("a member's leases can be read"));
         if index > self.applied() {
             self.reached.push((index, now));
             for write in &batch.writes {
@@ -156,12 +158,12 @@ impl Truth {
         self.reached.get(self.reached.partition_point(|(reached, _)| *reached < index)).map(|(_, at)| *at)
     }
 
-    pub fn rest(&self, index: u64) -> Option<&Rest> {
+    pub fn rest(&self, index: u64) -> Option<&MetaState> {
         self.rest.get(&index)
     }
 
     /// Computes the `HashKV` checksum that a store should have at `revision`, given the compact revision in `rest`.
-    pub fn hash_kv(&self, revision: Revision, rest: &Rest) -> Result<u32, String> {
+    pub fn hash_kv(&self, revision: Revision, rest: &MetaState) -> Result<u32, String> {
         let (tables, mut batch) = (MemBackend::new(), Batch::default());
         let end = key_after(revision);
         self.rows.range(..end).for_each(|(key, value)| batch.put(Table::Rev, key.clone(), value.clone()));

@@ -68,7 +68,7 @@ struct Holds {
     place: Option<&'static Location<'static>>,
     /// Returns the virtual time that remains until no more pauses may be injected.
     left: Box<dyn Fn() -> Micros>,
-    tell: Box<dyn Fn(Hold)>,
+    on_hold: Box<dyn Fn(Hold)>,
 }
 
 thread_local! {
@@ -76,8 +76,8 @@ thread_local! {
 }
 
 /// Starts injecting pauses into members' tasks in the run on this thread. No pause lasts beyond `until`, and each is
-/// reported to `tell`.
-pub(crate) fn begin<H: Host>(host: H, seed: u64, until: Micros, tell: impl Fn(Hold) + 'static) {
+/// reported to `on_hold`.
+pub(crate) fn begin<H: Host>(host: H, seed: u64, until: Micros, on_hold: impl Fn(Hold) + 'static) {
     let rng = Rng::of(seed, "holds");
     let holds = Holds {
         rarity: rng.log_between(2, 400),
@@ -86,7 +86,7 @@ pub(crate) fn begin<H: Host>(host: H, seed: u64, until: Micros, tell: impl Fn(Ho
         points: BTreeMap::new(),
         place: None,
         left: Box::new(move || until.saturating_sub(host.now())),
-        tell: Box::new(tell),
+        on_hold: Box::new(on_hold),
         rng,
     };
     HOLDS.set(Some(holds));
@@ -123,7 +123,7 @@ impl Holds {
         // Half of the pauses are close to the maximum, so that the state has time to change.
         let shortest = if self.rng.chance(500_000) { SPAN_MIN } else { self.span_max / 4 };
         let span = self.rng.log_between(shortest, self.span_max).min((self.left)());
-        (self.tell)(Hold { task: context.name, place: self.place, span });
+        (self.on_hold)(Hold { task: context.name, place: self.place, span });
         Some(span)
     }
 }
@@ -147,7 +147,7 @@ fn observe(event: LockEvent) {
     let Some(mut context) = CONTEXT.get().filter(|_| !std::thread::panicking()) else { return };
     if let LockEvent::Locking(place) = event {
         if context.locks == 0 && HELD_AT_AWAITS_ONLY.iter().any(|folder| place.file().starts_with(folder)) {
-            CONTEXT.set(Some(Context { is_passing: true, ..context }));
+            CONTEXT.set(Some(Context { is_lock_exempt: true, ..context }));
         } else if context.locks == 0 {
             let site = u64::from(place.line()) << 32 | u64::from(place.column()) << 16;
             context.trail = [site | place.file().len() as u64, context.trail[0]];
@@ -158,7 +158,7 @@ fn observe(event: LockEvent) {
         CONTEXT.set(CONTEXT.get().map(|context| Context { locks: context.locks + 1, ..context }));
     } else {
         context.locks = context.locks.saturating_sub(1);
-        let is_point = context.locks == 0 && !std::mem::take(&mut context.is_passing);
+        let is_point = context.locks == 0 && !std::mem::take(&mut context.is_lock_exempt);
         CONTEXT.set(Some(context));
         if is_point {
             pass(&context, 1);
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_is_lost_between_two_locks() {
+    fn pause_between_two_locks_exposes_a_lost_update() {
         assert_eq!(count(None), 200);
         assert!((0..10).filter(|seed| count(Some(*seed)) < 200).count() >= 3);
     }

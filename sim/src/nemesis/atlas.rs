@@ -12,7 +12,8 @@ impl<H: Host> Nemesis<H> {
     /// Returns whether `member` may lose all its data, because the other members would still form an intact majority
     /// that holds every committed entry.
     pub(super) fn may_lose(&self, member: Address) -> bool {
-        let is_spare = self.views_without(member).iter().all(|voters| self.do_without(member, voters));
+        let is_spare =
+            self.views_without(member).iter().all(|voters| self.has_majority_without(member, voters));
         !Excuse::KeepMajority.applies(!is_spare)
     }
 
@@ -29,7 +30,7 @@ impl<H: Host> Nemesis<H> {
     }
 
     /// Returns whether a majority of `voters` is intact without counting `member`.
-    fn do_without(&self, member: Address, voters: &[Address]) -> bool {
+    fn has_majority_without(&self, member: Address, voters: &[Address]) -> bool {
         // A learner that may be promoted at any time raises the quorum, but may not be able to contribute to it.
         let promoting = lock(&self.promoting).clone();
         let coming = |address: &Address| {

@@ -13,7 +13,7 @@ use kontiki::{
 };
 use tokio::sync::oneshot;
 
-use super::{Nemesis, PATIENCE};
+use super::{CALL_TIMEOUT, Nemesis};
 use crate::{
     base::units::{Address, Micros},
     check::{Excuse, api::alarms::disarm_request, backup},
@@ -29,9 +29,9 @@ use crate::{
 /// The addresses that are assigned, in rotation, to the members of clusters restored from backups.
 const RESTORED_AT: std::ops::Range<Address> = 200..250;
 
-/// The maximum number of attempts of a request to a restored cluster. They are `TRIED_EVERY` apart.
+/// The maximum number of attempts of a request to a restored cluster. They are `RETRY_INTERVAL` apart.
 const TRIES_MAX: usize = 40;
-const TRIED_EVERY: Micros = 250_000;
+const RETRY_INTERVAL: Micros = 250_000;
 
 fn everything() -> pb::RangeRequest {
     pb::RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() }
@@ -74,16 +74,16 @@ impl<H: Host> Nemesis<H> {
             }
         }
         new.start(address);
-        let client = Client::new(new.clone(), Op::OPERATOR, PATIENCE).as_root();
+        let client = Client::new(new.clone(), Op::OPERATOR, CALL_TIMEOUT).as_root();
         disarm_corrupt(&new, &client, address).await;
         let range = pb::RangeRequest { serializable: true, ..everything() };
-        let leases = ask(&new, &client, address, pb::LeaseLeasesRequest {}).await;
-        let state = ask(&new, &client, address, range.clone()).await;
+        let leases = call_until_ok(&new, &client, address, pb::LeaseLeasesRequest {}).await;
+        let state = call_until_ok(&new, &client, address, range.clone()).await;
         let has_lost_keys =
             new.record(|history| history.applied.iter().any(|batch| batch.revision.is_some()));
         // A deletion is accepted even if the original cluster had exceeded its quota.
         let delete = pb::DeleteRangeRequest { key: "nothing".into(), ..Default::default() };
-        let written = ask(&new, &client, address, delete).await;
+        let written = call_until_ok(&new, &client, address, delete).await;
         match (leases, state, written) {
             (Some(_), Some(_), Some(_)) if has_lost_keys => {
                 Excuse::BackupLeaseEnded.count();
@@ -145,13 +145,13 @@ impl<H: Host> Nemesis<H> {
 async fn disarm_corrupt<H: Host>(world: &World<H>, client: &Client<H>, member: Address) {
     let kept = world.copy_of_tables(member).and_then(|tables| Alarms::load(&tables).ok());
     for alarm in kept.map(|alarms| alarms.get(AlarmKind::Corrupt)).unwrap_or_default() {
-        ask(world, client, member, disarm_request(alarm.member.0, pb::AlarmType::Corrupt)).await;
+        call_until_ok(world, client, member, disarm_request(alarm.member.0, pb::AlarmType::Corrupt)).await;
     }
 }
 
 /// Retries `call` on `member`, the only member of a restored cluster, until it succeeds. Returns `None` after
 /// `TRIES_MAX` attempts.
-async fn ask<H: Host>(
+async fn call_until_ok<H: Host>(
     world: &World<H>,
     client: &Client<H>,
     member: Address,
@@ -162,7 +162,7 @@ async fn ask<H: Host>(
         if let Outcome::Ok(reply) = client.call(member, call.clone()).await {
             return Some(reply);
         }
-        world.host.sleep(TRIED_EVERY).await;
+        world.host.sleep(RETRY_INTERVAL).await;
     }
     None
 }

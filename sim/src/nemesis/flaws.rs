@@ -47,7 +47,7 @@ impl<H: Host> Nemesis<H> {
             None => return,
         }
         world.excuse_from_starting(member);
-        self.see_to(member).await;
+        self.supervise(member).await;
     }
 
     async fn lose_state_hash(&self, member: Address, down: Micros) {

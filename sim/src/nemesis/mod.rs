@@ -50,7 +50,7 @@ use crate::{
 pub const OPERATOR_MAX: Micros = 7_000_000;
 
 /// The timeout for each call that a simulated operator makes.
-const PATIENCE: Micros = 3_000_000;
+const CALL_TIMEOUT: Micros = 3_000_000;
 
 /// Injects the faults of a plan into a simulated cluster, and performs operator actions such as membership changes.
 #[derive(Clone)]
@@ -71,19 +71,19 @@ pub struct Nemesis<H: Host> {
     /// follower.
     picked: Arc<Mutex<(Micros, Address)>>,
     /// For a fault that waited for a trigger event, the member in which that event occurred.
-    struck: Option<Address>,
+    triggered_in: Option<Address>,
     /// The address of the member that a fault hit most recently.
     last_hit: Arc<AtomicU32>,
     /// The number of backups that have been restored in this run.
     restored: Arc<AtomicU32>,
     /// The number of fault and operator tasks that have not finished yet.
-    under_way: Arc<AtomicU32>,
+    in_flight: Arc<AtomicU32>,
 }
 
 impl<H: Host> Nemesis<H> {
     /// Creates the nemesis for one run of `plan`. It injects nothing until [`Self::unleash`] is called.
     pub fn new(world: World<H>, plan: &Plan) -> Self {
-        let operator = Client::new(world.clone(), Op::OPERATOR, PATIENCE).as_root();
+        let operator = Client::new(world.clone(), Op::OPERATOR, CALL_TIMEOUT).as_root();
         let rng = Rng::of(plan.seed, "nemesis");
         Self {
             operator,
@@ -94,10 +94,10 @@ impl<H: Host> Nemesis<H> {
             leaving: Arc::default(),
             promoting: Arc::default(),
             picked: Arc::default(),
-            struck: None,
+            triggered_in: None,
             last_hit: Arc::default(),
             restored: Arc::default(),
-            under_way: Arc::default(),
+            in_flight: Arc::default(),
         }
     }
 
@@ -128,29 +128,29 @@ impl<H: Host> Nemesis<H> {
         }
         if plan.knobs.quota_bytes > 0 {
             let nemesis = self.clone();
-            self.spawn(async move { nemesis.keep_room().await });
+            self.spawn(async move { nemesis.watch_quota().await });
         }
     }
 
     fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let under_way = self.under_way.clone();
-        under_way.fetch_add(1, Relaxed);
-        let counted = work.map(move |()| _ = under_way.fetch_sub(1, Relaxed));
+        let in_flight = self.in_flight.clone();
+        in_flight.fetch_add(1, Relaxed);
+        let counted = work.map(move |()| _ = in_flight.fetch_sub(1, Relaxed));
         self.world.host.spawn(Process::WORLD, Box::pin(counted));
     }
 
     /// Returns whether all faults and operator actions have finished. Operators may still be busy in the liveness
     /// phase.
     pub(crate) fn is_done(&self) -> bool {
-        self.under_way.load(Relaxed) == 0
+        self.in_flight.load(Relaxed) == 0
     }
 
-    fn whose(&self, who: Who) -> Option<Address> {
+    fn resolve_target(&self, who: Who) -> Option<Address> {
         let living = self.world.living();
         let leader = self.world.leader();
         match who {
             Who::At(address) => living.contains(&address).then_some(address),
-            Who::Struck => Some(self.struck.unwrap_or(self.last_hit.load(Relaxed)))
+            Who::Struck => Some(self.triggered_in.unwrap_or(self.last_hit.load(Relaxed)))
                 .filter(|address| living.contains(address)),
             Who::Leader => leader.or_else(|| living.first().copied()),
             // Addresses are assigned in ascending order.
@@ -190,7 +190,7 @@ impl<H: Host> Nemesis<H> {
         }
     }
 
-    fn mended(&self, member: Address, fault: &Fault) {
+    fn note_end(&self, member: Address, fault: &Fault) {
         self.world.probe.event(|| Event::Fault { member, text: format!("end of {}", fault.name()) });
     }
 
@@ -200,19 +200,19 @@ impl<H: Host> Nemesis<H> {
     }
 
     async fn carry_out(&self, fault: Fault) {
-        let Some(who) = fault.who() else { return self.of_none(&fault).await };
-        if let Some(member) = self.whose(who) {
+        let Some(who) = fault.who() else { return self.cluster_fault(&fault).await };
+        if let Some(member) = self.resolve_target(who) {
             if !matches!(fault, Fault::Rush { .. }) {
                 self.last_hit.store(member, Relaxed);
             }
             self.note(member, &fault);
-            self.of_one(&fault, member).await;
-            self.mended(member, &fault);
+            self.member_fault(&fault, member).await;
+            self.note_end(member, &fault);
         }
     }
 
     /// Injects a fault that does not target one existing member, such as a partition or the crash of all members.
-    async fn of_none(&self, fault: &Fault) {
+    async fn cluster_fault(&self, fault: &Fault) {
         match fault {
             Fault::CrashAll { power, down } => self.crash_all(fault, *power, *down).await,
             Fault::Split { side, span } => self.split(fault, side, *span).await,
@@ -221,7 +221,7 @@ impl<H: Host> Nemesis<H> {
                     let led = self.world.leader();
                     self.split(fault, &self.minority_of_the_leader(), *span).await;
                     if *back {
-                        self.give_back(led);
+                        self.transfer_back(led);
                         self.wait(*span / 2).await;
                     }
                 }
@@ -239,14 +239,14 @@ impl<H: Host> Nemesis<H> {
             Fault::MoveLeader { to } => self.move_leader(fault, *to).await,
             Fault::Join { learner, promote } => {
                 let address = self.world.free_address();
-                self.alone(address, self.join(fault, address, *learner, *promote)).await;
+                self.exclusively(address, self.join(fault, address, *learner, *promote)).await;
             }
             one => unreachable!("{one:?} is one member's"),
         }
     }
 
     /// Injects a fault that targets `member`, and returns when the fault has ended.
-    async fn of_one(&self, fault: &Fault, member: Address) {
+    async fn member_fault(&self, fault: &Fault, member: Address) {
         let world = &self.world;
         match fault {
             Fault::Crash { power, down, .. } => {
@@ -260,7 +260,7 @@ impl<H: Host> Nemesis<H> {
                 world.crash(member, if *power { End::Power } else { End::Kill });
                 self.wait(*down).await;
                 // Another operator must not replace the member meanwhile.
-                self.alone(member, self.start_without_disk(member)).await;
+                self.exclusively(member, self.start_without_disk(member)).await;
                 world.start(member);
             }
             Fault::CrashLoop { rounds, up, .. } => self.crash_loop(member, *rounds, *up).await,
@@ -289,11 +289,11 @@ impl<H: Host> Nemesis<H> {
                 }
             }
             Fault::Replace { learner, down, .. } => {
-                self.alone(member, self.replace(member, *learner, *down)).await;
+                self.exclusively(member, self.replace(member, *learner, *down)).await;
             }
-            Fault::Leave { linger, .. } => self.alone(member, self.leave(member, *linger)).await,
-            Fault::Update { .. } => self.alone(member, self.update(member)).await,
-            Fault::Move { down, .. } => self.alone(member, self.move_away(member, *down)).await,
+            Fault::Leave { linger, .. } => self.exclusively(member, self.leave(member, *linger)).await,
+            Fault::Update { .. } => self.exclusively(member, self.update(member)).await,
+            Fault::Move { down, .. } => self.exclusively(member, self.move_away(member, *down)).await,
             Fault::Flags { down, flags, .. } => self.change_flags(member, *flags, *down).await,
             Fault::Backup { pause, .. } => self.back_up(member, *pause).await,
             Fault::Hold { inbound, outbound, span, bulk, spread, .. } => {
@@ -312,13 +312,13 @@ impl<H: Host> Nemesis<H> {
                 let what = Rush { hit: member, looks: *looks, leases: *leases, pause: *pause, until };
                 rush::rush(world.clone(), self.rng.clone(), what).await;
             }
-            other => self.of_disk(other, member).await,
+            other => self.disk_fault(other, member).await,
         }
     }
 
     /// Injects a fault into the disk of `member`. A fault that could destroy data is skipped unless the other members
     /// hold that data.
-    async fn of_disk(&self, fault: &Fault, member: Address) {
+    async fn disk_fault(&self, fault: &Fault, member: Address) {
         let world = &self.world;
         let (Some(disk), Some(pace)) = (world.disk(member), world.pace(member)) else { return };
         match fault {
@@ -447,7 +447,7 @@ impl<H: Host> Nemesis<H> {
             self.wait(after).await;
             if self.world.host.now() < self.calm_from {
                 self.world.probe.count("fault at a moment");
-                let here = Self { struck: Some(member), ..self.clone() };
+                let here = Self { triggered_in: Some(member), ..self.clone() };
                 here.boxed(what).await;
             }
         }
@@ -467,7 +467,7 @@ impl<H: Host> Nemesis<H> {
         set(true);
         self.wait(span).await;
         set(false);
-        self.mended(0, fault);
+        self.note_end(0, fault);
     }
 
     /// Picks one side of a partition: the leader and a random set of other members, as long as they stay a minority.
@@ -485,7 +485,7 @@ impl<H: Host> Nemesis<H> {
 
     /// Asks the current leader to transfer leadership back to `led`, the previous leader, without waiting for the
     /// response.
-    fn give_back(&self, led: Option<Address>) {
+    fn transfer_back(&self, led: Option<Address>) {
         let (Some(leader), Some(led)) = (self.world.leader(), led) else { return };
         let Some(NodeId(target_id)) = self.world.id(led).filter(|_| led != leader) else { return };
         let operator = self.operator.clone();
@@ -507,7 +507,7 @@ impl<H: Host> Nemesis<H> {
         self.wait(span).await;
         // Read the default again: if the liveness phase has begun meanwhile, it is better than before.
         set(self.world.net.usual());
-        self.mended(0, fault);
+        self.note_end(0, fault);
     }
 
     async fn move_leader(&self, fault: &Fault, to: Address) {

@@ -46,7 +46,7 @@ const RETRIED: [&str; 6] = [
 
 /// Substrings of the error messages that settle the outcome of a membership change, even if an earlier attempt had an
 /// unknown outcome.
-const TELLING: [&str; 2] = ["already exist", "not found"];
+const CONCLUSIVE: [&str; 2] = ["already exist", "not found"];
 
 impl<H: Host> Nemesis<H> {
     fn changing(&self) -> MutexGuard<'_, BTreeSet<Address>> {
@@ -55,7 +55,7 @@ impl<H: Host> Nemesis<H> {
 
     /// Runs `change`, an operator's action on `member`, unless another one is in progress for that member. With
     /// `one_operator`, a change of any member blocks it. A blocked change is skipped.
-    pub(super) async fn alone(&self, member: Address, change: impl Future<Output = ()>) {
+    pub(super) async fn exclusively(&self, member: Address, change: impl Future<Output = ()>) {
         {
             let mut changing = self.changing();
             if self.world.knobs.one_operator && !changing.is_empty() || !changing.insert(member) {
@@ -69,19 +69,19 @@ impl<H: Host> Nemesis<H> {
     /// Sends a `MemberUpdate` that sets the peer URLs of `member` to its current URL.
     pub(super) async fn update(&self, member: Address) {
         if let Some(NodeId(id)) = self.world.id(member) {
-            self.ask(pb::MemberUpdateRequest { id, peer_ur_ls: vec![self.world.peer_url(member)] }).await;
+            self.request(pb::MemberUpdateRequest { id, peer_ur_ls: vec![self.world.peer_url(member)] }).await;
         }
     }
 
     /// Returns the address of a random member that is expected to serve, or address 1 if there is none.
-    pub(super) fn anybody(&self) -> Address {
+    pub(super) fn any_member(&self) -> Address {
         let living = self.world.living();
         if living.is_empty() { 1 } else { *self.rng.pick(&living) }
     }
 
     /// Sends the membership change `call` to members, with retries, and returns its definite outcome. Returns `None` if
     /// the attempts or the time run out, or if an earlier attempt may have taken effect.
-    async fn ask(&self, call: impl Into<Call>) -> Option<Outcome> {
+    async fn request(&self, call: impl Into<Call>) -> Option<Outcome> {
         let call = call.into();
         let mut open = false;
         for _ in 0..TRIES_MAX {
@@ -90,7 +90,7 @@ impl<H: Host> Nemesis<H> {
             }
             // Any member can forward the request to the leader.
             let leader = self.world.leader().filter(|_| self.rng.chance(750_000));
-            let member = leader.unwrap_or_else(|| self.anybody());
+            let member = leader.unwrap_or_else(|| self.any_member());
             let outcome = self.operator.call(member, call.clone()).await;
             let refused = |texts: &[&str]| matches!(&outcome, Outcome::Refused { message, .. } if texts.iter().any(|text| message.contains(text)));
             // The added member's id depends on the time, so a retry in another second avoids a removed id.
@@ -98,7 +98,7 @@ impl<H: Host> Nemesis<H> {
             if outcome.is_unknown() {
                 open = true;
             } else if !refused(&RETRIED) && !has_removed_id {
-                let says = outcome.reply().is_some() || !open || refused(&TELLING);
+                let says = outcome.reply().is_some() || !open || refused(&CONCLUSIVE);
                 return says.then_some(outcome);
             }
             self.world.host.sleep(500_000).await;
@@ -111,7 +111,7 @@ impl<H: Host> Nemesis<H> {
         let leaving = || lock(&self.leaving);
         leaving().insert(id);
         self.world.moments.come(Moment::Asked, member);
-        match self.ask(pb::MemberRemoveRequest { id: id.0 }).await {
+        match self.request(pb::MemberRemoveRequest { id: id.0 }).await {
             Some(Outcome::Ok(_)) => true,
             Some(Outcome::Refused { message, .. }) => message.contains("not found"),
             Some(Outcome::Unknown(_)) | None => false,
@@ -123,7 +123,7 @@ impl<H: Host> Nemesis<H> {
     async fn add(&self, address: Address, learner: bool) -> Option<NodeId> {
         let url = peer_url(address);
         let added =
-            self.ask(pb::MemberAddRequest { peer_ur_ls: vec![url.clone()], is_learner: learner }).await;
+            self.request(pb::MemberAddRequest { peer_ur_ls: vec![url.clone()], is_learner: learner }).await;
         if matches!(&added, Some(Outcome::Refused { message, .. }) if !message.contains("already exist")) {
             return None;
         }
@@ -145,7 +145,8 @@ impl<H: Host> Nemesis<H> {
                 return Some(id);
             }
             if members.is_empty() {
-                (teller, members) = told.clone().unwrap_or_else(|| (0, self.assumed(address, turn % 2 == 1)));
+                (teller, members) =
+                    told.clone().unwrap_or_else(|| (0, self.assumed_members(address, turn % 2 == 1)));
             }
             let joining = members.iter().find(|m| m.peer_ur_ls.contains(&url)).map(|m| NodeId(m.id));
             if let (Some(id), false) = (joining, self.world.runs(address)) {
@@ -167,7 +168,7 @@ impl<H: Host> Nemesis<H> {
 
     /// Guesses the member list for when no member reports it, assuming that the member at `address` was added. With
     /// `all`, it includes the members that have never started.
-    fn assumed(&self, address: Address, all: bool) -> Vec<pb::Member> {
+    fn assumed_members(&self, address: Address, all: bool) -> Vec<pb::Member> {
         let others = self.world.living().into_iter();
         let others = others.filter(|other| *other != address && (all || self.world.id(*other).is_some()));
         let member = |at: Address| pb::Member {
@@ -182,7 +183,7 @@ impl<H: Host> Nemesis<H> {
     /// Requests the member list from the leader, or else from any member. Returns the responder's id and the list, or 0
     /// and an empty list on failure.
     async fn members(&self) -> (u64, Vec<pb::Member>) {
-        let member = self.world.leader().unwrap_or_else(|| self.anybody());
+        let member = self.world.leader().unwrap_or_else(|| self.any_member());
         // A member that does not know its cluster yet has not opened its client port.
         if self.world.handle(member).is_some_and(|handle| handle.members().is_empty()) {
             return (0, Vec::new());
@@ -249,8 +250,10 @@ impl<H: Host> Nemesis<H> {
         }
         self.world.moments.come(Moment::Asked, member);
         lock(&self.promoting).insert(id);
-        let refused =
-            matches!(self.ask(pb::MemberPromoteRequest { id: id.0 }).await, Some(Outcome::Refused { .. }));
+        let refused = matches!(
+            self.request(pb::MemberPromoteRequest { id: id.0 }).await,
+            Some(Outcome::Refused { .. })
+        );
         if refused {
             lock(&self.promoting).remove(&id);
         }

@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// The interval of polling whether a damaged member has repaired itself or has exited.
-const LOOK_EVERY: Micros = 50_000;
+const POLL_INTERVAL: Micros = 50_000;
 
 /// How long after the end of the fault phase a damaged member must be serving again.
 const REPAIRED_WITHIN: Micros = 22_000_000;
@@ -51,11 +51,11 @@ const REPLACE_EVERY: Micros = 1_000_000;
 const TRAILING_ZEROS_MAX: u64 = 16;
 
 /// The exit message of a member that detects damage must state the problem with one of these substrings.
-const WRONG: [&str; 2] = ["corrupt", "the backend in"];
+const PROBLEMS: [&str; 2] = ["corrupt", "the backend in"];
 
 /// The exit message of a member that detects damage must contain both of these substrings: the damaged path, and the
 /// remedy.
-const CLEAR: [&str; 2] = ["/data/member/", "add it again"];
+const PATH_AND_REMEDY: [&str; 2] = ["/data/member/", "add it again"];
 
 /// Substrings of exit messages that stem from other injected faults than corruption, such as disk errors and power
 /// losses.
@@ -69,9 +69,9 @@ const OTHER_FAULTS: [&str; 5] = [
 
 /// Returns a violation unless `words`, the exit message of a damaged member, names the damage, its location and the
 /// remedy, or stems from another injected fault.
-fn unclear(member: Address, words: &str) -> Option<String> {
-    let clear =
-        WRONG.iter().any(|part| words.contains(part)) && CLEAR.iter().all(|part| words.contains(part));
+fn check_exit_message(member: Address, words: &str) -> Option<String> {
+    let clear = PROBLEMS.iter().any(|part| words.contains(part))
+        && PATH_AND_REMEDY.iter().all(|part| words.contains(part));
     let other = OTHER_FAULTS.iter().any(|part| words.contains(part));
     (!clear && !other)
         .then(|| format!("member {member}'s disk was damaged, and all that it says is: {words}"))
@@ -124,7 +124,7 @@ pub(super) struct Place {
 
 /// Returns the byte ranges in `files` that may be corrupted: those where a member can detect damage, or does not need
 /// the data.
-fn atlas(disk: &MemDisk, files: &[PathBuf]) -> Vec<Place> {
+fn damageable(disk: &MemDisk, files: &[PathBuf]) -> Vec<Place> {
     let is = |path: &Path, ending: &str| path.to_string_lossy().ends_with(ending);
     let len = |path: &Path| disk.contents(path).map_or(0, |bytes| bytes.len() as u64);
     let segments: Vec<&PathBuf> = files.iter().filter(|path| is(path, ".wal")).collect();
@@ -232,21 +232,22 @@ impl<H: Host> Nemesis<H> {
         self.wait(down).await;
         world.start(member);
         if is_needed {
-            self.see_to(member).await;
+            self.supervise(member).await;
         }
     }
 
     /// Applies `damage` to the disk of `member` now. Returns whether it hit data that the member may need.
     pub(super) fn hit(&self, member: Address, damage: Damage) -> bool {
         let world = &self.world;
-        let part = world.disk(member).and_then(|disk| damage(&disk, &atlas(&disk, &world.files(member))));
+        let part =
+            world.disk(member).and_then(|disk| damage(&disk, &damageable(&disk, &world.files(member))));
         part.inspect(|part| world.probe.count(part.name())).is_some_and(Part::is_needed)
     }
 
     /// Supervises a damaged member: waits until it has repaired itself, or replaces it if it can't be repaired. A
     /// member that starts normally may detect the damage only later, so the wait continues until a deadline, after
     /// which it is expected to serve.
-    pub(super) async fn see_to(&self, member: Address) {
+    pub(super) async fn supervise(&self, member: Address) {
         let world = &self.world;
         let (repairs, until) = (world.integrity().repair, self.calm_from + OPERATOR_MAX);
         let has_given_up = |words: &String| !repairs || BEYOND_REPAIR.iter().any(|part| words.contains(part));
@@ -278,12 +279,12 @@ impl<H: Host> Nemesis<H> {
                 }
                 return;
             }
-            world.host.sleep(LOOK_EVERY).await;
+            world.host.sleep(POLL_INTERVAL).await;
         };
         world.probe.count("member stopped by damage");
-        world.fail_if(unclear(member, &words).filter(|_| !words.contains(BEYOND_REPAIR[1])));
+        world.fail_if(check_exit_message(member, &words).filter(|_| !words.contains(BEYOND_REPAIR[1])));
         while world.host.now() < until && world.excused().contains(&member) && !world.runs(member) {
-            self.alone(member, self.replace(member, true, 0)).await;
+            self.exclusively(member, self.replace(member, true, 0)).await;
             world.host.sleep(REPLACE_EVERY).await;
         }
         if !world.excused().contains(&member) {
@@ -294,17 +295,17 @@ impl<H: Host> Nemesis<H> {
 
 #[cfg(test)]
 mod tests {
-    use super::unclear;
+    use super::check_exit_message;
 
     #[test]
-    fn who_finds_damage_says_where_and_what_is_to_be_done() {
+    fn damage_report_must_name_the_location_and_the_remedy() {
         let said = "/data/member/wal/0.wal is corrupt at byte 9: remove the member and add it again";
-        assert_eq!(unclear(1, said), None);
+        assert_eq!(check_exit_message(1, said), None);
         // The member may have exited because of another fault.
-        assert_eq!(unclear(1, "os error 28"), None);
-        assert_eq!(unclear(1, "flush the backend: no storage space"), None);
+        assert_eq!(check_exit_message(1, "os error 28"), None);
+        assert_eq!(check_exit_message(1, "flush the backend: no storage space"), None);
         for less in ["/data/member/wal/0.wal is corrupt", "something is corrupt: add it again", "no"] {
-            let wrong = unclear(1, less).expect("it lacks something");
+            let wrong = check_exit_message(1, less).expect("it lacks something");
             assert_eq!(wrong, format!("member 1's disk was damaged, and all that it says is: {less}"));
         }
     }

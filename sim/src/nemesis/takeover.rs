@@ -41,7 +41,7 @@ use crate::{
 const INTERRUPTIONS_MAX: u64 = 4;
 
 /// The entries of a member's directory that only Kontiki creates, and that etcd's directory does not have.
-const OWN: [&str; 3] = ["kontiki", "kontiki-index", "kontiki-wal-end"];
+const KONTIKI_FILES: [&str; 3] = ["kontiki", "kontiki-index", "kontiki-wal-end"];
 
 /// The name of the directory in which a takeover preserves etcd's original files.
 const OLD: &str = "etcd.old";
@@ -58,7 +58,7 @@ impl<H: Host> Nemesis<H> {
             let in_place = !v2::are_in(&self.world, plan.seed);
             let work = async move {
                 nemesis.world.until(at).await;
-                let member = nemesis.anybody();
+                let member = nemesis.any_member();
                 if nemesis.take_over(member, in_place) {
                     nemesis.wait(down).await;
                     if nemesis.world.living().contains(&member) {
@@ -298,8 +298,9 @@ impl Stopped {
         let Self { disk, paths, tables, contents, log } = self;
         let is_body = |name: &String| name.ends_with(".snap.kontiki") || name.ends_with(".snap.db");
         let bodies = disk.list(&paths.snap).map_err(failed)?.into_iter().filter(is_body);
-        for (dir, name) in
-            bodies.map(|name| (&paths.snap, name)).chain(OWN.map(|name| (&paths.member, name.into())))
+        for (dir, name) in bodies
+            .map(|name| (&paths.snap, name))
+            .chain(KONTIKI_FILES.map(|name| (&paths.member, name.into())))
         {
             remove(disk, dir, &name).map_err(failed)?;
         }

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The minimum interval at which an operator checks for NOSPACE alarms.
-const LOOKED_EVERY: Micros = 1_000_000;
+const POLL_INTERVAL: Micros = 1_000_000;
 
 /// The longest time that an operator waits for a member's graceful shutdown before killing it.
 const STOP_MAX: Micros = 5_000_000;
@@ -52,7 +52,7 @@ impl<H: Host> Nemesis<H> {
         }
         let port = self.world.port(member) + 1;
         let update = pb::MemberUpdateRequest { id: id.0, peer_ur_ls: vec![peer_url_at(member, port)] };
-        let told = self.operator.call(self.anybody(), update).await;
+        let told = self.operator.call(self.any_member(), update).await;
         if matches!(told, Outcome::Refused { .. }) {
             return;
         }
@@ -69,11 +69,11 @@ impl<H: Host> Nemesis<H> {
 
     /// Frees space whenever the backend quota raises a NOSPACE alarm during the fault phase. Afterwards, restarts the
     /// members without a quota and disarms the remaining alarms.
-    pub(super) async fn keep_room(&self) {
+    pub(super) async fn watch_quota(&self) {
         while self.world.host.now() < self.calm_from {
-            self.wait(self.rng.between(LOOKED_EVERY, 4 * LOOKED_EVERY)).await;
+            self.wait(self.rng.between(POLL_INTERVAL, 4 * POLL_INTERVAL)).await;
             if !self.full().is_empty() {
-                self.make_room().await;
+                self.free_space().await;
             }
         }
         self.world.lift_quotas();
@@ -113,8 +113,8 @@ impl<H: Host> Nemesis<H> {
 
     /// Recovers from a NOSPACE alarm as etcd's documentation describes: compacts to the current revision, defragments,
     /// and disarms the alarm. Half of the time it also deletes all keys.
-    async fn make_room(&self) {
-        let member = self.anybody();
+    async fn free_space(&self) {
+        let member = self.any_member();
         if let Outcome::Ok(Reply::Status(status)) = self.operator.call(member, pb::StatusRequest {}).await {
             let revision = status.header.map_or(0, |header| header.revision);
             self.operator.call(member, pb::CompactionRequest { revision, physical: true }).await;
@@ -133,9 +133,9 @@ impl<H: Host> Nemesis<H> {
 
     async fn disarm(&self) {
         for NodeId(member_id) in self.full() {
-            let asked = self.world.leader().unwrap_or_else(|| self.anybody());
+            let asked = self.world.leader().unwrap_or_else(|| self.any_member());
             self.operator.call(asked, disarm_request(member_id, pb::AlarmType::Nospace)).await;
         }
-        self.world.host.sleep(LOOKED_EVERY / 2).await;
+        self.world.host.sleep(POLL_INTERVAL / 2).await;
     }
 }

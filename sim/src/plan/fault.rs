@@ -311,8 +311,8 @@ impl Fault {
     }
 
     /// Returns the fault that a [`Fault::Trap`] injects when triggered, or `self` if it is not a trap.
-    pub(crate) fn sprung(&self) -> &Self {
-        if let Self::Trap { what, .. } = self { what.sprung() } else { self }
+    pub(crate) fn inner_fault(&self) -> &Self {
+        if let Self::Trap { what, .. } = self { what.inner_fault() } else { self }
     }
 
     /// Returns the member that the fault targets, or `None` if it does not target a single member.

@@ -51,7 +51,7 @@ impl Plan {
                     | Fault::LoseTables { .. }
             )
         };
-        self.faults.iter().any(|fault| changes(fault.what.sprung()))
+        self.faults.iter().any(|fault| changes(fault.what.inner_fault()))
     }
 }
 

@@ -144,7 +144,7 @@ const FAULTS: Options = &[
 
 impl Extra {
     /// Returns all scenario options that a seed may draw, each with its chance in a million.
-    pub(crate) fn shares() -> Vec<(Self, u32)> {
+    pub(crate) fn chances() -> Vec<(Self, u32)> {
         [SCHEDULERS, CONFIGURATIONS, WORKLOADS, FAULTS].concat()
     }
 
@@ -152,7 +152,7 @@ impl Extra {
     /// the others.
     pub(crate) fn drawn(seed: u64) -> BTreeSet<Self> {
         let drawn = |(extra, share): &(Self, u32)| Rng::of(seed, &format!("extra {extra:?}")).chance(*share);
-        Self::shares().into_iter().filter(drawn).map(|(extra, _)| extra).collect()
+        Self::chances().into_iter().filter(drawn).map(|(extra, _)| extra).collect()
     }
 }
 

@@ -51,15 +51,15 @@ struct Scale {
     /// The chance in a million that a put attaches its key to a lease.
     leased: u32,
     /// The divisor of all drawn durations, such as how long a lock is held. It is above 1 in short runs.
-    haste: Micros,
+    speedup: Micros,
 }
 
 impl Scale {
     const LARGE: Self =
-        Self { ttl: 12, revisions: 200, names: 2, users: 3, watch_ids: 6, leased: 250_000, haste: 1 };
+        Self { ttl: 12, revisions: 200, names: 2, users: 3, watch_ids: 6, leased: 250_000, speedup: 1 };
 
     fn span(self, rng: &Rng, low: Micros, high: Micros) -> Micros {
-        rng.log_between((low / self.haste).max(MS), high / self.haste)
+        rng.log_between((low / self.speedup).max(MS), high / self.speedup)
     }
 
     fn ttl(self, rng: &Rng) -> i64 {
@@ -102,7 +102,7 @@ impl Feature {
 /// Draws the steps of each client of a short scenario, in which all clients use `feature` on the same few keys.
 /// Together they take between about a sixth of `steps_max` and `steps_max` steps. With authentication, an administrator
 /// is added as the last client.
-pub(crate) fn crowd(
+pub(crate) fn contending_clients(
     rng: &Rng,
     knobs: &ClusterSettings,
     calm_from: Micros,
@@ -118,7 +118,7 @@ pub(crate) fn crowd(
         users: rng.between(1, 2),
         watch_ids: 2,
         leased: if feature.kinds().contains(&8) { leased } else { 0 },
-        haste: *rng.pick(&[8, 24]),
+        speedup: *rng.pick(&[8, 24]),
     };
     let (keys, modest) = (rng.between(2, CROWDED_KEYS_MAX.into()) as u8, knobs.auth && rng.chance(600_000));
     // Users with fixed permissions need three roles: read, write, and both.
@@ -141,7 +141,7 @@ pub(crate) fn crowd(
     let (begin, burst) = (knobs.first_leader_by(), rng.between(1, 8));
     let pause = calm_from.saturating_sub(begin) / each.max(1);
     let client = |_| {
-        let user = somebody(rng, scale).filter(|_| knobs.auth);
+        let user = draw_user(rng, scale).filter(|_| knobs.auth);
         let step = |_| Step {
             wait: if rng.below(burst) == 0 { rng.below(2 * burst * pause) } else { rng.below(MS) },
             action: match modest && user > Some(0) && rng.chance(600_000) {
@@ -216,7 +216,7 @@ pub fn clients(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, steps_max:
     let mut all: Vec<Vec<Step>> = (0..count)
         .map(|_| {
             let mut steps = vec![];
-            let user = if knobs.auth { somebody(rng, profile.scale) } else { None };
+            let user = if knobs.auth { draw_user(rng, profile.scale) } else { None };
             if knobs.auth {
                 steps.push(Step { wait: 0, action: Action::Become { user } });
             }
@@ -267,7 +267,7 @@ const THEMES: [&[u8]; 4] = [&[8, 10, 11, 18, 18], &[0, 0, 4, 7, 16], &[0, 7, 13,
 fn action(rng: &Rng, knobs: &ClusterSettings, profile: &Profile) -> Action {
     if knobs.auth && rng.chance(30_000) {
         return match rng.chance(500_000) {
-            true => Action::Become { user: somebody(rng, profile.scale) },
+            true => Action::Become { user: draw_user(rng, profile.scale) },
             false => Action::Auth(auth(rng, profile)),
         };
     }
@@ -313,7 +313,7 @@ fn action(rng: &Rng, knobs: &ClusterSettings, profile: &Profile) -> Action {
         },
         18 => Action::Sessions(sessions(rng, profile)),
         20 => Action::Auth(auth(rng, profile)),
-        21 => Action::Become { user: somebody(rng, profile.scale) },
+        21 => Action::Become { user: draw_user(rng, profile.scale) },
         _ => Action::Move { to: rng.between(1, knobs.members.into()) as Address },
     }
 }
@@ -550,7 +550,7 @@ fn auth(rng: &Rng, profile: &Profile) -> AuthStep {
 }
 
 /// Draws the user as whom a client logs in: `Some(0)` is root, and `None` means no credentials.
-fn somebody(rng: &Rng, scale: Scale) -> Option<u8> {
+fn draw_user(rng: &Rng, scale: Scale) -> Option<u8> {
     match rng.below(10) {
         0..3 => Some(0),
         3..9 => Some(rng.between(1, scale.users) as u8),

@@ -22,7 +22,7 @@ use crate::{
 /// they are skipped.
 const TRIED_FOR: Micros = 7 * SECOND;
 const RETRY_PAUSE: Micros = 300 * MS;
-const LOOK_EVERY: Micros = 20 * MS;
+const POLL_INTERVAL: Micros = 20 * MS;
 /// How long a proxy may be idle, with no upstream request in flight and no events outstanding, before a missing result
 /// counts as a violation.
 const IDLE_MAX: Micros = 3 * SECOND;
@@ -52,7 +52,7 @@ pub(super) async fn serves<H: Host>(proxies: &Proxies<H>) {
 }
 
 /// Checks that the proxies have closed all their upstream watches. Call this after all their clients have left.
-pub(super) async fn lets_go<H: Host>(proxies: &Proxies<H>) {
+pub(super) async fn closes_watches<H: Host>(proxies: &Proxies<H>) {
     proxies.site.world.host.sleep(RETRY_PAUSE).await;
     for instance in proxies.ready() {
         let wrong = instance.upstream.observer().unshared(0, 0);
@@ -98,8 +98,8 @@ async fn demand<H: Host>(
             site.world.fail(wrong);
             return std::future::pending().await;
         }
-        idle += if in_flight > 0 || is_owed() { 0 } else { LOOK_EVERY };
-        site.world.host.sleep(LOOK_EVERY).await;
+        idle += if in_flight > 0 || is_owed() { 0 } else { POLL_INTERVAL };
+        site.world.host.sleep(POLL_INTERVAL).await;
     }
     Some(())
 }

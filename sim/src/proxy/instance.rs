@@ -77,9 +77,9 @@ impl<H: Host> Instance<H> {
             rpc.sent_to_proxy(call.name(), || call.encode());
             let mut handler = pin!(this.dispatch(&metadata, call));
             let answer = poll_fn(|context| {
-                *lock(&this.upstream.during) = Some(number);
+                *lock(&this.upstream.current_call) = Some(number);
                 let polled = handler.as_mut().poll(context);
-                *lock(&this.upstream.during) = None;
+                *lock(&this.upstream.current_call) = None;
                 polled
             });
             let answer = answer.await;
@@ -192,7 +192,7 @@ impl<H: Host> Proxies<H> {
     }
 
     /// Injects up to three faults at random times. Each restarts a proxy, pauses it, or cuts it off from the cluster.
-    pub async fn suffer(&self) {
+    pub async fn inject_faults(&self) {
         let (site, host, rng) = (&self.site, &self.site.world.host, &self.site.rng);
         for _ in 0..rng.below(4) {
             host.sleep(rng.log_between(site.calm_from / 16, site.calm_from / 2)).await;

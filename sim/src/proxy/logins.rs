@@ -24,7 +24,7 @@ const DIRECT: u32 = 50_000;
 const PROXIES: std::ops::Range<u32> = 50_001..60_000;
 /// The timeout of a call to a member, from a proxy or from the direct client. After it the call fails as if its
 /// connection had broken.
-const PATIENCE: Micros = 2_000_000;
+const CALL_TIMEOUT: Micros = 2_000_000;
 /// The minimum time between two logins of the same identity.
 const LOG_IN_PAUSE: Micros = 300_000;
 
@@ -39,7 +39,7 @@ struct Identity {
     /// The name of the gRPC metadata header that carries the token: `token` or `authorization`.
     header: &'static str,
     wants_leader: bool,
-    again: Micros,
+    next_login: Micros,
 }
 
 struct State<H: Host> {
@@ -65,11 +65,11 @@ impl<H: Host> Logins<H> {
             token: (!world.knobs.auth && number > 0).then(|| format!("token{number}")),
             header: if rng.chance(800_000) { "token" } else { "authorization" },
             wants_leader: rng.chance(200_000),
-            again: 0,
+            next_login: 0,
         };
         let identities = (0..rng.log_between(1, 3) as u8).map(identity).collect();
         let state = Mutex::new(State { identities, clients: BTreeMap::new(), next: PROXIES.start });
-        let direct = Client::new(world.clone(), DIRECT, PATIENCE).as_root();
+        let direct = Client::new(world.clone(), DIRECT, CALL_TIMEOUT).as_root();
         Self { world, passwords, direct, state }
     }
 
@@ -107,7 +107,7 @@ impl<H: Host> Logins<H> {
     pub fn new_client(&self) -> Client<H> {
         let mut state = lock(&self.state);
         state.next += 1;
-        Client::new(self.world.clone(), state.next - 1, PATIENCE).knowing(self.passwords.clone())
+        Client::new(self.world.clone(), state.next - 1, CALL_TIMEOUT).knowing(self.passwords.clone())
     }
 
     /// Returns the simulated client that obtained the token in `who`, or `None` if there is no token or it came from no
@@ -122,10 +122,10 @@ impl<H: Host> Logins<H> {
         let now = self.world.host.now();
         let user = {
             let identity = &mut lock(&self.state).identities[identity];
-            if now < identity.again {
+            if now < identity.next_login {
                 return;
             }
-            identity.again = now + LOG_IN_PAUSE;
+            identity.next_login = now + LOG_IN_PAUSE;
             identity.user.clone()
         };
         let (client, Some(member)) = (self.new_client(), self.world.anywhere(rng)) else { return };

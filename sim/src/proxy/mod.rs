@@ -62,7 +62,7 @@ async fn run<H: Host>(site: Arc<Site<H>>, running: oneshot::Sender<()>) {
         tokio::select! {
             biased;
             () = world.until(site.calm_from) => {}
-            _ = join(callers, proxies.suffer()) => {}
+            _ = join(callers, proxies.inject_faults()) => {}
         }
         proxies.heal();
         examine::serves(&proxies).await;
@@ -72,7 +72,7 @@ async fn run<H: Host>(site: Arc<Site<H>>, running: oneshot::Sender<()>) {
         () = work => {}
         _ = join(watchers, std::future::pending::<()>()) => {}
     }
-    examine::lets_go(&proxies).await;
+    examine::closes_watches(&proxies).await;
     proxies.stop();
     drop(running);
     if let Some(leader) = world.leader() {

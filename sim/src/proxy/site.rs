@@ -40,7 +40,7 @@ pub(super) struct Site<H: Host> {
     pub breaks: u32,
     /// The period of the clients' request bursts. Clients sometimes wait for the next multiple of this time, so that
     /// their requests overlap.
-    beat: Micros,
+    burst_period: Micros,
     traffic: Mutex<Traffic>,
 }
 
@@ -95,7 +95,7 @@ impl<H: Host> Site<H> {
             requests: Requests::draw(rng.clone(), stem, leasing),
             holds: *rng.pick(&[0, 30_000, 100_000, 300_000]),
             breaks: *rng.pick(&[0, 10_000, 30_000, 100_000]),
-            beat: (plan.calm_from / rng.between(4, 12)).max(MS),
+            burst_period: (plan.calm_from / rng.between(4, 12)).max(MS),
             traffic: Mutex::default(),
             calm_from: plan.calm_from,
             world,
@@ -119,7 +119,7 @@ impl<H: Host> Site<H> {
 
     /// Decides whether to inject a fault now: with a chance of `per_million` in a million during the fault phase, and
     /// never after it.
-    pub fn strikes(&self, per_million: u32) -> bool {
+    pub fn draws_fault(&self, per_million: u32) -> bool {
         !self.is_calm() && self.rng.chance(per_million)
     }
 
@@ -127,8 +127,9 @@ impl<H: Host> Site<H> {
     /// burst.
     pub fn next_step(&self) -> Micros {
         let now = self.world.host.now();
-        let from = if self.rng.chance(200_000) { (now / self.beat + 1) * self.beat } else { now };
-        from + self.rng.log_between(20, self.beat / 8)
+        let from =
+            if self.rng.chance(200_000) { (now / self.burst_period + 1) * self.burst_period } else { now };
+        from + self.rng.log_between(20, self.burst_period / 8)
     }
 
     /// Sleeps for a random time of at most `max`, but not beyond the end of the fault phase.

@@ -60,7 +60,7 @@ pub(super) struct Upstream<H: Host> {
     pub client: Client<H>,
     /// The observer's number of the client call whose handler is being polled right now, if any. Upstream calls are
     /// attributed to that call.
-    pub during: Arc<Mutex<Option<u64>>>,
+    pub current_call: Arc<Mutex<Option<u64>>>,
     /// The virtual time until which the proxy is cut off from all members.
     pub cut_until: Arc<AtomicU64>,
     turn: Arc<AtomicU64>,
@@ -78,8 +78,8 @@ impl<H: Host> Upstream<H> {
         let clock = SimClock::new(site.world.host.clone(), site.rng.below(1_000 * SECOND), rate);
         let (observer, client) = (Arc::new(Mutex::new(observer)), site.logins.new_client());
         lock(&site.world.proxies).push(observer.clone());
-        let (during, cut_until, turn) = Default::default();
-        Self { site, process, observer, client, during, cut_until, turn, clock }
+        let (current_call, cut_until, turn) = Default::default();
+        Self { site, process, observer, client, current_call, cut_until, turn, clock }
     }
 
     pub fn observer(&self) -> MutexGuard<'_, Observer> {
@@ -120,16 +120,16 @@ impl<H: Host> Upstream<H> {
     fn send(&self, who: &Who, member: Address, call: Call) -> oneshot::Receiver<Outcome> {
         let (site, client, (reply, outcome)) = (self.site.clone(), self.client_of(who), oneshot::channel());
         // The connection may break before the request arrives, or before the response does.
-        let (early, late) = (site.strikes(site.breaks / 2), site.strikes(site.breaks / 2));
+        let (early, late) = (site.draws_fault(site.breaks / 2), site.draws_fault(site.breaks / 2));
         let reply = (!early).then_some(reply);
         site.traffic().calls += 1;
         site.traffic().in_flight += 1;
         let travel = async move {
-            if early || site.strikes(site.holds) {
+            if early || site.draws_fault(site.holds) {
                 site.hold(HOLD_MAX).await;
             }
             let outcome = client.call_once(member, call).await;
-            if site.strikes(site.holds) {
+            if site.draws_fault(site.holds) {
                 site.hold(HOLD_MAX).await;
             }
             site.traffic().in_flight -= 1;
@@ -143,17 +143,17 @@ impl<H: Host> Upstream<H> {
     }
 
     async fn call(&self, who: Who, member: Option<Address>, call: Call) -> Result<Reply, Status> {
-        let (during, outside) = (*lock(&self.during), self.observer().sends(&call));
+        let (current_call, outside) = (*lock(&self.current_call), self.observer().sends(&call));
         self.site.world.fail_if(outside);
         let outcome = async {
             let member = if let Some(member) = member { member } else { self.pick().await? };
             self.send(&who, member, call.clone()).await.map_err(|_| connection_reset())
         };
         let outcome = outcome.await.unwrap_or_else(|status| Outcome::Unknown(status.message().into()));
-        if let (None, Outcome::Ok(Reply::LeaseGrant(granted))) = (during, &outcome) {
+        if let (None, Outcome::Ok(Reply::LeaseGrant(granted))) = (current_call, &outcome) {
             self.site.traffic().sessions.push((self.client.number, granted.id));
         }
-        self.observer().exchanged(during, who, call, outcome.clone());
+        self.observer().exchanged(current_call, who, call, outcome.clone());
         match outcome {
             Outcome::Ok(reply) => Ok(reply),
             Outcome::Refused { code, message } => Err(Status::new(Code::from_i32(code), message)),
@@ -169,7 +169,7 @@ impl<H: Host> Upstream<H> {
         requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
     ) -> Result<Watch<H>, Status> {
         let (site, who) = (&self.site, who(caller));
-        if site.strikes(site.holds) {
+        if site.draws_fault(site.holds) {
             site.hold(HOLD_MAX).await;
         }
         let member = self.pick().await?;
@@ -280,7 +280,7 @@ impl<H: Host> Watch<H> {
         let (site, member) = (self.upstream.site.clone(), self.member);
         loop {
             let is_left = site.traffic().pinned.is_some_and(|pinned| pinned != member);
-            if is_left || !self.upstream.reaches(member) || site.strikes(site.breaks) {
+            if is_left || !self.upstream.reaches(member) || site.draws_fault(site.breaks) {
                 return Err(connection_reset());
             }
             if let Some(next) = self.arrived.pop() {
@@ -301,7 +301,7 @@ impl<H: Host> Watch<H> {
             if !site.is_calm() {
                 site.world.net.travel(delay).await;
             }
-            if site.strikes(site.holds) {
+            if site.draws_fault(site.holds) {
                 site.hold(HOLD_MAX).await;
             }
         }
@@ -355,7 +355,7 @@ macro_rules! cluster {
                 caller: &Caller,
                 requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
             ) -> Result<Answers<pb::WatchResponse>, Status> {
-                let watch = self.open(caller, requests).await.inspect_err(|status| self.broke(&who(caller), status))?;
+                let watch = self.open(caller, requests).await.inspect_err(|status| self.note_failure(&who(caller), status))?;
                 Ok(stream::unfold(watch, |mut watch| async { Some((watch.next().await, watch)) }).boxed())
             }
         }
@@ -377,7 +377,7 @@ cluster! {
 impl<H: Host> Upstream<H> {
     /// Records that an upstream stream for the caller `who` could not be opened, in the traffic counters and with the
     /// observer.
-    fn broke(&self, who: &Who, status: &Status) {
+    fn note_failure(&self, who: &Who, status: &Status) {
         self.site.traffic().failures += 1;
         self.observer().failed(who, status.message());
     }
@@ -389,7 +389,7 @@ impl<H: Host> Upstream<H> {
         who: Who,
         requests: mpsc::UnboundedReceiver<pb::LeaseKeepAliveRequest>,
     ) -> Result<Answers<pb::LeaseKeepAliveResponse>, Status> {
-        let member = self.pick().await.inspect_err(|status| self.broke(&who, status))?;
+        let member = self.pick().await.inspect_err(|status| self.note_failure(&who, status))?;
         let upstream = self.clone();
         let requests =
             stream::unfold(requests, |mut requests| async { Some((requests.recv().await?, requests)) });

@@ -67,7 +67,7 @@ async fn watch<H: Host>(instance: Instance<H>, metadata: MetadataMap) {
         }
         rpc.ended(true);
         stream.read(waited);
-        if site.strikes(slow) {
+        if site.draws_fault(slow) {
             site.hold(3 * SECOND).await;
         }
     }

@@ -13,7 +13,7 @@ use kontiki::{
 
 use super::{
     early_end::relays_end,
-    liveness::{PATIENCE, votes_and_serves},
+    liveness::{CHECK_TIMEOUT, live_voters},
 };
 use crate::{
     base::{
@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// How soon after the faults a healthy majority must accept a write: a number of election timeouts, plus a fixed time.
-const SOON: (Micros, Micros) = (14, 5_000_000);
+const WRITES_WITHIN: (Micros, Micros) = (14, 5_000_000);
 
 /// How many keys are written for the read-load check. Each of its long reads covers all of them.
 const KEYS: usize = 100;
@@ -41,16 +41,16 @@ const READERS: usize = 3;
 /// compaction can still respond in time. If they would take longer, the check is skipped.
 const COMPACTION_MAX: Micros = 4_500_000;
 
-/// Checks that some voter accepts a write within the bound `SOON`. Call this right after the faults have ended, while a
+/// Checks that some voter accepts a write within the bound `WRITES_WITHIN`. Call this right after the faults have ended, while a
 /// majority of the members is healthy.
 pub(super) async fn writes_soon<H: Host>(world: World<H>, plan: Plan) {
     let election = plan.knobs.election();
     let began = world.host.now();
-    let until = began + SOON.0 * election + SOON.1;
+    let until = began + WRITES_WITHIN.0 * election + WRITES_WITHIN.1;
     let client = Client::new(world.clone(), 907, (2 * election).max(1_000_000)).as_root();
     let mut last = None;
     while world.host.now() < until {
-        for member in votes_and_serves(&world) {
+        for member in live_voters(&world) {
             let put = pb::PutRequest { key: "soon".into(), ..Default::default() };
             match client.call(member, put).await {
                 Outcome::Ok(_) => return world.probe.count("write soon after the faults"),
@@ -73,7 +73,7 @@ pub(super) fn is_steady(knobs: &ClusterSettings) -> bool {
 /// Returns the leader and its term, or `None` unless the cluster is healthy: it passes [`is_steady`], all voters are in
 /// service, and no disk has an injected fault.
 pub(super) fn leader_of_healthy<H: Host>(world: &World<H>) -> Option<(Address, u64)> {
-    let serving = votes_and_serves(world);
+    let serving = live_voters(world);
     let is_whole = world.voters().iter().all(|voter| serving.contains(voter)) && world.excused().is_empty();
     leads(world).filter(|_| is_whole && is_steady(&world.knobs))
 }
@@ -95,11 +95,11 @@ pub(super) async fn leader_without_relays<H: Host>(world: &World<H>) -> Option<(
 /// Stops the leader of a healthy cluster gracefully, and checks that it transfers leadership, so that no election
 /// timeout has to pass. This must be the run's last step.
 pub(super) async fn stop_the_leader<H: Host>(world: &World<H>, plan: &Plan) {
-    let (voters, serve) = (world.voters(), votes_and_serves(world));
+    let (voters, serve) = (world.voters(), live_voters(world));
     let whole = voters.len() >= 3 && voters.iter().all(|voter| serve.contains(voter));
     let Some((leader, term)) = leads(world).filter(|_| whole && is_steady(&plan.knobs)) else { return };
     world.probe.count("leader stopped in peace");
-    world.stop(leader, PATIENCE).await;
+    world.stop(leader, CHECK_TIMEOUT).await;
     if voters.iter().all(|voter| world.term(*voter) <= Some(term)) {
         world.fail(format!("liveness/hand-over: member {leader} stopped without transferring leadership"));
     }
@@ -114,7 +114,7 @@ pub(super) async fn lead_under_load<H: Host>(world: &World<H>, plan: &Plan) {
     }
     let Some((leader, term)) = leads(world) else { return };
     world.probe.count("peace under load");
-    let client = Client::new(world.clone(), 908, PATIENCE).as_root();
+    let client = Client::new(world.clone(), 908, CHECK_TIMEOUT).as_root();
     let put = |n| pb::PutRequest { key: format!("peace{n:03}").into(), ..Default::default() };
     let success = (0..KEYS).map(|n| pb::RequestOp { request: Some(Request::RequestPut(put(n))) }).collect();
     client.call(leader, pb::TxnRequest { success, ..Default::default() }).await;
@@ -124,7 +124,7 @@ pub(super) async fn lead_under_load<H: Host>(world: &World<H>, plan: &Plan) {
         world.host.spawn(Process::WORLD, Box::pin(reading));
     }
     if world.host.connects_for_each_call() && knobs.read > 0 {
-        read_little(world, &client, leader, until).await;
+        check_short_reads(world, &client, leader, until).await;
     }
     world.until(until).await;
     world.fail_if(liveness::leads_on((leader, term), leads(world)));
@@ -135,7 +135,7 @@ pub(super) async fn lead_under_load<H: Host>(world: &World<H>, plan: &Plan) {
 
 /// Checks, until the time `until`, that a read of just over one chunk waits only for single chunks of the concurrent
 /// long reads, and not for those reads to finish.
-async fn read_little<H: Host>(world: &World<H>, client: &Client<H>, member: Address, until: Micros) {
+async fn check_short_reads<H: Host>(world: &World<H>, client: &Client<H>, member: Address, until: Micros) {
     let knobs = &world.knobs;
     let range_end = format!("peace{:03}", knobs.tuning.chunk_keys_max + 1).into();
     let range = pb::RangeRequest { key: "peace".into(), range_end, serializable: true, ..Default::default() };

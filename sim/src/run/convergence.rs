@@ -8,7 +8,7 @@ use kontiki::{
     types::Revision,
 };
 
-use super::liveness::votes_and_serves;
+use super::liveness::live_voters;
 use crate::{
     base::units::{Address, Micros},
     check::Excuse,
@@ -23,7 +23,7 @@ use crate::{
 /// automatic compaction in a plan.
 const DONE_WITHIN: Micros = 60_000_000;
 
-const LOOK_EVERY: Micros = 500_000;
+const POLL_INTERVAL: Micros = 500_000;
 
 /// The longest pause between compaction batches, in milliseconds, at which a compaction must finish in time. With
 /// longer pauses it may take any time.
@@ -32,16 +32,16 @@ const COMPACTION_PAUSE_MAX_MS: u64 = 10;
 /// Waits until each live voter has finished its background work, and fails the run if that takes longer than
 /// `DONE_WITHIN`.
 pub(super) async fn are_done<H: Host>(world: &World<H>) {
-    let members = votes_and_serves(world);
+    let members = live_voters(world);
     let revisions = members.iter().filter_map(|member| Some(world.handle(*member)?.header().revision));
     let Some(written) = revisions.min() else { return };
     let until = world.host.now() + DONE_WITHIN;
     for member in members {
-        while let Some(pending) = undone(world, member, written) {
+        while let Some(pending) = pending_work(world, member, written) {
             if world.host.now() >= until {
                 return world.fail(format!("liveness/duty: member {member} {pending}"));
             }
-            world.host.sleep(LOOK_EVERY).await;
+            world.host.sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -49,19 +49,21 @@ pub(super) async fn are_done<H: Host>(world: &World<H>) {
 /// Whether all live voters have already finished their background work. Does not wait.
 pub(super) fn are_done_now<H: Host>(world: &World<H>) -> bool {
     let done = |member: &Address| {
-        world.handle(*member).is_some_and(|handle| undone(world, *member, handle.header().revision).is_none())
+        world
+            .handle(*member)
+            .is_some_and(|handle| pending_work(world, *member, handle.header().revision).is_none())
     };
-    votes_and_serves(world).iter().all(done)
+    live_voters(world).iter().all(done)
 }
 
 /// Describes background work that `member` has not finished yet, or returns `None` if there is none. `written` is the
 /// revision up to which automatic compaction has to proceed.
-fn undone<H: Host>(world: &World<H>, member: Address, written: Revision) -> Option<String> {
+fn pending_work<H: Host>(world: &World<H>, member: Address, written: Revision) -> Option<String> {
     let handle = world.handle(member)?;
     unpublished(&handle, world.started_with(member)?)
         .or_else(|| uncompacted(world, member, &handle, written))
-        .or_else(|| untidy(world, member, &handle))
-        .or_else(|| world.unchecked(member, handle.members().len() > 1))
+        .or_else(|| unpurged(world, member, &handle))
+        .or_else(|| world.unrepaired_damage(member, handle.members().len() > 1))
 }
 
 fn unpublished<H: Host>(handle: &SimHandle<H>, options: MemberOptions) -> Option<String> {
@@ -98,7 +100,7 @@ fn has_unfinished_compaction<H: Host>(world: &World<H>, member: Address) -> bool
 
 /// Describes what would eventually fill the disk of `member`: an overdue checkpoint, or a file of a snapshot that its
 /// peer no longer needs. Returns `None` if there is neither.
-fn untidy<H: Host>(world: &World<H>, member: Address, handle: &SimHandle<H>) -> Option<String> {
+fn unpurged<H: Host>(world: &World<H>, member: Address, handle: &SimHandle<H>) -> Option<String> {
     let (disk, Paths { snap: dir, backend, .. }) = (world.disk(member)?, Paths::new(DATA.as_ref(), None));
     let (Ok(snapshots), Ok(files)) = (list_snapshots(&disk, &dir), disk.list(&dir)) else {
         return Some(format!("has no readable {}", dir.display()));
@@ -108,7 +110,7 @@ fn untidy<H: Host>(world: &World<H>, member: Address, handle: &SimHandle<H>) -> 
     if applied >= newest + world.started_with(member)?.snapshot_entries {
         return Some(format!("has applied {applied} entries, and its last checkpoint is at {newest}"));
     }
-    let served = votes_and_serves(world).into_iter().filter_map(|peer| world.id(peer));
+    let served = live_voters(world).into_iter().filter_map(|peer| world.id(peer));
     let served: Vec<String> = served.map(|id| id.to_string()).collect();
     let body = files
         .into_iter()

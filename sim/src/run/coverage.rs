@@ -543,7 +543,7 @@ mod tests {
     use crate::plan::{Fault, swarm::Swarm};
 
     #[test]
-    fn every_fault_that_is_drawn_has_its_row() {
+    fn coverage_tables_list_every_generated_fault() {
         let faults: Vec<Fault> =
             (0..200).flat_map(|seed| Swarm::default().plan(seed).faults).map(|fault| fault.what).collect();
         for fault in &faults {
@@ -553,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_reached_is_not_missing() {
+    fn reached_cells_are_not_reported_as_missing() {
         let hits = BTreeMap::from([(("kill", "leader"), 2)]);
         let plan = Swarm::default().plan(0);
         let mut coverage = Coverage::of(&plan, &History::default(), &hits);

@@ -11,7 +11,7 @@ use kontiki::{server::api::MemberApi as _, wire::etcdserverpb as pb};
 
 use super::{
     availability::{is_steady, leads},
-    liveness::{PATIENCE, votes_and_serves},
+    liveness::{CHECK_TIMEOUT, live_voters},
 };
 use crate::{
     base::{
@@ -33,7 +33,7 @@ const CLIENT: u32 = 861;
 /// catch up.
 const WITHIN: Micros = 60_000_000;
 
-const LOOK_EVERY: Micros = 500_000;
+const POLL_INTERVAL: Micros = 500_000;
 
 /// How many writes the stopped followers miss. Most simulated clusters keep fewer entries for catching up, so the
 /// followers need a snapshot.
@@ -41,15 +41,15 @@ const MISSED_WRITES: usize = 40;
 
 /// For how many election timeouts leadership must not return to the damaged member. This exceeds the ten after which a
 /// leader priority takes effect.
-const STAYS_AWAY: Micros = 16;
+const STABLE_FOR: Micros = 16;
 
 /// Whether the run can end with the damaged-leader check, [`examine`]. That needs its scenario option, no continuous
 /// backup, and at least three voters, all healthy.
-pub(super) fn is_in<H: Host>(world: &World<H>) -> bool {
+pub(super) fn is_enabled<H: Host>(world: &World<H>) -> bool {
     if !world.has(Extra::DamagedLeader) || world.bucket().is_some() {
         return false;
     }
-    let (voters, serving) = (world.voters(), votes_and_serves(world));
+    let (voters, serving) = (world.voters(), live_voters(world));
     voters.len() >= 3
         && voters.iter().all(|voter| serving.contains(voter) && !world.is_damaged(*voter))
         && is_steady(&world.knobs)
@@ -62,7 +62,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     lagging.retain(|voter| *voter != leader);
     lagging.truncate(lagging.len() / 2);
     lagging.iter().for_each(|member| world.crash(*member, End::Kill));
-    let client = Client::new(world.clone(), CLIENT, PATIENCE).as_root();
+    let client = Client::new(world.clone(), CLIENT, CHECK_TIMEOUT).as_root();
     for number in 0..MISSED_WRITES {
         let value = number.to_string().into();
         client.call(leader, pb::PutRequest { key: "missed".into(), value, ..Default::default() }).await;
@@ -98,7 +98,7 @@ async fn leadership_moves_for_good<H: Host>(world: &World<H>, damaged: Address) 
         return world.fail(format!("liveness/damaged-leader: member {damaged} still leads"));
     }
     let before = leads(world);
-    world.host.sleep(STAYS_AWAY * world.knobs.election()).await;
+    world.host.sleep(STABLE_FOR * world.knobs.election()).await;
     if leads(world) != before {
         world.fail(format!("liveness/damaged-leader: the leader and term {before:?} have changed again"));
     }
@@ -108,7 +108,7 @@ async fn leadership_moves_for_good<H: Host>(world: &World<H>, damaged: Address) 
 async fn eventually<H: Host>(world: &World<H>, condition: impl Fn() -> bool) -> bool {
     let until = world.host.now() + WITHIN;
     while !condition() && world.host.now() < until {
-        world.host.sleep(LOOK_EVERY).await;
+        world.host.sleep(POLL_INTERVAL).await;
     }
     condition()
 }

@@ -13,7 +13,7 @@ use kontiki::{
 
 use super::{
     CALM, SETTLE,
-    liveness::{PATIENCE, votes_and_serves},
+    liveness::{CHECK_TIMEOUT, live_voters},
 };
 use crate::{
     base::{
@@ -36,25 +36,25 @@ use crate::{
 /// member that is down.
 const CHECKED_WITHIN: Micros = 90_000_000;
 
-const LOOK_EVERY: Micros = 1_000_000;
+const POLL_INTERVAL: Micros = 1_000_000;
 
 /// Runs one of the three divergence checks, chosen by the seed. This must be the run's last step.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     match Rng::of(plan.seed, "divergence").below(4) {
         0 => from_a_newer_version(world).await,
         1 if may_split(world) => no_majority_agrees(world, plan).await,
-        _ => one_is_apart(world, plan).await,
+        _ => one_member_diverges(world, plan).await,
     }
 }
 
 /// Returns the live voters whose server is currently up.
 fn serving<H: Host>(world: &World<H>) -> Vec<Address> {
-    votes_and_serves(world).into_iter().filter(|member| world.handle(*member).is_some()).collect()
+    live_voters(world).into_iter().filter(|member| world.handle(*member).is_some()).collect()
 }
 
 /// Returns the ids of the members that have a CORRUPT alarm, according to the first of `members` that responds. Returns
 /// `None` if none responds.
-async fn accused<H: Host>(client: &Client<H>, members: &[Address]) -> Option<Vec<u64>> {
+async fn alarmed<H: Host>(client: &Client<H>, members: &[Address]) -> Option<Vec<u64>> {
     for member in members {
         if let Outcome::Ok(Reply::Alarm(told)) = client.call(*member, pb::AlarmRequest::default()).await {
             let corrupt = told.alarms.iter().filter(|alarm| alarm.alarm == pb::AlarmType::Corrupt as i32);
@@ -83,17 +83,17 @@ pub(super) async fn no_majority_agrees<H: Host>(world: &World<H>, plan: &Plan) {
     let first = rng.below(serve.len() as u64) as usize;
     serve.rotate_left(first);
     serve.drain(2..).for_each(|third| world.crash(third, End::Kill));
-    let client = Client::new(world.clone(), 905, PATIENCE).as_root();
+    let client = Client::new(world.clone(), 905, CHECK_TIMEOUT).as_root();
     let row = if world.has(Extra::VariedFaults) { rng.bits() } else { 0 };
     for (flaw, demand) in [(Some(Flaw::WrongRow(row)), "raised"), (None, "withdrawn")] {
         world.set_flaw(serve[0], flaw);
         let due = world.host.now() + CHECKED_WITHIN;
-        while accused(&client, &serve).await.is_none_or(|ids| ids.is_empty() == flaw.is_some()) {
+        while alarmed(&client, &serve).await.is_none_or(|ids| ids.is_empty() == flaw.is_some()) {
             if world.host.now() > due {
                 return world
                     .fail(format!("state/split: the alarms of members that differ are not {demand}"));
             }
-            world.host.sleep(LOOK_EVERY).await;
+            world.host.sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -101,7 +101,7 @@ pub(super) async fn no_majority_agrees<H: Host>(world: &World<H>, plan: &Plan) {
 /// Makes the state hash of one member differ from that of the others, who form a quorum. Checks that exactly this
 /// member repairs itself, or gets an alarm if repairs are off, even if it is the leader. This must be the run's last
 /// step.
-pub(super) async fn one_is_apart<H: Host>(world: &World<H>, plan: &Plan) {
+pub(super) async fn one_member_diverges<H: Host>(world: &World<H>, plan: &Plan) {
     let serve = serving(world);
     if Excuse::KeepMajority.applies(serve.len() - serve.len().min(1) <= world.voters().len() / 2) {
         return;
@@ -117,7 +117,7 @@ pub(super) async fn one_is_apart<H: Host>(world: &World<H>, plan: &Plan) {
     let repairs = || serve.iter().map(|member| world.repairs(*member));
     let before: Vec<u64> = repairs().collect();
     world.net.set_apart(apart, beyond);
-    let client = Client::new(world.clone(), 905, PATIENCE).as_root();
+    let client = Client::new(world.clone(), 905, CHECK_TIMEOUT).as_root();
     let put = pb::PutRequest { key: "apart".into(), ..Default::default() };
     client.call(serve[0], put).await;
     world.until(world.host.now() + CALM).await;
@@ -127,9 +127,9 @@ pub(super) async fn one_is_apart<H: Host>(world: &World<H>, plan: &Plan) {
         let repaired: Vec<u64> = repaired.filter_map(|(member, _)| Some(world.id(*member)?.0)).collect();
         return world.fail_if(world.id(apart).and_then(|id| check::state_hash::blame(id.0, &repaired)));
     }
-    let accused = accused(&client, &serve).await;
-    Excuse::UnfinishedCheck.applies(accused.is_none());
-    world.fail_if(world.id(apart).zip(accused).and_then(|(id, all)| check::state_hash::blame(id.0, &all)));
+    let alarmed = alarmed(&client, &serve).await;
+    Excuse::UnfinishedCheck.applies(alarmed.is_none());
+    world.fail_if(world.id(apart).zip(alarmed).and_then(|(id, all)| check::state_hash::blame(id.0, &all)));
 }
 
 /// Sends the leader a proposal with an operation that this version does not know, as a follower of a future version

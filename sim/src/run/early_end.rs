@@ -9,7 +9,7 @@ use kontiki::wire::etcdserverpb as pb;
 
 use super::{
     convergence,
-    liveness::{census, votes_and_serves},
+    liveness::{live_voters, query_final_state},
     settings,
 };
 use crate::{
@@ -26,7 +26,7 @@ use crate::{
 /// takes its first steps.
 const WITHIN: Micros = 9_000_000;
 
-const LOOK_EVERY: Micros = 250_000;
+const POLL_INTERVAL: Micros = 250_000;
 
 /// In a run that ends early, the time that lagging watches and members get to catch up, and the time limit for each
 /// call.
@@ -40,12 +40,12 @@ pub(super) async fn comes_to_rest<H: Host>(world: &World<H>, plan: &Plan) -> boo
         if world.host.now() > plan.calm_from + WITHIN {
             return false;
         }
-        world.host.sleep(LOOK_EVERY).await;
+        world.host.sleep(POLL_INTERVAL).await;
     }
     let settled = world.host.now();
     let all = pb::RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
-    join_all(votes_and_serves(world).into_iter().map(|member| client.call(member, all.clone()))).await;
-    census(world).await;
+    join_all(live_voters(world).into_iter().map(|member| client.call(member, all.clone()))).await;
+    query_final_state(world).await;
     world.until(settled + CATCH_UP + 1).await;
     let strict = Settings {
         calm_op_max: Time(CATCH_UP),
@@ -71,14 +71,14 @@ pub(super) async fn relays_end<H: Host>(world: &World<H>) -> bool {
             return false;
         }
         world.probe.count("relay: outlasted the faults");
-        world.host.sleep(LOOK_EVERY).await;
+        world.host.sleep(POLL_INTERVAL).await;
     }
     true
 }
 
 /// Whether no lease is left, and each live voter has finished its background work and accepts a write.
 async fn is_idle<H: Host>(world: &World<H>, client: &Client<H>) -> bool {
-    let members = votes_and_serves(world);
+    let members = live_voters(world);
     let Some(first) = members.first() else { return false };
     let leases = client.call(*first, pb::LeaseLeasesRequest {}).await;
     if !matches!(leases.reply(), Some(Reply::LeaseLeases(left)) if left.leases.is_empty()) {

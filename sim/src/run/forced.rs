@@ -25,7 +25,7 @@ use kontiki::{
     wire::{command, etcdserverpb as pb},
 };
 
-use super::liveness::{PATIENCE, disarm_corrupt_except};
+use super::liveness::{CHECK_TIMEOUT, disarm_corrupt_except};
 use crate::{
     base::{
         rng::Rng,
@@ -52,7 +52,7 @@ const ABSENT: Address = 192;
 /// How long the whole `--force-new-cluster` check may take, counted from the end of the faults.
 const DONE_WITHIN: Micros = 90_000_000;
 
-const LOOK_EVERY: Micros = 20_000;
+const POLL_INTERVAL: Micros = 20_000;
 
 /// The events right after which a member is preferably copied, because its log, commit index and backend are then out
 /// of step.
@@ -82,7 +82,7 @@ pub(super) async fn force_new_cluster<H: Host>(world: &World<H>, plan: &Plan) {
     world
         .probe
         .event(|| Event::Fault { member, text: "a copy of it is started with --force-new-cluster".into() });
-    let client = Client::new(new.clone(), Op::OPERATOR, PATIENCE).as_root();
+    let client = Client::new(new.clone(), Op::OPERATOR, CHECK_TIMEOUT).as_root();
     let forced = Forced {
         new: new.clone(),
         client,
@@ -209,7 +209,7 @@ impl<H: Host> Forced<'_, H> {
         if new.handle(COPY).is_some_and(|handle| handle.status().alarms.is_empty())
             && self.rng.chance(600_000)
         {
-            self.goes_on(me, &expected.roster).await?;
+            self.keeps_a_write(me, &expected.roster).await?;
         }
         Ok(())
     }
@@ -224,11 +224,11 @@ impl<H: Host> Forced<'_, H> {
         let until = self.new.host.now() + self.rng.log_between(10_000, 500_000);
         self.new.begin_aftershocks(self.rng.clone(), until);
         self.new.start(COPY);
-        self.new.until(until + LOOK_EVERY).await;
+        self.new.until(until + POLL_INTERVAL).await;
     }
 
     /// Repeats `call` at the copied member until it succeeds, and returns the reply. Fails if the member has exited.
-    async fn insist(&self, call: impl Into<Call>) -> Result<Reply, Fault> {
+    async fn call_until_ok(&self, call: impl Into<Call>) -> Result<Reply, Fault> {
         let call = call.into();
         loop {
             demand(self.new.runs(COPY), || "it has stopped".into())?;
@@ -238,7 +238,7 @@ impl<H: Host> Forced<'_, H> {
             if self.may_inherit_alarms {
                 disarm_corrupt_except(&self.new, COPY, &[]).await;
             }
-            self.new.host.sleep(5 * LOOK_EVERY).await;
+            self.new.host.sleep(5 * POLL_INTERVAL).await;
         }
     }
 
@@ -247,7 +247,7 @@ impl<H: Host> Forced<'_, H> {
         self.new.start(COPY);
         while self.new.runs(COPY) {
             demand(self.new.handle(COPY).is_none(), || "it is no member, and starts".into())?;
-            self.new.host.sleep(LOOK_EVERY).await;
+            self.new.host.sleep(POLL_INTERVAL).await;
         }
         (self.count)("force-new-cluster: refused as no member");
         let words = self.new.last_words(COPY).unwrap_or_default();
@@ -259,7 +259,7 @@ impl<H: Host> Forced<'_, H> {
     /// peers in `before` as removed.
     async fn is_alone(&self, me: NodeId, before: &Roster) -> Result<(), Fault> {
         // A deletion is accepted even if the old cluster's backend was full.
-        self.insist(pb::DeleteRangeRequest { key: "nothing".into(), ..Default::default() }).await?;
+        self.call_until_ok(pb::DeleteRangeRequest { key: "nothing".into(), ..Default::default() }).await?;
         let listed = self.new.handle(COPY).map(|handle| handle.members()).unwrap_or_default();
         same("members", &listed.iter().map(|member| member.id).collect(), &vec![me])?;
         let admitted =
@@ -292,10 +292,10 @@ impl<H: Host> Forced<'_, H> {
 
     /// Writes to the forced member, and checks that the write survives a second forced start, growing into a cluster of
     /// two, or both.
-    async fn goes_on(&self, me: NodeId, before: &Roster) -> Result<(), Fault> {
+    async fn keeps_a_write(&self, me: NodeId, before: &Roster) -> Result<(), Fault> {
         let (new, rng) = (&self.new, &self.rng);
         let put = pb::PutRequest { key: "forced".into(), ..Default::default() };
-        self.insist(put).await?;
+        self.call_until_ok(put).await?;
         let grows = rng.chance(400_000);
         if !grows || rng.chance(500_000) {
             let add =
@@ -321,12 +321,12 @@ impl<H: Host> Forced<'_, H> {
     /// Adds a learner to the forced member, and checks that the learner catches up and that the earlier write is still
     /// there.
     async fn grow(&self, NodeId(id): NodeId) -> Result<(), Fault> {
-        self.insist(pb::MemberUpdateRequest { id, peer_ur_ls: vec![peer_url(COPY)] }).await?;
+        self.call_until_ok(pb::MemberUpdateRequest { id, peer_ur_ls: vec![peer_url(COPY)] }).await?;
         while self.new.handle(COPY).is_some_and(|handle| handle.members().len() < 2) {
             self.client
                 .call(COPY, pb::MemberAddRequest { peer_ur_ls: vec![peer_url(JOINER)], is_learner: true })
                 .await;
-            self.new.host.sleep(LOOK_EVERY).await;
+            self.new.host.sleep(POLL_INTERVAL).await;
         }
         let cluster = BTreeMap::from([COPY, JOINER].map(|member| (name(member), vec![peer_url(member)])));
         self.new.add_slot(JOINER, cluster, true);
@@ -334,7 +334,7 @@ impl<H: Host> Forced<'_, H> {
         while self.new.handle(JOINER).map(|handle| handle.status().applied) < written {
             // The joiner exits if the copy does not respond in time, so keep restarting it.
             self.new.start(JOINER);
-            self.new.host.sleep(LOOK_EVERY).await;
+            self.new.host.sleep(POLL_INTERVAL).await;
         }
         let listed = self.new.handle(JOINER).map(|handle| handle.members().len());
         same("members of the one that joined", &listed, &Some(2))?;
@@ -342,7 +342,8 @@ impl<H: Host> Forced<'_, H> {
     }
 
     async fn has_the_write(&self) -> Result<(), Fault> {
-        let found = self.insist(pb::RangeRequest { key: "forced".into(), ..Default::default() }).await?;
+        let found =
+            self.call_until_ok(pb::RangeRequest { key: "forced".into(), ..Default::default() }).await?;
         demand(matches!(found, Reply::Range(range) if range.count == 1), || {
             "it has lost an acknowledged write".into()
         })

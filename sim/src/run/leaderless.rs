@@ -48,7 +48,7 @@ const SLACK: Micros = 100_000;
 
 /// How far before the check to look for relaying by the member, which may leave it unable to serve local reads. It is
 /// longer than any request timeout.
-const DOUBT_MAX: Micros = 10_000_000;
+const RELAY_LOOKBACK: Micros = 10_000_000;
 
 /// Cuts `member` off from its peers once or twice, and checks how it treats streams and calls without a leader. Returns
 /// `None` if the check could not finish, as when the member had no leader to begin with.
@@ -155,7 +155,7 @@ impl<H: Host> Cut<'_, H> {
 
     /// Waits until the member knows a leader (if `has_leader`) or knows none (if not). Returns `false` if that takes
     /// longer than `elections` election timeouts plus a second.
-    async fn comes_to(&self, has_leader: bool, elections: Micros) -> bool {
+    async fn await_leader_state(&self, has_leader: bool, elections: Micros) -> bool {
         let (knobs, mut leader) = (&self.world.knobs, self.handle.leader().clone());
         let timeout = self.world.host.sleep(elections * knobs.election() + 1_000_000);
         tokio::select! {
@@ -167,7 +167,7 @@ impl<H: Host> Cut<'_, H> {
 
     async fn lose_leader(&self) -> Option<()> {
         self.set_links(&self.world.addresses(), true);
-        if !self.comes_to(false, NOTICES_WITHIN).await {
+        if !self.await_leader_state(false, NOTICES_WITHIN).await {
             let member = self.member;
             self.world
                 .fail(format!("api/has-leader: member {member} hears no peer, and still names a leader"));
@@ -178,7 +178,7 @@ impl<H: Host> Cut<'_, H> {
 
     async fn find_leader(&self) -> Option<()> {
         self.set_links(&self.world.living(), false);
-        self.comes_to(true, FINDS_WITHIN).await.then_some(())
+        self.await_leader_state(true, FINDS_WITHIN).await.then_some(())
     }
 
     /// Checks that a member without a leader serves local requests, such as serializable reads, and completes no
@@ -202,7 +202,8 @@ impl<H: Host> Cut<'_, H> {
         let ask = async |(call, local): (Call, bool)| {
             wanting.call_once(self.member, call.clone()).await;
             let outcome = plain.patient(2_000_000).call_once(self.member, call.clone()).await;
-            let has_relayed = self.world.net.has_relayed(self.member, self.began.saturating_sub(DOUBT_MAX));
+            let has_relayed =
+                self.world.net.has_relayed(self.member, self.began.saturating_sub(RELAY_LOOKBACK));
             let wrong = if local {
                 outcome.is_unknown()
                     && !Excuse::BehindItsRelay.applies(has_relayed)

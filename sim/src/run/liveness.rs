@@ -9,7 +9,7 @@ use kontiki::{
     wire::etcdserverpb as pb,
 };
 
-pub(super) use crate::clients::client::PATIENCE;
+pub(super) use crate::clients::client::CHECK_TIMEOUT;
 use crate::{
     base::{
         rng::Rng,
@@ -30,16 +30,16 @@ pub(super) const RESTART_MAX: Micros = 3_000_000;
 const ELECTIONS_MAX: Micros = 4;
 
 /// How often a check polls for a leader while it waits for an election.
-const LOOK_EVERY: Micros = 10_000;
+const POLL_INTERVAL: Micros = 10_000;
 
 /// How often the simulated operator checks for CORRUPT alarms that need disarming.
 const ALARMS_EVERY: Micros = 1_000_000;
 
-/// The longest interval of lease checkpoints at which [`outlive_a_leader`] runs. With rarer checkpoints it would have
+/// The longest interval of lease checkpoints at which [`lease_outlives_leader`] runs. With rarer checkpoints it would have
 /// to wait too long.
-pub(super) const CHECKPOINT_SHOWN_MAX: Micros = 3_000_000;
+pub(super) const LEASE_CHECKPOINT_MAX: Micros = 3_000_000;
 
-/// The TTL, in seconds, of the lease with which [`outlive_a_leader`] tests a leader change.
+/// The TTL, in seconds, of the lease with which [`lease_outlives_leader`] tests a leader change.
 pub(super) const OUTLIVING_TTL: i64 = 300;
 
 /// In half of the runs, transfers leadership to each live voter in turn, and checks that it then serves a write and a
@@ -48,8 +48,8 @@ pub(super) async fn lead_in_turn<H: Host>(world: &World<H>, plan: &Plan) {
     if !Rng::of(plan.seed, "turns").chance(500_000) {
         return;
     }
-    let client = Client::new(world.clone(), 903, PATIENCE).as_root();
-    for member in votes_and_serves(world) {
+    let client = Client::new(world.clone(), 903, CHECK_TIMEOUT).as_root();
+    for member in live_voters(world) {
         let (Some(leader), Some(id)) = (world.leader(), world.id(member)) else { continue };
         if leader != member {
             client.call(leader, pb::MoveLeaderRequest { target_id: id.0 }).await;
@@ -60,9 +60,9 @@ pub(super) async fn lead_in_turn<H: Host>(world: &World<H>, plan: &Plan) {
 
 /// Sends one put to each live voter, without waiting for the responses. A member that can't work as the leader may
 /// notice that only when it has a request to handle.
-pub(super) fn stir<H: Host>(world: &World<H>) {
-    for member in votes_and_serves(world) {
-        let client = Client::new(world.clone(), 902, PATIENCE).as_root();
+pub(super) fn send_puts<H: Host>(world: &World<H>) {
+    for member in live_voters(world) {
+        let client = Client::new(world.clone(), 902, CHECK_TIMEOUT).as_root();
         let get =
             pb::PutRequest { key: "stir".into(), value: vec![member as u8].into(), ..Default::default() };
         world.host.spawn(Process::WORLD, Box::pin(async move { drop(client.call(member, get).await) }));
@@ -73,12 +73,12 @@ pub(super) fn stir<H: Host>(world: &World<H>) {
 /// then checks their expiry.
 pub(super) fn grant_expiring_leases<H: Host>(world: &World<H>, plan: &Plan) {
     let rng = Rng::of(plan.seed, "calm leases");
-    let serve = votes_and_serves(world);
+    let serve = live_voters(world);
     if serve.is_empty() || !rng.chance(400_000) {
         return;
     }
     let member = *rng.pick(&serve);
-    let (client, host) = (Client::new(world.clone(), 906, PATIENCE).as_root(), world.host.clone());
+    let (client, host) = (Client::new(world.clone(), 906, CHECK_TIMEOUT).as_root(), world.host.clone());
     let (count, ttl) = (rng.between(2, 8), rng.between(1, 2) as i64);
     for _ in 0..count {
         let (world, client, wait) = (world.clone(), client.clone(), rng.below(50_000));
@@ -92,7 +92,7 @@ pub(super) fn grant_expiring_leases<H: Host>(world: &World<H>, plan: &Plan) {
 
 /// Requests a leadership transfer to a permanently lost voter, and checks that the cluster still serves afterwards,
 /// under the old leader or a new one. A later step may request another transfer while this request is still pending.
-pub(super) async fn hand_to_the_lost<H: Host>(world: &World<H>, plan: &Plan) {
+pub(super) async fn transfer_to_lost_member<H: Host>(world: &World<H>, plan: &Plan) {
     let living = world.living();
     let lost = world.voters().into_iter().find(|member| !living.contains(member));
     let (Some(leader), Some(id)) = (world.leader(), lost.and_then(|lost| world.id(lost))) else { return };
@@ -100,7 +100,7 @@ pub(super) async fn hand_to_the_lost<H: Host>(world: &World<H>, plan: &Plan) {
         return;
     }
     world.probe.count("leadership handed to a lost member");
-    let client = Client::new(world.clone(), 910, PATIENCE).as_root();
+    let client = Client::new(world.clone(), 910, CHECK_TIMEOUT).as_root();
     // The client gives up before the member reports that the transfer failed.
     let asking = client.patient(1_000_000);
     let ask = async move { drop(asking.call(leader, pb::MoveLeaderRequest { target_id: id.0 }).await) };
@@ -112,18 +112,18 @@ pub(super) async fn hand_to_the_lost<H: Host>(world: &World<H>, plan: &Plan) {
 
 /// In some runs, grants a long lease, waits for lease checkpoints, and transfers leadership. Then it queries the
 /// lease's TTL, so that the lease oracle can check that the new leader knows the remaining time.
-pub(super) async fn outlive_a_leader<H: Host>(world: &World<H>, plan: &Plan) {
+pub(super) async fn lease_outlives_leader<H: Host>(world: &World<H>, plan: &Plan) {
     let interval = plan.knobs.lease_checkpoint_ms * 1_000;
     let rng = Rng::of(plan.seed, "outlives");
-    if interval > CHECKPOINT_SHOWN_MAX || !rng.chance(500_000) {
+    if interval > LEASE_CHECKPOINT_MAX || !rng.chance(500_000) {
         return;
     }
-    let client = Client::new(world.clone(), 904, PATIENCE).as_root();
+    let client = Client::new(world.clone(), 904, CHECK_TIMEOUT).as_root();
     let Some(leader) = world.leader() else { return };
     let grant = pb::LeaseGrantRequest { ttl: OUTLIVING_TTL, id: 0 };
     let Outcome::Ok(Reply::LeaseGrant(lease)) = client.call(leader, grant).await else { return };
     world.until(world.host.now() + 2 * interval + 10_000_000).await;
-    let heirs = votes_and_serves(world).into_iter().filter(|member| !world.excused().contains(member));
+    let heirs = live_voters(world).into_iter().filter(|member| !world.excused().contains(member));
     let heir = heirs.into_iter().find(|member| Some(*member) != world.leader());
     let Some((heir, id)) = heir.and_then(|heir| Some((heir, world.id(heir)?))) else { return };
     if rng.chance(500_000) {
@@ -134,7 +134,7 @@ pub(super) async fn outlive_a_leader<H: Host>(world: &World<H>, plan: &Plan) {
         // The restart may have cost the leader its quorum. Then there is no leader until the members have elected one.
         let until = world.host.now() + ELECTIONS_MAX * plan.knobs.election();
         while world.leader().is_none() && world.host.now() < until {
-            world.host.sleep(LOOK_EVERY).await;
+            world.host.sleep(POLL_INTERVAL).await;
         }
     }
     if let Some(leader) = world.leader().filter(|leader| *leader != heir) {
@@ -147,10 +147,10 @@ pub(super) async fn outlive_a_leader<H: Host>(world: &World<H>, plan: &Plan) {
 
 /// Checks the expiry of auth tokens, if the run gives them a short TTL. A simple token must stay valid while it is in
 /// use, and any token must expire once it is unused for longer than its TTL.
-pub(super) async fn outlive_a_token<H: Host>(world: &World<H>, plan: &Plan) {
+pub(super) async fn check_token_expiry<H: Host>(world: &World<H>, plan: &Plan) {
     let life = plan.knobs.token_ttl * 1_000_000;
-    let Some(member) = votes_and_serves(world).pop().filter(|_| plan.knobs.auth && life > 0) else { return };
-    let client = Client::new(world.clone(), 911, PATIENCE).as_root();
+    let Some(member) = live_voters(world).pop().filter(|_| plan.knobs.auth && life > 0) else { return };
+    let client = Client::new(world.clone(), 911, CHECK_TIMEOUT).as_root();
     if !client.log_in(member).await {
         return;
     }
@@ -164,7 +164,7 @@ pub(super) async fn outlive_a_token<H: Host>(world: &World<H>, plan: &Plan) {
     }
     // A signed token expires by the wall clock, which may be far behind on another member.
     if world.has(Extra::Revisits) && !plan.knobs.signed_tokens {
-        for member in votes_and_serves(world) {
+        for member in live_voters(world) {
             let outcome = client.call_once(member, get.clone().into()).await;
             world.fail_if(check::auth::authz::token_life(true, &outcome));
         }
@@ -182,7 +182,7 @@ fn removed<H: Host>(world: &World<H>) -> Vec<NodeId> {
 
 /// Kills removed members that can't learn of their removal, as an operator would. Normally such a member exits when its
 /// peers reject it. That fails if the peers have moved, if its log names none of them, or if it has lost its id.
-pub(super) fn stop_those_left_behind<H: Host>(world: &World<H>) {
+pub(super) fn stop_removed_members<H: Host>(world: &World<H>) {
     let living = world.living();
     for member in living.iter().copied() {
         let Some(id) = world.id(member) else { continue };
@@ -229,9 +229,9 @@ pub(super) async fn disarm_corrupt_except<H: Host>(world: &World<H>, asked: Addr
 
 /// Checks that every live voter would reject every removed member. Such a member may come back at any time, so the
 /// record of its removal must survive restarts and snapshots.
-pub(super) fn remember_the_removed<H: Host>(world: &World<H>) {
+pub(super) fn check_removed_are_rejected<H: Host>(world: &World<H>) {
     let removed = removed(world);
-    for member in votes_and_serves(world) {
+    for member in live_voters(world) {
         for id in removed.iter().filter(|id| !world.net.turns_away(member, **id)) {
             world.fail(format!("members/removed: member {member} would admit the removed member {id}"));
         }
@@ -240,7 +240,7 @@ pub(super) fn remember_the_removed<H: Host>(world: &World<H>) {
 
 /// Returns the live voters: the members that are expected to serve. That excludes learners, members that are lost or
 /// never joined, and damaged members that are not running.
-pub(super) fn votes_and_serves<H: Host>(world: &World<H>) -> Vec<Address> {
+pub(super) fn live_voters<H: Host>(world: &World<H>) -> Vec<Address> {
     // A member that never joined is the operator's fault: it was started with an outdated member list.
     let gone = |member: &Address| {
         world.excused().contains(member) && !world.runs(*member) || world.id(*member).is_none()
@@ -250,8 +250,8 @@ pub(super) fn votes_and_serves<H: Host>(world: &World<H>) -> Vec<Address> {
 
 /// Checks that each live voter serves a write and a linearizable read.
 pub(super) async fn prove_alive<H: Host>(world: &World<H>, plan: &Plan) {
-    let client = Client::new(world.clone(), 900, PATIENCE).as_root();
-    for member in votes_and_serves(world) {
+    let client = Client::new(world.clone(), 900, CHECK_TIMEOUT).as_root();
+    for member in live_voters(world) {
         write_and_read(world, plan, &client, member).await;
     }
 }
@@ -281,7 +281,7 @@ pub(super) async fn write_and_read<H: Host>(
 
 /// Whether the cluster has lost its quorum in a run with concurrent membership changes. That is the operators' fault,
 /// so the liveness checks don't apply.
-pub(super) fn is_doomed<H: Host>(world: &World<H>, plan: &Plan) -> bool {
+pub(super) fn has_lost_quorum<H: Host>(world: &World<H>, plan: &Plan) -> bool {
     Excuse::NoQuorum.applies(!has_quorum(world) && !plan.knobs.one_operator)
 }
 
@@ -295,8 +295,8 @@ fn has_quorum<H: Host>(world: &World<H>) -> bool {
 
 /// Requests the lease list and the `HashKV` from each undamaged voter at the end of a run, so that the oracles can
 /// compare the responses. Learners are skipped, because they serve neither request.
-pub(super) async fn census<H: Host>(world: &World<H>) {
-    let client = Client::new(world.clone(), 901, PATIENCE).as_root();
+pub(super) async fn query_final_state<H: Host>(world: &World<H>) {
+    let client = Client::new(world.clone(), 901, CHECK_TIMEOUT).as_root();
     let excused = world.excused();
     let mut revision = 0;
     let answers =

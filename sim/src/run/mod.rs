@@ -37,9 +37,9 @@ use serde::{Deserialize, Serialize};
 use self::{
     coverage::Coverage,
     liveness::{
-        PATIENCE, census, disarm_orphaned_alarms, grant_expiring_leases, hand_to_the_lost, is_doomed,
-        lead_in_turn, outlive_a_leader, outlive_a_token, prove_alive, remember_the_removed, stir,
-        stop_those_left_behind, votes_and_serves,
+        CHECK_TIMEOUT, check_removed_are_rejected, check_token_expiry, disarm_orphaned_alarms,
+        grant_expiring_leases, has_lost_quorum, lead_in_turn, lease_outlives_leader, live_voters,
+        prove_alive, query_final_state, send_puts, stop_removed_members, transfer_to_lost_member,
     },
 };
 use crate::{
@@ -79,7 +79,7 @@ pub const CALM: Micros = 5_000_000;
 const LEASES_AFTER: Micros = 16_000_000;
 
 /// How often a run checks whether the members have sent more peer messages than any healthy run does.
-const REST_LOOKED_AT: Micros = 50_000;
+const COUNT_MESSAGES_EVERY: Micros = 50_000;
 
 /// The result of a simulated run: the violations that were found, and statistics.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -181,7 +181,7 @@ fn once_on_event_loop(
             tokio::select! {
                 biased;
                 () = drive(&running, &main_plan) => {}
-                () = without_rest(&running) => {}
+                () = limit_messages(&running) => {}
             }
         };
         let done = match world.has(Extra::Priorities) {
@@ -192,7 +192,7 @@ fn once_on_event_loop(
             world.fail("nothing was left that could ever happen".into());
         }
     };
-    let panicked = stuck::guarded(plan.seed, || executor.now(), || crate::base::panics::caught(run));
+    let panicked = stuck::with_watchdog(plan.seed, || executor.now(), || crate::base::panics::caught(run));
     if let Some(panic) = panicked {
         world.fail(panic);
     }
@@ -296,7 +296,7 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     let lost = Lost::draw(plan, !world.has(Extra::EarlyEnd));
     let all: Vec<Address> = (1..=plan.knobs.members).collect();
     world.until(lost.from).await;
-    let gone = if lost.from < plan.calm_from { lost.go(world, &all) } else { Vec::new() };
+    let gone = if lost.from < plan.calm_from { lost.inject(world, &all) } else { Vec::new() };
     world.until(plan.calm_from).await;
     phase("calm");
     world.net.heal(Link { late: 0, twice: 0, echoes: 0, ..plan.knobs.link });
@@ -305,7 +305,7 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     gone.iter().for_each(|member| world.lose_by(*member, lost.how));
     // The voters are known for sure only if the membership never changes, or else after its last change.
     if !plan.changes_members() && gone.is_empty() {
-        lost.go(world, &all);
+        lost.inject(world, &all);
     }
     heal(world);
     if world.has(Extra::EarlyEnd) {
@@ -319,11 +319,11 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
         }
         return;
     }
-    let disarming = disarm_orphaned_alarms(world.clone(), plan.calm_from + SETTLE - PATIENCE);
+    let disarming = disarm_orphaned_alarms(world.clone(), plan.calm_from + SETTLE - CHECK_TIMEOUT);
     world.host.spawn(Process::WORLD, Box::pin(disarming));
     if plan.changes_members() {
         world.until(plan.calm_from + 2 * OPERATOR_MAX).await;
-        lost.go(world, &world.voters());
+        lost.inject(world, &world.voters());
     } else if plan.knobs.quota_bytes == 0 {
         // A cluster with membership changes, lost disks or a full backend may need an operator, so it is not held to
         // this bound.
@@ -331,9 +331,9 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     }
     world.until(plan.calm_from + LEASES_AFTER).await;
     grant_expiring_leases(world, plan);
-    world.until(plan.calm_from + SETTLE - PATIENCE).await;
-    stop_those_left_behind(world);
-    stir(world);
+    world.until(plan.calm_from + SETTLE - CHECK_TIMEOUT).await;
+    stop_removed_members(world);
+    send_puts(world);
     for check in checks {
         check.await;
     }
@@ -351,15 +351,15 @@ async fn examine_early<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost) {
     let can_elect = !lost.disturbs_elections(plan);
     match () {
         () if world.has(Extra::Dense) => services::examine(world, plan).await,
-        () if quiet::is_in_early(world, plan) => quiet::examine(world, plan).await,
+        () if quiet::is_enabled_early(world, plan) => quiet::examine(world, plan).await,
         () if plan.changes_members() => {}
         () if plan.knobs.read > 0 => availability::lead_under_load(world, plan).await,
         () if world.has(Extra::Divergence) => divergence::examine(world, plan).await,
         () if world.has(Extra::UnsafeRequests) => unsafe_requests::examine(world, plan).await,
         () if world.has(Extra::RoutineRequests) => routine_requests::examine(world, plan).await,
-        () if can_elect && damaged_leader::is_in(world) => damaged_leader::examine(world, plan).await,
-        () if can_elect && endpoint::is_in(world, plan) => endpoint::examine(world, plan).await,
-        () if slow_disks::are_in(world) => slow_disks::examine(world, plan).await,
+        () if can_elect && damaged_leader::is_enabled(world) => damaged_leader::examine(world, plan).await,
+        () if can_elect && endpoint::is_enabled(world, plan) => endpoint::examine(world, plan).await,
+        () if slow_disks::are_enabled(world) => slow_disks::examine(world, plan).await,
         () if can_elect => failover::examine(world, plan).await,
         () => {}
     }
@@ -368,29 +368,29 @@ async fn examine_early<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost) {
 /// Runs the liveness checks after the grace period, until at least the time `end`. Then runs one final, possibly
 /// destructive, scripted check that the seed selects.
 async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micros) {
-    let doomed = is_doomed(world, plan);
-    if let Some(member) = votes_and_serves(world).pop() {
-        let client = Client::new(world.clone(), 901, PATIENCE).as_root();
+    let doomed = has_lost_quorum(world, plan);
+    if let Some(member) = live_voters(world).pop() {
+        let client = Client::new(world.clone(), 901, CHECK_TIMEOUT).as_root();
         client.call(member, pb::LeaseLeasesRequest {}).await;
     }
     if !doomed {
         prove_alive(world, plan).await;
         convergence::are_done(world).await;
         archive::examine(world, plan).await;
-        remember_the_removed(world);
-        outlive_a_token(world, plan).await;
+        check_removed_are_rejected(world);
+        check_token_expiry(world, plan).await;
         if world.has(Extra::Rude) || world.has(Extra::Retries) {
-            crate::clients::queues::pass_turns(world, plan.seed, &votes_and_serves(world)).await;
+            crate::clients::queues::pass_turns(world, plan.seed, &live_voters(world)).await;
         }
         availability::lead_under_load(world, plan).await;
         if !lost.disturbs_elections(plan) {
-            hand_to_the_lost(world, plan).await;
+            transfer_to_lost_member(world, plan).await;
             lead_in_turn(world, plan).await;
-            outlive_a_leader(world, plan).await;
+            lease_outlives_leader(world, plan).await;
         }
     }
     let end = end.max(world.host.now() + CALM);
-    census(world).await;
+    query_final_state(world).await;
     world.until(end).await;
     let mut settings = settings::of(world, plan, SETTLE, end);
     settings.calm_from = settings.calm_from.filter(|_| !doomed);
@@ -398,22 +398,22 @@ async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micro
     if !doomed {
         match Rng::of(plan.seed, "newer").below(20) {
             0 => divergence::from_a_newer_version(world).await,
-            1 => divergence::one_is_apart(world, plan).await,
+            1 => divergence::one_member_diverges(world, plan).await,
             8 | 9 if divergence::may_split(world) => divergence::no_majority_agrees(world, plan).await,
-            _ if damaged_leader::is_in(world) && !lost.disturbs_elections(plan) => {
+            _ if damaged_leader::is_enabled(world) && !lost.disturbs_elections(plan) => {
                 damaged_leader::examine(world, plan).await
             }
-            _ if slow_disks::are_in(world) && !lost.disturbs_elections(plan) => {
+            _ if slow_disks::are_enabled(world) && !lost.disturbs_elections(plan) => {
                 slow_disks::examine(world, plan).await
             }
-            _ if endpoint::is_in(world, plan)
+            _ if endpoint::is_enabled(world, plan)
                 && world.bucket().is_none()
                 && !lost.disturbs_elections(plan) =>
             {
                 endpoint::examine(world, plan).await
             }
             2..=7 => availability::stop_the_leader(world, plan).await,
-            _ if quiet::is_in(world, plan) => quiet::examine(world, plan).await,
+            _ if quiet::is_enabled(world, plan) => quiet::examine(world, plan).await,
             _ if world.bucket().is_none() && !lost.disturbs_elections(plan) => {
                 failover::examine(world, plan).await
             }
@@ -442,9 +442,9 @@ fn heal<H: Host>(world: &World<H>) {
 
 /// Fails the run and returns once the members have sent more messages than a cluster that settles ever would. Otherwise
 /// it never returns.
-async fn without_rest<H: Host>(world: &World<H>) {
+async fn limit_messages<H: Host>(world: &World<H>) {
     loop {
-        world.host.sleep(REST_LOOKED_AT).await;
+        world.host.sleep(COUNT_MESSAGES_EVERY).await;
         let messages = world.record(|history| history.messages.len());
         if let Some(wrong) = check::liveness::rest(messages) {
             return world.fail(wrong);
@@ -479,7 +479,7 @@ impl Lost {
 
     /// If this run loses members, takes some of the `voters` out permanently, but leaves a healthy majority. Returns
     /// the lost members.
-    fn go<H: Host>(&self, world: &World<H>, voters: &[Address]) -> Vec<Address> {
+    fn inject<H: Host>(&self, world: &World<H>, voters: &[Address]) -> Vec<Address> {
         let excused = world.excused();
         let sound = |member: &Address| {
             voters.contains(member)

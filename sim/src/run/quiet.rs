@@ -14,7 +14,7 @@ use kontiki::{
 
 use super::{
     leaderless,
-    liveness::{PATIENCE, RESTART_MAX, votes_and_serves},
+    liveness::{CHECK_TIMEOUT, RESTART_MAX, live_voters},
 };
 use crate::{
     base::{rng::Rng, units::Address},
@@ -43,25 +43,25 @@ const ALARM_STEPS: u64 = 16;
 
 /// Whether the run is selected to end with the quiet-cluster check, [`examine`]. A run with a continuous backup is not,
 /// because it has its own final check.
-pub(super) fn is_in<H: Host>(world: &World<H>, plan: &Plan) -> bool {
+pub(super) fn is_enabled<H: Host>(world: &World<H>, plan: &Plan) -> bool {
     world.has(Extra::WholeApi) && world.bucket().is_none() && Rng::of(plan.seed, "quiet").chance(800_000)
 }
 
 /// Whether a run that has settled early is selected to end with the quiet-cluster check. Few are, to keep such runs
 /// cheap. None with membership changes is, because the outcome of a change may be unknown.
-pub(super) fn is_in_early<H: Host>(world: &World<H>, plan: &Plan) -> bool {
-    !plan.changes_members() && is_in(world, plan) && Rng::of(plan.seed, "quiet early").chance(150_000)
+pub(super) fn is_enabled_early<H: Host>(world: &World<H>, plan: &Plan) -> bool {
+    !plan.changes_members() && is_enabled(world, plan) && Rng::of(plan.seed, "quiet early").chance(150_000)
 }
 
 /// Checks hashes, backups and election observers on the otherwise idle cluster, and then either alarms or a member
 /// without a leader. A part is abandoned if one of its calls has an unknown outcome. This must be the run's last step.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
-    let mut members = votes_and_serves(world);
+    let mut members = live_voters(world);
     members.retain(|member| world.handle(*member).is_some() && !world.excused().contains(member));
     if members.is_empty() {
         return;
     }
-    let client = Client::new(world.clone(), CLIENT, PATIENCE).as_root();
+    let client = Client::new(world.clone(), CLIENT, CHECK_TIMEOUT).as_root();
     let quiet = Quiet { world, client, rng: Rng::of(plan.seed, "quiet calls"), members };
     Excuse::UnfinishedCheck.applies(quiet.compare_members().await.is_none());
     Excuse::UnfinishedCheck.applies(quiet.observe().await.is_none());
@@ -202,15 +202,15 @@ impl<H: Host> Quiet<'_, H> {
                 self.world.start(member);
                 self.world.host.sleep(RESTART_MAX).await;
             }
-            self.among(&mut alarms, member, self.alarm_step()).await?;
+            self.call_and_check(&mut alarms, member, self.alarm_step()).await?;
         }
         for request in alarms.disarming() {
-            self.among(&mut alarms, self.member(), request.into()).await?;
+            self.call_and_check(&mut alarms, self.member(), request.into()).await?;
         }
-        self.among(&mut alarms, self.member(), self.put("alarmed").into()).await
+        self.call_and_check(&mut alarms, self.member(), self.put("alarmed").into()).await
     }
 
-    async fn among(&self, alarms: &mut Alarms, member: Address, call: Call) -> Option<()> {
+    async fn call_and_check(&self, alarms: &mut Alarms, member: Address, call: Call) -> Option<()> {
         let outcome = self.client.call(member, call.clone()).await;
         (!outcome.is_unknown()).then(|| self.world.fail_if(alarms.step(&call, &outcome)))?;
         if let Outcome::Ok(Reply::Alarm(_)) = outcome {

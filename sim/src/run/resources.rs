@@ -19,7 +19,7 @@ const RELEASED_WITHIN: Micros = 60_000_000;
 
 /// The interval at which a member's resources are polled. It is not a multiple of any of the member's timer periods, so
 /// that polls don't keep coinciding with a background task.
-const LOOK_EVERY: Micros = 371_000;
+const POLL_INTERVAL: Micros = 371_000;
 
 /// Tells stalled clients to close their streams, and checks each running member for leaked resources. A member without
 /// a leader is skipped, because it would keep retrying its own proposals.
@@ -43,7 +43,7 @@ async fn never_released<H: Host>(world: &World<H>, member: Address) -> Option<Ve
     let mut held = held_by(world, member).await?;
     let until = world.host.now() + RELEASED_WITHIN;
     while !held.is_empty() && world.host.now() < until {
-        world.host.sleep(LOOK_EVERY).await;
+        world.host.sleep(POLL_INTERVAL).await;
         let now = held_by(world, member).await?;
         held.retain(|(name, _)| now.iter().any(|(still, _)| still == name));
     }

@@ -9,7 +9,7 @@ use kontiki::{error::Refusal, wire::etcdserverpb as pb};
 
 use super::{
     availability::{leader_without_relays, leads},
-    liveness::PATIENCE,
+    liveness::CHECK_TIMEOUT,
     unsafe_requests::{HEALTHY_AFTER, NOTICED_AFTER},
 };
 use crate::{
@@ -40,7 +40,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
         world.host.sleep(NOTICED_AFTER).await;
     }
     let Some((leader, _)) = leader_without_relays(world).await else { return };
-    let client = Client::new(world.clone(), Op::OPERATOR, PATIENCE).as_root();
+    let client = Client::new(world.clone(), Op::OPERATOR, CHECK_TIMEOUT).as_root();
     let mut operator =
         Operator { world, client, rng: Rng::of(plan.seed, "routine requests"), voters: world.voters() };
     Excuse::UnfinishedCheck.applies(operator.replace(leader).await.is_none());

@@ -5,7 +5,7 @@
 
 use kontiki::wire::etcdserverpb as pb;
 
-use super::{availability::leader_of_healthy, liveness::PATIENCE};
+use super::{availability::leader_of_healthy, liveness::CHECK_TIMEOUT};
 use crate::{
     base::rng::Rng,
     clients::client::{Client, ROOT},
@@ -31,7 +31,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     if !rng.chance(200_000) || leader_of_healthy(world).is_none() {
         return;
     }
-    let client = Client::new(world.clone(), CLIENT, PATIENCE).as_root();
+    let client = Client::new(world.clone(), CLIENT, CHECK_TIMEOUT).as_root();
     let calls: [Call; _] = [
         pb::LeaseGrantRequest { ttl: 60, id: LEASE }.into(),
         pb::PutRequest { key: "served".into(), lease: LEASE, ..Default::default() }.into(),

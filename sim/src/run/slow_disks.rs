@@ -7,7 +7,7 @@ use kontiki::wire::etcdserverpb as pb;
 
 use super::{
     availability::{is_steady, leads},
-    liveness::votes_and_serves,
+    liveness::live_voters,
 };
 use crate::{
     base::{
@@ -43,7 +43,7 @@ const ROUND_BYTES: usize = 512;
 
 /// Whether the run may end with the slow-disk check. A run with a continuous backup does not, because it has its own
 /// final check.
-pub(super) fn are_in<H: Host>(world: &World<H>) -> bool {
+pub(super) fn are_enabled<H: Host>(world: &World<H>) -> bool {
     world.has(Extra::SlowDisks) && world.bucket().is_none()
 }
 
@@ -93,7 +93,7 @@ impl<H: Host> SlowCluster<'_, H> {
     /// some voter does not; the new leader must then stay.
     async fn keeps_its_leader(&self) -> Checked {
         let world = self.world;
-        let all_slow = votes_and_serves(world).iter().all(|voter| self.slow.contains(voter));
+        let all_slow = live_voters(world).iter().all(|voter| self.slow.contains(voter));
         for _ in 0..2 {
             let before = leads(world);
             self.load().await;
@@ -119,7 +119,7 @@ impl<H: Host> SlowCluster<'_, H> {
                 self.write_and_read(member).await;
             }
         };
-        let members = votes_and_serves(self.world);
+        let members = live_voters(self.world);
         join_all((0..3).map(|_| work(*self.rng.pick(&members)))).await;
     }
 
@@ -128,7 +128,7 @@ impl<H: Host> SlowCluster<'_, H> {
     async fn serves(&self) -> Checked {
         let (began, mut limit) = (self.world.host.now(), RECOVERY_ROUNDS * self.round + CALL_TIMEOUT);
         while self.world.host.now() < began + limit {
-            let calls = votes_and_serves(self.world).into_iter().map(|member| self.write_and_read(member));
+            let calls = live_voters(self.world).into_iter().map(|member| self.write_and_read(member));
             let served = join_all(calls).await;
             if served.contains(&true) {
                 return Ok(());
@@ -161,7 +161,7 @@ impl<H: Host> SlowCluster<'_, H> {
         else {
             return;
         };
-        let spare = votes_and_serves(world).len() > world.voters().len() / 2 + 1;
+        let spare = live_voters(world).len() > world.voters().len() / 2 + 1;
         let all = self.rng.chance(400_000);
         for member in world.living().into_iter().filter(|member| all || *member == leader) {
             world.crash(member, End::Kill);

@@ -10,19 +10,19 @@ use std::{
 use crate::base::units::Micros;
 
 /// How often, in real time, the watchdog reads the run's virtual clock.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of consecutive polls without progress of virtual time after which a run counts as hung. The work at one
 /// virtual instant normally takes only milliseconds.
-const LOOKS_MAX: u32 = 20;
+const POLLS_MAX: u32 = 20;
 
 /// Calls `run` while a watchdog thread polls its virtual clock `now`. If that clock stops, prints the seed to stderr
 /// and exits the process, because a hung thread can't be killed.
-pub(super) fn guarded<T>(seed: u64, now: impl Fn() -> Micros + Send, run: impl FnOnce() -> T) -> T {
+pub(super) fn with_watchdog<T>(seed: u64, now: impl Fn() -> Micros + Send, run: impl FnOnce() -> T) -> T {
     std::thread::scope(|scope| {
         let (running, over) = mpsc::channel();
         scope.spawn(move || {
-            if let Some(at) = stands_still(&over, LOOK_EVERY, now) {
+            if let Some(at) = stands_still(&over, POLL_INTERVAL, now) {
                 let at = Duration::from_micros(at);
                 eprintln!("seed {seed} hangs: a task that began at {at:?} never yields");
                 std::process::exit(1);
@@ -34,21 +34,21 @@ pub(super) fn guarded<T>(seed: u64, now: impl Fn() -> Micros + Send, run: impl F
     })
 }
 
-/// Extracts the seed of a hung run from `said`, the stderr of a process that [`guarded`] has terminated. Returns `None`
+/// Extracts the seed of a hung run from `said`, the stderr of a process that [`with_watchdog`] has terminated. Returns `None`
 /// if it has no such report.
 pub(crate) fn seed_in(said: &str) -> Option<u64> {
     said.lines().find_map(|line| line.strip_prefix("seed ")?.split_once(" hangs: ")?.0.parse().ok())
 }
 
 /// Polls the virtual clock `now` until the channel `over` closes, and then returns `None`. If the clock stays the same
-/// for `LOOKS_MAX` polls before that, returns the time at which it stopped.
-fn stands_still(over: &Receiver<()>, look_every: Duration, now: impl Fn() -> Micros) -> Option<Micros> {
+/// for `POLLS_MAX` polls before that, returns the time at which it stopped.
+fn stands_still(over: &Receiver<()>, interval: Duration, now: impl Fn() -> Micros) -> Option<Micros> {
     let (mut last, mut looks) = (now(), 0);
-    while over.recv_timeout(look_every) == Err(RecvTimeoutError::Timeout) {
+    while over.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
         let at = now();
         looks = if at == last { looks + 1 } else { 0 };
         last = at;
-        if looks == LOOKS_MAX {
+        if looks == POLLS_MAX {
             return Some(at);
         }
     }
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_stands_still_is_told_of() {
+    fn only_a_stopped_virtual_clock_is_reported_as_a_hang() {
         let (running, over) = mpsc::channel();
         let look = Duration::from_millis(1);
         assert_eq!(stands_still(&over, look, || 7), Some(7));

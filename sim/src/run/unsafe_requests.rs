@@ -6,7 +6,7 @@ use kontiki::{error::Refusal, server::api::MemberApi as _, wire::etcdserverpb as
 
 use super::{
     availability::{leader_of_healthy, leads},
-    liveness::PATIENCE,
+    liveness::CHECK_TIMEOUT,
 };
 use crate::{
     base::{
@@ -40,7 +40,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     if world.handle(leader).is_some_and(|handle| handle.members().len() > voters.len()) {
         return;
     }
-    let client = Client::new(world.clone(), Op::OPERATOR, PATIENCE).as_root();
+    let client = Client::new(world.clone(), Op::OPERATOR, CHECK_TIMEOUT).as_root();
     let operator =
         Operator { world, client, rng: Rng::of(plan.seed, "unsafe requests"), voters, leader, term };
     let finished = match operator.rng.below(if plan.knobs.strict_reconfig_check { 5 } else { 2 }) {

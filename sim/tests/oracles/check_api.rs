@@ -16,7 +16,7 @@ use sim::{
 };
 use tonic::Status;
 
-use crate::histories::{Tale, delete, done_delete, done_put, found, get, header, kv, put};
+use crate::histories::{HistoryBuilder, delete, done_delete, done_put, found, get, header, kv, put};
 
 /// Returns a member's state around a request: member 1 of cluster 9 follows member 2, and advances from revision 5 to
 /// 7.
@@ -40,7 +40,7 @@ fn at(revision: i64) -> Result<Reply, Refusal> {
 }
 
 #[test]
-fn a_header_names_its_member_and_a_revision_that_it_had() {
+fn header_must_name_its_member_and_a_revision_it_had() {
     let mut served = served();
     let rules = [4, 5, 7, 8].map(|revision| rule(&served, get("a"), at(revision)));
     assert_eq!(rules, [Some("api/header"), None, None, Some("api/header")]);
@@ -53,7 +53,7 @@ fn a_header_names_its_member_and_a_revision_that_it_had() {
 }
 
 #[test]
-fn only_who_wants_a_leader_is_refused_and_only_without_one() {
+fn no_leader_error_requires_hasleader_and_no_leader() {
     for (wants, has, changed, refused, right) in [
         (true, false, false, true, true),
         (true, false, false, false, false),
@@ -72,7 +72,7 @@ fn only_who_wants_a_leader_is_refused_and_only_without_one() {
 }
 
 #[test]
-fn a_revision_that_is_there_is_served() {
+fn available_revision_must_not_be_rejected() {
     let of = |revision, refusal| rule(&served(), pb::RangeRequest { revision, ..get("a") }, Err(refusal));
     assert_eq!([of(2, Refusal::Compacted), of(6, Refusal::FutureRevision)], [None; 2]);
     let wrong = [of(3, Refusal::Compacted), of(0, Refusal::Compacted), of(5, Refusal::FutureRevision)];
@@ -81,7 +81,7 @@ fn a_revision_that_is_there_is_served() {
 }
 
 #[test]
-fn maintenance_calls_do_what_they_were_asked() {
+fn maintenance_responses_must_match_request_and_state() {
     const WRONG: Option<&str> = Some("api/maintenance");
     let mut served = served();
     let status =
@@ -119,7 +119,7 @@ fn maintenance_calls_do_what_they_were_asked() {
 }
 
 #[test]
-fn what_can_never_succeed_gets_its_own_error() {
+fn invalid_request_must_get_its_specific_error() {
     let wrong = |call: &Call, refusal: Option<Refusal>| {
         refusals::wrong(call, 1_000, refusal.map(Status::from).as_ref()).is_some()
     };
@@ -140,7 +140,7 @@ fn what_can_never_succeed_gets_its_own_error() {
 }
 
 #[test]
-fn the_parts_of_a_range_make_one_answer() {
+fn range_stream_chunks_must_join_into_one_response() {
     let one = kv("a", "1", (2, 2, 1));
     let part = |keys| pb::RangeResponse { kvs: vec![one.clone(); keys], ..Default::default() };
     let last = pb::RangeResponse { count: 3, ..found(4, vec![one.clone()]) };
@@ -156,7 +156,7 @@ fn the_parts_of_a_range_make_one_answer() {
 }
 
 #[test]
-fn a_backup_counts_down_and_ends_with_its_checksum() {
+fn backup_stream_needs_correct_remaining_bytes_and_checksum() {
     const SHA256_OF_ABC: &[u8] = b"\xba\x78\x16\xbf\x8f\x01\xcf\xea\x41\x41\x40\xde\x5d\xae\x22\x23\
                                    \xb0\x03\x61\xa3\x96\x17\x7a\x9c\xb4\x10\xff\x61\xf2\x00\x15\xad";
     let part = |blob: &'static [u8], remaining_bytes| pb::SnapshotResponse {
@@ -171,7 +171,7 @@ fn a_backup_counts_down_and_ends_with_its_checksum() {
 }
 
 #[test]
-fn a_stream_ends_after_one_long_stretch_without_a_leader() {
+fn stream_must_end_after_one_long_period_without_a_leader() {
     let ms = Micros::from_millis;
     let outages = [(ms(0), ms(600)), (ms(900), ms(5_000))];
     let right = |ended: Option<u64>| streams::cut(&outages, ended.map(ms), ms(1_000), ms(100)).is_none();
@@ -179,11 +179,11 @@ fn a_stream_ends_after_one_long_stretch_without_a_leader() {
 }
 
 #[test]
-fn an_observer_misses_only_what_was_compacted() {
-    let mut tale = Tale::new();
-    tale.ok((10, 11), put("e/b", "1"), done_put(2)).ok((12, 13), put("e/a", "2"), done_put(3));
-    tale.ok((14, 15), put("e/b", "3"), done_put(4)).ok((16, 17), delete("e/b"), done_delete(5, 1));
-    let timeline = linear::timeline(&tale.history);
+fn observe_stream_may_skip_only_compacted_leaders() {
+    let mut builder = HistoryBuilder::new();
+    builder.ok((10, 11), put("e/b", "1"), done_put(2)).ok((12, 13), put("e/a", "2"), done_put(3));
+    builder.ok((14, 15), put("e/b", "3"), done_put(4)).ok((16, 17), delete("e/b"), done_delete(5, 1));
+    let timeline = linear::timeline(&builder.history);
     let told = |revision, kv| LeaderResponse { header: header(revision), kv: Some(kv) };
     let (first, again) = (told(2, kv("e/b", "1", (2, 2, 1))), told(4, kv("e/b", "3", (2, 4, 2))));
     let (next, early) = (told(5, kv("e/a", "2", (3, 3, 1))), told(3, kv("e/a", "2", (3, 3, 1))));

@@ -10,38 +10,38 @@ use sim::history::{Applied, Boot, Call, LogFact, Micros, Reply, Up};
 use crate::histories::*;
 
 /// Builds a history of sequential calls, each of which lasts 10 µs and does not overlap with the others.
-struct Story {
-    tale: Tale,
+struct SequenceBuilder {
+    builder: HistoryBuilder,
     at: u64,
 }
 
-impl Story {
+impl SequenceBuilder {
     fn step(&mut self) -> (u64, u64) {
         self.at += 20;
         (self.at, self.at + 10)
     }
 
     fn by(&mut self, user: Option<&str>) {
-        self.tale.history.ops.last_mut().expect("there was a call").user = user.map(str::to_owned);
+        self.builder.history.ops.last_mut().expect("there was a call").user = user.map(str::to_owned);
     }
 
     fn ok(&mut self, user: Option<&str>, call: impl Into<Call>, reply: impl Into<Reply>) -> &mut Self {
         let span = self.step();
-        self.tale.ok(span, call, reply);
+        self.builder.ok(span, call, reply);
         self.by(user);
         self
     }
 
     fn refused(&mut self, user: Option<&str>, call: impl Into<Call>, why: Refusal) -> &mut Self {
         let span = self.step();
-        self.tale.refused(span, call, why);
+        self.builder.refused(span, call, why);
         self.by(user);
         self
     }
 
     fn open(&mut self, user: Option<&str>, call: impl Into<Call>) -> &mut Self {
         let (start, _) = self.step();
-        self.tale.open(start, call);
+        self.builder.open(start, call);
         self.by(user);
         self
     }
@@ -81,9 +81,9 @@ fn status(revision: u64) -> pb::AuthStatusResponse {
 
 /// Returns a history that enables auth, at auth revision 8, with the users root and `u1`. `u1` may write the keys in
 /// `[a, c)`, and read and write `aa`.
-fn story() -> Story {
-    let mut story = Story { tale: Tale::new(), at: 0 };
-    story
+fn sequence() -> SequenceBuilder {
+    let mut sequence = SequenceBuilder { builder: HistoryBuilder::new(), at: 0 };
+    sequence
         .ok(None, add_user("root", "r"), pb::AuthUserAddResponse::default())
         .ok(None, grant_role("root", "root"), pb::AuthUserGrantRoleResponse::default())
         .ok(None, pb::AuthRoleAddRequest { name: "r1".into() }, pb::AuthRoleAddResponse::default())
@@ -92,15 +92,15 @@ fn story() -> Story {
         .ok(None, add_user("u1", "p"), pb::AuthUserAddResponse::default())
         .ok(None, grant_role("u1", "r1"), pb::AuthUserGrantRoleResponse::default())
         .ok(None, pb::AuthEnableRequest {}, pb::AuthEnableResponse::default());
-    story
+    sequence
 }
 
 const U1: Option<&str> = Some("u1");
 
 #[test]
-fn right_decisions_pass() {
-    let mut story = story();
-    story
+fn correct_authorization_decisions_pass() {
+    let mut sequence = sequence();
+    sequence
         .root(pb::AuthStatusRequest {}, status(8))
         .log_in("u1", "p")
         .ok(U1, put("a", "1"), done_put(2))
@@ -126,24 +126,24 @@ fn right_decisions_pass() {
         .refused(U1, get("aa"), Refusal::InvalidAuthToken)
         .root(pb::AuthDisableRequest {}, pb::AuthDisableResponse::default())
         .ok(None, get("zz"), found(5, vec![]));
-    right(&story.tale);
+    right(&sequence.builder);
 }
 
 #[test]
-fn nobody_gets_what_is_not_permitted() {
-    let mut ahead = story();
+fn serving_a_forbidden_request_is_a_violation() {
+    let mut ahead = sequence();
     ahead.ok(U1, put("c", "1"), done_put(2));
-    wrong(&ahead.tale, "authz/permitted", "u1 was not permitted to write \"c\"");
-    let mut over = story();
+    wrong(&ahead.builder, "authz/permitted", "u1 was not permitted to write \"c\"");
+    let mut over = sequence();
     over.ok(U1, get("a"), found(1, vec![]));
-    wrong(&over.tale, "authz/permitted", "to read \"a\"");
-    let mut nobody = story();
+    wrong(&over.builder, "authz/permitted", "to read \"a\"");
+    let mut nobody = sequence();
     nobody.ok(None, get("aa"), found(1, vec![]));
-    wrong(&nobody.tale, "authz/permitted", "nobody was not permitted");
-    let mut admin = story();
+    wrong(&nobody.builder, "authz/permitted", "nobody was not permitted");
+    let mut admin = sequence();
     admin.ok(U1, add_user("u2", "x"), pb::AuthUserAddResponse::default());
-    wrong(&admin.tale, "authz/permitted", "to act as root");
-    let mut nested = story();
+    wrong(&admin.builder, "authz/permitted", "to act as root");
+    let mut nested = sequence();
     let inner = pb::TxnRequest {
         success: vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put("z", "1"))) }],
         ..Default::default()
@@ -153,50 +153,50 @@ fn nobody_gets_what_is_not_permitted() {
         ..Default::default()
     };
     nested.ok(U1, outer, pb::TxnResponse { header: header(1), succeeded: true, responses: vec![] });
-    wrong(&nested.tale, "authz/permitted", "to write \"z\"");
-    let mut before = story();
+    wrong(&nested.builder, "authz/permitted", "to write \"z\"");
+    let mut before = sequence();
     before.ok(U1, pb::PutRequest { prev_kv: true, ..put("b", "1") }, done_put(2));
-    wrong(&before.tale, "authz/permitted", "to read \"b\"");
+    wrong(&before.builder, "authz/permitted", "to read \"b\"");
 }
 
 #[test]
-fn what_was_taken_away_is_gone() {
-    let mut story = story();
-    story.root(forbid("r1", ("a", "c")), pb::AuthRoleRevokePermissionResponse::default()).ok(
+fn using_a_revoked_permission_is_a_violation() {
+    let mut sequence = sequence();
+    sequence.root(forbid("r1", ("a", "c")), pb::AuthRoleRevokePermissionResponse::default()).ok(
         U1,
         put("a", "1"),
         done_put(2),
     );
-    wrong(&story.tale, "authz/permitted", "to write \"a\"");
+    wrong(&sequence.builder, "authz/permitted", "to write \"a\"");
 }
 
 /// A keep-alive is authorized against the state that its member has applied, which may lack the lease's newest keys.
 #[test]
-fn keys_of_leases_that_are_renewed_are_those_that_the_member_knew() {
+fn renewal_is_authorized_against_keys_the_member_has_applied() {
     let granted = || pb::LeaseGrantResponse { header: header(1), id: 7, ttl: 9, error: String::new() };
     let renewed = || pb::LeaseKeepAliveResponse { header: header(1), id: 7, ttl: 9 };
     let renew = pb::LeaseKeepAliveRequest { id: 7 };
-    let mut since = story();
+    let mut since = sequence();
     since.root(pb::LeaseGrantRequest { id: 7, ttl: 9 }, granted()).log_in("u1", "p");
     since.root(leased("z", "1", 7), done_put(2)).ok(U1, renew, renewed());
-    right(&since.tale);
-    let mut before = story();
+    right(&since.builder);
+    let mut before = sequence();
     before.root(pb::LeaseGrantRequest { id: 7, ttl: 9 }, granted());
     before.root(leased("z", "1", 7), done_put(2));
     before.log_in("u1", "p").ok(U1, renew, renewed());
-    wrong(&before.tale, "authz/permitted", "u1 was not permitted to write \"z\"");
+    wrong(&before.builder, "authz/permitted", "u1 was not permitted to write \"z\"");
 }
 
 #[test]
-fn keys_of_leases_are_keys() {
-    let mut story = story();
+fn lease_requests_need_permission_for_the_attached_keys() {
+    let mut sequence = sequence();
     let granted = pb::LeaseGrantResponse { header: header(1), id: 7, ttl: 9, error: String::new() };
-    story
+    sequence
         .root(pb::LeaseGrantRequest { id: 7, ttl: 9 }, granted)
         .root(leased("z", "1", 7), done_put(2))
         .log_in("u1", "p")
         .refused(U1, pb::LeaseRevokeRequest { id: 7 }, Refusal::PermissionDenied);
-    right(&story.tale);
+    right(&sequence.builder);
     let told = pb::LeaseTimeToLiveResponse {
         header: header(2),
         id: 7,
@@ -204,12 +204,12 @@ fn keys_of_leases_are_keys() {
         granted_ttl: 9,
         keys: vec![bytes("z")],
     };
-    let mut asked = Story { tale: story.tale.clone(), at: story.at };
+    let mut asked = SequenceBuilder { builder: sequence.builder.clone(), at: sequence.at };
     asked.ok(U1, pb::LeaseTimeToLiveRequest { id: 7, keys: true }, told);
-    wrong(&asked.tale, "authz/permitted", "to read \"z\"");
-    let mut hung = Story { tale: story.tale.clone(), at: story.at };
+    wrong(&asked.builder, "authz/permitted", "to read \"z\"");
+    let mut hung = SequenceBuilder { builder: sequence.builder.clone(), at: sequence.at };
     hung.ok(U1, leased("a", "1", 7), done_put(3));
-    wrong(&hung.tale, "authz/permitted", "to write \"z\"");
+    wrong(&hung.builder, "authz/permitted", "to write \"z\"");
 }
 
 /// Returns the record that member 1 has applied its log up to `index` at the time `at`.
@@ -219,74 +219,74 @@ fn applied(at: u64, index: u64) -> Applied {
 }
 
 #[test]
-fn nobody_is_denied_what_is_permitted() {
-    let mut story = story();
-    story.refused(U1, put("b", "1"), Refusal::PermissionDenied);
-    wrong(&story.tale, "authz/denied", "u1 was permitted all of it");
-    let mut root = self::story();
+fn denying_a_permitted_request_is_a_violation() {
+    let mut sequence = sequence();
+    sequence.refused(U1, put("b", "1"), Refusal::PermissionDenied);
+    wrong(&sequence.builder, "authz/denied", "u1 was permitted all of it");
+    let mut root = self::sequence();
     root.log_in("root", "r");
     root.refused(Some("root"), pb::MemberPromoteRequest { id: 3 }, Refusal::PermissionDenied);
-    wrong(&root.tale, "authz/denied", "root was permitted");
-    let mut old = self::story();
+    wrong(&root.builder, "authz/denied", "root was permitted");
+    let mut old = self::sequence();
     old.refused(U1, put("b", "1"), Refusal::AuthOldRevision);
-    right(&old.tale);
-    let mut never = Story { tale: Tale::new(), at: 0 };
+    right(&old.builder);
+    let mut never = SequenceBuilder { builder: HistoryBuilder::new(), at: 0 };
     never.refused(None, put("b", "1"), Refusal::AuthOldRevision).ok(
         None,
         pb::AuthEnableRequest {},
         pb::AuthEnableResponse::default(),
     );
-    wrong(&never.tale, "authz/denied", "and there was none");
-    let mut token = self::story();
+    wrong(&never.builder, "authz/denied", "and there was none");
+    let mut token = self::sequence();
     token.log_in("root", "r").root(get("a"), found(1, vec![]));
     token.refused(Some("root"), get("a"), Refusal::InvalidAuthToken);
-    right(&token.tale);
-    token.tale.history.boots.push(Boot::new(Micros(1), 1, 0));
-    token.tale.history.applied.push(applied(2, 20));
-    wrong(&token.tale, "authz/token", "nothing had ended");
+    right(&token.builder);
+    token.builder.history.boots.push(Boot::new(Micros(1), 1, 0));
+    token.builder.history.applied.push(applied(2, 20));
+    wrong(&token.builder, "authz/token", "nothing had ended");
     // The request may have carried an older token, from a slow login that returned at this very moment.
-    let now = token.tale.history.ops.last().expect("it is refused").start.0;
+    let now = token.builder.history.ops.last().expect("it is refused").start.0;
     let request = pb::AuthenticateRequest { name: "root".to_owned(), password: "r".to_owned() };
     let reply = pb::AuthenticateResponse { header: header(1), token: "abcdefghijklmnop.11".to_owned() };
-    let mut new = token.tale.clone();
+    let mut new = token.builder.clone();
     new.ok((0, now), request, reply);
     right(&new);
     // A new member has replaced the one that knew the token, and has served no other call.
-    let mut replaced = token.tale.clone();
+    let mut replaced = token.builder.clone();
     replaced.history.ups.push(Up { at: Micros(token.at - 5), member: 0, node: 2 });
     right(&replaced);
     token.refused(Some("root"), pb::MemberPromoteRequest { id: 3 }, Refusal::UserEmpty);
-    wrong(&token.tale, "authz/nobody", "came from root");
+    wrong(&token.builder, "authz/nobody", "came from root");
     // A member keeps serving from its old state until it has built the new one from a snapshot.
-    token.tale.history.applied = vec![applied(2, 1), Applied { snapshot: true, ..applied(3, 20) }];
-    let said = text(&sim::check::all(&token.tale.history).violations);
+    token.builder.history.applied = vec![applied(2, 1), Applied { snapshot: true, ..applied(3, 20) }];
+    let said = text(&sim::check::all(&token.builder.history).violations);
     assert!(!said.contains("authz/nobody"), "{said}");
 }
 
 /// A call by a named user who never logged in is taken to carry a client certificate, so it must not be rejected as
 /// anonymous.
 #[test]
-fn a_certificate_has_a_name() {
-    let mut story = story();
-    story.refused(U1, get("aa"), Refusal::UserEmpty);
-    wrong(&story.tale, "authz/nobody", "came from u1");
+fn certificate_user_must_not_be_rejected_as_anonymous() {
+    let mut sequence = sequence();
+    sequence.refused(U1, get("aa"), Refusal::UserEmpty);
+    wrong(&sequence.builder, "authz/nobody", "came from u1");
     // If auth was enabled only during the call, the member may not have read the certificate.
-    let mut early = Story { tale: Tale::new(), at: 0 };
+    let mut early = SequenceBuilder { builder: HistoryBuilder::new(), at: 0 };
     early.open(Some("root"), pb::AuthEnableRequest {}).refused(U1, get("aa"), Refusal::UserEmpty);
-    right(&early.tale);
+    right(&early.builder);
 }
 
 #[test]
-fn watches_are_permitted_as_a_whole() {
+fn watch_needs_permission_for_its_whole_range() {
     let open = pb::WatchCreateRequest { key: bytes("aa"), range_end: bytes("\0"), ..Default::default() };
     let one = pb::WatchCreateRequest { key: bytes("aa"), ..Default::default() };
     let with = |create: &pb::WatchCreateRequest, response: pb::WatchResponse| {
-        let mut story = story();
-        story.log_in("u1", "p");
-        let at = story.at + 20;
-        story.tale.watch(at, create.clone(), vec![(at + 5, response)]);
-        story.tale.history.watches[0].user = Some("u1".to_owned());
-        story.tale
+        let mut sequence = sequence();
+        sequence.log_in("u1", "p");
+        let at = sequence.at + 20;
+        sequence.builder.watch(at, create.clone(), vec![(at + 5, response)]);
+        sequence.builder.history.watches[0].user = Some("u1".to_owned());
+        sequence.builder
     };
     let denied = pb::WatchResponse {
         canceled: true,
@@ -314,30 +314,30 @@ fn watches_are_permitted_as_a_whole() {
 }
 
 #[test]
-fn passwords_and_answers() {
-    let mut wrong_word = story();
+fn logins_and_auth_responses_must_match_the_auth_state() {
+    let mut wrong_word = sequence();
     wrong_word.log_in("u1", "q");
-    wrong(&wrong_word.tale, "authz/password", "a token for a wrong password");
-    let mut right_word = story();
+    wrong(&wrong_word.builder, "authz/password", "a token for a wrong password");
+    let mut right_word = sequence();
     let request = pb::AuthenticateRequest { name: "u1".into(), password: "p".into() };
     right_word.refused(None, request, Refusal::AuthFailed);
-    wrong(&right_word.tale, "authz/password", "refused u1's password");
-    let mut off = story();
+    wrong(&right_word.builder, "authz/password", "refused u1's password");
+    let mut off = sequence();
     let request = pb::AuthenticateRequest { name: "u1".into(), password: "p".into() };
     off.refused(None, request.clone(), Refusal::AuthNotEnabled);
-    wrong(&off.tale, "authz/enabled", "as if authorization were off");
-    let mut off = story();
+    wrong(&off.builder, "authz/enabled", "as if authorization were off");
+    let mut off = sequence();
     off.root(pb::AuthDisableRequest {}, pb::AuthDisableResponse::default());
     off.refused(None, request, Refusal::AuthNotEnabled);
-    right(&off.tale);
-    let mut twice = story();
+    right(&off.builder);
+    let mut twice = sequence();
     twice.root(add_user("u1", "p"), pb::AuthUserAddResponse::default());
-    wrong(&twice.tale, "authz/answer", "could not be");
-    let mut count = story();
+    wrong(&twice.builder, "authz/answer", "could not be");
+    let mut count = sequence();
     count.root(pb::AuthStatusRequest {}, status(10));
-    wrong(&count.tale, "authz/revision", "make it 6 to 9");
-    let mut list = story();
+    wrong(&count.builder, "authz/revision", "make it 6 to 9");
+    let mut list = sequence();
     let users = vec!["root".to_owned()];
     list.root(pb::AuthUserListRequest {}, pb::AuthUserListResponse { header: header(1), users });
-    wrong(&list.tale, "authz/answer", "does not list u1");
+    wrong(&list.builder, "authz/answer", "does not list u1");
 }

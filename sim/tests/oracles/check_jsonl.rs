@@ -82,7 +82,7 @@ fn history() -> History {
 }
 
 #[test]
-fn what_is_written_is_read() {
+fn history_round_trips_through_jsonl() {
     let history = history();
     let mut lines = Vec::new();
     jsonl::write(&history, &mut lines).expect("memory takes it");
@@ -91,7 +91,7 @@ fn what_is_written_is_read() {
 }
 
 #[test]
-fn bad_lines_are_named() {
+fn malformed_lines_give_specific_errors() {
     for (line, why) in [
         ("{", "line 1"),
         (
@@ -133,7 +133,7 @@ fn bad_lines_are_named() {
 const RECORDED: &str = include_str!("../fixtures/history.jsonl");
 
 #[test]
-fn a_recorded_file_is_judged() {
+fn recorded_history_passes_and_fails_without_a_write() {
     let history = jsonl::read(RECORDED.as_bytes()).expect("the fixture reads");
     assert_eq!((history.ops.len(), history.watches.len(), history.watches[0].responses.len()), (4, 1, 3));
     let report = sim::check::all(&history);
@@ -146,7 +146,7 @@ fn a_recorded_file_is_judged() {
 }
 
 #[test]
-fn a_file_is_judged() {
+fn check_file_accepts_the_fixture_and_names_a_missing_file() {
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/history.jsonl");
     assert!(sim::check::check_file(&path).expect("the fixture is there").is_clean());
     let none = sim::check::check_file(std::path::Path::new("none.jsonl")).expect_err("there is none");

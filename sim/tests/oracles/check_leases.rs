@@ -42,25 +42,25 @@ fn revoked(revision: i64) -> pb::LeaseRevokeResponse {
 }
 
 /// Returns a history in which lease 7 is granted at time 0 with a TTL of 10 s, gets the key `a`, and is renewed at 5 s.
-fn tale() -> Tale {
-    let mut tale = Tale::new();
-    tale.ok((0, 10), grant(7, 10), granted(7, 10)).ok((20, 30), leased("a", "1", 7), done_put(2)).ok(
+fn builder() -> HistoryBuilder {
+    let mut builder = HistoryBuilder::new();
+    builder.ok((0, 10), grant(7, 10), granted(7, 10)).ok((20, 30), leased("a", "1", 7), done_put(2)).ok(
         (5 * SECOND, 5 * SECOND + 10),
         renew(7),
         renewed(7, 10),
     );
-    tale
+    builder
 }
 
 /// Appends a read at the time `at`, which finds that the key `a` has been deleted.
-fn gone(tale: &mut Tale, at: u64) {
-    tale.ok((at, at + 10), get("a"), found(3, vec![]));
+fn gone(builder: &mut HistoryBuilder, at: u64) {
+    builder.ok((at, at + 10), get("a"), found(3, vec![]));
 }
 
 #[test]
-fn right_leases_pass() {
-    right(&tale());
-    let mut ended = tale();
+fn correct_lease_histories_pass() {
+    right(&builder());
+    let mut ended = builder();
     gone(&mut ended, 15 * SECOND);
     ended
         .ok((16 * SECOND, 16 * SECOND + 1), renew(7), renewed(7, 0))
@@ -73,15 +73,15 @@ fn right_leases_pass() {
         )
         .ok((18 * SECOND, 18 * SECOND + 1), leased("a", "2", 7), done_put(4));
     right(&ended);
-    let mut by_hand = tale();
+    let mut by_hand = builder();
     by_hand.ok((6 * SECOND, 6 * SECOND + 1), revoke(7), revoked(3));
     gone(&mut by_hand, 7 * SECOND);
     right(&by_hand);
-    let mut perhaps = tale();
+    let mut perhaps = builder();
     perhaps.open(6 * SECOND, revoke(7));
     gone(&mut perhaps, 7 * SECOND);
     right(&perhaps);
-    let mut moved = tale();
+    let mut moved = builder();
     moved
         .ok((6 * SECOND, 6 * SECOND + 1), put("a", "2"), done_put(3))
         .ok((6 * SECOND + 2, 6 * SECOND + 3), revoke(7), revoked(3))
@@ -90,65 +90,66 @@ fn right_leases_pass() {
 }
 
 #[test]
-fn a_lease_does_not_end_early() {
-    let mut early = tale();
+fn early_lease_expiry_is_a_violation() {
+    let mut early = builder();
     gone(&mut early, 14 * SECOND);
     wrong(&early, "lease/early", "lease 7 ended at revision 3");
     early.history.settings.clock_drift_ppm = 200_000;
     right(&early);
-    let mut unrenewed = tale();
+    let mut unrenewed = builder();
     unrenewed.history.ops.pop();
     gone(&mut unrenewed, 10 * SECOND);
     right(&unrenewed);
-    let mut asked = tale();
+    let mut asked = builder();
     asked.ok((14 * SECOND, 14 * SECOND + 10), renew(7), renewed(7, 0));
     wrong(&asked, "lease/early", "found no lease");
-    let mut written = tale();
+    let mut written = builder();
     written.refused((14 * SECOND, 14 * SECOND + 10), leased("b", "", 7), Refusal::LeaseNotFound);
     wrong(&written, "lease/early", "found no lease");
-    let mut again = tale();
+    let mut again = builder();
     let answer = pb::LeaseGrantResponse { header: header(2), ..granted(7, 10) };
     again.ok((14 * SECOND, 14 * SECOND + 10), grant(7, 10), answer);
     wrong(&again, "lease/early", "had given it");
 }
 
 #[test]
-fn a_deletion_without_an_answer_excuses_one_end() {
-    let mut tale = Tale::new();
-    tale.open(0, delete("a"));
+fn unanswered_deletion_explains_only_one_missing_key() {
+    let mut builder = HistoryBuilder::new();
+    builder.open(0, delete("a"));
     // Three 10 s leases own the key in turn, and each time the key disappears at once.
     for turn in 0..3 {
         let (at, lease, revision) = (100 * turn as u64, 7 + turn, 1 + 2 * turn);
         let answer = pb::LeaseGrantResponse { header: header(revision), ..granted(lease, 10) };
-        tale.ok((at + 10, at + 20), grant(lease, 10), answer)
+        builder
+            .ok((at + 10, at + 20), grant(lease, 10), answer)
             .ok((at + 30, at + 40), leased("a", "1", lease), done_put(revision + 1))
             .ok((at + 50, at + 60), get("a"), found(revision + 2, vec![]));
     }
-    wrong(&tale, "lease/early", "ended at revision");
-    tale.open(1, delete("a")).open(2, delete("a"));
-    right(&tale);
+    wrong(&builder, "lease/early", "ended at revision");
+    builder.open(1, delete("a")).open(2, delete("a"));
+    right(&builder);
 }
 
 #[test]
-fn renewals_are_answered_in_their_order() {
-    let mut tale = tale();
-    tale.ok((6 * SECOND, 6 * SECOND + 1), renew(7), renewed(8, 10));
-    wrong(&tale, "lease/order", "answered for lease 8");
+fn renewal_response_for_another_lease_is_a_violation() {
+    let mut builder = builder();
+    builder.ok((6 * SECOND, 6 * SECOND + 1), renew(7), renewed(8, 10));
+    wrong(&builder, "lease/order", "answered for lease 8");
 }
 
 #[test]
-fn what_has_ended_stays_so() {
+fn expired_or_revoked_lease_must_stay_gone_with_its_keys() {
     let ended = || {
-        let mut tale = tale();
-        gone(&mut tale, 15 * SECOND);
-        tale
+        let mut builder = builder();
+        gone(&mut builder, 15 * SECOND);
+        builder
     };
     let mut renewal = ended();
     renewal.ok((16 * SECOND, 16 * SECOND + 1), renew(7), renewed(7, 10));
     wrong(&renewal, "lease/renewed-after-end", "the lease had ended by 15.");
     // A deletion without a response takes effect late. Its effect must not be mistaken for the end of lease 7, even
     // though the same deletion could also explain the earlier expiry of lease 8.
-    let mut late = Tale::new();
+    let mut late = HistoryBuilder::new();
     late.ok((0, 10), grant(8, 1), granted(8, 1)).ok((12, 14), leased("a", "0", 8), done_put(2));
     late.open(20, delete("a")).ok((5 * SECOND, 5 * SECOND + 10), get("a"), found(3, vec![]));
     let answer = pb::LeaseGrantResponse { header: header(3), ..granted(7, 10) };
@@ -160,20 +161,20 @@ fn what_has_ended_stays_so() {
     let mut phantom = ended();
     phantom.ok((16 * SECOND, 16 * SECOND + 1), leased("a", "2", 7), done_put(4));
     wrong(&phantom, "lease/phantom", "which had ended by 15.");
-    let mut never = tale();
+    let mut never = builder();
     never.ok((6 * SECOND, 6 * SECOND + 1), leased("b", "1", 8), done_put(3));
     wrong(&never, "lease/phantom", "lease 8, which was never granted");
-    let mut left = tale();
+    let mut left = builder();
     left.ok((6 * SECOND, 6 * SECOND + 1), revoke(7), revoked(2));
     wrong(&left, "lease/revoked", "\"a\" is still on it at revision 2");
     // The revocation's response wrongly has the revision of the next write.
-    let mut later = tale();
+    let mut later = builder();
     later.ok((6 * SECOND, 6 * SECOND + 9), revoke(7), revoked(4));
     later.ok((6 * SECOND, 6 * SECOND + 5), put("b", "1"), done_put(4));
     wrong(&later, "lease/revoked", "was answered at revision 4, and its keys went at 3");
     // The unanswered deletion removed the key. The last read below is wrong for another reason, and the search for its
     // explanation must not end up blaming the revocation.
-    let mut doubted = tale();
+    let mut doubted = builder();
     doubted.open(5 * SECOND + 20, delete("a")).ok((6 * SECOND, 6 * SECOND + 5), put("b", "1"), done_put(4));
     doubted.ok((7 * SECOND, 7 * SECOND + 1), revoke(7), revoked(4));
     doubted.ok((8 * SECOND, 8 * SECOND + 1), put("b", "2"), done_put(5));
@@ -183,7 +184,7 @@ fn what_has_ended_stays_so() {
     let said = text(&sim::check::all(&doubted.history).violations);
     assert!(!said.contains("lease/revoked"), "{said}");
     // A put without a lease detaches the key, but the revocation still deletes it.
-    let mut detached = tale();
+    let mut detached = builder();
     detached
         .ok((6 * SECOND, 6 * SECOND + 1), put("a", "2"), done_put(3))
         .ok((7 * SECOND, 7 * SECOND + 1), revoke(7), revoked(4))
@@ -194,13 +195,13 @@ fn what_has_ended_stays_so() {
 #[test]
 fn an_id_that_is_granted_again_is_another_lease() {
     let again = |ttl| pb::LeaseGrantResponse { header: header(3), ..granted(7, ttl) };
-    let mut tale = tale();
-    tale.ok((6 * SECOND, 6 * SECOND + 1), revoke(7), revoked(3));
-    tale.ok((7 * SECOND, 7 * SECOND + 1), grant(7, 3), again(3));
+    let mut builder = builder();
+    builder.ok((6 * SECOND, 6 * SECOND + 1), revoke(7), revoked(3));
+    builder.ok((7 * SECOND, 7 * SECOND + 1), grant(7, 3), again(3));
     let renewed_at = |at, ttl| {
-        let mut tale = tale.clone();
-        tale.ok((at, at + 1), renew(7), renewed(7, ttl));
-        tale
+        let mut builder = builder.clone();
+        builder.ok((at, at + 1), renew(7), renewed(7, ttl));
+        builder
     };
     right(&renewed_at(8 * SECOND, 3));
     right(&renewed_at(11 * SECOND, 0));
@@ -210,27 +211,27 @@ fn an_id_that_is_granted_again_is_another_lease() {
 }
 
 #[test]
-fn a_lease_does_end() {
-    let mut tale = tale();
-    let settings = &mut tale.history.settings;
+fn lease_that_outlives_its_ttl_is_a_violation() {
+    let mut builder = builder();
+    let settings = &mut builder.history.settings;
     (settings.calm_from, settings.settle_max) = (Some(Micros(0)), Micros(0));
     settings.lease_late_max = Micros::from_secs(5);
     let left =
         pb::LeaseTimeToLiveResponse { header: header(2), id: 7, ttl: 1, granted_ttl: 10, keys: vec![] };
     let ask = pb::LeaseTimeToLiveRequest { id: 7, keys: false };
-    let mut in_time = tale.clone();
+    let mut in_time = builder.clone();
     in_time.ok((19 * SECOND, 19 * SECOND + 1), ask, left.clone());
     right(&in_time);
-    let mut late = tale.clone();
+    let mut late = builder.clone();
     late.ok((21 * SECOND, 21 * SECOND + 1), ask, left.clone());
     wrong(&late, "lease/immortal", "lease 7, which should have ended by 20.");
-    let mut key = tale.clone();
+    let mut key = builder.clone();
     key.ok((21 * SECOND, 21 * SECOND + 1), get("a"), {
         let kv = sim::check::kv::types::Kv { lease: 7, ..kv_of("a", "1", (2, 2, 1)) };
         found(2, vec![kv.to_raw()])
     });
     wrong(&key, "lease/immortal", "finds lease 7");
-    let mut renewing = tale.clone();
+    let mut renewing = builder.clone();
     renewing.ok((18 * SECOND, 18 * SECOND + 1), renew(7), renewed(7, 10)).ok(
         (21 * SECOND, 21 * SECOND + 1),
         ask,
@@ -240,11 +241,11 @@ fn a_lease_does_end() {
 }
 
 #[test]
-fn numbers_are_the_leases() {
-    let mut short = Tale::new();
+fn reported_ttls_and_keys_must_match_the_lease() {
+    let mut short = HistoryBuilder::new();
     short.ok((0, 10), grant(7, 10), granted(7, 9));
     wrong(&short, "lease/grant", "was answered with lease 7 for 9.0");
-    let mut ttl = tale();
+    let mut ttl = builder();
     ttl.ok((6 * SECOND, 6 * SECOND + 1), renew(7), renewed(7, 20));
     wrong(&ttl, "lease/ttl", "gave 20.");
     let ask = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
@@ -252,20 +253,20 @@ fn numbers_are_the_leases() {
         let keys = vec![bytes(key)];
         pb::LeaseTimeToLiveResponse { header: header(2), id: 7, ttl, granted_ttl, keys }
     };
-    let mut fine = tale();
+    let mut fine = builder();
     fine.ok((6 * SECOND, 6 * SECOND + 1), ask, answer(9, 10, "a"));
     right(&fine);
-    let mut other = tale();
+    let mut other = builder();
     other.ok((6 * SECOND, 6 * SECOND + 1), ask, answer(9, 11, "a"));
     wrong(&other, "lease/ttl", "9 of 11 s");
-    let mut stray = tale();
+    let mut stray = builder();
     stray.ok((6 * SECOND, 6 * SECOND + 1), ask, answer(9, 10, "z"));
     wrong(&stray, "lease/keys", "never were on it");
     // The rule must not be reported from an incomplete timeline, whose replay was abandoned.
     let lost = Timeline { whole: false, ..linear::timeline(&stray.history) };
     let told = lease::check_with(&stray.history, &lost);
     assert!(told.iter().all(|wrong| wrong.rule != "lease/keys"), "{told:?}");
-    let mut twice = tale();
+    let mut twice = builder();
     let again = pb::LeaseTimeToLiveResponse { keys: vec![bytes("a"), bytes("a")], ..answer(9, 10, "a") };
     twice.ok((6 * SECOND, 6 * SECOND + 1), ask, again);
     wrong(&twice, "lease/keys", "one twice");
@@ -286,24 +287,25 @@ fn held(key: &str, lease: i64, created: i64, from: u64, until: Option<u64>) -> H
 
 /// Returns a history in which two clients with 10 s leases queue for one lock. The first holds it, and releases it at 2
 /// s.
-fn locked() -> Tale {
-    let mut tale = Tale::new();
-    tale.ok((0, 10), grant(7, 10), granted(7, 10))
+fn locked() -> HistoryBuilder {
+    let mut builder = HistoryBuilder::new();
+    builder
+        .ok((0, 10), grant(7, 10), granted(7, 10))
         .ok((0, 10), grant(8, 10), granted(8, 10))
         .ok((20, 30), leased("l/7", "", 7), done_put(2))
         .ok((40, 50), leased("l/8", "", 8), done_put(3))
         .ok((2 * SECOND, 2 * SECOND + 10), delete("l/7"), done_delete(4, 1));
-    tale.history.held.push(held("l/7", 7, 2, 31, Some(2 * SECOND)));
-    tale
+    builder.history.held.push(held("l/7", 7, 2, 31, Some(2 * SECOND)));
+    builder
 }
 
 #[test]
-fn one_holds_at_a_time() {
-    let mut tale = locked();
-    tale.history.settings.ended = Micros(9 * SECOND);
-    tale.history.held.push(held("l/8", 8, 3, 2 * SECOND + 20, None));
-    right(&tale);
-    let mut both = tale.clone();
+fn two_lock_holders_at_once_are_a_violation() {
+    let mut builder = locked();
+    builder.history.settings.ended = Micros(9 * SECOND);
+    builder.history.held.push(held("l/8", 8, 3, 2 * SECOND + 20, None));
+    right(&builder);
+    let mut both = builder.clone();
     both.history.held[1].from = Micros(SECOND);
     wrong(&both, "locks/exclusive", "client 8 held it from 1.000000s");
     wrong(&both, "locks/in-turn", "\"l/7\" of revision 2 was there before it");
@@ -317,8 +319,8 @@ fn one_holds_at_a_time() {
     taken.history.ops.pop();
     let lost = Timeline { whole: false, sound_until: 3, ..linear::timeline(&taken.history) };
     taken.history.held.push(held("l/8", 8, 3, SECOND, None));
-    let both = |tale: &Tale| {
-        let told = locks::check_with(&tale.history, &lost);
+    let both = |builder: &HistoryBuilder| {
+        let told = locks::check_with(&builder.history, &lost);
         told.iter().any(|wrong| wrong.rule == "locks/exclusive")
     };
     assert!(both(&taken));
@@ -332,7 +334,7 @@ fn one_holds_at_a_time() {
     lost.ok((11 * SECOND, 11 * SECOND + 10), get("l/7"), found(4, vec![]));
     lost.history.held.push(held("l/8", 8, 3, 11 * SECOND, None));
     right(&lost);
-    let mut named = tale.clone();
+    let mut named = builder.clone();
     named.history.held[1].from = Micros(SECOND);
     named.history.held[1].name = "m/".to_owned();
     right(&named);
@@ -347,18 +349,18 @@ fn leads(kv: kontiki::wire::RawKeyValue, revision: i64) -> electionpb::LeaderRes
 }
 
 /// Returns a history in which the keys `l/1` and `l/2` queue for the lock `l`, and `l/1` is deleted at revision 4.
-fn line() -> Tale {
-    let mut tale = Tale::new();
-    tale.ok((0, 10), put("l/1", ""), done_put(2)).ok((20, 30), put("l/2", ""), done_put(3)).ok(
+fn line() -> HistoryBuilder {
+    let mut builder = HistoryBuilder::new();
+    builder.ok((0, 10), put("l/1", ""), done_put(2)).ok((20, 30), put("l/2", ""), done_put(3)).ok(
         (40, 50),
         delete("l/1"),
         done_delete(4, 1),
     );
-    tale
+    builder
 }
 
 #[test]
-fn a_turn_comes_to_the_oldest_key() {
+fn lock_and_leadership_must_go_to_the_oldest_key() {
     let lock = || lockpb::LockRequest { name: bytes("l"), lease: 2 };
     let mut right_turn = line();
     right_turn.ok((5, 60), lock(), told("l/2", 4));
@@ -378,12 +380,12 @@ fn a_turn_comes_to_the_oldest_key() {
 }
 
 #[test]
-fn the_next_leader_knows_how_long_a_lease_still_lasts() {
-    let mut tale = Tale::new();
-    let settings = &mut tale.history.settings;
+fn checkpointed_ttl_must_not_restart_at_a_leader_change() {
+    let mut builder = HistoryBuilder::new();
+    let settings = &mut builder.history.settings;
     (settings.calm_from, settings.settle_max) = (Some(Micros(0)), Micros(0));
     settings.lease_checkpoint = Some(Micros::from_secs(1));
-    tale.ok((0, 10), grant(7, 300), granted(7, 300));
+    builder.ok((0, 10), grant(7, 300), granted(7, 300));
     let led = |at, term| MessageFact {
         at: Micros(at),
         from: term,
@@ -391,14 +393,14 @@ fn the_next_leader_knows_how_long_a_lease_still_lasts() {
         term,
         fact: Fact::Heartbeat { commit: 0, state_hash: None },
     };
-    tale.history.messages.extend([led(5, 1), led(29 * SECOND, 2)]);
+    builder.history.messages.extend([led(5, 1), led(29 * SECOND, 2)]);
     let says = |ttl| {
         let left =
             pb::LeaseTimeToLiveResponse { header: header(1), id: 7, ttl, granted_ttl: 300, keys: vec![] };
         let ask = pb::LeaseTimeToLiveRequest { id: 7, keys: false };
-        let mut tale = tale.clone();
-        tale.ok((30 * SECOND, 30 * SECOND + 1), ask, left);
-        tale
+        let mut builder = builder.clone();
+        builder.ok((30 * SECOND, 30 * SECOND + 1), ask, left);
+        builder
     };
     right(&says(271));
     right(&says(276));

@@ -27,7 +27,7 @@ const SECOND: u64 = 1_000_000;
 /// Builds the history of a single member, together with the ledger of the backend writes that it applied.
 #[derive(Clone, Default)]
 struct Run {
-    tale: Tale,
+    builder: HistoryBuilder,
     ledger: Ledger,
     index: u64,
 }
@@ -42,12 +42,12 @@ impl Run {
     /// Adds a successful call that starts at `at` and lasts 10 µs. The member applies `writes` in the middle of the
     /// call.
     fn ok(&mut self, at: u64, call: impl Into<Call>, reply: impl Into<Reply>, writes: &[Write]) -> &mut Self {
-        self.tale.ok((at, at + 10), call, reply);
+        self.builder.ok((at, at + 10), call, reply);
         self.wrote(at + 5, writes)
     }
 
     fn by(&mut self, user: &str) -> &mut Self {
-        self.tale.history.ops.last_mut().expect("there was a call").user = Some(user.to_owned());
+        self.builder.history.ops.last_mut().expect("there was a call").user = Some(user.to_owned());
         self
     }
 
@@ -70,7 +70,7 @@ impl Run {
 
     fn report(&self) -> Report {
         let mut report = Report::default();
-        ledger::check(&self.tale.history, &self.ledger, &mut report);
+        ledger::check(&self.builder.history, &self.ledger, &mut report);
         report
     }
 
@@ -119,7 +119,7 @@ fn granted_again() -> Run {
 }
 
 #[test]
-fn each_generation_of_a_lease_has_its_own_time() {
+fn regranted_lease_id_is_checked_with_its_own_ttl() {
     let run = granted_again();
     run.breaks(&[], |run| run.renew(3 * SECOND, 3).wrote(6 * SECOND, &[ended(7)]).renew(7 * SECOND, 0));
     // The earlier revocation ended the first lease with this id, so it can't explain the end of the second.
@@ -132,14 +132,14 @@ fn each_generation_of_a_lease_has_its_own_time() {
     run.breaks(&["lease/phantom"], |run| run.wrote(3 * SECOND, &[row("b", 4, Some(8))]));
     run.breaks(&["lease/revoked"], |run| run.wrote(3 * SECOND, &[row("b", 4, Some(7)), ended(7)]));
     run.breaks(&["lease/immortal"], |run| {
-        let settings = &mut run.tale.history.settings;
+        let settings = &mut run.builder.history.settings;
         (settings.calm_from, settings.ended) = (Some(Micros(0)), Micros::from_secs(60));
         run
     });
 }
 
 #[test]
-fn a_checkpoint_takes_no_renewal_back() {
+fn renewal_must_clear_the_lease_checkpoint() {
     let mut run = granted_again();
     run.wrote(3 * SECOND, &[lease(7, 3, 2)]);
     run.breaks(&[], |run| run.wrote(4 * SECOND + 1, &[lease(7, 3, 0)]).renew(4 * SECOND, 3));
@@ -147,7 +147,7 @@ fn a_checkpoint_takes_no_renewal_back() {
 }
 
 #[test]
-fn answers_describe_the_generation_of_their_time() {
+fn lease_responses_must_describe_the_current_grant() {
     let asked = |rules: &[&str], (ttl, granted_ttl), keys: &[&str]| {
         let keys = keys.iter().map(|key| bytes(key)).collect();
         let reply = pb::LeaseTimeToLiveResponse { header: header(3), id: 7, ttl, granted_ttl, keys };
@@ -182,7 +182,7 @@ fn members_may_cut_batches_differently_but_leave_no_gap() {
 }
 
 #[test]
-fn a_place_is_changed_only_by_who_names_it() {
+fn lock_key_may_change_only_by_a_call_that_names_it() {
     let lock = |lease| lockpb::LockRequest { name: bytes("l"), lease };
     let locked = |key, revision| lockpb::LockResponse { header: header(revision), key: bytes(key) };
     let leader = |rev| Some(electionpb::LeaderKey { name: bytes("l"), key: bytes("l/7"), rev, lease: 7 });
@@ -200,11 +200,11 @@ fn a_place_is_changed_only_by_who_names_it() {
     run.breaks(&["locks/turn"], |run| run.ok(at, lock(8), locked("l/8", 5), &[row("l/8", 5, Some(8))]));
     // A second call with the same lease fails, and deletes the key of the first call.
     run.breaks(&["locks/taken"], |run| {
-        run.tale.open(at, lock(7));
+        run.builder.open(at, lock(7));
         run.wrote(at + 5, &gone)
     });
     run.breaks(&["locks/proclaim"], |run| {
-        run.tale.refused(
+        run.builder.refused(
             (at, at + 10),
             electionpb::ProclaimRequest { leader: leader(4), value: bytes("v") },
             Refusal::NotElected,
@@ -218,7 +218,7 @@ fn an_abandoned_call_leaves_its_key_to_a_later_call() {
     let lock = || lockpb::LockRequest { name: bytes("l"), lease: 7 };
     let (at, gone) = (3 * SECOND, [row("l/7", 5, None)]);
     let mut run = granted_again();
-    run.tale.open(at, lock());
+    run.builder.open(at, lock());
     run.wrote(at + 5, &[row("l/7", 4, Some(7))]);
     run.breaks(&[], |run| run.wrote(at + 50, &gone));
     run.breaks(&["locks/shared"], |run| {
@@ -226,7 +226,7 @@ fn an_abandoned_call_leaves_its_key_to_a_later_call() {
         run.ok(at + 20, lock(), locked, &[]).wrote(at + 50, &gone)
     });
     run.breaks(&["locks/shared"], |run| {
-        run.tale.refused((at + 20, at + 60), lock(), Refusal::SessionExpired);
+        run.builder.refused((at + 20, at + 60), lock(), Refusal::SessionExpired);
         run.wrote(at + 50, &gone)
     });
 }
@@ -257,7 +257,7 @@ fn logged_in() -> Run {
 fn log_in(run: &mut Run, span: (u64, u64), index: u64) -> &mut Run {
     let request = pb::AuthenticateRequest { name: "root".into(), password: "one".into() };
     let token = format!("abcdefghijklmnop.{index}");
-    run.tale.ok(span, request, pb::AuthenticateResponse { header: header(1), token });
+    run.builder.ok(span, request, pb::AuthenticateResponse { header: header(1), token });
     run
 }
 
@@ -271,7 +271,7 @@ fn change_password<'a>(run: &'a mut Run, writes: &[Write]) -> &'a mut Run {
 }
 
 #[test]
-fn users_change_as_requested() {
+fn user_rows_and_responses_must_match_the_requests() {
     let run = logged_in();
     run.breaks(&[], |run| change_password(run, &user("root", "#2", &["root"], 4)));
     for wrong in
@@ -284,10 +284,10 @@ fn users_change_as_requested() {
 }
 
 #[test]
-fn a_token_ends_with_its_password() {
+fn password_change_must_invalidate_earlier_tokens() {
     let read = |run: &mut Run, outcome| {
         run.ok(120, get("a"), found(1, vec![]), &[]).by("root");
-        run.tale
+        run.builder
             .history
             .ops
             .last_mut()
@@ -321,7 +321,7 @@ fn lagging_member_checks_a_renewal_against_its_own_lease_keys() {
     // Only member 0 writes batches here. Any other member has acknowledged the put through a relay, and has not applied it.
     for (member, rules) in [(0, &["authz/permitted"][..]), (1, &[])] {
         run.breaks(rules, |run| {
-            run.renew(160, 10).by("guest").tale.history.ops.iter_mut().for_each(|op| op.member = member);
+            run.renew(160, 10).by("guest").builder.history.ops.iter_mut().for_each(|op| op.member = member);
             run
         });
     }

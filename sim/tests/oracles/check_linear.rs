@@ -11,21 +11,22 @@ use crate::histories::*;
 
 /// Returns a correct history up to revision 4: two puts of `a`, of which the second gets no response, a put of `b`, and
 /// two reads.
-fn tale() -> Tale {
-    let mut tale = Tale::new();
-    tale.ok((0, 10), put("a", "1"), done_put(2))
+fn builder() -> HistoryBuilder {
+    let mut builder = HistoryBuilder::new();
+    builder
+        .ok((0, 10), put("a", "1"), done_put(2))
         .open(20, put("a", "2"))
         .ok((30, 40), get("a"), found(3, vec![kv("a", "2", (2, 3, 2))]))
         .ok((50, 60), put("b", "x"), done_put(4))
         .ok((70, 80), all(), found(4, vec![kv("a", "2", (2, 3, 2)), kv("b", "x", (4, 4, 1))]));
-    tale
+    builder
 }
 
 #[test]
-fn right_histories_pass() {
-    right(&Tale::new());
-    right(&tale());
-    let mut later = tale();
+fn linearizable_histories_pass() {
+    right(&HistoryBuilder::new());
+    right(&builder());
+    let mut later = builder();
     // All of these are valid: a stale serializable read, a read at an old revision, and a deletion of a missing key.
     let serializable = pb::RangeRequest { serializable: true, ..get("a") };
     let old = pb::RangeRequest { revision: 2, ..all() };
@@ -42,32 +43,32 @@ fn right_histories_pass() {
 }
 
 #[test]
-fn a_stale_read_is_seen() {
-    let mut stale = tale();
+fn stale_read_is_a_violation() {
+    let mut stale = builder();
     stale.ok((90, 95), get("a"), found(2, vec![kv("a", "1", (2, 2, 1))]));
     wrong(&stale, "linear/stale", "saw revision 2, though call 4 had seen revision 4 before it started");
-    let mut overlapping = tale();
+    let mut overlapping = builder();
     overlapping.ok((35, 95), get("a"), found(2, vec![kv("a", "1", (2, 2, 1))]));
     right(&overlapping);
-    let mut watched = tale();
+    let mut watched = builder();
     watched.watch(0, watch_all(0), vec![(5, created(1)), (46, events(4, vec![]))]);
     watched.ok((48, 95), get("a"), found(3, vec![kv("a", "2", (2, 3, 2))]));
     wrong(&watched, "linear/stale", "watch 100 had seen revision 4");
 }
 
 #[test]
-fn a_lost_write_is_seen() {
-    let mut lost = tale();
+fn lost_write_is_a_violation() {
+    let mut lost = builder();
     lost.ok((90, 95), put("b", "y"), done_put(4));
     wrong(&lost, "linear/one-write-a-revision", "both answered as the write of revision 4");
     wrong(&lost, "linear/write-in-the-past", "was answered as the write of revision 4");
-    let mut unread = tale();
+    let mut unread = builder();
     unread.ok((90, 95), get("b"), found(4, vec![]));
     wrong(&unread, "linear/read", "the count is 0, not 1");
 }
 
 #[test]
-fn wrong_answers_are_seen() {
+fn wrong_response_fields_are_violations() {
     let cases: [(pb::RangeResponse, &str); 6] = [
         (found(4, vec![kv("a", "1", (2, 3, 2))]), "\"a\"=\"1\""),
         (found(4, vec![kv("a", "2", (3, 3, 2))]), "created 3"),
@@ -77,56 +78,56 @@ fn wrong_answers_are_seen() {
         (pb::RangeResponse { count: 2, ..found(4, vec![kv("a", "2", (2, 3, 2))]) }, "the count is 2, not 1"),
     ];
     for (answer, words) in cases {
-        let mut tale = tale();
-        tale.ok((90, 95), get("a"), answer);
-        wrong(&tale, "linear/read", words);
+        let mut builder = builder();
+        builder.ok((90, 95), get("a"), answer);
+        wrong(&builder, "linear/read", words);
     }
-    let mut before = tale();
+    let mut before = builder();
     let answer = pb::PutResponse { header: header(5), prev_kv: Some(kv("b", "x", (4, 4, 2))) };
     before.ok((90, 95), pb::PutRequest { prev_kv: true, ..put("b", "z") }, answer);
     wrong(&before, "linear/write", "what was there before");
-    let mut nothing = tale();
+    let mut nothing = builder();
     nothing.ok((90, 95), delete("c"), done_delete(5, 1));
     wrong(&nothing, "linear/write", "there was nothing for it to change");
-    let mut future = tale();
+    let mut future = builder();
     future.ok((90, 95), pb::RangeRequest { revision: 9, ..get("c") }, found(4, vec![]));
     wrong(&future, "linear/read", "should have been refused");
-    let mut mixed = tale();
+    let mut mixed = builder();
     let serializable = pb::RangeRequest { serializable: true, ..all() };
     mixed.ok((90, 95), serializable, found(3, vec![kv("a", "1", (2, 2, 1))]));
     wrong(&mixed, "linear/serializable", "\"a\"=\"1\"");
 }
 
 #[test]
-fn a_revision_needs_an_owner() {
-    let mut nobody = tale();
+fn each_revision_must_be_written_by_exactly_one_call() {
+    let mut nobody = builder();
     nobody.ok((90, 95), get("c"), found(5, vec![]));
     wrong(&nobody, "linear/unexplained-revision", "revision 5 was passed");
-    let mut refused = tale();
+    let mut refused = builder();
     refused.refused((82, 83), put("c", "v"), Refusal::NoSpace).ok(
         (90, 95),
         get("c"),
         found(5, vec![kv("c", "v", (5, 5, 1))]),
     );
     wrong(&refused, "linear/refused-but-done", "is there at revision 5");
-    let mut twice = tale();
+    let mut twice = builder();
     twice.ok((90, 95), get("b"), found(5, vec![kv("b", "x", (4, 5, 2))]));
     wrong(&twice, "at_most_once/applied-twice", "was written again at 5");
-    let mut open_twice = tale();
+    let mut open_twice = builder();
     open_twice.ok((90, 95), get("a"), found(5, vec![kv("a", "2", (2, 5, 3))]));
     wrong(&open_twice, "at_most_once/applied-twice", "revision 5 was seen with");
-    let mut early = Tale::new();
+    let mut early = HistoryBuilder::new();
     early.ok((0, 10), get("a"), found(2, vec![kv("a", "1", (2, 2, 1))])).open(20, put("a", "1"));
     wrong(&early, "at_most_once/applied-twice", "revision 2");
-    let mut far = tale();
+    let mut far = builder();
     far.ok((90, 95), get("c"), found(i64::MAX, vec![]));
     wrong(&far, "linear/unexplained-revision", "revision 5");
 }
 
 #[test]
-fn the_search_finds_what_fits() {
+fn search_finds_the_unanswered_call_that_wrote_a_revision() {
     // Any of three unanswered calls could have written revision 3. Only the later reads show which one did.
-    let mut dark = Tale::new();
+    let mut dark = HistoryBuilder::new();
     dark.ok((0, 10), put("a", "1"), done_put(2))
         .open(11, put("b", "1"))
         .open(12, delete("a"))
@@ -149,16 +150,17 @@ fn the_search_finds_what_fits() {
 }
 
 #[test]
-fn a_lease_may_end_in_a_gap() {
-    let mut tale = Tale::new();
+fn lease_expiry_may_explain_a_revision_without_a_call() {
+    let mut builder = HistoryBuilder::new();
     let grant = pb::LeaseGrantRequest { ttl: 0, id: 7 };
     let granted = pb::LeaseGrantResponse { header: header(1), id: 7, ttl: 2, error: String::new() };
-    tale.ok((0, 5), grant, granted)
+    builder
+        .ok((0, 5), grant, granted)
         .ok((10, 20), leased("a", "1", 7), done_put(2))
         .ok((20, 30), leased("b", "1", 7), done_put(3))
         .ok((9_000_000, 9_000_030), all(), found(4, vec![]));
-    right(&tale);
-    let mut half = tale.clone();
+    right(&builder);
+    let mut half = builder.clone();
     half.ok((9_000_040, 9_000_050), all(), found(4, vec![kv("b", "1", (3, 3, 1))]));
     wrong(&half, "linear/read", "the count is 1, not 0");
 }
@@ -222,24 +224,24 @@ fn txn_done() -> pb::TxnResponse {
 }
 
 #[test]
-fn transactions_are_replayed() {
-    let mut good = tale();
+fn transaction_responses_must_match_the_model() {
+    let mut good = builder();
     good.ok((90, 95), txn(), txn_done()).ok(
         (100, 105),
         all(),
         found(5, vec![kv("a", "2", (2, 3, 2)), kv("c", "t", (5, 5, 1))]),
     );
     right(&good);
-    let mut failed = tale();
+    let mut failed = builder();
     let answer = pb::TxnResponse { header: header(4), succeeded: false, responses: vec![] };
     failed.ok((90, 95), txn(), answer);
     wrong(&failed, "linear/read", "it should have changed something");
-    let mut fewer = tale();
+    let mut fewer = builder();
     let mut answer = txn_done();
     answer.responses.pop();
     fewer.ok((90, 95), txn(), answer);
     wrong(&fewer, "linear/write", "it has 2 answers, not 3");
-    let mut inside = tale();
+    let mut inside = builder();
     let mut answer = txn_done();
     if let Some(Response::ResponsePut(put)) = &mut answer.responses[2].response {
         put.header = inner(4);
@@ -249,39 +251,40 @@ fn transactions_are_replayed() {
 }
 
 #[test]
-fn malformed_requests_are_refused() {
+fn exactly_the_malformed_requests_must_be_rejected() {
     let twice = pb::TxnRequest {
         success: vec![op(Request::RequestPut(put("a", "1"))), op(Request::RequestPut(put("a", "2")))],
         ..Default::default()
     };
-    let mut fine = tale();
+    let mut fine = builder();
     fine.refused((90, 95), twice.clone(), Refusal::DuplicateKey);
     right(&fine);
-    let mut taken = tale();
+    let mut taken = builder();
     let answers = vec![answer(Response::ResponsePut(pb::PutResponse { header: inner(5), prev_kv: None })); 2];
     taken.ok((90, 95), twice, pb::TxnResponse { header: header(5), succeeded: true, responses: answers });
     wrong(&taken, "linear/well-formed", "duplicate key given");
-    let mut confused = tale();
+    let mut confused = builder();
     confused.refused((90, 95), put("", "3"), Refusal::KeyNotFound);
     wrong(&confused, "linear/well-formed", "not with: etcdserver: key is not provided");
-    let mut picky = tale();
+    let mut picky = builder();
     picky.refused((90, 95), put("a", "3"), Refusal::EmptyKey);
     wrong(&picky, "linear/well-formed", "which it is not");
-    let mut there = tale();
+    let mut there = builder();
     there.refused((90, 95), pb::PutRequest { ignore_value: true, ..put("a", "") }, Refusal::KeyNotFound);
     wrong(&there, "linear/refused", "its key is not there");
 }
 
 #[test]
-fn a_wrong_choice_is_taken_back_for_another_key_of_its_lease() {
+fn search_backtracks_on_a_conflict_in_another_key_of_the_lease() {
     let on = |key, revision, lease| Kv { lease, ..kv_of(key, "1", (revision, revision, 1)) }.to_raw();
     let granted = |id| pb::LeaseGrantResponse { header: header(1), id, ttl: 60, ..Default::default() };
     let revoked = |revision| pb::LeaseRevokeResponse { header: header(revision) };
     // This transaction never took effect, but it matches the watch's events for the compacted revision 3.
     let lost =
         vec![op(Request::RequestDeleteRange(delete("a"))), op(Request::RequestPut(leased("b", "1", 7)))];
-    let mut tale = Tale::new();
-    tale.ok((0, 1), pb::LeaseGrantRequest { id: 7, ttl: 60 }, granted(7))
+    let mut builder = HistoryBuilder::new();
+    builder
+        .ok((0, 1), pb::LeaseGrantRequest { id: 7, ttl: 60 }, granted(7))
         .ok((2, 3), put("a", "1"), done_put(2))
         .open(4, pb::TxnRequest { success: lost, ..Default::default() })
         .open(5, delete("a"))
@@ -289,6 +292,6 @@ fn a_wrong_choice_is_taken_back_for_another_key_of_its_lease() {
         .ok((10, 11), leased("c", "1", 7), done_put(4))
         .ok((12, 13), pb::LeaseRevokeRequest { id: 7 }, revoked(5));
     let seen = vec![delete_event("a", 3, None), put_event(on("c", 4, 7), None), delete_event("c", 5, None)];
-    tale.watch(20, watch_all(3), vec![(21, created(5)), (22, events(5, seen))]);
-    right(&tale);
+    builder.watch(20, watch_all(3), vec![(21, created(5)), (22, events(5, seen))]);
+    right(&builder);
 }

@@ -15,7 +15,7 @@ use sim::{
 use crate::histories::*;
 
 #[test]
-fn who_is_apart_is_accused_alone() {
+fn alarm_must_name_only_the_diverged_member() {
     assert_eq!(state_hash::blame(3, &[3]), None);
     for others in [vec![], vec![2], vec![2, 3], vec![3, 3]] {
         let wrong = state_hash::blame(3, &others).expect("it is another that is accused, or nobody");
@@ -24,21 +24,21 @@ fn who_is_apart_is_accused_alone() {
 }
 
 #[test]
-fn nobody_is_stopped_by_what_a_peer_passes_on() {
+fn unknown_operation_from_a_peer_must_stop_no_member() {
     assert_eq!(state_hash::stopped_by_the_unknown(&[true, true, true]), None);
     let wrong = state_hash::stopped_by_the_unknown(&[true, false, true]).expect("one stopped");
     assert!(wrong.starts_with("state/unknown-operation: "), "{wrong}");
 }
 
 #[test]
-fn members_come_to_rest() {
+fn endless_peer_messages_are_a_violation() {
     assert_eq!(liveness::rest(2_000_000), None);
     let wrong = liveness::rest(2_000_001).expect("it is too many");
     assert_eq!(wrong, "liveness/rest: members have sent 2000001 messages and go on");
 }
 
 #[test]
-fn who_is_counted_on_answers() {
+fn member_must_serve_after_the_faults() {
     let since = Micros::from_secs(30);
     assert_eq!(liveness::serves(2, &Outcome::Ok(Reply::Put(done_put(2))), since), None);
     for outcome in [Outcome::Unknown("time-out".to_owned()), Outcome::from_refusal(Refusal::NoSpace)] {
@@ -48,7 +48,7 @@ fn who_is_counted_on_answers() {
 }
 
 #[test]
-fn who_stops_as_removed_was_to_be_removed() {
+fn exit_as_removed_requires_a_removal_request() {
     let asked = |id| {
         let (call, outcome) =
             (Call::MemberRemove(pb::MemberRemoveRequest { id }), Outcome::Unknown(String::new()));
@@ -64,7 +64,7 @@ fn who_stops_as_removed_was_to_be_removed() {
 }
 
 #[test]
-fn what_can_go_on_ends_and_what_can_not_is_told() {
+fn executor_returns_the_result_or_none_on_deadlock() {
     let rng = Rng::of(1, "order");
     for order in [Order::Turn, Order::Drawn] {
         assert_eq!(Executor::new().run(&rng, order, async { 7 }), Some(7));
@@ -100,7 +100,7 @@ fn with_a_failed_disk(excuse: bool) -> Vec<String> {
 }
 
 #[test]
-fn a_member_ends_by_itself_only_where_its_disk_was_faulty() {
+fn member_may_exit_only_after_an_injected_disk_fault() {
     let said = with_a_failed_disk(false);
     assert!(said.len() == 1 && said[0].starts_with("member 1 ended by itself: "), "{said:?}");
     let said = with_a_failed_disk(true);

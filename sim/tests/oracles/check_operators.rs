@@ -12,15 +12,19 @@ use crate::histories::*;
 const SECOND: u64 = 1_000_000;
 
 #[test]
-fn a_member_compacts_by_itself_only_what_is_old() {
-    let mut tale = Tale::new();
-    tale.history.settings.retention = Some(Micros::from_secs(10));
-    tale.ok((1, 2), put("a", "1"), done_put(2)).ok((5 * SECOND, 5 * SECOND + 1), put("a", "2"), done_put(3));
+fn auto_compaction_must_respect_the_retention() {
+    let mut builder = HistoryBuilder::new();
+    builder.history.settings.retention = Some(Micros::from_secs(10));
+    builder.ok((1, 2), put("a", "1"), done_put(2)).ok(
+        (5 * SECOND, 5 * SECOND + 1),
+        put("a", "2"),
+        done_put(3),
+    );
     let compacts = |to| {
-        let mut tale = tale.clone();
+        let mut builder = builder.clone();
         let call = pb::CompactionRequest { revision: to, physical: false };
-        tale.history.ops.push(Op::by_a_member(9, Micros::from_secs(12), call));
-        tale
+        builder.history.ops.push(Op::by_a_member(9, Micros::from_secs(12), call));
+        builder
     };
     right(&compacts(2));
     wrong(&compacts(3), "compaction/young", "compacted to 3 by itself");
@@ -47,7 +51,7 @@ fn a_member_compacts_by_itself_only_what_is_old() {
 }
 
 #[test]
-fn a_backup_has_what_its_member_had_shown_and_all_leases() {
+fn backup_must_be_current_and_contain_its_keys_leases() {
     let seen = |revision| header(revision).expect("one");
     let state = found(5, vec![kv_on_lease("a", 7)]);
     assert_eq!(backup::stale(&seen(5), &state), None);
@@ -67,26 +71,26 @@ fn kv_on_lease(key: &str, lease: i64) -> kontiki::wire::RawKeyValue {
 }
 
 #[test]
-fn members_change_only_when_something_of_the_term_is_committed() {
+fn membership_change_requires_a_commit_in_the_leaders_term() {
     let log = |term, index| LogFact { term, index };
     let append = |prev, change, commit| {
         let entries = vec![EntryFact { term: 2, hash: 1, change }];
         Fact::Append { prev, entries, commit }
     };
     let changes = |commit| {
-        let mut tale = Tale::new();
+        let mut builder = HistoryBuilder::new();
         let messages = [append(log(1, 1), false, 0), append(log(2, 2), true, commit)];
         for (at, fact) in (1..).zip(messages) {
-            tale.history.messages.push(MessageFact { at: Micros(at), from: 1, to: 2, term: 2, fact });
+            builder.history.messages.push(MessageFact { at: Micros(at), from: 1, to: 2, term: 2, fact });
         }
-        tale
+        builder
     };
     right(&changes(2));
     wrong(&changes(0), "raft/early-change", "at index 3, and has committed 0");
 }
 
 #[test]
-fn whoever_campaigns_has_its_vote_on_its_disk_and_counts_by_what_is_due() {
+fn candidate_needs_a_durable_vote_and_a_current_configuration() {
     let last = LogFact { term: 2, index: 4 };
     let vote = Fact::Vote { pre: false, last, transfer: false };
     let asks = MessageFact { at: Micros(1), from: 1, to: 2, term: 3, fact: vote };

@@ -208,7 +208,7 @@ fn a_commit_needs_disks_and_acknowledgements_of_voters() {
 }
 
 #[test]
-fn a_leader_counts_only_for_entries_of_its_own_term() {
+fn leader_counts_replicas_only_for_entries_of_its_own_term() {
     let mut cluster = Cluster::elected();
     let mut commits = || {
         cluster.sync(2, Record::Entry(entry(TERM, 2)))?;
@@ -237,7 +237,7 @@ fn a_heartbeat_commits_only_what_its_receiver_has_acknowledged() {
 }
 
 #[test]
-fn a_leader_keeps_to_its_limits() {
+fn leader_obeys_flow_control_check_quorum_and_transfer_rules() {
     let mut cluster = Cluster::elected();
     assert_eq!(cluster.send(LEADER, 2, TERM, append(3, 1)), Ok(()));
     breaks(cluster.send(LEADER, 2, TERM, append(4, 1)), "raft/flow");
@@ -306,7 +306,7 @@ fn a_response_needs_its_entry_or_its_read_index() {
 }
 
 #[test]
-fn a_renewal_is_confirmed_and_honoured() {
+fn lease_renewal_needs_a_quorum_and_delays_the_expiry() {
     let then = |after, auth_revision, command| {
         let mut cluster = Cluster::serving();
         cluster.renew("first")?;
@@ -326,7 +326,7 @@ fn a_renewal_is_confirmed_and_honoured() {
 }
 
 #[test]
-fn a_lease_id_is_judged_again_after_its_revocation() {
+fn reused_lease_id_is_checked_again_after_its_revocation() {
     let (mut cluster, revoke) = (Cluster::serving(), || Command::LeaseRevoke { id: LeaseId(7) });
     assert_eq!(cluster.commit_command(3, 0, revoke()), Ok(()));
     cluster.clock += 1;

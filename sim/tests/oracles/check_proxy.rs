@@ -12,7 +12,7 @@ use sim::{
 };
 use tonic::metadata::MetadataMap;
 
-use crate::histories::{Tale, created, done_put, events, found, get, kv, put, put_event};
+use crate::histories::{HistoryBuilder, created, done_put, events, found, get, kv, put, put_event};
 
 fn observer(change: impl FnOnce(&mut Setup)) -> Observer {
     let mut setup = Setup::default();
@@ -53,7 +53,7 @@ fn serializable(key: &str) -> pb::RangeRequest {
 }
 
 #[test]
-fn the_cache_serves_one_token_its_serializable_reads_until_a_write() {
+fn cache_serves_serializable_reads_per_token_until_a_write() {
     let (proxy, me, old) = (&mut observer(|_| {}), Who::default, || found(1, vec![]));
     assert_eq!(relay(proxy, get("a"), old()), Ok(Served::Relayed));
     assert_eq!(alone(proxy, me(), serializable("a"), old()), Ok(Served::Cached));
@@ -84,7 +84,7 @@ fn a_linearizable_read_outdates_only_what_was_cached_for_the_same_metadata() {
 }
 
 #[test]
-fn ordering_and_the_namespace_hold() {
+fn ordering_and_namespace_violations_are_reported() {
     let proxy = &mut observer(|setup| setup.ordering = true);
     assert_eq!(relay(proxy, put("a", "1"), done_put(3)), Ok(Served::Relayed));
     assert_eq!(relay(proxy, serializable("b"), found(2, vec![])), Err("proxy/ordering".into()));
@@ -97,13 +97,13 @@ fn ordering_and_the_namespace_hold() {
 }
 
 #[test]
-fn a_held_value_is_current_unless_a_write_has_bypassed_the_proxies() {
-    let mut tale = Tale::new();
-    tale.ok((1, 2), put("a", "1"), done_put(2)).ok((3, 4), put("a", "2"), done_put(3));
+fn leased_value_must_be_current_unless_a_write_bypassed_the_proxy() {
+    let mut builder = HistoryBuilder::new();
+    builder.ok((1, 2), put("a", "1"), done_put(2)).ok((3, 4), put("a", "2"), done_put(3));
     let judged = |reply, is_proxy| {
         let proxy = &mut observer(|setup| setup.leasing_prefix = "L/");
         assert_eq!(alone(proxy, Who::default(), get("a"), reply), Ok(Served::Held));
-        let violations = proxy.check(&tale.history, &timeline(&tale.history), is_proxy);
+        let violations = proxy.check(&builder.history, &timeline(&builder.history), is_proxy);
         violations.iter().map(|wrong| rules::of(wrong)).collect::<Vec<_>>().join(", ")
     };
     let stale = || found(2, vec![kv("a", "1", (2, 2, 1))]);
@@ -113,7 +113,7 @@ fn a_held_value_is_current_unless_a_write_has_bypassed_the_proxies() {
 }
 
 #[test]
-fn a_watch_needs_its_own_permission_and_lets_go_of_the_cluster() {
+fn shared_watch_checks_each_client_and_ends_with_the_last() {
     let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
     let event = events(2, vec![put_event(kv("a", "1", (2, 2, 1)), None)]);
     let open = |proxy: &mut Observer, checked_as: Who| {

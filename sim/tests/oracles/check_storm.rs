@@ -10,9 +10,9 @@ use sim::{
 use crate::histories::*;
 
 /// A seeded pseudo-random number generator (SplitMix64).
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn roll(&mut self, below: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
@@ -22,7 +22,7 @@ impl Dice {
     }
 }
 
-struct Storm {
+struct Workload {
     ops: usize,
     keys: u64,
     clients: u64,
@@ -31,24 +31,24 @@ struct Storm {
     watched: bool,
 }
 
-fn key(dice: &mut Dice, storm: &Storm) -> String {
-    format!("k{}", dice.roll(storm.keys))
+fn key(rng: &mut Rng, workload: &Workload) -> String {
+    format!("k{}", rng.roll(workload.keys))
 }
 
-fn call(dice: &mut Dice, storm: &Storm, number: usize) -> Call {
-    let name = key(dice, storm);
+fn call(rng: &mut Rng, workload: &Workload, number: usize) -> Call {
+    let name = key(rng, workload);
     let value = format!("v{number}");
     let end = format!("{name}5");
-    match dice.roll(20) {
-        0 => Call::DeleteRange(pb::DeleteRangeRequest { prev_kv: dice.roll(2) == 0, ..delete(&name) }),
+    match rng.roll(20) {
+        0 => Call::DeleteRange(pb::DeleteRangeRequest { prev_kv: rng.roll(2) == 0, ..delete(&name) }),
         1 => Call::DeleteRange(pb::DeleteRangeRequest { range_end: bytes(&end), ..delete(&name) }),
-        2..=8 => Call::Put(pb::PutRequest { prev_kv: dice.roll(2) == 0, ..put(&name, &value) }),
+        2..=8 => Call::Put(pb::PutRequest { prev_kv: rng.roll(2) == 0, ..put(&name, &value) }),
         9 => {
             let compare = pb::Compare {
                 key: bytes(&name),
                 target: CompareTarget::Version.into(),
-                result: dice.roll(4) as i32,
-                target_union: Some(pb::compare::TargetUnion::Version(dice.roll(3) as i64)),
+                result: rng.roll(4) as i32,
+                target_union: Some(pb::compare::TargetUnion::Version(rng.roll(3) as i64)),
                 ..Default::default()
             };
             let op = |request| pb::RequestOp { request: Some(request) };
@@ -59,11 +59,11 @@ fn call(dice: &mut Dice, storm: &Storm, number: usize) -> Call {
         }
         10 => Call::Range(pb::RangeRequest {
             range_end: bytes(&end),
-            limit: dice.roll(4) as i64,
-            sort_order: dice.roll(3) as i32,
-            sort_target: dice.roll(5) as i32,
-            keys_only: dice.roll(2) == 0,
-            count_only: dice.roll(4) == 0,
+            limit: rng.roll(4) as i64,
+            sort_order: rng.roll(3) as i32,
+            sort_target: rng.roll(5) as i32,
+            keys_only: rng.roll(2) == 0,
+            count_only: rng.roll(4) == 0,
             ..get(&name)
         }),
         _ => Call::Range(get(&name)),
@@ -95,20 +95,20 @@ fn execute(model: &mut Model, call: &Call) -> Reply {
 
 /// Generates a correct history in which each client makes one call at a time. A call takes effect between its start and
 /// its end; one without a response may instead take effect later, or never.
-fn generate(storm: &Storm, seed: u64) -> History {
-    let mut dice = Dice(seed);
+fn generate(workload: &Workload, seed: u64) -> History {
+    let mut rng = Rng(seed);
     let mut history = History::default();
     // (time of effect, call index, whether it is answered). The model executes the calls in this order.
     let mut effects = Vec::new();
-    let mut clocks = vec![0; storm.clients as usize];
-    for number in 0..storm.ops {
-        let client = dice.roll(storm.clients) as usize;
-        let start = clocks[client] + 1 + dice.roll(20);
-        let effect = start + dice.roll(40);
-        let end = effect + dice.roll(40);
+    let mut clocks = vec![0; workload.clients as usize];
+    for number in 0..workload.ops {
+        let client = rng.roll(workload.clients) as usize;
+        let start = clocks[client] + 1 + rng.roll(20);
+        let effect = start + rng.roll(40);
+        let end = effect + rng.roll(40);
         clocks[client] = end;
-        let lost = dice.roll(100) < storm.lost;
-        let call = call(&mut dice, storm, number);
+        let lost = rng.roll(100) < workload.lost;
+        let call = call(&mut rng, workload, number);
         let outcome = Outcome::Unknown("lost".to_owned());
         let op = Op {
             id: number as u64,
@@ -121,7 +121,7 @@ fn generate(storm: &Storm, seed: u64) -> History {
             outcome,
         };
         history.ops.push(op);
-        match (lost, dice.roll(3)) {
+        match (lost, rng.roll(3)) {
             (true, 0) => {}
             (true, 1) => effects.push((effect + 500, number, false)),
             _ => effects.push((effect, number, !lost)),
@@ -136,7 +136,7 @@ fn generate(storm: &Storm, seed: u64) -> History {
         if answered {
             history.ops[number].outcome = Outcome::Ok(reply);
         }
-        if storm.watched && model.revision() > before {
+        if workload.watched && model.revision() > before {
             let event = |change: check::kv::model::Change| {
                 let prev = change.prev.as_ref().map(|kv| kv.to_raw());
                 if change.kv.is_deletion() {
@@ -151,7 +151,7 @@ fn generate(storm: &Storm, seed: u64) -> History {
             responses.push((Micros(at), events(model.revision(), changes)));
         }
     }
-    if storm.watched {
+    if workload.watched {
         let create = pb::WatchCreateRequest { prev_kv: true, ..watch_all(0) };
         history.watches.push(WatchLog { responses, ..WatchLog::new(1, 0, 0, create, Micros(0)) });
     }
@@ -160,12 +160,12 @@ fn generate(storm: &Storm, seed: u64) -> History {
 }
 
 #[test]
-fn right_storms_pass() {
+fn correct_generated_histories_pass() {
     for seed in 0..200 {
         let watched = seed % 2 == 0;
         let lost = if watched { 30 } else { 6 };
-        let storm = Storm { ops: 300, keys: 2 + seed % 20, clients: 1 + seed % 8, lost, watched };
-        let report = check::all(&generate(&storm, seed));
+        let workload = Workload { ops: 300, keys: 2 + seed % 20, clients: 1 + seed % 8, lost, watched };
+        let report = check::all(&generate(&workload, seed));
         assert!(report.is_clean(), "seed {seed}:\n{}", text(&report.violations));
         assert!(report.undecided.is_empty(), "seed {seed}: {:?}", report.undecided);
     }
@@ -173,12 +173,12 @@ fn right_storms_pass() {
 
 /// Corrupts one successful response, at or after a random position in the history. Returns `false` if there is none to
 /// corrupt.
-fn spoil(history: &mut History, dice: &mut Dice) -> bool {
-    let from = dice.roll(history.ops.len() as u64) as usize;
+fn corrupt(history: &mut History, rng: &mut Rng) -> bool {
+    let from = rng.roll(history.ops.len() as u64) as usize;
     for op in history.ops.iter_mut().skip(from) {
         match &mut op.outcome {
             Outcome::Ok(Reply::Range(response)) => {
-                match dice.roll(3) {
+                match rng.roll(3) {
                     0 => response.count += 1,
                     1 => response.more = !response.more,
                     _ if !response.kvs.is_empty() => response.kvs[0] = kv("k1", "never", (1, 1, 1)),
@@ -187,7 +187,7 @@ fn spoil(history: &mut History, dice: &mut Dice) -> bool {
                 return true;
             }
             Outcome::Ok(Reply::Put(response)) => {
-                match (&response.prev_kv, dice.roll(2)) {
+                match (&response.prev_kv, rng.roll(2)) {
                     (Some(_), 0) => response.prev_kv = None,
                     _ => response.header.as_mut().expect("it has one").revision += 1,
                 }
@@ -204,13 +204,13 @@ fn spoil(history: &mut History, dice: &mut Dice) -> bool {
 }
 
 #[test]
-fn spoilt_storms_do_not() {
+fn generated_histories_with_a_corrupted_response_fail() {
     let mut spoilt = 0;
     for seed in 0..200 {
         let watched = seed % 2 == 0;
-        let storm = Storm { ops: 300, keys: 2 + seed % 20, clients: 1 + seed % 8, lost: 3, watched };
-        let mut history = generate(&storm, seed);
-        if !spoil(&mut history, &mut Dice(seed)) {
+        let workload = Workload { ops: 300, keys: 2 + seed % 20, clients: 1 + seed % 8, lost: 3, watched };
+        let mut history = generate(&workload, seed);
+        if !corrupt(&mut history, &mut Rng(seed)) {
             continue;
         }
         spoilt += 1;
@@ -223,10 +223,10 @@ fn spoilt_storms_do_not() {
 
 #[test]
 fn a_million_calls_are_decided_within_the_search_budget() {
-    let storm = Storm { ops: 1_000_000, keys: 5_000, clients: 200, lost: 1, watched: true };
-    let report = check::all(&generate(&storm, 7));
+    let workload = Workload { ops: 1_000_000, keys: 5_000, clients: 200, lost: 1, watched: true };
+    let report = check::all(&generate(&workload, 7));
     assert!(report.is_clean(), "{}", text(&report.violations));
     assert!(report.undecided.is_empty(), "{:?}", report.undecided);
     // The oracles examined each call, and at most one watch response per call.
-    assert!((storm.ops..=2 * storm.ops).contains(&report.looked_at), "{}", report.looked_at);
+    assert!((workload.ops..=2 * workload.ops).contains(&report.looked_at), "{}", report.looked_at);
 }

@@ -66,7 +66,7 @@ fn a_stream_delivers_what_was_sent_once_and_in_order() {
 }
 
 #[test]
-fn exactly_a_full_queue_drops_and_that_is_reported() {
+fn only_a_full_queue_may_drop_and_must_report_it() {
     let mut ledger = queued(&[4]);
     offer(&mut ledger, 5);
     assert_eq!(rule(ledger.dropped(1)), "transport/queue");
@@ -94,7 +94,7 @@ fn only_an_older_acknowledgement_may_be_left_out() {
 }
 
 #[test]
-fn the_end_of_a_transfer_is_reported_once_and_truly() {
+fn snapshot_transfer_result_must_be_reported_once_and_correctly() {
     let (to, message) = (NodeId(2), accepted(4));
     let mut snapshots = Snapshots::default();
     snapshots.begin(1, 30, 9, message.clone(), Some(77));

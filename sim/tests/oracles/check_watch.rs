@@ -13,14 +13,15 @@ use sim::history::Micros;
 use crate::histories::*;
 
 /// Returns a history of five writes, at revisions 2 to 6: put `a=1`, put `b=1`, put `a=2`, delete `a`, put `b=2`.
-fn tale() -> Tale {
-    let mut tale = Tale::new();
-    tale.ok((0, 10), put("a", "1"), done_put(2))
+fn builder() -> HistoryBuilder {
+    let mut builder = HistoryBuilder::new();
+    builder
+        .ok((0, 10), put("a", "1"), done_put(2))
         .ok((20, 30), put("b", "1"), done_put(3))
         .ok((40, 50), put("a", "2"), done_put(4))
         .ok((60, 70), delete("a"), done_delete(5, 1))
         .ok((80, 90), put("b", "2"), done_put(6));
-    tale
+    builder
 }
 
 fn a1() -> pb::WatchResponse {
@@ -53,15 +54,15 @@ fn progress(revision: i64) -> pb::WatchResponse {
 
 /// Returns the history of five writes with one added watch, which receives `responses` at intervals of 10 µs from time
 /// 100.
-fn seen(create: pb::WatchCreateRequest, responses: Vec<pb::WatchResponse>) -> Tale {
-    let mut tale = tale();
+fn seen(create: pb::WatchCreateRequest, responses: Vec<pb::WatchResponse>) -> HistoryBuilder {
+    let mut builder = builder();
     let responses = (10..).map(|n| n * 10).zip(responses).collect();
-    tale.watch(95, create, responses);
-    tale
+    builder.watch(95, create, responses);
+    builder
 }
 
 #[test]
-fn right_watches_pass() {
+fn correct_watch_histories_pass() {
     right(&seen(create(0), vec![created(1), a1(), b1(), a2(), gone(), b2()]));
     right(&seen(create(0), vec![created(3), a2(), progress(4), gone(), b2(), progress(6)]));
     right(&seen(create(3), vec![created(6), b1(), a2(), gone(), b2()]));
@@ -80,7 +81,7 @@ fn right_watches_pass() {
 }
 
 #[test]
-fn wrong_watches_do_not() {
+fn wrong_watch_responses_are_violations() {
     let cases = [
         (vec![a1()], "watch/created-first"),
         (vec![created(1), created(1)], "watch/created-first"),
@@ -140,23 +141,23 @@ fn wrong_watches_do_not() {
 }
 
 #[test]
-fn revisions_come_whole() {
+fn events_of_one_revision_must_arrive_together_and_in_order() {
     let two = pb::DeleteRangeRequest { range_end: bytes("c"), ..delete("a") };
-    let mut both = Tale::new();
+    let mut both = HistoryBuilder::new();
     both.ok((0, 10), put("a", "1"), done_put(2)).ok((20, 30), put("b", "1"), done_put(3)).ok(
         (40, 50),
         two,
         done_delete(4, 2),
     );
     let split = |more: bool| {
-        let mut tale = both.clone();
+        let mut builder = both.clone();
         let half = |key| pb::WatchResponse {
             fragment: more && key == "a",
             ..events(4, vec![delete_event(key, 4, None)])
         };
         let create = pb::WatchCreateRequest { fragment: more, ..watch_all(4) };
-        tale.watch(60, create, vec![(61, created(3)), (62, half("a")), (63, half("b"))]);
-        tale
+        builder.watch(60, create, vec![(61, created(3)), (62, half("a")), (63, half("b"))]);
+        builder
     };
     right(&split(true));
     wrong(&split(false), "watch/atomic", "revision 4 in two responses");
@@ -167,22 +168,22 @@ fn revisions_come_whole() {
 }
 
 #[test]
-fn ids_are_a_streams_own() {
-    let mut tale = seen(create(0), vec![created(6)]);
-    tale.watch(200, create(0), vec![(201, created(6))]);
-    right(&tale);
-    tale.history.watches[1].stream = tale.history.watches[0].stream;
-    wrong(&tale, "watch/id", "both have the id 0");
+fn watch_ids_must_be_unique_only_within_a_stream() {
+    let mut builder = seen(create(0), vec![created(6)]);
+    builder.watch(200, create(0), vec![(201, created(6))]);
+    right(&builder);
+    builder.history.watches[1].stream = builder.history.watches[0].stream;
+    wrong(&builder, "watch/id", "both have the id 0");
 }
 
 #[test]
-fn the_calm_demands_events() {
-    let mut tale = seen(create(0), vec![created(1), a1(), b1(), a2()]);
-    tale.history.settings.calm_from = Some(Micros(200));
-    tale.history.settings.ended = Micros::from_secs(60);
-    wrong(&tale, "watch/late", "never told of \"a\" deleted at 5");
+fn liveness_phase_requires_events_and_progress_notifications() {
+    let mut builder = seen(create(0), vec![created(1), a1(), b1(), a2()]);
+    builder.history.settings.calm_from = Some(Micros(200));
+    builder.history.settings.ended = Micros::from_secs(60);
+    wrong(&builder, "watch/late", "never told of \"a\" deleted at 5");
     let mut whole = seen(create(0), vec![created(1), a1(), b1(), a2(), gone(), b2()]);
-    whole.history.settings = tale.history.settings.clone();
+    whole.history.settings = builder.history.settings.clone();
     right(&whole);
     whole.history.settings.progress_max = Some(Micros::from_secs(20));
     whole.history.watches[0].create.progress_notify = false;
@@ -204,9 +205,10 @@ fn at(revision: i64) -> pb::RangeRequest {
 }
 
 #[test]
-fn right_compactions_pass() {
-    let mut tale = tale();
-    tale.ok((100, 110), compact(4), compacted(6))
+fn correct_compaction_histories_pass() {
+    let mut builder = builder();
+    builder
+        .ok((100, 110), compact(4), compacted(6))
         .refused((120, 130), at(3), Refusal::Compacted)
         .ok((120, 130), at(4), found(6, vec![kv("a", "2", (2, 4, 2))]))
         .ok((105, 130), at(3), found(6, vec![kv("a", "1", (2, 2, 1))]))
@@ -223,73 +225,73 @@ fn right_compactions_pass() {
         .ok((150, 160), at(4), found(6, vec![kv("a", "2", (2, 4, 2))]));
     // A watch from a compacted revision is canceled, and an event may lack a `prev_kv` that was compacted away.
     let canceled = pb::WatchResponse { canceled: true, compact_revision: 4, ..Default::default() };
-    tale.watch(120, create(3), vec![(121, created(6)), (122, canceled)]);
+    builder.watch(120, create(3), vec![(121, created(6)), (122, canceled)]);
     let mut bare = a2();
     bare.events[0].prev_kv = None;
-    tale.watch(120, create(4), vec![(121, created(6)), (122, bare)]);
-    right(&tale);
+    builder.watch(120, create(4), vec![(121, created(6)), (122, bare)]);
+    right(&builder);
 }
 
 #[test]
-fn wrong_compactions_do_not() {
-    let after = |more: &dyn Fn(&mut Tale)| {
-        let mut tale = tale();
-        tale.ok((100, 110), compact(4), compacted(6));
-        more(&mut tale);
-        tale
+fn wrong_compaction_responses_are_violations() {
+    let after = |more: &dyn Fn(&mut HistoryBuilder)| {
+        let mut builder = builder();
+        builder.ok((100, 110), compact(4), compacted(6));
+        more(&mut builder);
+        builder
     };
-    let read = after(&|tale| {
-        tale.ok((120, 130), at(3), found(6, vec![kv("a", "1", (2, 2, 1))]));
+    let read = after(&|builder| {
+        builder.ok((120, 130), at(3), found(6, vec![kv("a", "1", (2, 2, 1))]));
     });
     wrong(&read, "compaction/gone", "at revision 3");
-    let refused = after(&|tale| {
-        tale.refused((120, 130), at(4), Refusal::Compacted);
+    let refused = after(&|builder| {
+        builder.refused((120, 130), at(4), Refusal::Compacted);
     });
     wrong(&refused, "compaction/refused", "nobody had asked");
-    let early = after(&|tale| {
-        tale.refused((80, 90), at(2), Refusal::Compacted);
+    let early = after(&|builder| {
+        builder.refused((80, 90), at(2), Refusal::Compacted);
     });
     wrong(&early, "compaction/refused", "nobody had asked");
-    let future = after(&|tale| {
-        tale.refused((120, 130), at(6), Refusal::FutureRevision);
+    let future = after(&|builder| {
+        builder.refused((120, 130), at(6), Refusal::FutureRevision);
     });
     wrong(&future, "compaction/future", "revision 6 had been seen");
-    let twice = after(&|tale| {
-        tale.ok((120, 130), compact(3), compacted(6));
+    let twice = after(&|builder| {
+        builder.ok((120, 130), compact(3), compacted(6));
     });
     wrong(&twice, "compaction/twice", "compaction to 3");
-    let ahead = after(&|tale| {
-        tale.ok((120, 130), compact(9), compacted(6));
+    let ahead = after(&|builder| {
+        builder.ok((120, 130), compact(9), compacted(6));
     });
     wrong(&ahead, "compaction/future", "accepted at revision 6");
-    let known = after(&|tale| {
-        tale.refused((120, 130), compact(6), Refusal::FutureRevision);
+    let known = after(&|builder| {
+        builder.refused((120, 130), compact(6), Refusal::FutureRevision);
     });
     wrong(&known, "compaction/future", "revision 6 had been seen");
-    let none = after(&|tale| {
-        tale.refused((120, 130), compact(5), Refusal::Compacted);
+    let none = after(&|builder| {
+        builder.refused((120, 130), compact(5), Refusal::Compacted);
     });
     wrong(&none, "compaction/refused", "nobody had done it");
-    let at_start = after(&|tale| {
+    let at_start = after(&|builder| {
         let canceled = pb::WatchResponse { canceled: true, compact_revision: 4, ..Default::default() };
-        tale.watch(120, create(4), vec![(121, created(6)), (122, canceled)]);
+        builder.watch(120, create(4), vec![(121, created(6)), (122, canceled)]);
     });
     wrong(&at_start, "watch/compacted", "wants only what is from 4 on");
 }
 
 /// Returns a history in which one transaction puts and deletes the key `x` at revision 7, followed by a compaction to
 /// revision 7.
-fn put_and_deleted() -> Tale {
-    let mut tale = tale();
+fn put_and_deleted() -> HistoryBuilder {
+    let mut builder = builder();
     let nested = |request| {
         let txn = pb::TxnRequest { success: vec![op(request)], ..Default::default() };
         op(Request::RequestTxn(txn))
     };
     let (put, delete) = (Request::RequestPut(put("x", "1")), Request::RequestDeleteRange(delete("x")));
     let txn = pb::TxnRequest { success: vec![nested(put), nested(delete)], ..Default::default() };
-    tale.open(91, txn);
-    tale.ok((96, 97), compact(7), compacted(7));
-    tale
+    builder.open(91, txn);
+    builder.ok((96, 97), compact(7), compacted(7));
+    builder
 }
 
 fn op(request: Request) -> pb::RequestOp {
@@ -303,14 +305,14 @@ fn a_compaction_leaves_the_last_change_of_its_revision() {
     let gone = delete_event("x", 7, None);
     let witness = vec![(94, created(6)), (95, events(7, vec![x.clone(), gone.clone()]))];
     let seen = |filters: Vec<i32>, responses: Vec<pb::WatchResponse>, compacted: bool| {
-        let mut tale = put_and_deleted();
+        let mut builder = put_and_deleted();
         if !compacted {
-            tale.history.ops.pop();
+            builder.history.ops.pop();
         }
-        tale.watch(92, watch_all(7), witness.clone());
+        builder.watch(92, watch_all(7), witness.clone());
         let create = pb::WatchCreateRequest { filters, progress_notify: true, ..watch_all(7) };
-        tale.watch(98, create, (10..).map(|n| n * 10).zip(responses).collect());
-        tale
+        builder.watch(98, create, (10..).map(|n| n * 10).zip(responses).collect());
+        builder
     };
     let last = || events(7, vec![gone.clone()]);
     right(&seen(vec![], vec![created(7), last()], true));
@@ -324,12 +326,12 @@ fn a_compaction_leaves_the_last_change_of_its_revision() {
 }
 
 #[test]
-fn the_calm_demands_answers() {
-    let calm = |tale: &mut Tale| {
-        tale.history.settings.calm_from = Some(Micros(200));
-        tale.history.settings.settle_max = Micros(100);
-        tale.history.settings.calm_op_max = Micros(50);
-        tale.history.settings.ended = Micros(1_000);
+fn liveness_phase_requires_progress_and_cancel_responses() {
+    let calm = |builder: &mut HistoryBuilder| {
+        builder.history.settings.calm_from = Some(Micros(200));
+        builder.history.settings.settle_max = Micros(100);
+        builder.history.settings.calm_op_max = Micros(50);
+        builder.history.settings.ended = Micros(1_000);
     };
     let all = || vec![created(1), a1(), b1(), a2(), gone(), b2()];
     let mut asked = seen(create(0), all());
@@ -359,19 +361,19 @@ fn the_calm_demands_answers() {
 #[test]
 fn an_id_is_taken_until_its_watch_is_canceled() {
     let asking = pb::WatchCreateRequest { watch_id: 4, ..create(0) };
-    let mut tale = seen(asking.clone(), vec![pb::WatchResponse { watch_id: 4, ..created(6) }]);
+    let mut builder = seen(asking.clone(), vec![pb::WatchResponse { watch_id: 4, ..created(6) }]);
     let reason = "mvcc: duplicate watch ID provided on the WatchStream".to_owned();
     let refusal = pb::WatchResponse { watch_id: -1, canceled: true, cancel_reason: reason, ..created(6) };
-    tale.watch(200, asking, vec![(201, refusal)]);
-    wrong(&tale, "watch/refused", "duplicate watch ID");
-    tale.history.watches[1].stream = tale.history.watches[0].stream;
-    right(&tale);
-    tale.history.watches[0].cancel = Some(Micros(199));
-    wrong(&tale, "watch/refused", "duplicate watch ID");
+    builder.watch(200, asking, vec![(201, refusal)]);
+    wrong(&builder, "watch/refused", "duplicate watch ID");
+    builder.history.watches[1].stream = builder.history.watches[0].stream;
+    right(&builder);
+    builder.history.watches[0].cancel = Some(Micros(199));
+    wrong(&builder, "watch/refused", "duplicate watch ID");
 }
 
 #[test]
-fn a_watch_gets_nothing_unasked() {
+fn unrequested_progress_or_cancellation_is_a_violation() {
     let quiet = pb::WatchCreateRequest { progress_notify: false, ..create(0) };
     wrong(&seen(quiet, vec![created(6), events(6, vec![])]), "watch/progress", "did not ask for");
     let canceled = pb::WatchResponse { canceled: true, cancel_reason: "x".to_owned(), ..events(6, vec![]) };

@@ -10,7 +10,7 @@ use sim::{
 
 /// A builder for a hand-written history of calls and watches. All times are in microseconds.
 #[derive(Clone, Default)]
-pub struct Tale {
+pub struct HistoryBuilder {
     pub history: History,
 }
 
@@ -84,7 +84,7 @@ pub fn watch_all(start_revision: i64) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest { key: bytes("\0"), range_end: bytes("\0"), start_revision, ..Default::default() }
 }
 
-impl Tale {
+impl HistoryBuilder {
     pub fn new() -> Self {
         Self::default()
     }
@@ -139,8 +139,8 @@ impl Tale {
 
 /// Asserts that the oracles find no violation in the history, and leave no search undecided.
 #[track_caller]
-pub fn right(tale: &Tale) {
-    let report = check::all(&tale.history);
+pub fn right(builder: &HistoryBuilder) {
+    let report = check::all(&builder.history);
     assert!(report.is_clean() && report.undecided.is_empty(), "{}", text(&report.violations));
 }
 
@@ -151,8 +151,8 @@ pub fn text(violations: &[Violation]) -> String {
 /// Asserts that the oracles report a violation of `rule` whose text contains `words`. Other violations may be reported
 /// too.
 #[track_caller]
-pub fn wrong(tale: &Tale, rule: &str, words: &str) {
-    let report = check::all(&tale.history);
+pub fn wrong(builder: &HistoryBuilder, rule: &str, words: &str) {
+    let report = check::all(&builder.history);
     let said = text(&report.violations);
     let fits = |violation: &Violation| violation.rule == rule && violation.to_string().contains(words);
     assert!(

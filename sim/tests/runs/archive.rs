@@ -21,7 +21,7 @@ fn total(members: u32, seeds: &[u64], fault: &Fault) -> BTreeMap<String, u64> {
     }))
 }
 
-fn lives(seeds: impl IntoIterator<Item = u64>) -> BTreeMap<String, u64> {
+fn backup_scenarios(seeds: impl IntoIterator<Item = u64>) -> BTreeMap<String, u64> {
     run_all(seeds.into_iter().map(|seed| Swarm::default().archive_life(seed)))
 }
 
@@ -57,15 +57,15 @@ fn the_backup_outlives_its_leaders_and_all_disks() {
 }
 
 #[test]
-fn a_lone_member_goes_on_from_its_wal() {
+fn single_member_resumes_the_backup_from_its_wal() {
     let all = total(1, &[4, 13, 22, 31, 40, 49], &Fault::CrashAll { power: true, down: 200_000 });
     assert_reached(&all, &["caught up", "restore judged"]);
     assert!(!all.contains_key(Excuse::ArchiveLogGone.key()), "{all:?}");
 }
 
 #[test]
-fn lives_reach_each_episode_and_each_verdict() {
-    let all = lives(0..24);
+fn backup_scenarios_reach_each_episode_and_each_check() {
+    let all = backup_scenarios(0..24);
     for wanted in [
         &["disaster", "revision bumped", "twins bootstrapped", "twins restored"][..],
         &["cluster restored to the end", "cluster restored to a revision", "cluster restored to a time"],
@@ -84,53 +84,53 @@ fn lives_reach_each_episode_and_each_verdict() {
 
 #[test]
 fn a_snapshot_that_is_dated_too_early_does_not_shorten_the_retention() {
-    assert_reached(&lives([75, 379]), &["clock set back", "object expired"]);
+    assert_reached(&backup_scenarios([75, 379]), &["clock set back", "object expired"]);
 }
 
 #[test]
-fn a_wrong_clock_does_not_move_a_time_across_a_branch() {
+fn wrong_clock_does_not_move_a_restore_time_across_a_branch() {
     assert_reached(
-        &lives([27, 438, 178, 393, 546]),
+        &backup_scenarios([27, 438, 178, 393, 546]),
         &["clock set forward", "clock set back", "restored from an ancestor"],
     );
 }
 
 #[test]
-fn a_follower_that_only_hears_leaves_the_uploads_to_the_leader() {
+fn follower_that_can_only_receive_leaves_uploads_to_the_leader() {
     assert_reached(&run_all([Scenario::drawn(Swarm::default().plan(169))]), &["time judged"]);
 }
 
 #[test]
 fn a_timeline_that_outlives_its_archive_is_listed_again() {
-    assert_reached(&lives([544]), &["archive vanished"]);
+    assert_reached(&backup_scenarios([544]), &["archive vanished"]);
 }
 
 #[test]
 fn a_snapshot_between_two_steps_of_a_clock_has_no_certain_time() {
-    assert_reached(&lives([248, 342, 933]), &["clock set back"]);
+    assert_reached(&backup_scenarios([248, 342, 933]), &["clock set back"]);
 }
 
 #[test]
-fn neither_a_clock_that_has_returned_nor_a_late_snapshot_casts_doubt_on_later_times() {
-    assert_reached(&lives([632, 739, 978]), &["object expired", "member cut off"]);
+fn corrected_clock_or_late_snapshot_leaves_later_times_certain() {
+    assert_reached(&backup_scenarios([632, 739, 978]), &["object expired", "member cut off"]);
 }
 
 #[test]
 fn a_power_loss_does_not_bring_back_a_step_of_a_clock_that_was_recorded() {
-    assert_reached(&lives([1_820_342]), &["clock set forward", "archive vanished", "power loss"]);
+    assert_reached(&backup_scenarios([1_820_342]), &["clock set forward", "archive vanished", "power loss"]);
 }
 
 #[test]
-fn a_copy_shows_even_if_it_differs_only_by_its_election() {
-    assert_reached(&lives([459]), &["copies have written to one timeline"]);
+fn cluster_copy_is_detected_even_if_only_its_election_differs() {
+    assert_reached(&backup_scenarios([459]), &["copies have written to one timeline"]);
 }
 
 #[test]
-fn the_age_covers_a_gap_until_the_next_snapshot_is_there() {
-    assert!(lives([866]).contains_key(Excuse::ArchiveLogGone.key()));
+fn backup_age_covers_a_gap_until_the_next_snapshot() {
+    assert!(backup_scenarios([866]).contains_key(Excuse::ArchiveLogGone.key()));
 }
 
 #[test]
 fn a_cluster_that_stops_notices_a_copy_that_is_a_snapshot_ahead() {
-    assert_eq!(lives([5_114_173])["life: copy runs beside the original"], 1);
+    assert_eq!(backup_scenarios([5_114_173])["life: copy runs beside the original"], 1);
 }

@@ -71,7 +71,7 @@ fn a_leader_that_is_cut_off_serves_no_linearizable_read_and_catches_up_by_snapsh
 }
 
 #[test]
-fn a_seed_is_one_run() {
+fn same_seed_gives_the_same_run() {
     for seed in 0..5 {
         Runtime::check_determinism(seed, Config::default(), || with_cluster(partition));
     }
@@ -96,7 +96,7 @@ fn acknowledged_writes_survive_a_power_loss_of_all_members() {
 }
 
 #[test]
-fn a_question_about_a_lease_goes_to_the_next_leader_as_soon_as_there_is_one() {
+fn lease_ttl_request_is_resent_to_a_new_leader_at_once() {
     each_seed(|cluster| async move {
         let old = cluster.leader().await;
         let follower = cluster.client((old + 1) % 3);

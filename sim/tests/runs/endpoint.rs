@@ -57,7 +57,7 @@ fn each_check_passes_on_the_event_loop() {
 }
 
 #[test]
-fn each_check_passes_on_the_wire() {
+fn each_check_passes_on_madsim() {
     all_pass(
         on_madsim,
         &[

@@ -68,14 +68,14 @@ fn each_method_field_and_enum_value_is_sent_and_answered() {
 }
 
 #[test]
-fn runs_in_other_processes_are_counted() {
+fn api_coverage_includes_runs_in_child_processes() {
     let report = reach("0..2", &["--driver", "whole", "--jobs", "2"]);
     let sent = report["methods"]["sent"].as_u64().expect("a number");
     assert!((3..49).contains(&sent), "{report:#}");
 }
 
 #[test]
-fn streams_alarms_and_the_loss_of_a_leader_are_judged() {
+fn streams_alarms_and_the_loss_of_a_leader_are_checked() {
     let mut missing = BTreeSet::from([
         "range streamed in parts",
         "backup streamed",

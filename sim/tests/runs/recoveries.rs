@@ -71,7 +71,7 @@ fn a_member_that_lags_and_removes_itself_lists_the_members_that_are_left() {
 }
 
 #[test]
-fn a_new_leader_waits_for_a_learner_before_it_judges_a_promotion() {
+fn new_leader_waits_for_a_learner_before_deciding_its_promotion() {
     play(3, |world| async move {
         world.addresses().into_iter().for_each(|member| world.start(member));
         world.until(3 * SECOND).await;
@@ -96,7 +96,7 @@ fn a_new_leader_waits_for_a_learner_before_it_judges_a_promotion() {
 /// A power loss must not undo an unsynced change that an earlier start of the member relied on. An example is the
 /// removal of the bootstrap marker, if the member stopped before syncing it.
 #[test]
-fn a_power_loss_takes_back_nothing_that_a_start_has_acted_on() {
+fn power_loss_undoes_nothing_that_a_start_relied_on() {
     for operation in 0..32 {
         play(2, |world| async move {
             let disk = world.disk(1).expect("its disk");
@@ -119,7 +119,7 @@ fn a_power_loss_takes_back_nothing_that_a_start_has_acted_on() {
 }
 
 #[test]
-fn a_newcomer_whose_log_has_lost_its_id_repairs_itself_before_it_has_a_name() {
+fn unnamed_new_member_repairs_itself_after_its_wal_loses_its_id() {
     play(3, |world| async move {
         world.addresses().into_iter().for_each(|member| world.start(member));
         world.until(3 * SECOND).await;
@@ -191,12 +191,12 @@ fn snapshots_travel_as_table_files() {
 }
 
 #[test]
-fn members_with_drawn_constants_are_audited() {
+fn members_with_randomized_constants_are_audited() {
     assert_seen(&[Extra::Knobs, Extra::Audits], 2, &["knob of the server drawn", "memory audited"]);
 }
 
 #[test]
-fn tiny_worlds_have_extras_with_and_without_faults() {
+fn tiny_runs_have_scenario_options_with_and_without_faults() {
     let worlds: Vec<_> = (0..100).map(|seed| Swarm::default().tiny(seed)).collect();
     for extra in [Extra::Knobs, Extra::Audits, Extra::TableFiles, Extra::Revisits, Extra::EveryOption] {
         let mut with = worlds.iter().filter(|world| world.extras.contains(&extra));
@@ -206,7 +206,7 @@ fn tiny_worlds_have_extras_with_and_without_faults() {
 }
 
 #[test]
-fn writes_meet_quotas_that_outlast_restarts() {
+fn quotas_reject_writes_and_survive_restarts() {
     assert_seen(
         &[Extra::Quotas],
         4,

@@ -70,7 +70,7 @@ fn page() -> String {
 }
 
 #[test]
-fn a_page_holds_the_run_and_its_rule() {
+fn report_contains_the_run_and_the_violated_rule() {
     let page = page();
     assert!(page.starts_with("<!doctype html>"));
     assert!(page.contains("\"rule\":\"liveness\"") && page.contains("sim replay --plan x.json"));
@@ -89,7 +89,7 @@ fn a_page_has_a_limit_and_says_what_is_missing() {
 
 #[test]
 #[ignore = "needs Chromium"]
-fn a_browser_shows_it() {
+fn browser_renders_the_report_without_errors() {
     let browser = ["chromium", "chromium-browser"]
         .into_iter()
         .find(|name| Command::new(name).arg("--version").output().is_ok_and(|done| done.status.success()))

@@ -55,7 +55,7 @@ fn rot_is_repaired_or_stops_a_member_and_costs_the_cluster_nothing() {
 }
 
 #[test]
-fn the_scrubber_finds_what_no_start_sees() {
+fn scrubber_finds_damage_that_startup_misses() {
     let expected = ["wrong row", "unreadable tables", "damage while its member runs", "state hash lost"];
     let all = total(4, &expected, |n| rot(2 * n, ((3 + n % 5) << 16) + n * 977));
     assert!(all["member stopped for a repair"] >= all["wrong row"] + all["unreadable tables"], "{all:?}");
@@ -77,7 +77,7 @@ fn a_misdirected_write_is_noticed_at_both_ends() {
 }
 
 #[test]
-fn lost_tables_are_made_anew_or_fetched() {
+fn lost_backend_is_rebuilt_or_fetched_from_a_peer() {
     let expected = ["damage to the tables", "damage that cost nothing"];
     total(6, &expected, |n| Fault::LoseTables { who: Who::At(1 + (n % 3) as u32), down: DOWN });
 }

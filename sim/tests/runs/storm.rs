@@ -11,7 +11,7 @@ const SEEDS: u64 = 256;
 
 /// The minimum fraction of all revisions that the oracles must check with certainty. Finding no violation in the other
 /// revisions proves little.
-const JUDGED_MIN: f64 = 0.9;
+const CHECKED_MIN: f64 = 0.9;
 
 /// The number of seeds of the managed-membership simulation that must run without a violation.
 const MANAGED_SEEDS: u64 = 60;
@@ -29,7 +29,7 @@ fn seeds_are_clean() {
     let said: serde_json::Value = serde_json::from_slice(&done.stdout).expect("nothing but JSON");
     assert_eq!(done.status.code(), Some(0), "{:#}", said["failed"]);
     let judged = said["revisions_judged"].as_f64().expect("a share");
-    assert!(judged >= JUDGED_MIN, "{judged} of all revisions were judged");
+    assert!(judged >= CHECKED_MIN, "{judged} of all revisions were judged");
 }
 
 /// Executes `sim run` with `arguments`, asserts that it finds no violation, and returns the event counts as JSON.
@@ -42,7 +42,7 @@ fn events_of(arguments: &str) -> serde_json::Value {
 }
 
 #[test]
-fn replicas_of_dense_worlds_lag_restart_and_get_snapshots() {
+fn replicas_in_dense_runs_lag_restart_and_get_snapshots() {
     let events = events_of("--worlds dense --members 3 --seeds 0..60");
     for event in
         ["messages held", "kill", "backend replaced by a snapshot", "memory audited", "resources judged"]
@@ -52,7 +52,7 @@ fn replicas_of_dense_worlds_lag_restart_and_get_snapshots() {
 }
 
 #[test]
-fn dense_worlds_call_each_service_and_run_the_scripted_checks() {
+fn dense_runs_call_each_service_and_run_the_scripted_checks() {
     let events = events_of("--worlds dense --members 3 --with v2,divergence --seeds 0..30");
     for event in ["each service called", "v2 response judged", "member with another state"] {
         assert!(events[event].is_u64(), "{event}: {events:#}");
@@ -66,7 +66,7 @@ fn unsafe_requests_are_refused() {
 }
 
 #[test]
-fn v2_clients_are_served_and_judged() {
+fn v2_clients_are_served_and_checked() {
     let verdict = run::storm(&Swarm { members: 3, fair_weather: true, ..Swarm::default() }.plan(3), false);
     assert!(verdict.is_clean(), "{:?}", verdict.violations);
     assert!(verdict.counts["v2 response judged"] > 100, "{:?}", verdict.counts);
@@ -105,7 +105,7 @@ fn managed_membership_is_clean_and_repeatable() {
 }
 
 #[test]
-fn a_failure_ends_with_1_and_names_the_commands() {
+fn failing_run_exits_with_1_and_prints_debugging_commands() {
     // With such long ticks, no leader is elected before the liveness check, so the run must fail.
     let mut plan = Swarm { members: 3, fair_weather: true, ..Swarm::default() }.plan(0);
     plan.clients.clear();
@@ -125,7 +125,7 @@ fn a_failure_ends_with_1_and_names_the_commands() {
 }
 
 #[test]
-fn a_clean_run_ends_with_0_and_tells_its_coverage() {
+fn clean_run_reports_its_coverage() {
     let done = sim(&[
         "run",
         "--json",
@@ -144,7 +144,7 @@ fn a_clean_run_ends_with_0_and_tells_its_coverage() {
 }
 
 #[test]
-fn what_is_no_command_ends_with_2() {
+fn invalid_arguments_exit_with_2() {
     assert_eq!(sim(&["replay"]).status.code(), Some(2));
     assert_eq!(sim(&["replay", "--plan", "there/is/none.json"]).status.code(), Some(2));
     assert_eq!(sim(&["run", "--seeds", "9..3"]).status.code(), Some(2));

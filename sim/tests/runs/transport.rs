@@ -25,7 +25,7 @@ fn scenario(seed: u64) -> Scenario {
 }
 
 #[test]
-fn the_transport_meets_its_faults_and_is_clean() {
+fn transport_runs_reach_each_fault_without_violations() {
     let mut missing = BTreeSet::from(REACHED);
     for seed in 0..SEEDS_MAX {
         let verdict = run::storm_scenario(&scenario(seed), false);

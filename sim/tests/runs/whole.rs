@@ -21,7 +21,7 @@ fn seeds_are_clean_and_give_the_same_run_again() {
 
 /// `sim report`, `run --coverage` and `shrink` also work with `--driver whole`.
 #[test]
-fn a_run_is_drawn_and_its_coverage_told() {
+fn report_coverage_and_shrink_work_on_madsim() {
     let folder = std::env::temp_dir().join(format!("kontiki-whole-{}", std::process::id()));
     std::fs::create_dir_all(&folder).expect("a folder");
     let page = folder.join("page.html");

@@ -45,7 +45,7 @@ use self::{
 use crate::server::net::Security;
 
 /// The timeout for opening one connection to an endpoint.
-const CONNECT_MAX: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs `kontiki bench` with the arguments that follow the word `bench`, and returns the exit code.
 pub fn main(line: &[String]) -> i32 {
@@ -61,7 +61,7 @@ pub fn main(line: &[String]) -> i32 {
     match run(options) {
         Ok(()) => 0,
         Err(text) => {
-            tell!("Error: {text}");
+            diag!("Error: {text}");
             1
         }
     }
@@ -136,7 +136,7 @@ async fn connect(common: &Common) -> Result<Vec<Channel>, String> {
     for at in 0..common.conns {
         let endpoint = &common.endpoints[at % common.endpoints.len()];
         let (channel, _) = security
-            .connect(endpoint, |target| target.connect_timeout(CONNECT_MAX))
+            .connect(endpoint, |target| target.connect_timeout(CONNECT_TIMEOUT))
             .await
             .map_err(|error| {
                 // The outer errors only name the step that failed.

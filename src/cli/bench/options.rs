@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_stand_on_either_side_of_the_load() {
+    fn flags_are_accepted_before_and_after_the_workload() {
         let options =
             parse("--clients 4 range --range-keys 10 --serializable --endpoints a:1,b:2 --duration 1m30s");
         assert_eq!(options.load, Load::Range { range_keys: 10, serializable: true });
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn options_that_make_no_sense_are_refused() {
+    fn invalid_options_are_rejected() {
         for line in ["put --clients 0", "put --key-size 3", "range --range-keys 10001", "txn-put --txn-ops 0"]
         {
             assert!(parse(line).check().is_err(), "{line}");

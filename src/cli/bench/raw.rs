@@ -39,7 +39,7 @@ mod tests {
     use crate::wire::RawKeyValue;
 
     #[test]
-    fn answers_are_counted() {
+    fn key_values_in_a_range_response_are_counted() {
         let kv = RawKeyValue(Bytes::from_static(b"\x0a\x01k\x2a\x01v"));
         let header = Some(pb::ResponseHeader { cluster_id: 1, member_id: 2, revision: 3, raft_term: 4 });
         let answer = pb::RangeResponse { header, kvs: vec![kv; 3], more: true, count: 9 };

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn results_add_up() {
+    fn report_combines_the_tallies_of_all_clients() {
         let json = report().json();
         assert_eq!((json["ops"].as_u64(), json["throughput"].as_f64()), (Some(100), Some(50.0)));
         assert_eq!(json["servers"]["cpu_us_per_op"].as_f64(), Some(5000.0));

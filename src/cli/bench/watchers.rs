@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// How long the watches wait for outstanding events after the last write.
-const LAST_EVENT: Duration = Duration::from_secs(10);
+const LAST_EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the one key that the `watch` workload writes and watches.
 fn watched(shared: &Shared) -> Bytes {
@@ -47,10 +47,10 @@ pub async fn write_watched(shared: Arc<Shared>, channel: Channel) -> (u64, Tally
 }
 
 /// An established watch: its response stream, and a guard that keeps its request stream open until dropped.
-pub type Standing = (tonic::Streaming<pb::WatchResponse>, oneshot::Sender<()>);
+pub type OpenWatch = (tonic::Streaming<pb::WatchResponse>, oneshot::Sender<()>);
 
 /// Opens a watch on the benchmark's watched key, and waits until the server confirms its creation.
-pub async fn open_watch(shared: &Shared, channel: Channel) -> Result<Standing, Status> {
+pub async fn open_watch(shared: &Shared, channel: Channel) -> Result<OpenWatch, Status> {
     let create = pb::WatchCreateRequest { key: watched(shared), ..Default::default() };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let (requests, guard) = held_open(request);
@@ -66,7 +66,7 @@ pub async fn open_watch(shared: &Shared, channel: Channel) -> Result<Standing, S
 /// out. `expect` delivers that number once the writer has finished.
 pub async fn count_events(
     shared: Arc<Shared>,
-    (mut stream, _guard): Standing,
+    (mut stream, _guard): OpenWatch,
     mut expect: tokio::sync::watch::Receiver<Option<u64>>,
 ) -> Tally {
     let mut tally = Tally::new();
@@ -78,7 +78,7 @@ pub async fn count_events(
             return tally;
         }
         if wanted.is_some() && deadline.is_none() {
-            deadline = Some(Instant::now() + LAST_EVENT);
+            deadline = Some(Instant::now() + LAST_EVENT_TIMEOUT);
         }
         let late = async {
             match deadline {

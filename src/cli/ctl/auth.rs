@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{error::Refusal, wire::etcdserverpb as pb};
 
-fn none(context: &Context, command: &str) -> Result<(), Failure> {
+fn no_args(context: &Context, command: &str) -> Result<(), Failure> {
     match context.flags.args.as_slice() {
         [] => Ok(()),
         _ => Err(Failure::args(format!("{command} command does not accept any arguments"))),
@@ -18,7 +18,7 @@ fn none(context: &Context, command: &str) -> Result<(), Failure> {
 
 /// Runs `auth enable`. If the user `root` lacks the role `root`, first creates the role and grants it.
 pub async fn enable(context: Context) -> Outcome {
-    none(&context, "auth enable")?;
+    no_args(&context, "auth enable")?;
     let session = context.connect().await?;
     loop {
         match session.call(Retry::Once, pb::AuthEnableRequest {}).await {
@@ -33,14 +33,14 @@ pub async fn enable(context: Context) -> Outcome {
 }
 
 pub async fn disable(context: Context) -> Outcome {
-    none(&context, "auth disable")?;
+    no_args(&context, "auth disable")?;
     let session = context.connect().await?;
     session.call(Retry::Once, pb::AuthDisableRequest {}).await?;
     super::emit("Authentication Disabled\n".to_owned().into())
 }
 
 pub async fn status(context: Context) -> Outcome {
-    none(&context, "auth status")?;
+    no_args(&context, "auth status")?;
     let session = context.connect().await?;
     let response = session.call(Retry::Repeatable, pb::AuthStatusRequest {}).await?;
     session.print(&Reply::AuthStatus(response))

@@ -148,7 +148,7 @@ impl Check {
             };
             return Err(Failure::new(Exit::BadInput, text));
         }
-        let clients = (0..load.clients).map(|_| session.client.apart()).collect();
+        let clients = (0..load.clients).map(|_| session.client.with_own_pool()).collect();
         Ok(Self { session, clients, prefix, amount: load.amount, compact, defrag })
     }
 
@@ -207,7 +207,7 @@ impl Check {
     }
 
     /// Compacts up to `revision` if `--auto-compact` is set, then defragments each endpoint if `--auto-defrag` is set.
-    async fn tidy(&self, revision: Option<i64>) -> Outcome {
+    async fn compact_and_defrag(&self, revision: Option<i64>) -> Outcome {
         if let Some(revision) = revision.filter(|_| self.compact) {
             emit(format!("Compacting with revision {revision}\n").into())?;
             let request = pb::CompactionRequest { revision, physical: true };
@@ -271,7 +271,7 @@ pub async fn perf(context: Context) -> Outcome {
     if let Err(error) = &deleted {
         emit(format!("FAIL: Cleanup failed during key deletion: ERROR({error})\n").into())?;
     }
-    check.tidy(deleted.ok()).await?;
+    check.compact_and_defrag(deleted.ok()).await?;
     let (text, passed) = tally.borrow().verdict(took, check.amount);
     emit(text.into())?;
     if passed { Ok(()) } else { Err(Failure::silent(Exit::Error)) }
@@ -294,7 +294,7 @@ pub async fn datascale(context: Context) -> Outcome {
     progress.finish(count())?;
     let after = check.memory("after").await;
     let revision = check.delete().await?;
-    check.tidy(Some(revision)).await?;
+    check.compact_and_defrag(Some(revision)).await?;
     if !whole {
         return Err(Failure::new(Exit::Error, "interrupted; the test keys were deleted"));
     }
@@ -312,7 +312,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_passes_if_it_is_fast_enough_all_the_time() {
+    fn perf_verdict_checks_throughput_latency_and_errors() {
         let verdict = |seconds: Vec<f64>, errors: &[&str]| {
             let errors = errors.iter().map(|error| ((*error).to_owned(), 2)).collect();
             Tally { seconds, errors }.verdict(Duration::from_secs(1), 100)

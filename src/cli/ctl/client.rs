@@ -147,7 +147,7 @@ struct Login {
     token: Option<AsciiMetadataValue>,
     /// Whether a connection has broken since the token was issued, in which case the server may no longer know the
     /// token.
-    doubtful: bool,
+    maybe_stale: bool,
 }
 
 impl Client {
@@ -179,7 +179,7 @@ impl Client {
     }
 
     /// Returns a client for the same endpoints that opens its own connections and shares this client's auth token.
-    pub fn apart(&self) -> Self {
+    pub fn with_own_pool(&self) -> Self {
         Self { pool: Pool::open(self.pool.reach().clone()), ..self.clone() }
     }
 
@@ -213,7 +213,7 @@ impl Client {
             Err(error) if error.says(Refusal::AuthNotEnabled) => None,
             Err(error) => return Err(error),
         };
-        *lock(&self.login) = Login { token, doubtful: false };
+        *lock(&self.login) = Login { token, maybe_stale: false };
         Ok(())
     }
 
@@ -230,7 +230,7 @@ impl Client {
 
     /// Marks a picked channel as broken, so that it is opened again before its next use.
     pub fn broken(&self, picked: &Picked) {
-        lock(&self.login).doubtful = true;
+        lock(&self.login).maybe_stale = true;
         self.pool.broken(picked);
     }
 
@@ -266,7 +266,7 @@ impl Client {
     /// from another endpoint or predates a broken connection, this first logs in at `picked`. etcd's client logs in
     /// before every stream.
     pub async fn stream_request<M>(&self, picked: &Picked, message: M) -> Request<M> {
-        if self.pool.reach().endpoints.len() > 1 || lock(&self.login).doubtful {
+        if self.pool.reach().endpoints.len() > 1 || lock(&self.login).maybe_stale {
             // If the login fails, the stream fails too and reports the reason.
             let _ = self.log_in_at(Some(picked.clone())).await;
         }
@@ -492,7 +492,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_read_as_etcdctl_writes_them() {
+    fn errors_are_formatted_as_in_etcdctl() {
         let text = |status: Status| CallError::from(status).to_string();
         assert_eq!(
             text(Status::not_found("etcdserver: requested lease not found")),

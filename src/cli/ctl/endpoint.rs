@@ -24,7 +24,7 @@ pub async fn status(context: Context) -> Outcome {
         match status_of(&session, &session.client.only(&endpoint)).await {
             Ok(status) => answers.push((endpoint, status)),
             Err(error) => {
-                tell!("Failed to get the status of endpoint {endpoint} ({error})");
+                diag!("Failed to get the status of endpoint {endpoint} ({error})");
                 failed = true;
             }
         }
@@ -47,7 +47,7 @@ pub async fn hash_kv(context: Context) -> Outcome {
         match answer {
             Ok(hash) => answers.push((endpoint, hash)),
             Err(error) => {
-                tell!("Failed to get the hash of endpoint {endpoint} ({error})");
+                diag!("Failed to get the hash of endpoint {endpoint} ({error})");
                 last = Err(error.into());
             }
         }

@@ -102,7 +102,7 @@ fn apply(flags: &mut Flags, environment: &[(String, String)], ignore: &[&str]) -
 /// Returns the settings and the output printer for a command. Applies the environment to `flags`, then validates the
 /// output format and the TLS settings, in etcdctl's order. `ignore` lists the environment variables that the command
 /// reads itself.
-pub async fn settle(flags: &mut Flags, ignore: &[&str]) -> Result<(Settings, Box<dyn Printer>), Failure> {
+pub async fn resolve(flags: &mut Flags, ignore: &[&str]) -> Result<(Settings, Box<dyn Printer>), Failure> {
     let environment: Vec<(String, String)> = std::env::vars_os()
         .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
         .collect();
@@ -116,7 +116,7 @@ pub async fn settle(flags: &mut Flags, ignore: &[&str]) -> Result<(Settings, Box
         }
     }
     if flags.on("debug") {
-        tell!("{}", debug_text(flags).trim_end());
+        diag!("{}", debug_text(flags).trim_end());
     }
     let format = Format::parse(flags.text("write-out"))
         .ok_or_else(|| Failure::new(Exit::BadFeature, "unsupported output format"))?;
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn the_environment_fills_in_what_was_not_given() {
+    fn environment_sets_flags_that_were_not_given() {
         let mut flags = flags(&["--hex"]);
         let notes = apply(
             &mut flags,
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_files_for_tls_are_named() {
+    fn tls_errors_name_the_bad_file_or_flag() {
         let refused = |line: &[&str]| security(&flags(line)).expect_err("it makes no sense");
         let pair = "KeyFile and CertFile must both be present[key: , cert: /nosuch]";
         assert_eq!(refused(&["--cert=/nosuch"]), Failure::args(pair));

@@ -151,7 +151,7 @@ pub fn put_request(flags: &Flags, stdin: Stdin<'_>) -> Result<pb::PutRequest, Fa
 /// ignores them and scripts may rely on that.
 pub(crate) fn warn_of_surplus(flags: &Flags) {
     if flags.args.iter().skip(2).any(|word| !word.is_empty()) {
-        tell!("Warning: the value is the second argument only. The arguments after it are ignored.");
+        diag!("Warning: the value is the second argument only. The arguments after it are ignored.");
     }
 }
 
@@ -182,7 +182,7 @@ pub async fn get(context: Context) -> Outcome {
     let session = context.connect().await?;
     let response = if stream {
         let timeout = session.settings.command_timeout;
-        let read = tokio::time::timeout(timeout, read_pieces(&session, request));
+        let read = tokio::time::timeout(timeout, read_streamed(&session, request));
         read.await.unwrap_or(Err(CallError::Deadline))?
     } else {
         session.call(Retry::Repeatable, request).await?
@@ -197,18 +197,18 @@ pub async fn get(context: Context) -> Outcome {
 }
 
 /// Reads a range with the streaming RangeStream RPC (`get --stream`), and merges the chunks into one response.
-async fn read_pieces(session: &Session, request: pb::RangeRequest) -> Result<pb::RangeResponse, CallError> {
+async fn read_streamed(session: &Session, request: pb::RangeRequest) -> Result<pb::RangeResponse, CallError> {
     let picked = session.client.pick().await;
     let request = session.client.stream_request(&picked, request).await;
     let mut client = KvClient::new(picked.channel).max_decoding_message_size(usize::MAX);
-    let mut pieces = client.range_stream(request).await?.into_inner();
+    let mut chunks = client.range_stream(request).await?.into_inner();
     let mut whole = pb::RangeResponse::default();
-    while let Some(piece) = pieces.message().await? {
-        let Some(piece) = piece.range_response else { continue };
-        whole.header = piece.header.or(whole.header);
-        whole.kvs.extend(piece.kvs);
-        whole.more |= piece.more;
-        whole.count = whole.count.max(piece.count);
+    while let Some(chunk) = chunks.message().await? {
+        let Some(chunk) = chunk.range_response else { continue };
+        whole.header = chunk.header.or(whole.header);
+        whole.kvs.extend(chunk.kvs);
+        whole.more |= chunk.more;
+        whole.count = whole.count.max(chunk.count);
     }
     Ok(whole)
 }
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_chosen_by_the_revisions_of_their_changes() {
+    fn revision_filter_flags_are_set_in_the_range_request() {
         let line =
             ["get", "a", "--min-mod-rev=1", "--max-mod-rev=2", "--min-create-rev=3", "--max-create-rev=4"];
         let got = range_request(&flags(&line)).expect("a good line");
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_lines_are_refused_as_etcdctl_refuses_them() {
+    fn invalid_arguments_fail_with_etcdctl_messages() {
         for (line, exit, text) in [
             (
                 &["get"][..],
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_comes_from_standard_input_as_it_is() {
+    fn put_reads_the_value_from_stdin_unchanged() {
         let request = put_request(&flags(&["put", "a"]), &mut &b"v\n"[..]).expect("a value");
         assert_eq!(request.value, &b"v\n"[..]);
     }

@@ -25,7 +25,7 @@ pub fn call_failed(logger: Logger, endpoint: &str, attempt: u32, error: &str) {
         Logger::Single => (format!("{:.7}", now.as_secs_f64()), "client"),
         Logger::Silent => return,
     };
-    tell!(
+    diag!(
         "{{\"level\":\"warn\",\"ts\":{stamp},\"logger\":\"{name}\",\"caller\":\"ctl/client.rs\",\
          \"msg\":\"retrying of unary invoker failed\",\"target\":{},\"attempt\":{attempt},\"error\":{}}}",
         string(&format!("etcd-endpoints://{endpoint}")),
@@ -49,7 +49,7 @@ fn event(level: &str, logger: Option<&str>, caller: &str, message: &str, fields:
     let logger = logger.map(|name| format!("\"logger\":{},", string(name))).unwrap_or_default();
     let fields: String =
         fields.iter().map(|(name, text)| format!(",{}:{}", string(name), string(text))).collect();
-    tell!(
+    diag!(
         "{{\"level\":\"{level}\",\"ts\":{:.7},{logger}\"caller\":\"{caller}\",\"msg\":{}{fields}}}",
         now().as_secs_f64(),
         string(message)

@@ -58,7 +58,7 @@ pub async fn defrag(context: Context) -> Outcome {
         match answer {
             Ok(_) => super::emit(format!("Finished defragmenting etcd member[{endpoint}]\n").into())?,
             Err(error) => {
-                tell!("Failed to defragment etcd member[{endpoint}] ({error})");
+                diag!("Failed to defragment etcd member[{endpoint}] ({error})");
                 failed = true;
             }
         }

@@ -47,11 +47,11 @@ pub async fn add(context: Context) -> Outcome {
         return Ok(());
     }
     members.sort_by_key(|member| member.id);
-    super::emit(start_up(&name, id, &members, &given).into())
+    super::emit(startup_env(&name, id, &members, &given).into())
 }
 
 /// Returns the `ETCD_*` environment variables that `member add` prints, with which the user starts the new member.
-fn start_up(name: &str, id: u64, members: &[pb::Member], urls: &str) -> String {
+fn startup_env(name: &str, id: u64, members: &[pb::Member], urls: &str) -> String {
     let cluster: Vec<String> = members
         .iter()
         .flat_map(|member| {
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peer_urls_are_checked_in_etcds_words() {
+    fn invalid_peer_urls_fail_with_etcd_messages() {
         for (url, why) in [
             ("bad", "URL scheme must be http, https, unix, or unixs: bad"),
             ("127.0.0.1:42380", "parse \"127.0.0.1:42380\": first path segment in URL cannot contain colon"),
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_member_is_told_how_to_start() {
+    fn member_add_prints_the_startup_environment() {
         let member = |id, name: &str, urls: &[&str]| pb::Member {
             id,
             name: name.into(),
@@ -129,7 +129,7 @@ mod tests {
         };
         let members = [member(1, "", &["http://y:1", "http://y:2"]), member(2, "m1", &["http://m:1"])];
         assert_eq!(
-            start_up("y", 1, &members, "http://y:2,http://y:1"),
+            startup_env("y", 1, &members, "http://y:2,http://y:1"),
             "\nETCD_NAME=\"y\"\nETCD_INITIAL_CLUSTER=\"y=http://y:1,y=http://y:2,m1=http://m:1\"\n\
              ETCD_INITIAL_ADVERTISE_PEER_URLS=\"http://y:2,http://y:1\"\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n"
         );

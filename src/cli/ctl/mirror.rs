@@ -121,7 +121,7 @@ impl Mirror {
         (first, prefix_end(&self.prefix))
     }
 
-    fn place(&self, key: &[u8]) -> Bytes {
+    fn destination_key(&self, key: &[u8]) -> Bytes {
         let rest = key.strip_prefix(&self.prefix[..]).unwrap_or(key);
         [&self.destination_prefix[..], rest].concat().into()
     }
@@ -156,7 +156,7 @@ impl Mirror {
     }
 
     fn put(&self, key: &[u8], value: Bytes) -> Request {
-        Request::RequestPut(pb::PutRequest { key: self.place(key), value, ..Default::default() })
+        Request::RequestPut(pb::PutRequest { key: self.destination_key(key), value, ..Default::default() })
     }
 
     /// Watches the source range and writes each change to the destination. Returns `Ok` if the watch stream breaks and
@@ -198,7 +198,7 @@ impl Mirror {
             self.revision = found.modified.0;
             ops.push(if event.r#type == EventType::Delete as i32 {
                 Request::RequestDeleteRange(pb::DeleteRangeRequest {
-                    key: self.place(&found.key),
+                    key: self.destination_key(&found.key),
                     ..Default::default()
                 })
             } else {

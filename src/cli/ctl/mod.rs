@@ -73,7 +73,7 @@ pub fn main(line: &[String]) -> i32 {
         "" | "3" => completion::answer(&tree::PROGRAM, line).unwrap_or_else(|| run(line)),
         "2" => ctl2::run(line),
         other => {
-            tell!("unsupported API version: {other}");
+            diag!("unsupported API version: {other}");
             Err(Failure::silent(Exit::Error))
         }
     };
@@ -84,7 +84,7 @@ fn run(line: &[String]) -> Outcome {
     let found = match tree::find(line) {
         Ok(found) => found,
         Err(text) => {
-            tell!("Error: {text}\nRun 'etcdctl --help' for usage.");
+            diag!("Error: {text}\nRun 'etcdctl --help' for usage.");
             return Err(Failure::new(Exit::Error, text));
         }
     };
@@ -93,7 +93,7 @@ fn run(line: &[String]) -> Outcome {
         Err(Refused::Help) => return usage(&found),
         Err(Refused::Text(text)) => {
             usage(&found)?;
-            tell!("Error: {text}\n");
+            diag!("Error: {text}\n");
             return Err(Failure::new(Exit::Error, text));
         }
     };
@@ -190,7 +190,7 @@ fn help(flags: &Flags) -> Outcome {
     match tree::find(&flags.args) {
         Ok(found) => usage(&found),
         Err(_) => {
-            tell!("Unknown help topic [`{}`]", flags.args.join("` `"));
+            diag!("Unknown help topic [`{}`]", flags.args.join("` `"));
             usage(&tree::PROGRAM.whole(Vec::new()))
         }
     }
@@ -204,7 +204,7 @@ struct Context {
 impl Context {
     /// Reads the global settings and creates a session without authenticating. The command must log in itself.
     async fn open(mut self) -> Result<Session, Failure> {
-        let (settings, printer) = globals::settle(&mut self.flags, &[]).await?;
+        let (settings, printer) = globals::resolve(&mut self.flags, &[]).await?;
         Ok(Session { client: Client::open(&settings, Logger::Command), settings, printer })
     }
 
@@ -216,7 +216,7 @@ impl Context {
     /// Like [`Self::connect`], but does not warn about the `ETCDCTL_*` environment variables in `variables`, which the
     /// command reads itself.
     async fn connect_ignoring(mut self, variables: &[&str]) -> Result<Session, Failure> {
-        let (settings, printer) = globals::settle(&mut self.flags, variables).await?;
+        let (settings, printer) = globals::resolve(&mut self.flags, variables).await?;
         Session::connect(settings, printer).await
     }
 }

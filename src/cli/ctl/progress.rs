@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_is_etcdctls() {
+    fn progress_line_matches_etcdctl() {
         let line = |done, total, millis| line(done, total, Duration::from_millis(millis));
         assert_eq!(line(0, 60, 200), "\r 0 / 60    0.00%");
         assert_eq!(line(575, 10_000, 200), "\r 575 / 10000    5.75% 00m03s");

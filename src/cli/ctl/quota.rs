@@ -91,7 +91,7 @@ pub async fn set(context: Context) -> Outcome {
     let request = QuotaSetRequest { prefix, max_bytes, max_keys };
     let quota = session.client.call(timeout, Retry::Once, request).await.map_err(failure)?;
     if quota.ratio() >= 1.0 {
-        tell!("Warning: the prefix has reached this quota already, so writes that add to it are refused.");
+        diag!("Warning: the prefix has reached this quota already, so writes that add to it are refused.");
     }
     print(session.printer.format(), Count::One, &[quota])
 }
@@ -114,6 +114,6 @@ pub async fn remove(context: Context) -> Outcome {
         .call(Some(session.settings.command_timeout), Retry::Once, request)
         .await
         .map_err(failure)?;
-    tell!("Removed the quota of {}", go::quote(&prefix));
+    diag!("Removed the quota of {}", go::quote(&prefix));
     Ok(())
 }

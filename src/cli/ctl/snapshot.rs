@@ -21,12 +21,12 @@ use crate::{
 const HASH_BYTES: usize = 32;
 
 pub fn status(flags: &Flags) -> Outcome {
-    tell!("Deprecated: Use `etcdutl snapshot status` instead.\n");
+    diag!("Deprecated: Use `etcdutl snapshot status` instead.\n");
     utl::snapshot::status(flags)
 }
 
 pub fn restore(flags: &Flags) -> Outcome {
-    tell!("Deprecated: Use `etcdutl snapshot restore` instead.\n");
+    diag!("Deprecated: Use `etcdutl snapshot restore` instead.\n");
     utl::snapshot::restore(flags)
 }
 
@@ -47,7 +47,7 @@ pub async fn save(context: Context) -> Outcome {
         )));
     };
     let place = OsDisk
-        .place_of_new_file(Path::new(&path))
+        .path_for_new_file(Path::new(&path))
         .map_err(|error| failed(format!("could not open {path} ({})", go::io_text(&error))))?;
     let part = format!("{}.part", place.display());
     let file = OsDisk
@@ -100,7 +100,7 @@ async fn fetch(session: &Session, endpoint: &str, file: OsFile) -> Result<(), St
     let request = session.client.request(pb::SnapshotRequest {});
     let answer = MaintenanceClient::new(picked.channel).snapshot(request).await.map_err(call_failed)?;
     let mut stream = answer.into_inner();
-    let mut checked = Checked { file, offset: 0, hash: Sha256::new(), tail: Vec::new() };
+    let mut checked = HashingWriter { file, offset: 0, hash: Sha256::new(), tail: Vec::new() };
     while let Some(message) = stream.message().await.map_err(call_failed)? {
         checked.write(&message.blob)?;
         meter.set(checked.offset, checked.offset + message.remaining_bytes);
@@ -120,7 +120,7 @@ async fn fetch(session: &Session, endpoint: &str, file: OsFile) -> Result<(), St
 
 /// Writes a downloaded snapshot to a file and hashes it on the way. A snapshot ends with the SHA-256 of all preceding
 /// bytes.
-struct Checked {
+struct HashingWriter {
     file: OsFile,
     offset: u64,
     hash: Sha256,
@@ -129,7 +129,7 @@ struct Checked {
     tail: Vec<u8>,
 }
 
-impl Checked {
+impl HashingWriter {
     fn write(&mut self, bytes: &[u8]) -> Result<(), String> {
         self.file.write_at(self.offset, bytes).map_err(|error| go::io_text(&error))?;
         self.offset += bytes.len() as u64;
@@ -158,13 +158,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_that_was_changed_on_its_way_is_noticed() {
+    fn snapshot_corrupted_in_transit_is_detected() {
         let dir = tempfile::tempdir().expect("a directory");
         let body = vec![7; 5120];
         let hash = <sha2::Sha256 as sha2::Digest>::digest(&body).to_vec();
         let saved = |body: &[u8], hash: &[u8]| {
             let file = OsDisk.open(&dir.path().join("part"), OpenMode::Truncate).expect("a file");
-            let mut checked = Checked { file, offset: 0, hash: Sha256::new(), tail: Vec::new() };
+            let mut checked = HashingWriter { file, offset: 0, hash: Sha256::new(), tail: Vec::new() };
             for piece in body.chunks(999).chain([hash]) {
                 checked.write(piece)?;
             }

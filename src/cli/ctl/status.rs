@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_pages_get_the_codes_of_grpc() {
+    fn http_error_pages_map_to_grpc_codes() {
         for (http, code) in [
             ("502 Bad Gateway", Code::Unavailable),
             ("404 Not Found", Code::Unimplemented),

@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_found_by_unambiguous_starts_between_flags() {
+    fn commands_are_found_by_unique_prefix_among_flags() {
         for (text, name, rest) in [
             ("put a b", "put", "a b"),
             ("vers", "version", ""),
@@ -561,7 +561,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_words_get_suggestions() {
+    fn unknown_commands_get_suggestions() {
         let refused = |text: &str| find(&line(text)).expect_err(text);
         assert_eq!(
             refused("versoin"),
@@ -574,7 +574,7 @@ mod tests {
     }
 
     #[test]
-    fn usages_have_their_blocks_in_order() {
+    fn help_sections_are_in_order() {
         let headers = |text: &str| -> Vec<String> {
             let found = find(&line(text)).expect("a command");
             let usage = usage(&found);

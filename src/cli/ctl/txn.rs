@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn compares_are_refused_with_what_was_understood() {
+    fn malformed_comparison_error_shows_the_parsed_parts() {
         for (line, text) in [
             ("garbage", "malformed comparison: garbage"),
             ("mod(y1) = \"1\"", "malformed comparison: mod(y1) = \"1\"; got mod(\"\")  \"\""),
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_are_refused_with_their_line() {
+    fn invalid_operation_error_quotes_the_line() {
         assert_eq!(failure("\nfoo bar\n\n\n"), (Exit::BadInput, "invalid txn request: foo bar".into()));
         assert_eq!(failure("\nput\n\n\n"), (Exit::BadInput, "invalid txn compare request: put".into()));
         assert_eq!(
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_would_lose_bytes_is_refused() {
+    fn line_that_would_be_silently_truncated_is_rejected() {
         for line in [r#"put k "C:\d e""#, r#"put k "open"#, "put k 'open", "put k a b", r#"del "a"z"#] {
             assert!(parse_op(line).is_err(), "{line}");
         }

@@ -26,7 +26,7 @@ use super::{
     fail::{Exit, Failure, Outcome},
     flags::{Flags, Refused},
     globals::{WATCH_KEY, WATCH_RANGE_END},
-    lock::end_text,
+    lock::exit_text,
     output::Reply,
     status::classified,
     tree, txn,
@@ -53,7 +53,7 @@ const EVERY_WATCH: i64 = -1;
 
 /// A parsed `watch` command: the request that creates the watch, and the program to run for each event.
 #[derive(Clone, Debug, PartialEq)]
-struct Ask {
+struct WatchSpec {
     request: WatchCreateRequest,
     /// The program and arguments to run for each event, or empty to only print the events.
     command: Vec<String>,
@@ -62,14 +62,14 @@ struct Ask {
 /// One active watch. The start revision in its request advances as responses arrive, so that the watch can resume on a
 /// reopened stream.
 struct Watcher {
-    ask: Ask,
+    spec: WatchSpec,
     /// The id that the server assigned to this watch on the current stream, or `None` until its creation is confirmed.
     id: Option<i64>,
 }
 
 /// Parses the flags and arguments of a `watch` command. `key` and `range_end` are the values of `ETCDCTL_WATCH_KEY` and
 /// `ETCDCTL_WATCH_RANGE_END`, which are used if the arguments name no key.
-fn ask(flags: &Flags, key: &str, range_end: &str) -> Result<Ask, String> {
+fn spec(flags: &Flags, key: &str, range_end: &str) -> Result<WatchSpec, String> {
     let split = flags.before_dash.unwrap_or(flags.args.len());
     let (words, command) = flags.args.split_at(split);
     if key.is_empty() && !range_end.is_empty() {
@@ -104,7 +104,7 @@ fn ask(flags: &Flags, key: &str, range_end: &str) -> Result<Ask, String> {
         prev_kv: flags.on("prev-kv"),
         ..Default::default()
     };
-    Ok(Ask { request, command: command.to_vec() })
+    Ok(WatchSpec { request, command: command.to_vec() })
 }
 
 fn variable(name: &str) -> String {
@@ -117,10 +117,11 @@ pub async fn watch(context: Context) -> Outcome {
         let session = context.connect_ignoring(&ignore).await?;
         return interactive(session).await;
     }
-    let ask = ask(&context.flags, &variable(WATCH_KEY), &variable(WATCH_RANGE_END)).map_err(Failure::args)?;
+    let spec =
+        spec(&context.flags, &variable(WATCH_KEY), &variable(WATCH_RANGE_END)).map_err(Failure::args)?;
     let session = context.connect_ignoring(&ignore).await?;
     let mut hub = Hub::new(session);
-    hub.watch(ask);
+    hub.watch(spec);
     while !hub.watchers.is_empty() {
         hub.step().await?;
     }
@@ -153,16 +154,16 @@ async fn interactive(session: Session) -> Outcome {
             return Err(Failure::new(Exit::BadInput, "error reading watch request line: EOF"));
         };
         match read_line(&line)? {
-            Line::Watch(ask) => hub.watch(*ask),
+            Line::Watch(spec) => hub.watch(*spec),
             Line::Progress => hub.progress(),
-            Line::Bad(text) => tell!("Invalid command{text}"),
+            Line::Bad(text) => diag!("Invalid command{text}"),
         }
     }
 }
 
 /// A parsed line of input to `watch --interactive`.
 enum Line {
-    Watch(Box<Ask>),
+    Watch(Box<WatchSpec>),
     Progress,
     /// An invalid line. Holds the part of the error message that follows `Invalid command`.
     Bad(String),
@@ -184,8 +185,8 @@ fn read_line(line: &str) -> Result<Line, Failure> {
                 Refused::Text(text) => Failure::args(text),
                 Refused::Help => Failure::args("pflag: help requested"),
             })?;
-            Ok(match ask(&flags, &key, &variable(WATCH_RANGE_END)) {
-                Ok(ask) => Line::Watch(Box::new(ask)),
+            Ok(match spec(&flags, &key, &variable(WATCH_RANGE_END)) {
+                Ok(spec) => Line::Watch(Box::new(spec)),
                 Err(why) => Line::Bad(format!(" {line} ({why})")),
             })
         }
@@ -213,19 +214,19 @@ enum Stream {
         /// The indices of the watchers whose create requests still await a response, oldest first. The server responds
         /// in request order.
         pending: VecDeque<usize>,
-        answers: Answers,
+        responses: Responses,
     },
 }
 
 type Opening = std::pin::Pin<Box<dyn Future<Output = Result<Streaming<pb::WatchResponse>, Status>> + Send>>;
 
-enum Answers {
+enum Responses {
     /// The Watch call has started, but the server sends its response headers only with the first message.
     Opening(Opening),
     Open(Box<Streaming<pb::WatchResponse>>),
 }
 
-impl Answers {
+impl Responses {
     async fn next(&mut self) -> Result<Option<pb::WatchResponse>, Status> {
         if let Self::Opening(call) = self {
             *self = Self::Open(Box::new(call.await?));
@@ -238,7 +239,7 @@ impl Answers {
 }
 
 fn create(watcher: &Watcher) -> WatchRequest {
-    WatchRequest { request_union: Some(RequestUnion::CreateRequest(watcher.ask.request.clone())) }
+    WatchRequest { request_union: Some(RequestUnion::CreateRequest(watcher.spec.request.clone())) }
 }
 
 fn progress_request() -> WatchRequest {
@@ -250,8 +251,8 @@ impl Hub {
         Self { session, watchers: Vec::new(), progress_due: false, stream: Stream::Closed }
     }
 
-    fn watch(&mut self, ask: Ask) {
-        let watcher = Watcher { ask, id: None };
+    fn watch(&mut self, spec: WatchSpec) {
+        let watcher = Watcher { spec, id: None };
         if let Stream::Open { requests, pending, .. } = &mut self.stream {
             // A closed channel means a broken stream, which `step` opens again.
             let _ = requests.send(create(&watcher));
@@ -272,7 +273,7 @@ impl Hub {
     /// it.
     async fn step(&mut self) -> Outcome {
         let answer = match &mut self.stream {
-            Stream::Open { answers, .. } => answers.next().await,
+            Stream::Open { responses, .. } => responses.next().await,
             Stream::Closed => {
                 let picked = self.session.client.pick().await;
                 self.stream = self.open(picked).await;
@@ -282,10 +283,10 @@ impl Hub {
         match answer.map_err(classified) {
             Ok(Some(response)) => self.answer(response).await,
             Ok(None) => self.reopen().await,
-            Err(status) if may_pass(&status) => self.reopen().await,
+            Err(status) if is_transient(&status) => self.reopen().await,
             Err(status) => {
                 let error = super::client::CallError::from(status);
-                tell!("watch was canceled ({error})");
+                diag!("watch was canceled ({error})");
                 self.watchers.clear();
                 Ok(())
             }
@@ -310,7 +311,7 @@ impl Hub {
         request.metadata_mut().insert("hasleader", AsciiMetadataValue::from_static("true"));
         let mut client = WatchClient::new(picked.channel.clone()).max_decoding_message_size(usize::MAX);
         let call = Box::pin(async move { client.watch(request).await.map(tonic::Response::into_inner) });
-        Stream::Open { picked, requests, pending, answers: Answers::Opening(call) }
+        Stream::Open { picked, requests, pending, responses: Responses::Opening(call) }
     }
 
     async fn reopen(&mut self) -> Outcome {
@@ -330,9 +331,9 @@ impl Hub {
             && let Some(watcher) = pending.pop_front().and_then(|at| self.watchers.get_mut(at))
         {
             watcher.id = Some(response.watch_id);
-            if watcher.ask.request.start_revision == 0 {
+            if watcher.spec.request.start_revision == 0 {
                 // The watch starts at the next revision. Remember it, so that a new stream misses nothing.
-                watcher.ask.request.start_revision = revision + 1;
+                watcher.spec.request.start_revision = revision + 1;
             }
             if !response.canceled {
                 return Ok(());
@@ -361,18 +362,18 @@ impl Hub {
     async fn show(&mut self, at: usize, response: &pb::WatchResponse) -> Outcome {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if response.canceled {
-            tell!("watch was canceled ({})", cancel_text(response));
+            diag!("watch was canceled ({})", cancel_text(response));
         } else if response.events.is_empty() && revision != 0 {
             super::emit(format!("progress notify: {revision}\n").into())?;
         }
         self.session.print(&Reply::Watch(response.clone()))?;
-        let request = &mut self.watchers[at].ask.request;
+        let request = &mut self.watchers[at].spec.request;
         if let Some(last) = response.events.last().and_then(|event| event.kv.as_ref()?.decode_kv().ok()) {
             request.start_revision = last.modified.0 + 1;
         } else if !response.canceled {
             request.start_revision = request.start_revision.max(revision + 1);
         }
-        let command = &self.watchers[at].ask.command;
+        let command = &self.watchers[at].spec.command;
         for event in response.events.iter().filter(|_| !command.is_empty()) {
             run(command, revision, event).await?;
         }
@@ -382,7 +383,7 @@ impl Hub {
 
 /// Returns whether a watch stream that failed with `status` should be reopened. A "no leader" error is final, as in
 /// etcdctl.
-fn may_pass(status: &Status) -> bool {
+fn is_transient(status: &Status) -> bool {
     Refusal::of_text(status.message()) != Some(Refusal::NoLeader)
         && (matches!(status.code(), Code::Unavailable | Code::Internal)
             || std::error::Error::source(status).is_some())
@@ -418,7 +419,7 @@ async fn run(command: &[String], revision: i64, event: &mvccpb::Event) -> Outcom
         return Ok(());
     }
     let words: Vec<String> = command.iter().map(|word| go::quote(word.as_bytes())).collect();
-    tell!("command [{}] error ({})", words.join(" "), end_text(&ended, &command[0]));
+    diag!("command [{}] error ({})", words.join(" "), exit_text(&ended, &command[0]));
     Err(Failure::silent(Exit::Error))
 }
 
@@ -426,33 +427,33 @@ async fn run(command: &[String], revision: i64, event: &mvccpb::Event) -> Outcom
 mod tests {
     use super::*;
 
-    fn asked(line: &str, key: &str, end: &str) -> Result<Ask, String> {
+    fn parse_line(line: &str, key: &str, end: &str) -> Result<WatchSpec, String> {
         let words: Vec<String> = line.split_whitespace().map(String::from).collect();
         let known: Vec<_> = tree::find(&["watch".to_string()]).expect("a command").flags().collect();
-        ask(&Flags::parse(known, &words).expect("a good line"), key, end)
+        spec(&Flags::parse(known, &words).expect("a good line"), key, end)
     }
 
     #[test]
-    fn lines_say_what_to_watch() {
-        let ask = asked("a b --rev=5 --prev-kv -- echo -n hi", "", "").expect("a good line");
-        assert_eq!(ask.command, ["echo", "-n", "hi"]);
-        assert_eq!((&ask.request.key[..], &ask.request.range_end[..]), (&b"a"[..], &b"b"[..]));
-        assert_eq!((ask.request.start_revision, ask.request.prev_kv), (5, true));
-        let ask = asked("-- echo hi", "k", "z").expect("a key from the environment");
+    fn arguments_are_parsed_into_a_watch_request() {
+        let spec = parse_line("a b --rev=5 --prev-kv -- echo -n hi", "", "").expect("a good line");
+        assert_eq!(spec.command, ["echo", "-n", "hi"]);
+        assert_eq!((&spec.request.key[..], &spec.request.range_end[..]), (&b"a"[..], &b"b"[..]));
+        assert_eq!((spec.request.start_revision, spec.request.prev_kv), (5, true));
+        let spec = parse_line("-- echo hi", "k", "z").expect("a key from the environment");
         assert_eq!(
-            (&ask.request.key[..], &ask.request.range_end[..], ask.command.len()),
+            (&spec.request.key[..], &spec.request.range_end[..], spec.command.len()),
             (&b"k"[..], &b"z"[..], 2)
         );
-        let ask = asked("a --prefix", "", "").expect("a prefix");
-        assert_eq!(&ask.request.range_end[..], b"b");
+        let spec = parse_line("a --prefix", "", "").expect("a prefix");
+        assert_eq!(&spec.request.range_end[..], b"b");
         let words: Vec<String> = vec!["".into(), "--prefix".into()];
         let known: Vec<_> = tree::find(&["watch".to_string()]).expect("a command").flags().collect();
-        let all = super::ask(&Flags::parse(known, &words).expect("a line"), "", "").expect("all keys");
+        let all = super::spec(&Flags::parse(known, &words).expect("a line"), "", "").expect("all keys");
         assert_eq!((&all.request.key[..], &all.request.range_end[..]), (&b"\0"[..], &b"\0"[..]));
     }
 
     #[test]
-    fn bad_lines_are_refused_as_etcdctl_refuses_them() {
+    fn invalid_arguments_fail_with_etcdctl_messages() {
         for (line, key, end, text) in [
             ("", "", "", "bad number of arguments"),
             ("-- echo", "", "", "bad number of arguments"),
@@ -461,9 +462,9 @@ mod tests {
             ("foo", "h", "", "bad number of arguments (found conflicting environment key)"),
             ("", "", "h", "ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END=\"h\""),
         ] {
-            assert_eq!(asked(line, key, end), Err(text.into()), "{line:?}");
+            assert_eq!(parse_line(line, key, end), Err(text.into()), "{line:?}");
         }
-        let more = asked("a b c", "", "").expect("the first of more words counts");
+        let more = parse_line("a b c", "", "").expect("the first of more words counts");
         assert_eq!((&more.request.key[..], &more.request.range_end[..]), (&b"a"[..], &b""[..]));
     }
 }

@@ -194,7 +194,7 @@ impl Client {
         let Options { transport, user, header_timeout, debug } = &self.options;
         if *debug {
             let data = request.body.as_ref().map(|body| format!(" -d {}", go::quote(body.text.as_bytes())));
-            tell!("cURL Command: curl -X {} {url}{}", request.method, data.unwrap_or_default());
+            diag!("cURL Command: curl -X {} {url}{}", request.method, data.unwrap_or_default());
         }
         let credentials = user.as_ref().map(|(name, password)| words::bytes(&format!("{name}:{password}")));
         let authorization = credentials.map(|bytes| format!("Basic {}", STANDARD.encode(bytes)));

@@ -13,13 +13,13 @@ pub const NOT_HEALTHY: Exit = Exit::Interrupted;
 
 /// Prints `text` to standard error without a prefix, and returns a failure with the exit code 1.
 pub fn bare(text: impl Display) -> Failure {
-    tell!("{text}");
+    diag!("{text}");
     Failure::silent(Exit::Error)
 }
 
 /// Prints `text` to standard error after `Error:`, and returns a failure with the exit code `exit`.
 pub fn labelled(exit: Exit, text: impl Display) -> Failure {
-    tell!("Error:  {text}");
+    diag!("Error:  {text}");
     Failure::silent(exit)
 }
 
@@ -28,7 +28,7 @@ pub fn labelled(exit: Exit, text: impl Display) -> Failure {
 pub fn detailed(exit: Exit, error: &Error) -> Failure {
     let failure = labelled(exit, error);
     if let Error::Cluster(errors) = error {
-        tell!("{}", numbered("", errors));
+        diag!("{}", numbered("", errors));
     }
     failure
 }

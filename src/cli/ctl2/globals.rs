@@ -162,9 +162,9 @@ impl Call {
         let urls = members.iter().flat_map(|member| &member.client_urls);
         match urls.map(|url| Endpoint::parse(url)).collect::<Result<Vec<_>, _>>() {
             Ok(endpoints) if endpoints.is_empty() => {
-                tell!("etcd cluster has no published client endpoints.");
+                diag!("etcd cluster has no published client endpoints.");
                 let given = session.client.endpoints(",");
-                tell!("Try '--no-sync' if you want to access non-published client endpoints({given}).");
+                diag!("Try '--no-sync' if you want to access non-published client endpoints({given}).");
                 Err(labelled(SERVER_ERROR, "client: no endpoints available"))
             }
             Ok(endpoints) => Ok(session.client.with_endpoints(endpoints)),
@@ -178,7 +178,7 @@ impl Call {
 
     fn debug(&self, line: std::fmt::Arguments<'_>) {
         if self.global.on("debug") {
-            tell!("{line}");
+            diag!("{line}");
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::cli::{
 /// The pause between two health checks of `cluster-health --forever`.
 const PERIOD: Duration = Duration::from_secs(10);
 /// The timeout for a member's response to `/health`. etcdctl has none, and waits forever for a frozen member.
-const CHECK_MAX: Duration = Duration::from_secs(30);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub async fn cluster_health(call: &Call) -> Outcome {
     let transport = call.transport().map_err(|error| labelled(SERVER_ERROR, error))?;
@@ -84,7 +84,7 @@ async fn check(transport: &Transport, member: &Member) -> Result<bool, Failure> 
 async fn is_healthy(transport: &Transport, url: &str) -> Result<bool, String> {
     let url = Endpoint::parse(url)?.join("/health", &Form::new());
     let get = async { http::read(transport.send(&Method::GET, &url, None, None).await?).await };
-    let response = timeout(CHECK_MAX, get).await.unwrap_or(Err(http::Error::Other("i/o timeout".into())));
+    let response = timeout(CHECK_TIMEOUT, get).await.unwrap_or(Err(http::Error::Other("i/o timeout".into())));
     let response = response.map_err(|error| format!("Get \"{url}\": {error}"))?;
     let page: Value = serde_json::from_slice(response.body())
         .map_err(|_| format!("the response has the status {} and no JSON", response.status()))?;

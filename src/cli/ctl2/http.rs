@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_values_stay_text_in_a_url() {
+    fn keys_and_values_are_percent_encoded_in_a_url() {
         let query = Form::from([("b", "x y&%20~".into()), ("a", Bytes::from_static(b"\xff"))]);
         let url = Endpoint::parse("http://a:1/proxy/").unwrap().join("/v2/keys//k?#% \n:@/", &query);
         assert_eq!(url.to_string(), "http://a:1/proxy/v2/keys/k%3F%23%25%20%0A:@/?a=%FF&b=x+y%26%2520~");

@@ -86,7 +86,7 @@ pub async fn remove(call: &Call, dir: bool) -> Outcome {
     let session = call.connect().await?;
     check_utf8(&words::bytes(key(call)?))?;
     if call.flags.args.len() > 1 {
-        tell!("Warning: the arguments after the key are ignored.");
+        diag!("Warning: the arguments after the key are ignored.");
     }
     let switches = [("dir", dir || call.flags.on("dir")), ("recursive", call.flags.on("recursive"))];
     let mut query = conditions(call, "with-value", "with-index");
@@ -176,7 +176,7 @@ pub fn print(call: &Call, reply: &Reply) -> Outcome {
             go::json(&JsonReply { action: *action, node: node.into(), prev_node }) + "\n"
         }
         other => {
-            tell!("Unsupported output format: {other}");
+            diag!("Unsupported output format: {other}");
             return Ok(());
         }
     };

@@ -72,7 +72,7 @@ pub async fn remove(call: &Call) -> Outcome {
     let members = members
         .map_err(|error| bare(format_args!("Error while verifying ID against known members: {error}")))?;
     for Member { name, id, .. } in members.iter().filter(|member| member.name == *id) {
-        tell!(
+        diag!(
             "Found a member named {name}; if this is correct, please use its ID, eg:\n\tetcdctl member remove {id}"
         );
     }

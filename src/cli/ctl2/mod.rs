@@ -41,7 +41,7 @@ pub(super) fn run(line: &[String]) -> Outcome {
         Parsed::Help(path) => emit(tree::usage(&path).into()),
         Parsed::Version => emit(format!("etcdctl version: {VERSION}\nAPI version: 2\n").into()),
         Parsed::Unknown(word) => {
-            tell!("No help topic for '{word}'");
+            diag!("No help topic for '{word}'");
             Err(Failure::silent(Exit::BadInput))
         }
         Parsed::Misused(path, error) => {

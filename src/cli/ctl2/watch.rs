@@ -89,7 +89,7 @@ pub async fn exec_watch(call: &Call) -> Outcome {
     loop {
         let Reply { action, node, .. } = watcher.next().await?;
         if node.dir {
-            tell!("Ignored dir {} change", node.key);
+            diag!("Ignored dir {} change", node.key);
             continue;
         }
         let started = tokio::process::Command::new(words::path(program))

@@ -43,7 +43,9 @@ impl Printer for Protobuf {
             Reply::UserList(response) => response.encode_to_vec(),
             Reply::RoleGet(_, response) => response.encode_to_vec(),
             Reply::RoleList(response) => response.encode_to_vec(),
-            Reply::Revoke(_, response) => return Err(no_form(&response.header.unwrap_or_default())),
+            Reply::Revoke(_, response) => {
+                return Err(revoke_unsupported(&response.header.unwrap_or_default()));
+            }
             Reply::Status(_) | Reply::Health(_) | Reply::HashKv(_) => {
                 return Err(Unsupported::format("protobuf"));
             }
@@ -53,7 +55,7 @@ impl Printer for Protobuf {
 }
 
 /// Returns the error that etcdctl prints for `lease revoke`, the one response that it fails to encode as protobuf.
-fn no_form(header: &pb::ResponseHeader) -> Unsupported {
+fn revoke_unsupported(header: &pb::ResponseHeader) -> Unsupported {
     let pb::ResponseHeader { cluster_id, member_id, revision, raft_term } = header;
     let pairs = [
         ("cluster_id", i128::from(*cluster_id)),

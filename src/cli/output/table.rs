@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_without_rows_has_no_foot() {
+    fn empty_table_has_no_bottom_border() {
         assert_eq!(draw(["A", "BC"], std::iter::empty()), "+---+----+\n| A | BC |\n+---+----+\n");
     }
 }

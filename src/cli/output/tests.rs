@@ -27,7 +27,7 @@ fn get() -> Reply {
 }
 
 #[test]
-fn protobuf_is_what_came() {
+fn protobuf_output_equals_the_recorded_bytes() {
     use base64::{Engine, engine::general_purpose::STANDARD};
     for (recorded, reply) in [
         (RANGE, get()),
@@ -218,7 +218,7 @@ fn endpoints() {
 }
 
 #[test]
-fn what_a_format_has_no_form_for() {
+fn unsupported_replies_name_the_format() {
     for (format, reply, name) in [
         (Format::Table, get(), "table"),
         (Format::Fields, Reply::MoveLeader(1, 2, pb::MoveLeaderResponse::default()), "fields"),

@@ -21,7 +21,7 @@ use crate::{
 const SEND_BYTES_UNSET: usize = 2 << 20;
 
 /// The timeout for the proxy to connect to a member; the same as in etcd.
-const DIAL_MAX: Duration = Duration::from_secs(5);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks that the flags of `grpc-proxy` are consistent. The checks run in etcd's order, so that the same error comes
 /// first.
@@ -95,7 +95,7 @@ async fn reach(flags: &Flags) -> Result<Reach, Failure> {
     Ok(Reach {
         endpoints,
         security: Security::new(files, trust_any, trust_any).map_err(refused)?,
-        dial_timeout: DIAL_MAX,
+        dial_timeout: DIAL_TIMEOUT,
         keepalive_time: flags.duration("dial-keepalive-time"),
         keepalive_timeout: flags.duration("dial-keepalive-timeout"),
         keepalive_idle: flags.on("permit-without-stream"),

@@ -13,10 +13,10 @@ use futures_util::FutureExt as _;
 use tree::{Action, PROGRAM};
 
 use super::{
-    emit, end_by,
+    emit, exit_by_signal,
     fail::{self, Exit, Failure, Outcome},
     gnu_flags::{Flags, Refused},
-    logging, outlive_signals, stop_on_panic,
+    ignore_unused_signals, logging, stop_on_panic,
     tree::{misused, usage},
 };
 use crate::{
@@ -42,7 +42,7 @@ fn run(line: &[String]) -> Outcome {
         Err(Refused::Text(text)) => return Err(misused(&found, text)),
     };
     let Some(action) = found.command().action else { return emit(usage(&found).into()) };
-    outlive_signals();
+    ignore_unused_signals();
     let level = if flags.on("debug") { "debug" } else { "info" };
     let logging = Logging { level: level.into(), ..Logging::default() };
     logging::start(&logging).map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
@@ -62,7 +62,7 @@ fn run(line: &[String]) -> Outcome {
     runtime.shutdown_background();
     let signal = ended?;
     // As with the server, let the parent see which signal terminated the process.
-    match end_by(signal) {
+    match exit_by_signal(signal) {
         0 => Ok(()),
         code => Err(Failure { program: Some(code), ..Failure::silent(Exit::Error) }),
     }
@@ -83,16 +83,16 @@ async fn start(action: Action, flags: &Flags) -> Failure {
 /// Prints `text` to standard error without an `Error:` prefix, as etcd's proxies do, and returns a failure with exit
 /// code 1.
 fn refused(text: impl std::fmt::Display) -> Failure {
-    tell!("{text}");
+    diag!("{text}");
     Failure::silent(Exit::Error)
 }
 
 /// The timeout for the test connection to an endpoint found by DNS discovery.
-const DIAL_MAX: Duration = Duration::from_secs(5);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks that a discovered TLS endpoint accepts TCP connections, using the HTTPS proxy from the environment if one is
 /// set.
-async fn reach(address: &str) -> io::Result<()> {
+async fn check_reachable(address: &str) -> io::Result<()> {
     let proxy = Proxy::for_http(Scheme::Https, address)?;
     Arc::<Tls>::default().dial_through(proxy.as_ref(), Scheme::Http, address, None).await.map(drop)
 }
@@ -120,7 +120,7 @@ async fn discover(flags: &Flags) -> Result<Vec<Endpoint>, Failure> {
             );
             continue;
         }
-        match tokio::time::timeout(DIAL_MAX, reach(&endpoint.target.address())).await {
+        match tokio::time::timeout(DIAL_TIMEOUT, check_reachable(&endpoint.target.address())).await {
             Ok(Ok(())) => good.push(endpoint),
             Ok(Err(error)) => {
                 tracing::warn!(endpoint = url, %error, "failed to validate discovered endpoints")

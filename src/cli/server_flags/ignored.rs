@@ -9,11 +9,11 @@ use crate::cli::flags::{
 
 /// Defines a flag that is ignored because it tunes an etcd component that Kontiki does not have.
 const fn ignored(name: &'static str, shape: Shape) -> F {
-    idle(name, shape, "")
+    no_effect(name, shape, "")
 }
 
 /// Defines a flag that is accepted but has no effect. `why` is the reason that the server logs at startup.
-const fn idle(name: &'static str, shape: Shape, why: &'static str) -> F {
+const fn no_effect(name: &'static str, shape: Shape, why: &'static str) -> F {
     flag(name, Value::Ignored(shape), why)
 }
 
@@ -24,13 +24,13 @@ const fn gate(name: &'static str, set: fn(&mut Settings, bool)) -> F {
 }
 
 pub static IGNORED: &[F] = &[
-    idle(
+    no_effect(
         "initial-election-tick-advance",
         Bool,
         "a single-member cluster elects its leader at once; in a larger one, members wait for the election \
          timeout",
     ),
-    idle("socket-reuse-address", Bool, "SO_REUSEADDR is always set"),
+    no_effect("socket-reuse-address", Bool, "SO_REUSEADDR is always set"),
     gate("experimental-enable-lease-checkpoint", |s, v| {
         s.config.gates.set_by_flag("experimental-enable-lease-checkpoint", v);
     }),

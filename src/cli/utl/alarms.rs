@@ -13,7 +13,7 @@ use crate::{
 pub fn warn_of_alarms(tables: &impl Tables) -> Result<(), Fault> {
     for alarm in Alarms::load(tables)?.get(AlarmKind::None) {
         let (name, advice) = (alarm.kind.name(), alarm.kind.advice());
-        tell!("Warning: the data has the alarm {name} of member {}. {advice}.", alarm.member);
+        diag!("Warning: the data has the alarm {name} of member {}. {advice}.", alarm.member);
     }
     Ok(())
 }

@@ -31,5 +31,5 @@ pub fn info(place: &str, message: &str, fields: &[(&str, Field<'_>)]) {
     let fields: Vec<_> =
         fields.iter().map(|(name, field)| format!("{}: {}", string(name), value(field))).collect();
     let details = if fields.is_empty() { String::new() } else { format!("\t{{{}}}", fields.join(", ")) };
-    tell!("{time}Z\tinfo\t{place}\t{message}{details}");
+    diag!("{time}Z\tinfo\t{place}\t{message}{details}");
 }

@@ -36,7 +36,7 @@ struct Sum {
 /// Accumulates the totals for each key prefix while the stored revisions are scanned.
 #[derive(Default)]
 struct Sums {
-    places: BTreeMap<Vec<u8>, usize>,
+    indices: BTreeMap<Vec<u8>, usize>,
     sums: Vec<Sum>,
     /// Maps the hash of each currently existing key to the index of its prefix in `sums`, and the size of the key and
     /// its value in bytes.
@@ -47,10 +47,10 @@ impl Sums {
     /// Adds one stored revision of a key, which takes `stored` bytes, to the totals of `prefix`. Revisions must be
     /// added in ascending order.
     fn add(&mut self, prefix: &[u8], kv: &KvRef<'_>, tombstone: bool, stored: u64) {
-        let place = match self.places.get(prefix) {
+        let place = match self.indices.get(prefix) {
             Some(place) => *place,
             None => {
-                self.places.insert(prefix.to_vec(), self.sums.len());
+                self.indices.insert(prefix.to_vec(), self.sums.len());
                 self.sums.push(Sum::default());
                 self.sums.len() - 1
             }
@@ -74,7 +74,7 @@ impl Sums {
     /// Returns each prefix with its totals, sorted by stored bytes, largest first.
     fn sorted(self) -> Vec<(Vec<u8>, Sum)> {
         let mut all: Vec<_> =
-            self.places.into_iter().map(|(prefix, place)| (prefix, self.sums[place].clone())).collect();
+            self.indices.into_iter().map(|(prefix, place)| (prefix, self.sums[place].clone())).collect();
         all.sort_by_key(|(_, sum)| std::cmp::Reverse(sum.stored));
         all
     }
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_there_and_what_is_stored_are_counted() {
+    fn live_keys_and_stored_revisions_are_counted() {
         let tables = MemBackend::new();
         let mut batch = Batch::default();
         let mut put = |main: i64, key: &str, value: &str, tombstone: bool| {

@@ -51,7 +51,7 @@ fn find_wal(flags: &Flags) -> Result<Paths, Failure> {
     let above = path.ancestors().nth(2).filter(|_| path.ends_with("member/wal"));
     let paths = Paths::new(above.unwrap_or(path), Some(path));
     if !paths.member.is_dir() {
-        tell!(
+        diag!(
             "Warning: to check that this WAL has not lost its end, specify the data directory and --wal-dir."
         );
     }
@@ -74,12 +74,12 @@ pub fn log(flags: &Flags) -> Outcome {
     let log = read(&paths.wal)?;
     wal::check_end(&OsDisk, &paths)?;
     let revisions = revisions::of_log(&log, backend).unwrap_or_else(|fault| {
-        tell!("Warning: the entries' revisions are not known: {fault}");
+        diag!("Warning: the entries' revisions are not known: {fault}");
         Vec::new()
     });
     for (at, entry) in log.entries.iter().enumerate() {
         let (described, revision) = (describe(entry), revisions.get(at).copied().flatten());
-        if filter.takes(entry, &described) {
+        if filter.selects(entry, &described) {
             let known = Outcomes { committed: entry.index <= log.hard_state.commit, revision, times: None };
             emit(line(format, entry, &described, known).into())?;
         }

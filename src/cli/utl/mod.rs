@@ -57,7 +57,7 @@ pub(super) fn run(line: &[String]) -> Outcome {
     let found = match PROGRAM.find(line) {
         Ok(found) => found,
         Err(text) => {
-            tell!("Error: {text}\nRun 'etcdutl --help' for usage.");
+            diag!("Error: {text}\nRun 'etcdutl --help' for usage.");
             return Err(Failure::new(Exit::Error, text));
         }
     };
@@ -87,7 +87,7 @@ pub(super) fn run(line: &[String]) -> Outcome {
         Action::SnapshotStatus => snapshot::status(&flags),
         Action::SnapshotRestore => snapshot::restore(&flags),
         Action::SnapshotSave => {
-            tell!("Command \"save\" is deprecated, Use `etcdctl snapshot save` to download snapshot");
+            diag!("Command \"save\" is deprecated, Use `etcdctl snapshot save` to download snapshot");
             Err(Failure::args("In order to download snapshot use: `etcdctl snapshot save ...`"))
         }
         Action::ArchiveList
@@ -134,7 +134,7 @@ fn help(flags: &Flags) -> Outcome {
         Ok(found) => emit(usage(&found).into()),
         Err(_) => {
             let root = usage(&PROGRAM.whole(Vec::new()));
-            tell!("Unknown help topic [`{}`]\n{}", flags.args.join("` `"), root.trim_end());
+            diag!("Unknown help topic [`{}`]\n{}", flags.args.join("` `"), root.trim_end());
             Ok(())
         }
     }

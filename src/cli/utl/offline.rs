@@ -45,7 +45,7 @@ fn open_tables(dir: &Path) -> Result<RocksBackend, Fault> {
 }
 
 /// Returns the paths of the member in `--data-dir`. Fails unless that is a Kontiki data directory.
-fn kontikis_paths(flags: &Flags) -> Result<Paths, Failure> {
+fn kontiki_paths(flags: &Flags) -> Result<Paths, Failure> {
     let data = Path::new(flags.text("data-dir"));
     let paths = member_paths(flags, data)?;
     if paths.backend.is_dir() {
@@ -82,7 +82,7 @@ fn is_in_use(paths: &Paths) -> Result<bool, Failure> {
 ///
 /// It polls instead of blocking on a lock, because a running server moves on to new WAL segments, and to a new backend
 /// after a snapshot.
-fn wait_for_turn(paths: &Paths, parent: &Path, timeout: Duration) -> Result<Staging, Failure> {
+fn wait_until_unused(paths: &Paths, parent: &Path, timeout: Duration) -> Result<Staging, Failure> {
     let try_turn = || match is_in_use(paths)? {
         true => Ok::<_, Failure>(None),
         false => Ok(Staging::try_new(parent.join("handover.part"))?),
@@ -90,7 +90,7 @@ fn wait_for_turn(paths: &Paths, parent: &Path, timeout: Duration) -> Result<Stag
     if let Some(staging) = try_turn()? {
         return Ok(staging);
     }
-    tell!(
+    diag!(
         "waiting for etcd to close and release its lock on {:?}. To defrag a running etcd instance, omit --data-dir.",
         paths.backend.display().to_string()
     );
@@ -112,19 +112,19 @@ fn wait_for_turn(paths: &Paths, parent: &Path, timeout: Duration) -> Result<Stag
 /// Runs `utl defrag`: copies the backend's live rows into a new backend, which leaves out overwritten and deleted data,
 /// and atomically swaps it with the old one.
 pub fn defrag(flags: &Flags) -> Outcome {
-    let paths = kontikis_paths(flags)?;
+    let paths = kontiki_paths(flags)?;
     let path = paths.backend.display().to_string();
     let cannot_replace = |error: std::io::Error| failed(format!("replace {path}: {}", go::io_text(&error)));
     // If the backend directory is a symbolic link, the new files go to the disk that it points to.
     let backend = OsDisk.resolve(&paths.backend).map_err(cannot_replace)?;
     let parent = backend.parent().unwrap_or(&paths.member);
-    let staging = wait_for_turn(&paths, parent, flags.duration("timeout"))?;
+    let staging = wait_until_unused(&paths, parent, flags.duration("timeout"))?;
     let member = Stopped::open(&paths)?;
     // The old files will be deleted, so check that they hold nothing that the copy would miss.
     RocksBackend::check_manifest(&paths.backend)?;
     member.log()?;
     let Some(old) = member.backend() else { return Ok(()) };
-    let tell = |message: &str, size: u64, used: u64| {
+    let diag = |message: &str, size: u64, used: u64| {
         let fields = [
             ("path", Field::Text(&path)),
             ("current-db-size-bytes", Field::Number(size)),
@@ -134,7 +134,7 @@ pub fn defrag(flags: &Flags) -> Outcome {
         ];
         events::info("utl/offline.rs", message, &fields);
     };
-    tell("defragmenting", old.size()?, old.size_in_use()?);
+    diag("defragmenting", old.size()?, old.size_in_use()?);
     let new = open_tables(&staging.path)?;
     for batch in Rows::new(&old.snapshot()?, BATCH_BYTES) {
         new.write(batch?)?;
@@ -150,7 +150,7 @@ pub fn defrag(flags: &Flags) -> Outcome {
         .map_err(std::io::Error::from)
         .and_then(|()| OsDisk.sync_parent(&backend))
         .map_err(cannot_replace)?;
-    tell("finished defragmenting directory", size, used);
+    diag("finished defragmenting directory", size, used);
     Ok(())
 }
 
@@ -158,7 +158,7 @@ pub fn defrag(flags: &Flags) -> Outcome {
 /// directory of a new one-member cluster. The source member may be running.
 pub fn backup(flags: &Flags) -> Outcome {
     const NAME: &str = "etcdctl-v2-backup";
-    let paths = kontikis_paths(flags)?;
+    let paths = kontiki_paths(flags)?;
     let cluster =
         BTreeMap::from([(NAME.to_owned(), vec!["http://use-flag--force-new-cluster:2080".to_owned()])]);
     // The new cluster has its own token, so that the copy never connects to its old cluster.
@@ -198,7 +198,7 @@ pub fn migrate(flags: &Flags) -> Outcome {
             )));
         }
     }
-    kontikis_paths(flags)?;
+    kontiki_paths(flags)?;
     events::info("utl/offline.rs", "storage version up-to-date", &[("storage-version", Field::Text(target))]);
     Ok(())
 }

@@ -14,7 +14,7 @@ use crate::{
     interchange::{self, salvage::Salvaged},
     storage::{
         Disk as _, MemBackend, OpenMode, OsDisk, Paths, RocksBackend, SnapDb, snapshot_file,
-        wal::{self, Remains},
+        wal::{self, SalvagedLog},
     },
     types::{Index, Term},
     v2,
@@ -38,7 +38,7 @@ pub fn salvage(flags: &Flags) -> Outcome {
         )));
     }
     let fault = |error| Fault::io(format!("write {}", output.display()), error);
-    let place = OsDisk.place_of_new_file(output).map_err(fault)?;
+    let place = OsDisk.path_for_new_file(output).map_err(fault)?;
     let check_new = || match output.exists() {
         true => Err(failed(format!("{} already exists: specify a new file", output.display()))),
         false => Ok(()),
@@ -66,14 +66,14 @@ pub fn salvage(flags: &Flags) -> Outcome {
     )?;
     OsDisk.rename(&part, &place).and_then(|()| OsDisk.sync_parent(&place)).map_err(fault)?;
     if let Err(fault) = warn_of_alarms(&saved.tables) {
-        tell!("Warning: failed to read the alarms: {fault}.");
+        diag!("Warning: failed to read the alarms: {fault}.");
     }
     emit(report(output, &saved, &log, &damage).into())
 }
 
 /// Returns the best state that can be recovered from the backend, from the WAL alone, or from the SST files without
 /// their MANIFEST. The highest revision wins, and on a tie, a state without lost data. Errors are added to `damage`.
-fn best(paths: &Paths, log: &Remains, scratch: &Path, damage: &mut Vec<String>) -> Option<Salvaged> {
+fn best(paths: &Paths, log: &SalvagedLog, scratch: &Path, damage: &mut Vec<String>) -> Option<Salvaged> {
     let opened = RocksBackend::open_read_only(&paths.backend, &Default::default());
     let cut = RocksBackend::check_manifest(&paths.backend).err();
     let mut tries = Vec::new();
@@ -103,7 +103,7 @@ fn best(paths: &Paths, log: &Remains, scratch: &Path, damage: &mut Vec<String>) 
     found.min_by_key(|saved| std::cmp::Reverse((saved.revision, saved.lost.is_empty(), saved.applied)))
 }
 
-fn repaired(paths: &Paths, log: &Remains, scratch: &Path, lacks_a_file: bool) -> Result<Salvaged, Fault> {
+fn repaired(paths: &Paths, log: &SalvagedLog, scratch: &Path, lacks_a_file: bool) -> Result<Salvaged, Fault> {
     let (tables, unreadable) = RocksBackend::open_repaired(&paths.backend, scratch)?;
     let mut files: Vec<String> = unreadable.iter().map(|name| format!("SST file {name}")).collect();
     if lacks_a_file && files.is_empty() {
@@ -120,13 +120,13 @@ fn repaired(paths: &Paths, log: &Remains, scratch: &Path, lacks_a_file: bool) ->
 
 /// Returns whether the WAL holds the cluster's whole history, so that the state can be rebuilt from it alone. This is
 /// false for a restored member, which has a snapshot of term 1 whose data was never in the WAL.
-fn has_all_history(paths: &Paths, log: &Remains) -> bool {
+fn has_all_history(paths: &Paths, log: &SalvagedLog) -> bool {
     let files = snapshot_file::list_snapshots(&OsDisk, &paths.snap).unwrap_or_default();
     let restored = log.snapshots.iter().chain(&files).any(|snapshot| snapshot.term == Term(1));
     log.entries.contains_key(&Index(1)) && !restored
 }
 
-fn report(output: &Path, saved: &Salvaged, log: &Remains, damage: &[String]) -> String {
+fn report(output: &Path, saved: &Salvaged, log: &SalvagedLog, damage: &[String]) -> String {
     let Salvaged { applied, revision, .. } = saved;
     let mut out = String::new();
     list(&mut out, "Damaged: ", damage.iter().cloned());

@@ -45,7 +45,7 @@ pub fn status(flags: &Flags) -> Outcome {
     let database = Database::open(open_snapshot(path)?, path)?;
     let summary = interchange::summarize(&database)?;
     if let Some(warning) = database.warning_for_etcd()? {
-        tell!("Warning: {warning}.");
+        diag!("Warning: {warning}.");
     }
     const COLUMNS: [Column; 4] = [
         Column("HASH", "Hash", "hash"),
@@ -113,11 +113,11 @@ pub fn restore(flags: &Flags) -> Outcome {
     let dir = |name: &str| Path::new(data).join("member").join(name).display().to_string();
     let wal = member.wal.as_ref().map_or_else(|| dir("wal"), |dir| dir.display().to_string());
     let snap = dir("snap");
-    let tell = |message| {
+    let diag = |message| {
         let fields = [("path", path.as_str()), ("wal-dir", &wal), ("data-dir", data), ("snap-dir", &snap)];
         events::info("utl/snapshot.rs", message, &fields.map(|(name, text)| (name, Field::Text(text))));
     };
-    tell("restoring snapshot");
+    diag("restoring snapshot");
     let meter = progress::meter();
     let database = open_checked(path, flags.on("skip-hash-check"), &meter)?;
     events::info("utl/snapshot.rs", "Trimming membership information from the backend...", &[]);
@@ -137,7 +137,7 @@ pub fn restore(flags: &Flags) -> Outcome {
         ];
         events::info("utl/snapshot.rs", "added member", &fields);
     }
-    tell("restored snapshot");
+    diag("restored snapshot");
     Ok(())
 }
 
@@ -192,7 +192,7 @@ fn open_snapshot(path: &str) -> Result<OsFile, Failure> {
     let file = open(path)?;
     SnapDb::refuse_placeholder(&file, path)?;
     if SnapDb::of_file(&file) == SnapDb::Backup {
-        tell!(
+        diag!(
             "Note: {path} is a periodic copy from member/snap/db. It lacks the writes since the member last refreshed it."
         );
     }
@@ -218,7 +218,7 @@ fn open_checked(path: &str, skip_hash: bool, meter: &Meter) -> Result<Database<C
             }
         }
     }
-    let database = Database::open_saying(file, path, &format!("{path}: "))?;
+    let database = Database::open_with_prefix(file, path, &format!("{path}: "))?;
     interchange::check_version(&database, path)?;
     Ok(database)
 }

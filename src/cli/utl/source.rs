@@ -43,13 +43,13 @@ impl Source {
             return Ok(Self::File(Database::open(open(path)?, path)?));
         }
         if !paths.backend.is_dir() {
-            return Ok(Self::File(etcds_database(&paths)?));
+            return Ok(Self::File(etcd_database(&paths)?));
         }
         let member = Stopped::open(&paths)?;
         let tables = if paths.wal.exists() || flags.given("wal-dir") {
             member.committed()?
         } else {
-            tell!("{path} has no WAL, so its latest changes may be missing: specify the WAL with --wal-dir");
+            diag!("{path} has no WAL, so its latest changes may be missing: specify the WAL with --wal-dir");
             member.flushed()
         };
         Ok(Self::Member(tables, Box::new(member)))
@@ -58,7 +58,7 @@ impl Source {
 
 /// Opens `member/snap/db` in an etcd data directory. Returns `Fault::Refused` if the file is missing, or is only
 /// Kontiki's placeholder or periodic copy.
-pub fn etcds_database(paths: &Paths) -> Result<Database<OsFile>, Fault> {
+pub fn etcd_database(paths: &Paths) -> Result<Database<OsFile>, Fault> {
     let database = paths.snap.join("db");
     let name = database.display().to_string();
     if !database.exists() {

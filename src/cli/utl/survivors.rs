@@ -158,7 +158,7 @@ impl Survivor {
                 return Err(Fault::Io { what, source });
             }
             Err(fault) => {
-                tell!("Warning: {path}: {fault}");
+                diag!("Warning: {path}: {fault}");
                 DAMAGED
             }
             Ok(()) if is_marked_for_repair(&OsDisk, paths) => DAMAGED,

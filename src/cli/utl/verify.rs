@@ -5,7 +5,7 @@ use std::{io, path::Path, sync::Arc};
 
 use super::{
     format, member_paths, show,
-    source::{etcds_database, open},
+    source::{etcd_database, open},
     stopped::Stopped,
 };
 use crate::{
@@ -102,7 +102,7 @@ fn tables(opened: Result<Database<OsFile>, Fault>, meter: &Meter) -> Result<Vec<
     let findings = examine(&Arc::new(meter.count(database)));
     drop(step);
     if let Ok(Some(warning)) = warning {
-        tell!("Warning: {warning}.");
+        diag!("Warning: {warning}.");
     }
     Ok(findings)
 }
@@ -110,7 +110,7 @@ fn tables(opened: Result<Database<OsFile>, Fault>, meter: &Meter) -> Result<Vec<
 /// Checks a Kontiki or etcd data directory, and returns the findings for its WAL, snapshot files and backend.
 fn directory(paths: &Paths, meter: &Meter) -> Result<Vec<Finding>, Fault> {
     if !paths.backend.is_dir() {
-        let found = tables(etcds_database(paths), meter)?;
+        let found = tables(etcd_database(paths), meter)?;
         let _step = meter.step("checking the WAL against the database", database_bytes(paths));
         let mut findings = [log_and_snapshots(paths), found].concat();
         // The WAL and the database may each be intact, and still not belong together.

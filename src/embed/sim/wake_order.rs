@@ -62,28 +62,28 @@ impl WakeOrder {
         Ordered { service, order: self.clone() }
     }
 
-    fn relay(&self) -> Arc<Relay> {
+    fn relay(&self) -> Arc<OrderedWaker> {
         let number = self.0.futures.fetch_add(1, Relaxed);
-        Arc::new(Relay { number, task: AtomicWaker::new(), queue: Arc::clone(&self.0) })
+        Arc::new(OrderedWaker { number, task: AtomicWaker::new(), queue: Arc::clone(&self.0) })
     }
 }
 
 /// A waker for one future. Instead of waking the future's task directly, it queues the wake-up under the future's
 /// sequence number, for delivery in a deterministic order.
-struct Relay {
+struct OrderedWaker {
     number: u64,
     task: AtomicWaker,
     queue: Arc<Queue>,
 }
 
-impl Relay {
+impl OrderedWaker {
     fn waker(self: &Arc<Self>, context: &Context<'_>) -> Waker {
         self.task.register(context.waker());
         Arc::clone(self).into()
     }
 }
 
-impl Wake for Relay {
+impl Wake for OrderedWaker {
     fn wake(self: Arc<Self>) {
         if let Some(task) = self.task.take() {
             lock(&self.queue.woken).insert(self.number, task);

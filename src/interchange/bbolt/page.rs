@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::{BRANCH, BUCKET_ELEMENT, ELEMENT, LEAF, MAGIC, PAGE_HEADER, VERSION, fnv1a};
 
 /// The error message that says why a bbolt page is invalid.
-pub(super) type Broken = &'static str;
+pub(super) type PageError = &'static str;
 
 /// Reads a little-endian `u32` at byte offset `at`. The caller must have checked that it lies within `bytes`.
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
@@ -28,7 +28,7 @@ pub(super) struct Header {
 
 impl Header {
     /// Parses a page header from the first [`PAGE_HEADER`] bytes of `bytes`.
-    pub fn read(bytes: &[u8]) -> Result<Self, Broken> {
+    pub fn read(bytes: &[u8]) -> Result<Self, PageError> {
         if bytes.len() < PAGE_HEADER {
             return Err("page is truncated");
         }
@@ -61,7 +61,7 @@ pub(super) struct Row<'p> {
 impl Page {
     /// Parses a leaf or branch page from `bytes`, which include the page header. Fails if an element lies outside the
     /// page.
-    pub fn new(bytes: Bytes) -> Result<Self, Broken> {
+    pub fn new(bytes: Bytes) -> Result<Self, PageError> {
         let Header { kind, count, .. } = Header::read(&bytes)?;
         let leaf = match kind {
             LEAF => true,
@@ -123,7 +123,7 @@ impl Page {
     }
 
     /// Returns the position of the element in this branch page whose subtree would contain `key`.
-    pub fn towards(&self, key: &[u8]) -> usize {
+    pub fn child_position(&self, key: &[u8]) -> usize {
         let at = self.lower_bound(key);
         if at < self.count && self.key(at) == key { at } else { at.saturating_sub(1) }
     }
@@ -143,7 +143,7 @@ impl Meta {
     const BYTES: usize = 64;
 
     /// Parses and validates a bbolt meta page. The error messages are the same as bbolt's.
-    pub fn read(page: &[u8]) -> Result<Self, Broken> {
+    pub fn read(page: &[u8]) -> Result<Self, PageError> {
         let Some(meta) = page.get(PAGE_HEADER..PAGE_HEADER + Self::BYTES) else {
             return Err("invalid database");
         };

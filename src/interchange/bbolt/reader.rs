@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::{
     BUCKET_HEADER, PAGE,
-    page::{Broken, Header, Meta, Page, Row, u64_at},
+    page::{Header, Meta, Page, PageError, Row, u64_at},
 };
 use crate::{
     error::Fault,
@@ -48,12 +48,12 @@ impl<F: DiskFile> Database<F> {
     /// # Errors
     /// [`Fault::Corrupt`] with bbolt's message (`invalid database`) if `file` is not a bbolt database.
     pub fn open(file: F, name: &str) -> Result<Self, Fault> {
-        Self::open_saying(file, name, "")
+        Self::open_with_prefix(file, name, "")
     }
 
     /// Opens a bbolt database like [`Self::open`], but prefixes `intro` to bbolt's error messages, which do not name
     /// the file.
-    pub(crate) fn open_saying(file: F, name: &str, intro: &str) -> Result<Self, Fault> {
+    pub(crate) fn open_with_prefix(file: F, name: &str, intro: &str) -> Result<Self, Fault> {
         let meta = Self::read_meta(&file, name, intro)?;
         let mut database = Self { file, name: name.to_owned(), meta, buckets: BTreeMap::new() };
         database.find_buckets()?;
@@ -234,7 +234,7 @@ impl<F: DiskFile> Database<F> {
         Page::new(bytes.into()).map_err(broken)
     }
 
-    fn broken(&self, place: String, why: Broken) -> Fault {
+    fn broken(&self, place: String, why: PageError) -> Fault {
         Fault::corrupt(format!("{} is corrupt at {place}: {why}", self.name))
     }
 }
@@ -244,7 +244,7 @@ fn bucket_text(name: &[u8]) -> String {
 }
 
 /// Parses an element of the root bucket as a bucket header, and returns the root of that bucket's tree.
-fn bucket(row: &Row<'_>) -> Result<Tree, Broken> {
+fn bucket(row: &Row<'_>) -> Result<Tree, PageError> {
     if !row.bucket || row.value.len() < BUCKET_HEADER {
         return Err("not a bucket");
     }
@@ -286,7 +286,7 @@ impl<F: DiskFile> Leaves<'_, F> {
             if page.leaf {
                 return Ok(page);
             }
-            let at = page.towards(key);
+            let at = page.child_position(key);
             id = page.child(at);
             self.path.push((page, at));
         }

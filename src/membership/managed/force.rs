@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_force_is_withdrawn_beside_a_quorum_or_a_remover() {
+    fn force_is_refused_if_peers_have_a_quorum_or_removed_the_member() {
         // Columns: the running peers, their voters, whether they lead, whether member 1 needs a repair, and the
         // expected objection.
         for (peers, voters, leads, needs_repair, expected) in [
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newer_members_say_what_a_quorum_is() {
+    fn quorum_is_counted_in_the_newer_member_list() {
         let (reports, urls) = (Reports::from([peer(2, &[1, 2, 3], false)]), member(2).peer_urls);
         let of_four = survivor(&[1, 2, 3, 4]);
         assert_eq!(of_four.absences(&reports), [(urls.clone(), NodeId(4))]);
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_not_reached_starts_only_at_its_own_url_and_if_it_may_be_needed() {
+    fn unreachable_member_starts_only_at_its_own_url_and_if_needed() {
         let waits = |at: u64, voters: &[u64], leads, was_called| {
             let reports = [peer(2, voters, leads)].into();
             let contact = Contact { reaches_old_urls: false, reaches_peer: true, was_called };

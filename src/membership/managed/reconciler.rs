@@ -397,7 +397,7 @@ mod tests {
     use crate::membership::managed::fixtures::{member, peer};
 
     #[test]
-    fn a_removal_is_told_from_a_second_cluster() {
+    fn removal_is_distinguished_from_a_second_cluster() {
         let leader = |id, voters: &[u64]| peer(id, voters, true);
         let alone = &Reports::from([leader(3, &[3])]);
         let leaving = &Reports::from([leader(3, &[2])]);

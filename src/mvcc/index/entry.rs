@@ -32,7 +32,7 @@ impl Older {
 /// The older revisions of a key, oldest first. The list is boxed as a whole, so that a key without any pays for one
 /// pointer only.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Past(pub Vec<Older>);
+pub(super) struct PastRevisions(pub Vec<Older>);
 
 /// One key in the key index, with its newest state, its cached value if any, and its older revisions.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub(in crate::mvcc) struct Entry {
     pub(super) main: i64,
     pub(super) version: i64,
     pub(super) lease: i64,
-    pub(super) past: Option<Box<Past>>,
+    pub(super) past: Option<Box<PastRevisions>>,
     pub(super) sub: u32,
     pub(super) tombstone: bool,
     pub(super) size: Size,

@@ -50,7 +50,7 @@ pub(super) struct KeyIndex {
     /// A value that has not been read is cached only while all cached values total at most this many bytes.
     unread_max: usize,
     /// The key at which the next cache eviction sweep resumes, like the hand of the CLOCK algorithm.
-    hand: Box<[u8]>,
+    clock_hand: Box<[u8]>,
     /// The newest revision that readers see.
     pub(super) published: Revision,
     /// The compact revision that readers see; -1 if the store was never compacted.
@@ -73,7 +73,7 @@ impl KeyIndex {
             root: Node::default(),
             held: 0,
             unread_max,
-            hand: Box::default(),
+            clock_hand: Box::default(),
             published: Revision(1),
             compacted: Revision(-1),
             quotas: Quotas::default(),
@@ -189,8 +189,8 @@ impl KeyIndex {
 
     /// Evicts cached values that have not been read since the previous sweep. Stops when the cache holds at most `max`
     /// bytes, or after about `visits` entries. Returns whether it still holds more than `max` bytes.
-    pub(super) fn cool(&mut self, max: usize, visits: usize) -> bool {
-        let Self { root, held, hand, .. } = self;
+    pub(super) fn evict_unread(&mut self, max: usize, visits: usize) -> bool {
+        let Self { root, held, clock_hand, .. } = self;
         let mut visited = 0;
         while *held > max && visited < visits {
             let sweep = |leaf: &mut Vec<Entry>| {
@@ -201,7 +201,7 @@ impl KeyIndex {
                     }
                 }
             };
-            *hand = root.edit_leaf(hand, sweep).unwrap_or_default();
+            *clock_hand = root.edit_leaf(clock_hand, sweep).unwrap_or_default();
         }
         *held > max
     }

@@ -19,7 +19,7 @@ use bytes::{BufMut, BytesMut};
 
 use super::{
     Entry, Head, KeyIndex, Size,
-    entry::{Older, Past},
+    entry::{Older, PastRevisions},
     tree::{Node, loaded_children},
 };
 use crate::{
@@ -48,11 +48,11 @@ impl Entry {
         put_varint(out, older.len() as u64);
         let mut last = 0;
         for old in older {
-            put_place(out, &mut last, *old);
+            put_revision(out, &mut last, *old);
         }
         if with_head {
             put_varint(out, WITH_HEAD);
-            put_place(out, &mut last, self.as_older());
+            put_revision(out, &mut last, self.as_older());
             for number in [self.created, self.version, self.lease] {
                 put_varint(out, number as u64);
             }
@@ -66,7 +66,7 @@ impl Entry {
     }
 }
 
-fn put_place(out: &mut BytesMut, last: &mut i64, place: Older) {
+fn put_revision(out: &mut BytesMut, last: &mut i64, place: Older) {
     put_varint(out, (place.main - *last) as u64);
     put_varint(out, u64::from(place.sub) << 1 | u64::from(place.tombstone));
     *last = place.main;
@@ -74,7 +74,7 @@ fn put_place(out: &mut BytesMut, last: &mut i64, place: Older) {
 
 /// Decodes the next revision of a saved index entry. It must be greater than `last`, the previous (main, sub) revision,
 /// which is then updated.
-fn take_place(buf: &mut &[u8], last: &mut Option<(i64, u32)>) -> Result<Older, Malformed> {
+fn take_revision(buf: &mut &[u8], last: &mut Option<(i64, u32)>) -> Result<Older, Malformed> {
     let (main, _) = last.unwrap_or_default();
     let step = i64::try_from(take_varint(buf)?).map_err(|_| Malformed)?;
     let main = main.checked_add(step).ok_or(Malformed)?;
@@ -131,7 +131,7 @@ where
         }
         let mut older = Vec::with_capacity(count);
         for _ in 0..count {
-            older.push(take_place(buf, &mut last)?);
+            older.push(take_revision(buf, &mut last)?);
         }
         let mut head = match take_varint(buf)? {
             HEADLESS => {
@@ -139,7 +139,7 @@ where
                 (self.details)(Revision(main), sub, tombstone)?
             }
             WITH_HEAD => {
-                let Older { main, sub, tombstone, .. } = take_place(buf, &mut last)?;
+                let Older { main, sub, tombstone, .. } = take_revision(buf, &mut last)?;
                 let [created, version, lease] =
                     [take_varint(buf)? as i64, take_varint(buf)? as i64, take_varint(buf)? as i64];
                 Head {
@@ -162,7 +162,7 @@ where
             return Err(Malformed.into());
         }
         let mut entry = Entry::new(key, head);
-        entry.past = (!older.is_empty()).then(|| Box::new(Past(older)));
+        entry.past = (!older.is_empty()).then(|| Box::new(PastRevisions(older)));
         Ok(entry)
     }
 

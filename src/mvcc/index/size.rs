@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn small_sizes_are_exact_and_large_ones_nearly() {
+    fn small_sizes_are_exact_and_large_ones_within_a_thousandth() {
         assert!((0..=32_768).all(|bytes| Size::of(bytes).bytes() == bytes as u64));
         for bytes in (32_768..=u64::from(u32::MAX)).step_by(65_521).chain([u32::MAX.into()]) {
             let kept = Size::of(bytes as usize).bytes();

@@ -54,7 +54,7 @@ fn a_key_costs_at_most_120_bytes() {
 }
 
 #[test]
-fn leaves_shrink_with_their_keys() {
+fn leaves_merge_when_compaction_removes_their_keys() {
     let mut index = KeyIndex::new(1 << 20);
     for n in 0..1000_i64 {
         let key = format!("{n:04}");
@@ -94,7 +94,7 @@ fn readers_and_deletions_skip_subtrees_without_live_keys() {
 }
 
 #[test]
-fn a_range_ends_where_it_says() {
+fn past_end_handles_single_bounded_and_unbounded_ranges() {
     for (end, past) in [("", [false, true, true]), ("b", [false, true, true]), ("\0", [false; 3])] {
         let range = KeyRange::from_wire("a".into(), end.as_bytes().to_vec().into());
         assert_eq!(["a", "b", "c"].map(|key| past_end(&range, key.as_bytes())), past, "{end:?}");
@@ -102,7 +102,7 @@ fn a_range_ends_where_it_says() {
 }
 
 #[test]
-fn values_that_are_read_stay() {
+fn eviction_keeps_recently_read_values() {
     let mut index = KeyIndex::new(1 << 20);
     for n in 0..100_i64 {
         push(&mut index, format!("{n:04}").as_bytes(), head(n + 2, Some(b"0123456789")));
@@ -111,14 +111,14 @@ fn values_that_are_read_stay() {
     for n in 0..10 {
         index.get(format!("{n:04}").as_bytes()).expect("it was put").touch();
     }
-    while index.cool(10 * TEN, 30) {}
+    while index.evict_unread(10 * TEN, 30) {}
     let kept: Vec<_> = index.from(b"").filter(|entry| entry.bytes().is_some()).map(Entry::key).collect();
     assert_eq!((index.held, kept.len()), (10 * TEN, 10));
     assert_eq!(kept[9], b"0009");
 }
 
 #[test]
-fn values_that_nobody_reads_are_held_up_to_a_limit() {
+fn unread_values_are_cached_only_up_to_a_limit() {
     let mut index = KeyIndex::new(2 * TEN + 5);
     let held = |index: &KeyIndex| -> Vec<String> {
         let held = index.from(b"").filter(|entry| entry.bytes().is_some());
@@ -178,7 +178,7 @@ proptest! {
     /// Compares the index's key counts with a scan, while blocks of keys are created, deleted and compacted so that
     /// nodes on three levels split and merge.
     #[test]
-    fn counts_are_those_of_a_scan(
+    fn key_counts_match_a_full_scan(
         runs in prop::collection::vec((0..6_000_u32, 1..3_000_u32, 0..4_u8, 1..50_u32), 4..12),
         asked in prop::collection::vec((0..9_000_u32, 0..9_000_u32, 0..3_000_i64), 8),
     ) {

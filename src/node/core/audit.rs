@@ -8,7 +8,7 @@ impl<W> Node<W> {
     /// Returns the number of requests that wait for a response, plus the proposals that wait to be passed to Raft.
     pub(crate) fn waiting_requests(&self) -> usize {
         let unproposed = self.unproposed.len() + self.unproposed_changes.len();
-        let others = self.transfers.len() + self.farewells.len() + self.leases.held_renewals();
+        let others = self.transfers.len() + self.held_replies.len() + self.leases.held_renewals();
         self.proposals.len() + self.reads.len() + unproposed + others
     }
 

@@ -26,7 +26,7 @@ pub const CONNECTION_BYTES_MAX: usize = 64 << 20;
 pub(crate) const ALLOWANCE_BYTES: usize = 64 << 10;
 
 /// The maximum number of bytes that one request may take from its connection's private allowance.
-const ALLOWED_BYTES_MAX: Knob<usize> = Knob::new("asker.allowed_bytes_max", ALLOWANCE_BYTES, 1..=256);
+const REQUEST_ALLOWANCE_MAX: Knob<usize> = Knob::new("asker.allowed_bytes_max", ALLOWANCE_BYTES, 1..=256);
 
 /// A kind of resource, measured in bytes, that all client connections compete for.
 #[derive(Clone, Copy, Debug)]
@@ -48,11 +48,11 @@ pub(crate) enum Resource {
 impl Resource {
     /// Returns how many bytes of this resource one request may take from its connection's private allowance. The limit
     /// is lower for writes, so that many connections together can't fill the Raft log.
-    pub(super) fn allowed_at_once(self) -> usize {
+    pub(super) fn request_allowance(self) -> usize {
         match self {
             Self::Renewals => ALLOWANCE_BYTES,
-            Self::Writes => ALLOWED_BYTES_MAX.get() / 8,
-            Self::Uploads | Self::Operations | Self::Plans | Self::Buffers => ALLOWED_BYTES_MAX.get(),
+            Self::Writes => REQUEST_ALLOWANCE_MAX.get() / 8,
+            Self::Uploads | Self::Operations | Self::Plans | Self::Buffers => REQUEST_ALLOWANCE_MAX.get(),
         }
     }
 }
@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_connection_ends_with_its_last_request() {
+    async fn connection_ends_when_its_last_request_slot_is_released() {
         let connection = Connection::default();
         let place = connection.places().acquire().await;
         assert!(connection.ended().now_or_never().is_none());
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_little_goes_on_where_others_have_taken_all() {
+    fn small_holder_is_admitted_when_others_have_reached_the_limit() {
         assert!(fits(100, 100, 1, 100));
         assert!(!fits(101, 101, 1, 100));
         assert!(fits(105, 5, 1, 100));

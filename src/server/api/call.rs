@@ -15,7 +15,7 @@ use super::{
     encode::{Encoder, Split},
     error,
     receive::{Messages, RequestBody, RequestMessage},
-    watch_end::Asked,
+    watch_end::RequestTracker,
 };
 use crate::wire::{RawKeyValue, etcdserverpb as pb, grpc::split_path};
 
@@ -205,7 +205,7 @@ where
 {
     let (body, encoder) = call.open();
     let watcher = WatchClient::over(encoder.client.connection());
-    let asked = Arc::new(Asked::default());
+    let asked = Arc::new(RequestTracker::default());
     let requests = asked.clone().observe(body.messages(&encoder.client));
     let responses = handler(encoder.client.clone(), watcher.clone(), requests);
     responding(

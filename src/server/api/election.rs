@@ -12,10 +12,10 @@ use super::{
     budget::Charged,
     client::{Client, OnLearner},
     convert,
-    encode::PIECE_BYTES,
+    encode::CHUNK_BYTES,
     error,
-    stream_end::cut,
-    wait_queue::{self, Claim, Place},
+    stream_end::closing,
+    wait_queue::{self, Claim, Position},
 };
 use crate::{
     error::Refusal,
@@ -39,7 +39,7 @@ pub(super) async fn campaign(
         lost: Refusal::NotElected,
     };
     let acquired = wait_queue::acquire(&client, claim).await?;
-    let Place { key, created, lease } = acquired.place;
+    let Position { key, created, lease } = acquired.position;
     let leader = Some(pb::LeaderKey { name, key, rev: created.0, lease: lease.0 });
     Ok(pb::CampaignResponse { header: Some(convert::full(acquired.taken)), leader })
 }
@@ -51,11 +51,11 @@ pub(super) async fn proclaim(
     client.admit(OnLearner::Refuse)?;
     let pb::ProclaimRequest { leader, value } = request;
     let proclaimed = async {
-        let mut place = place_of(leader)?;
-        if place.lease == LeaseId(0) {
-            place.lease = wait_queue::new_session(&client).await?;
+        let mut position = position_of(leader)?;
+        if position.lease == LeaseId(0) {
+            position.lease = wait_queue::new_session(&client).await?;
         }
-        match wait_queue::put_at(&client, &place, value).await? {
+        match wait_queue::put_at(&client, &position, value).await? {
             (true, header) => Ok(header),
             (false, _) => Err(Refusal::NotElected),
         }
@@ -77,7 +77,7 @@ pub(super) async fn observe(
     request: pb::LeaderRequest,
 ) -> Result<BoxStream<'static, Result<Charged<pb::LeaderResponse>, Status>>, Status> {
     client.admit(OnLearner::Refuse)?;
-    let leaders = leaders(client.clone(), request.name, cut(&client, None));
+    let leaders = leaders(client.clone(), request.name, closing(&client, None));
     Ok(leaders.map(move |leader| Ok(charge_value(&client, leader?))).boxed())
 }
 
@@ -85,7 +85,7 @@ pub(super) async fn observe(
 /// value share one buffer.
 fn charge_value(client: &Client, mut leader: pb::LeaderResponse) -> Charged<pb::LeaderResponse> {
     let mut charge = client.charge();
-    if let Some(kv) = leader.kv.as_mut().filter(|kv| kv.0.len() > PIECE_BYTES) {
+    if let Some(kv) = leader.kv.as_mut().filter(|kv| kv.0.len() > CHUNK_BYTES) {
         charge.held_elsewhere = kv.0.len();
         kv.0 = client.services().budget.hold(client.connection(), kv.0.clone());
     }
@@ -95,14 +95,14 @@ fn charge_value(client: &Client, mut leader: pb::LeaderResponse) -> Charged<pb::
 pub(super) async fn resign(client: Client, request: pb::ResignRequest) -> Result<pb::ResignResponse, Status> {
     client.admit(OnLearner::Refuse)?;
     let leader = request.leader;
-    let resigned = async { wait_queue::leave(&client, &place_of(leader)?).await };
+    let resigned = async { wait_queue::leave(&client, &position_of(leader)?).await };
     let header = resigned.await.map_err(error::without_code)?;
     Ok(pb::ResignResponse { header: Some(convert::full(header)) })
 }
 
-fn place_of(leader: Option<pb::LeaderKey>) -> Result<Place, Refusal> {
+fn position_of(leader: Option<pb::LeaderKey>) -> Result<Position, Refusal> {
     let pb::LeaderKey { name: _, key, rev, lease } = leader.ok_or(Refusal::LeaderKeyMissing)?;
-    Ok(Place { key, created: Revision(rev), lease: LeaseId(lease) })
+    Ok(Position { key, created: Revision(rev), lease: LeaseId(lease) })
 }
 
 fn leader_response(header: Header, kv: RawKeyValue) -> pb::LeaderResponse {
@@ -110,11 +110,11 @@ fn leader_response(header: Header, kv: RawKeyValue) -> pb::LeaderResponse {
 }
 
 /// Returns the response stream for `Observe`: the election's current leader, each new value that it proclaims, and then
-/// the next leader. The stream runs until the client disconnects, or until `cut` resolves to an error.
+/// the next leader. The stream runs until the client disconnects, or until `closing` resolves to an error.
 fn leaders(
     client: Client,
     name: bytes::Bytes,
-    cut: impl Future<Output = Refusal> + Send + 'static,
+    closing: impl Future<Output = Refusal> + Send + 'static,
 ) -> impl futures_util::Stream<Item = Result<pb::LeaderResponse, Status>> + Send {
     let leaders = try_stream! {
         loop {
@@ -142,11 +142,11 @@ fn leaders(
         }
     };
     async_stream::stream! {
-        let (mut leaders, mut cut) = (pin!(leaders), pin!(cut));
+        let (mut leaders, mut closing) = (pin!(leaders), pin!(closing));
         loop {
             let next = tokio::select! {
                 biased;
-                refusal = &mut cut => Some(Err(refusal.into())),
+                refusal = &mut closing => Some(Err(refusal.into())),
                 next = leaders.next() => next,
             };
             let Some(next) = next else { return };
@@ -167,7 +167,8 @@ async fn elected(client: &Client, name: &[u8]) -> Result<(Header, KeyValue), Ref
         if let Some(leader) = found {
             return Ok((header, leader));
         }
-        let create = Create { no_delete: true, ..Create::of(wait_queue::line(name), header.revision.next()) };
+        let create =
+            Create { no_delete: true, ..Create::of(wait_queue::queue_range(name), header.revision.next()) };
         let mut watch = wait_queue::open(client, create).await?;
         loop {
             let frame = next_frame(&mut watch).await?;

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_over_the_limit_is_refused_in_etcds_words() {
+    fn oversized_message_is_rejected_with_etcds_error_text() {
         let tonic =
             "Error, decoded message length too large: found 2200010 bytes, the limit is: 2097152 bytes";
         let status = from_transport(Status::out_of_range(tonic), 2_097_152);
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn other_statuses_pass() {
+    fn other_statuses_are_not_reworded() {
         let status = from_transport(Status::cancelled("gone"), 1);
         assert_eq!((status.code(), status.message()), (Code::Cancelled, "gone"));
     }

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_reads_only_if_all_of_it_does() {
+    fn transaction_is_read_only_if_both_branches_only_read() {
         let of = |success, failure| kind(&pb::TxnRequest { compare: vec![], success, failure });
         assert_eq!(of(vec![], vec![]), Kind::SerializableRead);
         assert_eq!(of(vec![read(true)], vec![read(true)]), Kind::SerializableRead);

@@ -12,7 +12,7 @@ use super::{
     client::{Client, OnLearner},
     convert, error, quota,
     receive::Messages,
-    stream_end::{Covered, cut},
+    stream_end::{IsRelayed, closing},
     when_woken::WhenWoken,
 };
 use crate::{
@@ -116,31 +116,31 @@ pub(crate) type Renew =
 pub(crate) fn keep_alive_with(
     client: Client,
     requests: Messages<pb::LeaseKeepAliveRequest>,
-    covered: Option<Covered>,
+    covered: Option<IsRelayed>,
     renew: Renew,
 ) -> Result<Messages<pb::LeaseKeepAliveResponse>, Status> {
     client.admit(OnLearner::Refuse)?;
-    let cut = cut(&client, covered);
-    Ok(keep_alives(client, renew, requests, cut).boxed())
+    let closing = closing(&client, covered);
+    Ok(keep_alives(client, renew, requests, closing).boxed())
 }
 
 /// Returns the responses of a keep-alive stream, in request order. Requests that have already arrived are renewed as
-/// one batch. The stream fails when `cut` resolves.
+/// one batch. The stream fails when `closing` resolves.
 fn keep_alives(
     client: Client,
     renew: Renew,
     requests: Messages<pb::LeaseKeepAliveRequest>,
-    cut: impl Future<Output = Refusal> + Send + 'static,
+    closing: impl Future<Output = Refusal> + Send + 'static,
 ) -> impl Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send {
     stream! {
-        let cut = pin!(cut.into_stream());
-        let (mut cut, mut requests) = (WhenWoken::new(cut), WhenWoken::new(requests));
+        let closing = pin!(closing.into_stream());
+        let (mut closing, mut requests) = (WhenWoken::new(closing), WhenWoken::new(requests));
         let mut ids = Vec::new();
         let (member, budget) = (client.member(), &client.services().budget);
         loop {
             let first = tokio::select! {
                 biased;
-                Some(refusal) = cut.next() => Some(Err(refusal.into())),
+                Some(refusal) = closing.next() => Some(Err(refusal.into())),
                 request = requests.next() => request,
             };
             let mut next = first;
@@ -167,7 +167,7 @@ fn keep_alives(
                 // A renewal may wait long for a leader. Failing the stream lets the client try another member.
                 let renewed = tokio::select! {
                     biased;
-                    Some(refusal) = cut.next() => vec![Err(refusal.into())],
+                    Some(refusal) = closing.next() => vec![Err(refusal.into())],
                     renewed = renewing => renewed,
                 };
                 ids.drain(..renewed.len().min(ids.len()));

@@ -29,7 +29,7 @@ pub(super) async fn lock(client: Client, request: pb::LockRequest) -> Result<pb:
     };
     let acquired = wait_queue::acquire(&client, claim).await?;
     let header = Some(convert::full(acquired.found_first));
-    Ok(pb::LockResponse { header, key: acquired.place.key })
+    Ok(pb::LockResponse { header, key: acquired.position.key })
 }
 
 pub(super) async fn unlock(client: Client, request: pb::UnlockRequest) -> Result<pb::UnlockResponse, Status> {

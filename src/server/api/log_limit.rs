@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_limited_by_source_and_in_all() {
+    fn log_lines_are_limited_per_source_and_in_total() {
         let mut window = Window::default();
         let mut admit = |micros, last: u8| window.admit(micros, Some([127, 0, 0, last].into()));
         assert_eq!((0..50).filter(|_| admit(5, 1)).count(), 3);

@@ -16,7 +16,7 @@ use super::{
     budget::Charged,
     client::{Client, OnLearner},
     convert, error,
-    stream_end::cut,
+    stream_end::closing,
     version::{TOO_OLD, Version},
 };
 use crate::{
@@ -128,9 +128,9 @@ pub(super) async fn snapshot(
 ) -> Result<BoxStream<'static, Result<Charged<pb::SnapshotResponse>, Status>>, Status> {
     client.admit(OnLearner::Serve)?;
     client.need(&[Need::Root]).await?;
-    let cut = cut(&client, None);
+    let closing = closing(&client, None);
     let body = client.during(Stage::Read, client.member().snapshot()).await?;
-    Ok(blobs(body).take_until(cut).map(|blob| Ok((blob?, None))).boxed())
+    Ok(blobs(body).take_until(closing).map(|blob| Ok((blob?, None))).boxed())
 }
 
 pub(super) async fn move_leader(
@@ -291,14 +291,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_snapshot_that_breaks_off_says_so() {
+    async fn truncated_snapshot_stream_ends_with_an_error() {
         let sent = sent(40_000, vec![vec![1; 35_000]]).await;
         assert_eq!(sent.len(), 2);
         assert!(sent[1].is_err());
     }
 
     #[test]
-    fn errors_read_as_etcds() {
+    fn status_errors_match_etcds_texts() {
         let alarm = |member, kind| Alarm { member: NodeId(member), kind };
         let status = crate::server::api::Status {
             alarms: vec![alarm(77, AlarmKind::NoSpace), alarm(0, AlarmKind::Corrupt)],

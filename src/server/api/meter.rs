@@ -33,14 +33,14 @@ use crate::{
 /// The admission mode of a gRPC method: whether its requests need one of the connection's concurrency slots, and how
 /// their memory is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Intake {
+pub(crate) enum AdmissionMode {
     /// The request needs one of its connection's concurrency slots, and its handler sees the end of the body only once
     /// it has one. The body is read before the wait, because an unread body would fill the connection's flow-control
     /// window and block other requests.
-    InTurn,
+    Queued,
     /// The request is served without a concurrency slot. It may block on another request from the same connection, as
     /// `Lock` does on `Unlock`, and that request must be able to get through.
-    AtOnce,
+    Exempt,
     /// The request is a stream of messages, and takes no concurrency slot. Only a partly received message counts
     /// against the memory budget.
     Messages,
@@ -51,7 +51,7 @@ pub(crate) enum Intake {
 pub(crate) struct Metered {
     body: Body,
     client: Client,
-    intake: Intake,
+    admission_mode: AdmissionMode,
     counting: Counting,
     messages: Framing,
     /// The memory reservation for the request body, or `None` if the router's caller has already reserved the memory.
@@ -64,7 +64,7 @@ pub(crate) struct Metered {
     /// Body data that was read ahead, such as by [`Metered::whole`]. The next poll returns it first.
     peeked: Option<Frame<Bytes>>,
     ended: bool,
-    place: Place,
+    slot: Slot,
 }
 
 /// The parameters that determine how much memory is reserved for a request message.
@@ -77,22 +77,22 @@ pub(super) struct Counting {
 }
 
 /// The maximum ratio of decompressed size to compressed size that gzip can achieve.
-const UNZIPPED_PARTS_MAX: usize = 1032;
+const GZIP_RATIO_MAX: usize = 1032;
 
 impl Metered {
     pub(super) fn new(
         body: Body,
         client: Client,
-        intake: Intake,
+        admission_mode: AdmissionMode,
         upload: Option<Upload>,
         counting: Counting,
     ) -> Self {
-        let place = if intake == Intake::InTurn { Place::Wanted } else { Place::Settled };
+        let slot = if admission_mode == AdmissionMode::Queued { Slot::Wanted } else { Slot::Settled };
         let (messages, admission, held, peeked) = Default::default();
         Self {
             body,
             client,
-            intake,
+            admission_mode,
             counting,
             messages,
             upload,
@@ -100,14 +100,14 @@ impl Metered {
             held,
             peeked,
             ended: false,
-            place,
+            slot,
         }
     }
 
     /// Returns `frame` to the body's reader, and records its bytes in the request's context.
     fn pass(&self, frame: Option<Frame<Bytes>>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if let Some(data) = frame.as_ref().and_then(Frame::data_ref) {
-            self.client.context().note_received(data, self.intake != Intake::Messages);
+            self.client.context().note_received(data, self.admission_mode != AdmissionMode::Messages);
         }
         Poll::Ready(frame.map(Ok))
     }
@@ -122,14 +122,14 @@ impl Metered {
         let Some((is_zipped, length)) = self.messages.pass(data).last_prefix else { return Ok(()) };
         upload.finish();
         let bytes =
-            if is_zipped && unzips { (length * UNZIPPED_PARTS_MAX).min(message_bytes_max) } else { length };
-        match self.intake {
+            if is_zipped && unzips { (length * GZIP_RATIO_MAX).min(message_bytes_max) } else { length };
+        match self.admission_mode {
             _ if bytes <= UNCOUNTED_BYTES_MAX.get() || length > message_bytes_max => {}
-            Intake::Messages if !self.messages.is_in_message() => {}
+            AdmissionMode::Messages if !self.messages.is_in_message() => {}
             // These requests may hold memory for as long as other clients like, so they use the overflow pool.
-            Intake::AtOnce | Intake::Messages => upload.borrow(bytes)?,
-            Intake::InTurn if upload.try_reserve(bytes) => {}
-            Intake::InTurn => self.admission = Some(Box::pin(upload.wait(bytes))),
+            AdmissionMode::Exempt | AdmissionMode::Messages => upload.borrow(bytes)?,
+            AdmissionMode::Queued if upload.try_reserve(bytes) => {}
+            AdmissionMode::Queued => self.admission = Some(Box::pin(upload.wait(bytes))),
         }
         Ok(())
     }
@@ -142,9 +142,11 @@ impl Metered {
             self.admission = None;
             upload.permit = Some(admitted?);
         }
-        if self.messages.is_in_message() || !self.ended && self.intake != Intake::Messages {
+        if self.messages.is_in_message() || !self.ended && self.admission_mode != AdmissionMode::Messages {
             upload.expect_more();
-        } else if let Some(permit) = upload.finish().filter(|_| self.intake != Intake::Messages) {
+        } else if let Some(permit) =
+            upload.finish().filter(|_| self.admission_mode != AdmissionMode::Messages)
+        {
             self.client.context().hold_memory(permit);
         }
         Poll::Ready(Ok(()))
@@ -214,7 +216,7 @@ impl HttpBody for Metered {
             }
         }
         ready!(this.poll_admission(context))?;
-        ready!(this.place.poll(this.client.context(), context));
+        ready!(this.slot.poll(this.client.context(), context));
         let last = this.held.take();
         this.pass(last)
     }
@@ -225,7 +227,7 @@ impl HttpBody for Metered {
 }
 
 /// The state of a request's wait for one of its connection's concurrency slots.
-enum Place {
+enum Slot {
     /// The request will need a concurrency slot once its whole body has arrived.
     Wanted,
     /// The request is queued for a concurrency slot, behind earlier requests on its connection.
@@ -234,16 +236,16 @@ enum Place {
     Settled,
 }
 
-impl Place {
+impl Slot {
     /// Returns `Ready` once a concurrency slot has been acquired, or none is needed. The slot is stored in the context
     /// `request`.
     fn poll(&mut self, request: &RequestContext, context: &mut Context<'_>) -> Poll<()> {
-        let place = match self {
+        let slot = match self {
             Self::Settled => return Poll::Ready(()),
             Self::Wanted => {
                 let places = request.connection.places();
                 match places.clone().try_acquire_owned() {
-                    Ok(place) => Ok(place),
+                    Ok(slot) => Ok(slot),
                     Err(_) => {
                         Limit::Requests.reached();
                         *self = Self::Waits(Box::pin(places.clone().acquire_owned()));
@@ -254,8 +256,8 @@ impl Place {
             Self::Waits(waits) => ready!(waits.as_mut().poll(context)),
         };
         // The semaphore is never closed; if it were, no request would have to wait.
-        if let Ok(place) = place {
-            request.hold_slot(place);
+        if let Ok(slot) = slot {
+            request.hold_slot(slot);
         }
         *self = Self::Settled;
         Poll::Ready(())

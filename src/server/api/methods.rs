@@ -7,7 +7,7 @@ use super::{
     auth,
     call::{self, Call, Responding},
     cluster, election, error, health, kv, lease, lock, maintenance,
-    meter::Intake,
+    meter::AdmissionMode,
     watch,
 };
 use crate::wire::grpc::split_path;
@@ -20,7 +20,7 @@ pub(crate) struct Method {
     pub path: &'static str,
     /// The call type as gRPC's metrics label it: `unary`, `server_stream` or `bidi_stream`.
     pub streaming: &'static str,
-    pub(super) intake: Intake,
+    pub(super) admission_mode: AdmissionMode,
     pub relaying: Relaying,
     pub runs: Runs,
     /// Runs the method's handler on this member, without relaying.
@@ -106,14 +106,14 @@ pub(crate) enum Runs {
     Task,
 }
 
-/// Builds the method table from rows of the form `Name: adapter(handler), Intake, Relaying, Runs;`, where the adapter
+/// Builds the method table from rows of the form `Name: adapter(handler), AdmissionMode, Relaying, Runs;`, where the adapter
 /// is a function in [`call`].
 macro_rules! methods {
-    ($($service:literal { $($name:ident: $form:ident($handler:path), $intake:ident, $relaying:ident, $runs:ident;)+ })+) => {
+    ($($service:literal { $($name:ident: $form:ident($handler:path), $admission_mode:ident, $relaying:ident, $runs:ident;)+ })+) => {
         &[$($(Method {
             path: concat!("/", $service, "/", stringify!($name)),
             streaming: methods!(@streaming $form),
-            intake: Intake::$intake,
+            admission_mode: AdmissionMode::$admission_mode,
             relaying: Relaying::$relaying,
             runs: Runs::$runs,
             serve: |call| call::$form(call, $handler),
@@ -129,74 +129,74 @@ macro_rules! methods {
 /// come first.
 pub(crate) static METHODS: &[Method] = methods! {
     "etcdserverpb.KV" {
-        Range:                large(kv::range),                         InTurn,   Read,      Inline;
-        Put:                  large(kv::put),                           InTurn,   Write,     Inline;
-        Txn:                  large(kv::txn),                           InTurn,   Write,     Inline;
-        DeleteRange:          large(kv::delete_range),                  InTurn,   Write,     Task;
-        Compact:              unary(kv::compact),                       InTurn,   Compact,   Task;
-        RangeStream:          responses(kv::range_stream),              InTurn,   Read,      Task;
+        Range:                large(kv::range),                         Queued,   Read,      Inline;
+        Put:                  large(kv::put),                           Queued,   Write,     Inline;
+        Txn:                  large(kv::txn),                           Queued,   Write,     Inline;
+        DeleteRange:          large(kv::delete_range),                  Queued,   Write,     Task;
+        Compact:              unary(kv::compact),                       Queued,   Compact,   Task;
+        RangeStream:          responses(kv::range_stream),              Queued,   Read,      Task;
     }
     "etcdserverpb.Watch" {
         Watch:                watches(watch::watch),                    Messages, Watch,     Inline;
     }
     "etcdserverpb.Lease" {
         LeaseKeepAlive:       streams(lease::lease_keep_alive),         Messages, KeepAlive, Inline;
-        LeaseGrant:           unary(lease::lease_grant),                InTurn,   Write,     Task;
-        LeaseRevoke:          unary(lease::lease_revoke),               InTurn,   Write,     Task;
-        LeaseTimeToLive:      whole(lease::lease_time_to_live),         InTurn,   Read,      Task;
-        LeaseLeases:          whole(lease::lease_leases),               InTurn,   Read,      Task;
+        LeaseGrant:           unary(lease::lease_grant),                Queued,   Write,     Task;
+        LeaseRevoke:          unary(lease::lease_revoke),               Queued,   Write,     Task;
+        LeaseTimeToLive:      whole(lease::lease_time_to_live),         Queued,   Read,      Task;
+        LeaseLeases:          whole(lease::lease_leases),               Queued,   Read,      Task;
     }
     "etcdserverpb.Cluster" {
-        MemberAdd:            unary(cluster::member_add),               InTurn,   Change,    Task;
-        MemberRemove:         unary(cluster::member_remove),            InTurn,   Change,    Task;
-        MemberUpdate:         unary(cluster::member_update),            InTurn,   Change,    Task;
-        MemberList:           unary(cluster::member_list),              InTurn,   Read,      Task;
-        MemberPromote:        unary(cluster::member_promote),           InTurn,   Change,    Task;
+        MemberAdd:            unary(cluster::member_add),               Queued,   Change,    Task;
+        MemberRemove:         unary(cluster::member_remove),            Queued,   Change,    Task;
+        MemberUpdate:         unary(cluster::member_update),            Queued,   Change,    Task;
+        MemberList:           unary(cluster::member_list),              Queued,   Read,      Task;
+        MemberPromote:        unary(cluster::member_promote),           Queued,   Change,    Task;
     }
     "etcdserverpb.Maintenance" {
-        Alarm:                unary(maintenance::alarm),                InTurn,   Local,     Task;
-        Status:               unary(maintenance::status),               InTurn,   Status,    Task;
-        Defragment:           unary(maintenance::defragment),           InTurn,   Inspect,   Task;
-        Hash:                 unary(maintenance::hash),                 InTurn,   Local,     Task;
-        HashKV:               unary(maintenance::hash_kv),              InTurn,   Local,     Task;
-        Snapshot:             responses(maintenance::snapshot),         InTurn,   Local,     Task;
-        MoveLeader:           unary(maintenance::move_leader),          InTurn,   Local,     Task;
-        Downgrade:            unary(maintenance::downgrade),            InTurn,   Local,     Task;
+        Alarm:                unary(maintenance::alarm),                Queued,   Local,     Task;
+        Status:               unary(maintenance::status),               Queued,   Status,    Task;
+        Defragment:           unary(maintenance::defragment),           Queued,   Inspect,   Task;
+        Hash:                 unary(maintenance::hash),                 Queued,   Local,     Task;
+        HashKV:               unary(maintenance::hash_kv),              Queued,   Local,     Task;
+        Snapshot:             responses(maintenance::snapshot),         Queued,   Local,     Task;
+        MoveLeader:           unary(maintenance::move_leader),          Queued,   Local,     Task;
+        Downgrade:            unary(maintenance::downgrade),            Queued,   Local,     Task;
     }
     "etcdserverpb.Auth" {
-        AuthEnable:           unary(auth::auth_enable),                 InTurn,   Auth,      Task;
-        AuthDisable:          unary(auth::auth_disable),                InTurn,   Auth,      Task;
-        AuthStatus:           unary(auth::auth_status),                 InTurn,   Auth,      Task;
-        Authenticate:         unary(auth::authenticate),                InTurn,   Login,     Task;
-        UserAdd:              unary(auth::user_add),                    InTurn,   Auth,      Task;
-        UserGet:              unary(auth::user_get),                    InTurn,   Auth,      Task;
-        UserList:             unary(auth::user_list),                   InTurn,   Auth,      Task;
-        UserDelete:           unary(auth::user_delete),                 InTurn,   Auth,      Task;
-        UserChangePassword:   unary(auth::user_change_password),        InTurn,   Auth,      Task;
-        UserGrantRole:        unary(auth::user_grant_role),             InTurn,   Auth,      Task;
-        UserRevokeRole:       unary(auth::user_revoke_role),            InTurn,   Auth,      Task;
-        RoleAdd:              unary(auth::role_add),                    InTurn,   Auth,      Task;
-        RoleGet:              unary(auth::role_get),                    InTurn,   Auth,      Task;
-        RoleList:             unary(auth::role_list),                   InTurn,   Auth,      Task;
-        RoleDelete:           unary(auth::role_delete),                 InTurn,   Auth,      Task;
-        RoleGrantPermission:  unary(auth::role_grant_permission),       InTurn,   Auth,      Task;
-        RoleRevokePermission: unary(auth::role_revoke_permission),      InTurn,   Auth,      Task;
+        AuthEnable:           unary(auth::auth_enable),                 Queued,   Auth,      Task;
+        AuthDisable:          unary(auth::auth_disable),                Queued,   Auth,      Task;
+        AuthStatus:           unary(auth::auth_status),                 Queued,   Auth,      Task;
+        Authenticate:         unary(auth::authenticate),                Queued,   Login,     Task;
+        UserAdd:              unary(auth::user_add),                    Queued,   Auth,      Task;
+        UserGet:              unary(auth::user_get),                    Queued,   Auth,      Task;
+        UserList:             unary(auth::user_list),                   Queued,   Auth,      Task;
+        UserDelete:           unary(auth::user_delete),                 Queued,   Auth,      Task;
+        UserChangePassword:   unary(auth::user_change_password),        Queued,   Auth,      Task;
+        UserGrantRole:        unary(auth::user_grant_role),             Queued,   Auth,      Task;
+        UserRevokeRole:       unary(auth::user_revoke_role),            Queued,   Auth,      Task;
+        RoleAdd:              unary(auth::role_add),                    Queued,   Auth,      Task;
+        RoleGet:              unary(auth::role_get),                    Queued,   Auth,      Task;
+        RoleList:             unary(auth::role_list),                   Queued,   Auth,      Task;
+        RoleDelete:           unary(auth::role_delete),                 Queued,   Auth,      Task;
+        RoleGrantPermission:  unary(auth::role_grant_permission),       Queued,   Auth,      Task;
+        RoleRevokePermission: unary(auth::role_revoke_permission),      Queued,   Auth,      Task;
     }
     "v3lockpb.Lock" {
-        Lock:                 waiting(lock::lock),                      AtOnce,   Queue,     Task;
-        Unlock:               unary(lock::unlock),                      AtOnce,   Change,    Task;
+        Lock:                 waiting(lock::lock),                      Exempt,   Queue,     Task;
+        Unlock:               unary(lock::unlock),                      Exempt,   Change,    Task;
     }
     "v3electionpb.Election" {
-        Campaign:             waiting(election::campaign),              AtOnce,   Queue,     Task;
-        Proclaim:             unary(election::proclaim),                AtOnce,   Change,    Task;
-        Leader:               whole(election::leader),                  AtOnce,   Read,      Task;
-        Observe:              responses(election::observe),             AtOnce,   Observe,   Task;
-        Resign:               unary(election::resign),                  AtOnce,   Change,    Task;
+        Campaign:             waiting(election::campaign),              Exempt,   Queue,     Task;
+        Proclaim:             unary(election::proclaim),                Exempt,   Change,    Task;
+        Leader:               whole(election::leader),                  Exempt,   Read,      Task;
+        Observe:              responses(election::observe),             Exempt,   Observe,   Task;
+        Resign:               unary(election::resign),                  Exempt,   Change,    Task;
     }
     "grpc.health.v1.Health" {
-        Check:                unary(health::check),                     InTurn,   Never,     Task;
-        List:                 unary(health::list),                      InTurn,   Never,     Task;
-        Watch:                responses(health::watch),                 AtOnce,   Never,     Task;
+        Check:                unary(health::check),                     Queued,   Never,     Task;
+        List:                 unary(health::list),                      Queued,   Never,     Task;
+        Watch:                responses(health::watch),                 Exempt,   Never,     Task;
     }
 };
 
@@ -215,7 +215,7 @@ impl Method {
         Self {
             path,
             streaming: "unary",
-            intake: Intake::InTurn,
+            admission_mode: AdmissionMode::Queued,
             relaying,
             runs: Runs::Task,
             serve: call::own,
@@ -254,7 +254,7 @@ mod tests {
     use crate::wire::DESCRIPTORS;
 
     #[test]
-    fn each_method_of_the_protos_has_a_row_of_its_type() {
+    fn every_proto_method_has_a_row_with_its_streaming_type() {
         let mut rows = 0;
         for service in DESCRIPTORS.services() {
             for method in service.methods() {
@@ -266,7 +266,11 @@ mod tests {
                     (true, _) => "bidi_stream",
                 };
                 assert_eq!(row.streaming, streaming, "{path}");
-                assert_eq!(row.intake == Intake::Messages, method.is_client_streaming(), "{path}");
+                assert_eq!(
+                    row.admission_mode == AdmissionMode::Messages,
+                    method.is_client_streaming(),
+                    "{path}"
+                );
                 rows += usize::from(!row.is_own());
             }
         }

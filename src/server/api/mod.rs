@@ -66,10 +66,10 @@ mod when_woken;
 
 pub use asker::*;
 pub use budget::Charge;
-pub(crate) use budget::{Budget, Charged, Pace, Permit, Pool, Remainder, Source, StallTimer};
+pub(crate) use budget::{Budget, Charged, DeferredValues, Pace, Permit, Pool, Source, StallTimer};
 pub use context::CommonName;
 pub(crate) use context::{Progress, Relayed, RequestContext, TokenUser, token};
-pub(crate) use encode::PIECE_BYTES;
+pub(crate) use encode::CHUNK_BYTES;
 pub(crate) use log_limit::LogLimit;
 pub(crate) use member::LocalMember;
 pub use member::{ChargedChunks, MembersReply, SnapshotBody, Work, WriteError};

@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nested_operations_count_and_too_many_are_refused_undecoded() {
+    fn too_many_nested_operations_are_rejected_before_decoding() {
         let expansion = |outer, inner, request_bytes_max| {
             let inner =
                 pb::TxnRequest { failure: vec![pb::RequestOp::default(); inner], ..Default::default() };

@@ -22,10 +22,10 @@ use super::{
     call::{self, Call, OwnServices, Responding},
     client::Client,
     error,
-    meter::{Counting, Intake, Metered},
+    meter::{AdmissionMode, Counting, Metered},
     methods::Method,
     observe::{
-        accounts::{Account, Accounts, Tab},
+        accounts::{Account, Accounts, UsageRecorder},
         spans::{self, Spans},
         stopwatch::Stopwatch,
         usage::RequestUsage,
@@ -118,17 +118,18 @@ impl GrpcRouter {
         let usage = RequestUsage::new(micros, traced.as_ref().map(|traced| traced.trace()).or(trace));
         let client =
             Client::new(self.services.clone(), RequestContext::of(&head, self.connection.clone(), usage));
-        let tab = Some(self.account.open(&head.headers, client.clone()));
+        let recorder = Some(self.account.open(&head.headers, client.clone()));
         let inner = method
             .ok_or_else(|| Method::unknown(uri.path()))
             .and_then(|method| self.dispatch(method, client.clone(), (head, body), memory))
             .unwrap_or_else(call::refuse);
         // Other methods wait for an event, or last as long as the client likes. Kontiki's own services may wait for
         // hung members, and would crowd the interesting requests out of the list of slow ones.
-        let is_timed = method.is_some_and(|method| method.intake == Intake::InTurn && !method.is_own());
+        let is_timed =
+            method.is_some_and(|method| method.admission_mode == AdmissionMode::Queued && !method.is_own());
         let expected = if is_timed { self.services.member.limits().slow_request } else { Duration::MAX };
         let stopwatch = Stopwatch { uri, started: self.services.instant(micros), expected };
-        Answer { inner, client, tab, traced, stopwatch }
+        Answer { inner, client, recorder, traced, stopwatch }
     }
 
     fn dispatch(
@@ -149,7 +150,7 @@ impl GrpcRouter {
             Counting { message_bytes_max: member.limits().message_bytes_max(), unzips: method.is_own() };
         let upload =
             (memory == BodyMemory::Unreserved).then(|| Upload::new(budget.clone(), self.connection.clone()));
-        let metered = Box::new(Metered::new(body, client.clone(), method.intake, upload, counting));
+        let metered = Box::new(Metered::new(body, client.clone(), method.admission_mode, upload, counting));
         let own = self.own.as_ref().filter(|_| method.is_own()).cloned();
         let call = Call { client, head, body: RequestBody { metered, is_compressed }, own };
         Ok(match &self.interceptor {
@@ -194,7 +195,7 @@ pub struct Answer {
     inner: Responding,
     client: Client,
     /// The request's handle for usage accounting, or `None` once the request has been added to the usage statistics.
-    tab: Option<Tab>,
+    recorder: Option<UsageRecorder>,
     traced: Option<Box<spans::Request>>,
     stopwatch: Stopwatch,
 }
@@ -229,7 +230,7 @@ impl Future for Answer {
             }
         }
         Poll::Ready(Ok(match uncounted {
-            Some(tab) => response.map(|body| tab.count(body)),
+            Some(recorder) => response.map(|body| recorder.count(body)),
             None => response,
         }))
     }
@@ -237,7 +238,7 @@ impl Future for Answer {
 
 impl Drop for Answer {
     fn drop(&mut self) {
-        if self.tab.is_some() {
+        if self.recorder.is_some() {
             // Drop the call first, because the relay's drop guard inspects the context that `settle` releases.
             self.inner = Box::pin(std::future::pending());
             self.settle(Code::Cancelled, None);
@@ -248,10 +249,10 @@ impl Drop for Answer {
 impl Answer {
     /// Finishes the request: stops its timer, releases its memory and slot, and adds it to the usage statistics.
     /// Returns the accounting handle if the response's bytes still have to be counted.
-    fn settle(&mut self, code: Code, response: Option<&mut Body>) -> Option<Tab> {
-        let (tab, ended) = (self.tab.take()?, self.client.services().now());
-        self.stopwatch.responded(&tab, ended, code, response);
+    fn settle(&mut self, code: Code, response: Option<&mut Body>) -> Option<UsageRecorder> {
+        let (recorder, ended) = (self.recorder.take()?, self.client.services().now());
+        self.stopwatch.responded(&recorder, ended, code, response);
         self.client.context().release();
-        tab.answered(ended, code)
+        recorder.answered(ended, code)
     }
 }

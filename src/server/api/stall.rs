@@ -33,7 +33,10 @@ pub(crate) fn watch_for_stall(budget: &Budget, pace: &Arc<Pace>, pool: &Arc<Pool
             let blocks_buffers = stalled.is_frozen()
                 && buffered > LARGE_VALUE_BYTES
                 && buffers.keeps_waiting(&pace.connection, buffered);
-            if blocks_buffers || stalled.is_over(held, pool.capacity()) || stalled.idle_millis() >= IDLE_MS {
+            if blocks_buffers
+                || stalled.has_timed_out(held, pool.capacity())
+                || stalled.idle_millis() >= IDLE_MS
+            {
                 return pace.connection.evict(held + buffered);
             }
         }

@@ -8,11 +8,14 @@ use crate::error::Refusal;
 
 /// A callback that returns whether the relay is currently serving a stream through another member. If so, the stream
 /// stays open even though this member has no leader.
-pub(crate) type Covered = Box<dyn Fn() -> bool + Send + Sync>;
+pub(crate) type IsRelayed = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// Waits until a stream must be closed, and returns the reason: the member has stopped or was removed, or the client
 /// requires a leader and there has been none for too long.
-pub(super) fn cut(client: &Client, covered: Option<Covered>) -> impl Future<Output = Refusal> + Send + use<> {
+pub(super) fn closing(
+    client: &Client,
+    covered: Option<IsRelayed>,
+) -> impl Future<Output = Refusal> + Send + use<> {
     let (member, wants_leader) = (Arc::clone(&client.services().member), client.context().wants_leader);
     async move {
         let mut leader = member.leader().clone();

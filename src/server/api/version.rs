@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn takes_two_or_three_numbers() {
+    fn version_parses_with_two_or_three_components() {
         for text in ["3.4", "3.4.0", "3.4.27", "3.4.0-rc.1"] {
             assert_eq!(Version::of_target(text).map(|v| v.to_string()).as_deref(), Some("3.4.0"), "{text}");
         }
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_downgrade_lowers_the_version_and_then_waits_for_the_members_of_etcd() {
+    fn downgrade_lowers_cluster_version_then_waits_for_etcd_members() {
         let v = |minor| Version { major: 3, minor };
         for (cluster, target, etcd, step) in [
             (7, None, vec![Some(7)], Step::Wait),
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn goes_down_by_one_minor() {
+    fn downgrade_target_is_the_previous_minor_version() {
         let down = Version::of_target("3.5.0").and_then(Version::one_minor_down);
         assert_eq!(down, Version::of_target("3.4"));
         assert_eq!(Version::of_target("4.0").and_then(Version::one_minor_down), None);

@@ -69,7 +69,7 @@ const GIVE_UP_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// A position in the queue for a lock or an election, represented by a key under that name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Position {
     pub key: Bytes,
     /// The create revision of the queue key. The key with the lowest one is first in the queue.
     pub created: Revision,
@@ -80,7 +80,7 @@ pub(super) struct Place {
 /// The result of a successful wait for a lock or an election: the caller's queue position, which is now first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Acquired {
-    pub place: Place,
+    pub position: Position,
     /// The response header of the transaction that put the caller's key into the queue, or found it there.
     pub taken: Header,
     /// The response header of the request that found the caller's key to be first in the queue.
@@ -88,7 +88,7 @@ pub(super) struct Acquired {
 }
 
 /// Returns the key range of the queue for the lock or election `name`: all keys that start with `name/`.
-pub(super) fn line(name: &[u8]) -> KeyRange {
+pub(super) fn queue_range(name: &[u8]) -> KeyRange {
     // '0' is the character after '/'.
     let with = |last: u8| [name, &[last]].concat().into();
     KeyRange { start: with(b'/'), end: RangeEnd::Before(with(b'0')) }
@@ -103,19 +103,19 @@ pub(crate) fn key_of(name: &[u8], lease: LeaseId) -> Bytes {
 
 /// Builds a range request for the oldest key in a queue, or the newest if `order` is descending. Unless `made_max` is
 /// 0, keys created after that revision are ignored.
-fn one_of(line: KeyRange, order: SortOrder, made_max: Revision) -> RangeRequest {
+fn end_of_queue(queue_range: KeyRange, order: SortOrder, made_max: Revision) -> RangeRequest {
     RangeRequest {
         limit: 1,
         sort_order: order,
         sort_target: SortTarget::Create,
         max_create_revision: made_max,
-        ..RangeRequest::of(line)
+        ..RangeRequest::of(queue_range)
     }
 }
 
 /// Builds a range request for the oldest key in the queue of the lock or election `name`.
 fn oldest(name: &[u8]) -> RangeRequest {
-    one_of(line(name), SortOrder::Ascend, Revision(0))
+    end_of_queue(queue_range(name), SortOrder::Ascend, Revision(0))
 }
 
 /// Runs a linearizable read. Returns the first key-value found, and a header with the revision of the read.
@@ -200,28 +200,32 @@ async fn propose_txn_as(
 
 /// Sets the value of the key at a queue position. The returned flag is `false` if that key has been deleted or
 /// recreated since.
-pub(super) async fn put_at(client: &Client, place: &Place, value: Bytes) -> Result<(bool, Header), Refusal> {
-    if place.key.is_empty() {
+pub(super) async fn put_at(
+    client: &Client,
+    position: &Position,
+    value: Bytes,
+) -> Result<(bool, Header), Refusal> {
+    if position.key.is_empty() {
         return Err(Refusal::EmptyKey);
     }
-    let put = PutRequest { key: place.key.clone(), value, lease: place.lease, ..PutRequest::default() };
+    let put = PutRequest { key: position.key.clone(), value, lease: position.lease, ..PutRequest::default() };
     quota::check(client.member(), quota::put(&put.key, &put.value)).await?;
-    let txn = guarded(&place.key, place.created, vec![Op::Put(put)], Vec::new());
+    let txn = guarded(&position.key, position.created, vec![Op::Put(put)], Vec::new());
     let (done, header) = propose_txn(client, txn).await?;
     Ok((done.succeeded, header))
 }
 
 /// Leaves the queue of a lock or an election by deleting the position's key, if it still exists.
-pub(super) async fn leave(client: &Client, place: &Place) -> Result<Header, Refusal> {
-    if place.key.is_empty() {
+pub(super) async fn leave(client: &Client, position: &Position) -> Result<Header, Refusal> {
+    if position.key.is_empty() {
         return Err(Refusal::EmptyKey);
     }
-    Ok(propose_txn(client, deletion(place)).await?.1)
+    Ok(propose_txn(client, deletion(position)).await?.1)
 }
 
-fn deletion(place: &Place) -> TxnRequest {
-    let delete = DeleteRequest { range: KeyRange::single(place.key.clone()), prev_kv: false };
-    guarded(&place.key, place.created, vec![Op::Delete(delete)], Vec::new())
+fn deletion(position: &Position) -> TxnRequest {
+    let delete = DeleteRequest { range: KeyRange::single(position.key.clone()), prev_kv: false };
+    guarded(&position.key, position.created, vec![Op::Delete(delete)], Vec::new())
 }
 
 /// A client's request to join the queue for a lock or an election.
@@ -247,23 +251,23 @@ pub(super) async fn acquire(client: &Client, claim: Claim) -> Result<Acquired, S
     let ((answer, acquired), waiting) = (oneshot::channel(), Arc::new(()));
     client.context().work_for(Some(Arc::downgrade(&waiting)));
     // A separate task does the work, so that it can clean up whenever the client cancels.
-    client.member().spawn(Box::pin(attend(client.clone(), claim, answer)));
+    client.member().spawn(Box::pin(run_call(client.clone(), claim, answer)));
     acquired.await.map_err(|_| without_code(Refusal::Stopped))?
 }
 
 /// The channel on which a lock or election call's result is sent to its handler. It is closed once the client has
 /// cancelled the call.
-type Answer = oneshot::Sender<Result<Acquired, Status>>;
+type ResultSender = oneshot::Sender<Result<Acquired, Status>>;
 
-async fn attend(client: Client, claim: Claim, mut answer: Answer) {
+async fn run_call(client: Client, claim: Claim, mut answer: ResultSender) {
     let client = &client;
     let mut waiter = match join(client, &claim, &answer).await {
         Ok(waiter) => waiter,
         Err(refusal) => return drop(answer.send(Err(client.explain(without_code(refusal))))),
     };
-    let (own_lease, lease) = (claim.lease == LeaseId(0), waiter.place.lease);
+    let (own_lease, lease) = (claim.lease == LeaseId(0), waiter.position.lease);
     if !own_lease {
-        client.context().note_queued(waiter.place.created);
+        client.context().note_queued(waiter.position.created);
     }
     let kept = async {
         if own_lease { keep_session(client.member(), lease).await } else { std::future::pending().await }
@@ -275,7 +279,7 @@ async fn attend(client: Client, claim: Claim, mut answer: Answer) {
     };
     let mut left = match outcome {
         Ok(found_first) => {
-            let acquired = Acquired { place: waiter.place.clone(), taken: waiter.taken, found_first };
+            let acquired = Acquired { position: waiter.position.clone(), taken: waiter.taken, found_first };
             if answer.send(Ok(acquired)).is_ok() {
                 return;
             }
@@ -357,7 +361,7 @@ fn step(own: Write, last: Option<Write>, first: bool) -> Option<Step> {
 struct Waiter<'a> {
     client: &'a Client,
     claim: &'a Claim,
-    place: Place,
+    position: Position,
     /// The response header of the transaction that put this call's key into the queue, or found it there.
     taken: Header,
     /// This call's latest put of the queue key, or the key's creation if the call did not have to claim the key.
@@ -368,7 +372,11 @@ struct Waiter<'a> {
 }
 
 /// Adds the call's key to the queue or, if its lease already has a key there, claims that key.
-async fn join<'a>(client: &'a Client, claim: &'a Claim, answer: &Answer) -> Result<Waiter<'a>, Refusal> {
+async fn join<'a>(
+    client: &'a Client,
+    claim: &'a Claim,
+    answer: &ResultSender,
+) -> Result<Waiter<'a>, Refusal> {
     client.outlive_token().await?;
     let lease = if claim.lease == LeaseId(0) { new_session(client).await? } else { claim.lease };
     let key = key_of(&claim.name, lease);
@@ -387,9 +395,9 @@ async fn join<'a>(client: &'a Client, claim: &'a Claim, answer: &Answer) -> Resu
         let existing = found(mine)?;
         let created = existing.as_ref().map_or(done.revision, |kv| kv.created);
         let first = found(head)?.is_some_and(|kv| kv.created == created).then_some(taken);
-        let (place, own) =
-            (Place { key: key.clone(), created, lease }, Write { revision: created, version: 1 });
-        let mut waiter = Waiter { client, claim, place, taken, own, first };
+        let (position, own) =
+            (Position { key: key.clone(), created, lease }, Write { revision: created, version: 1 });
+        let mut waiter = Waiter { client, claim, position, taken, own, first };
         let Some(existing) = existing else { return Ok(waiter) };
         let overwrite = claim.overwrite && existing.value != claim.value;
         if first.is_some() && !overwrite && waiter.was_created_first().await {
@@ -412,8 +420,8 @@ impl Waiter<'_> {
     /// Returns whether this call's key was first in the queue when it was created. Returns `false` if that can't be
     /// determined, such as after a compaction.
     async fn was_created_first(&self) -> bool {
-        let then = RangeRequest { revision: self.place.created, ..oldest(&self.claim.name) };
-        matches!(read_one(self.client, &then).await, Ok((Some(kv), _)) if kv.created == self.place.created)
+        let then = RangeRequest { revision: self.position.created, ..oldest(&self.claim.name) };
+        matches!(read_one(self.client, &then).await, Ok((Some(kv), _)) if kv.created == self.position.created)
     }
 
     /// Applies `put` to the queue key, provided that `last` is still the key's latest put. Returns `false` if it is
@@ -421,19 +429,19 @@ impl Waiter<'_> {
     async fn put(&mut self, put: PutRequest, last: Write) -> Result<bool, Refusal> {
         let ops = vec![Op::Put(put), Op::Range(oldest(&self.claim.name))];
         let (done, header) =
-            propose_txn(self.client, if_unchanged(&self.place.key, last.revision, ops)).await?;
+            propose_txn(self.client, if_unchanged(&self.position.key, last.revision, ops)).await?;
         let [_, head] = &done.responses[..] else { return Ok(false) };
-        self.first = found(head)?.is_some_and(|kv| kv.created == self.place.created).then_some(header);
+        self.first = found(head)?.is_some_and(|kv| kv.created == self.position.created).then_some(header);
         self.own = Write { revision: done.revision, version: last.version + 1 };
         Ok(true)
     }
 
     /// Waits until no older key remains in the queue. Returns the header of the request that found this call's key to
     /// be first.
-    async fn wait(&mut self, answer: &mut Answer) -> Result<Header, Refusal> {
+    async fn wait(&mut self, answer: &mut ResultSender) -> Result<Header, Refusal> {
         // Claiming an already claimed key takes two puts, since only an even version is a claim.
         if self.first.is_none() && self.own.is_release() {
-            self.put(unchanged(&self.place.key), self.own).await?;
+            self.put(unchanged(&self.position.key), self.own).await?;
         }
         loop {
             if let Some(header) = self.first {
@@ -447,7 +455,7 @@ impl Waiter<'_> {
             };
             match step {
                 Step::Acquire => return Ok(header),
-                Step::Claim(last) => self.put(unchanged(&self.place.key), last).await?,
+                Step::Claim(last) => self.put(unchanged(&self.position.key), last).await?,
                 Step::Fail => return Err(self.claim.lost),
             };
         }
@@ -456,15 +464,16 @@ impl Waiter<'_> {
     /// Watches the queue until this call can acquire the name, must claim its key, or must fail. Returns that step, and
     /// the header of the read that determined it.
     async fn next_step(&self) -> Result<(Step, Header), Refusal> {
-        let Self { client, claim, place, .. } = self;
-        let before = one_of(line(&claim.name), SortOrder::Descend, Revision(place.created.0 - 1));
-        let key = KeyRange::single(place.key.clone());
+        let Self { client, claim, position, .. } = self;
+        let before =
+            end_of_queue(queue_range(&claim.name), SortOrder::Descend, Revision(position.created.0 - 1));
+        let key = KeyRange::single(position.key.clone());
         loop {
             let (ahead, seen) = read_one(client, &RangeRequest { keys_only: true, ..before.clone() }).await?;
             // The lease may have expired in the meantime, which deletes the key.
             let (mine, header) =
                 read_one(client, &RangeRequest { keys_only: true, ..RangeRequest::of(key.clone()) }).await?;
-            let last = mine.filter(|kv| kv.created == place.created).as_ref().map(Write::of);
+            let last = mine.filter(|kv| kv.created == position.created).as_ref().map(Write::of);
             if let Some(step) = step(self.own, last, ahead.is_none()) {
                 return Ok((step, header));
             }
@@ -473,7 +482,7 @@ impl Waiter<'_> {
                 Create { no_put: true, ..Create::of(KeyRange::single(ahead.key), seen.revision.next()) };
             let written = Create { no_delete: true, ..Create::of(key.clone(), header.revision.next()) };
             let watch = open(client, deleted).await?;
-            watch.ask(WatchRequest::Create(written)).await;
+            watch.submit(WatchRequest::Create(written)).await;
             any_event(watch).await?;
         }
     }
@@ -484,12 +493,12 @@ impl Waiter<'_> {
         self.client.context().work_for(None);
         // A lease that the server granted for this call is shared with no other call.
         if self.claim.lease == LeaseId(0) {
-            return self.clean_up(deletion(&self.place)).await.map(drop);
+            return self.clean_up(deletion(&self.position)).await.map(drop);
         }
         if self.first.is_some() {
             return Ok(());
         }
-        let key = self.place.key.clone();
+        let key = self.position.key.clone();
         if self.own.is_claim() {
             let release = vec![Op::Put(unchanged(&key)), Op::Range(oldest(&self.claim.name))];
             let done = self.clean_up(if_unchanged(&key, self.own.revision, release)).await?;
@@ -548,7 +557,7 @@ async fn any_event(mut watch: WatchStream) -> Result<(), Refusal> {
 pub(super) async fn open(client: &Client, create: Create) -> Result<WatchStream, Refusal> {
     let watch = client.member().open_watch(Default::default()).await?;
     client.authorize_watch(&watch, &create.range).await?;
-    watch.ask(WatchRequest::Create(create)).await;
+    watch.submit(WatchRequest::Create(create)).await;
     Ok(watch)
 }
 
@@ -557,18 +566,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_named_as_go_prints_them() {
+    fn queue_key_has_the_lease_id_in_gos_hex_format() {
         assert_eq!(key_of(b"lock", LeaseId(100)), "lock/64");
         assert_eq!(key_of(b"", LeaseId(-7)), "/-7");
         assert_eq!(key_of(b"m", LeaseId(i64::MIN)), "m/-8000000000000000");
     }
 
     #[test]
-    fn a_line_holds_the_keys_under_its_name_alone() {
-        let line = line(b"a");
+    fn queue_range_contains_only_keys_under_its_name() {
+        let queue_range = queue_range(b"a");
         let held: Vec<&str> = ["a", "a.", "a/", "a/1", "a/zz/1", "a0", "ab/1"]
             .into_iter()
-            .filter(|k| line.contains(k.as_bytes()))
+            .filter(|k| queue_range.contains(k.as_bytes()))
             .collect();
         assert_eq!(held, ["a/", "a/1", "a/zz/1"]);
     }

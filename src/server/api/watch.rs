@@ -16,7 +16,7 @@ use super::{
     encode::unread_bytes,
     error,
     receive::Messages,
-    stream_end::{Covered, cut},
+    stream_end::{IsRelayed, closing},
 };
 use crate::{
     error::Refusal,
@@ -43,12 +43,12 @@ pub(crate) async fn watch_with(
     client: Client,
     watcher: Arc<WatchClient>,
     requests: Messages<pb::WatchRequest>,
-    covered: Option<Covered>,
+    covered: Option<IsRelayed>,
 ) -> Result<Messages<Charged<pb::WatchResponse>>, Status> {
     client.admit(OnLearner::Refuse)?;
-    let cut = cut(&client, covered);
+    let closing = closing(&client, covered);
     let watches = client.member().open_watch(watcher).await?;
-    Ok(serve(client, watches, requests, cut).boxed())
+    Ok(serve(client, watches, requests, closing).boxed())
 }
 
 /// Prepares a watch response for encoding. If any event has a placeholder for its previous key-value, attaches the
@@ -85,15 +85,15 @@ fn work_of(frame: &Frame) -> Work {
 }
 
 /// Runs a watch stream: passes the client's `requests` to the watch hub, and yields the hub's responses. It runs until
-/// the returned stream is dropped or fails, such as when `cut` resolves.
+/// the returned stream is dropped or fails, such as when `closing` resolves.
 fn serve(
     client: Client,
     mut watches: WatchStream,
     mut requests: Messages<pb::WatchRequest>,
-    cut: impl Future<Output = Refusal> + Send + 'static,
+    closing: impl Future<Output = Refusal> + Send + 'static,
 ) -> impl Stream<Item = Result<Charged<pb::WatchResponse>, Status>> + Send {
     stream! {
-        let mut cut = pin!(cut);
+        let mut closing = pin!(closing);
         let mut frames = Vec::new();
         let member = client.member();
         // A client that has closed its side of the stream still receives events, as with etcd.
@@ -108,7 +108,7 @@ fn serve(
             };
             let step = tokio::select! {
                 biased;
-                refusal = &mut cut => Step::Cut(refusal),
+                refusal = &mut closing => Step::Cut(refusal),
                 asked = asked, if asks => asked,
                 count = watches.frames.recv_many(&mut frames, FRAMES_MAX.get()) => Step::Frames(count),
             };

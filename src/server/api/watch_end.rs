@@ -25,14 +25,14 @@ use crate::{
 /// Tracks the requests on one watch stream, to detect when the client can expect no more responses. The requests are
 /// read only while the responses are being polled.
 #[derive(Default)]
-pub(super) struct Asked {
+pub(super) struct RequestTracker {
     creations: AtomicUsize,
     /// Whether the client's latest request was a progress request that has not had its response yet.
     awaits_progress: AtomicBool,
     is_closed: AtomicBool,
 }
 
-impl Asked {
+impl RequestTracker {
     pub fn observe(self: Arc<Self>, mut requests: Messages<pb::WatchRequest>) -> Messages<pb::WatchRequest> {
         let next = stream::poll_fn(move |context| {
             let next = requests.poll_next_unpin(context);

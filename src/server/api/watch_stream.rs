@@ -110,7 +110,7 @@ impl WatchStream {
     }
 
     /// Sends a request to the watch hub, first waiting if this stream already has too many requests queued.
-    pub(super) async fn ask(&self, request: WatchRequest) {
+    pub(super) async fn submit(&self, request: WatchRequest) {
         // The semaphore is never closed; if it were, the request would be dropped.
         if let Ok(taken) = self.requests.clone().acquire_owned().await {
             self.send(WatchInput::Asked { stream: self.id, request, taken });

@@ -14,12 +14,12 @@ impl Feed {
         let (feed, shown) = (Arc::downgrade(self), metrics.add_backup());
         metrics.on_scrape(move || {
             let Some(feed) = feed.upgrade() else { return };
-            let known = *feed.known();
+            let summary = *feed.summary();
             shown.age.set(gauge(feed.age(clock.now()) / 1000));
-            shown.last_success.set(gauge(known.complete_at.0 / 1000));
-            shown.last_snapshot.set(gauge(known.snapshot_at().0 / 1000));
-            shown.revision.set(known.revision.0);
-            shown.uploader.set(known.uploads.into());
+            shown.last_success.set(gauge(summary.complete_at.0 / 1000));
+            shown.last_snapshot.set(gauge(summary.snapshot_at().0 / 1000));
+            shown.revision.set(summary.revision.0);
+            shown.uploader.set(summary.uploads.into());
             shown.backlog.set(gauge(feed.backlog_bytes() as u64));
             catch_up(&shown.uploaded, feed.uploaded_bytes.get());
             catch_up(&shown.failures, feed.failures.get());

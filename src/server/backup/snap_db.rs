@@ -24,7 +24,7 @@ use std::{
 use bytes::Bytes;
 use rustix::time::{ClockId, clock_gettime};
 
-use self::pace::{Facts, Step};
+use self::pace::{PaceInputs, Step};
 use crate::{
     error::Fault,
     go,
@@ -39,7 +39,7 @@ use crate::{
     },
     storage::{
         Backend as _, Disk as _, OpenMode, Paths, Sha256, SnapDb, StagedFile,
-        snapshot_body::{self, ROOM_MIN},
+        snapshot_body::{self, FREE_BYTES_MIN},
     },
     table::OneMoment,
     types::{Index, NodeId},
@@ -63,7 +63,7 @@ const LAST_BACKUP_MAX: Duration = Duration::from_secs(5);
 
 /// The number of bytes of the backup that are written and synced at a time. A sync of the WAL may have to wait for one
 /// such chunk.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// When `member/snap/db` is refreshed, as selected by `--snap-db-interval`: paced by its cost, at a fixed interval, or
 /// never.
@@ -229,7 +229,7 @@ impl<R: Runtime> DbFile<R> {
         {
             return Ok(Refresh::NotReady);
         }
-        if handle.is_accused() {
+        if handle.has_corrupt_alarm() {
             return Err(Fault::Refused("the alarm CORRUPT is raised for this member".into()));
         }
         let is_fixed = matches!(self.mode, Mode::Every(_));
@@ -251,9 +251,9 @@ impl<R: Runtime> DbFile<R> {
             ))),
             (_, Mode::PlaceholderOnly) => self.discard("--snap-db-interval is 0"),
             (Some(saved), Mode::Every(_)) if saved == index => Ok(Refresh::Current),
-            (_, Mode::Every(_)) => self.write(Plan::of_store(view, state.store())?, ROOM_MIN, sleep),
+            (_, Mode::Every(_)) => self.write(Plan::of_store(view, state.store())?, FREE_BYTES_MIN, sleep),
             (_, Mode::Paced) => {
-                let facts = Facts {
+                let facts = PaceInputs {
                     store_bytes: state.tables().size_in_use()?,
                     backup_bytes: saved.and_then(|_| self.path.metadata().ok()).map(|file| file.len()),
                     free_bytes: self.disk.room(&self.paths.snap).map_err(|error| self.fault(error))?,
@@ -267,7 +267,12 @@ impl<R: Runtime> DbFile<R> {
         }
     }
 
-    fn refresh_paced(&mut self, facts: Facts, view: impl OneMoment, sleep: Sleep) -> Result<Refresh, Fault> {
+    fn refresh_paced(
+        &mut self,
+        facts: PaceInputs,
+        view: impl OneMoment,
+        sleep: Sleep,
+    ) -> Result<Refresh, Fault> {
         match facts.step() {
             Step::Keep if facts.is_current => Ok(Refresh::Current),
             Step::Keep => Ok(Refresh::Skipped),
@@ -324,10 +329,10 @@ impl<R: Runtime> DbFile<R> {
         let (bytes, writer) = (sweep.bytes(), rand::random::<u32>().into());
         let mut file = StagedFile::create(self.disk.clone(), dir, SnapDb::NAME, writer).map_err(fault)?;
         let mut hash = Sha256::new();
-        let mut opening = Vec::from(sweep.next_piece(PIECE_BYTES)?.unwrap_or_default());
+        let mut opening = Vec::from(sweep.next_piece(CHUNK_BYTES)?.unwrap_or_default());
         SnapDb::mark(&mut opening);
         let (mut next, mut left) = (Some(Bytes::from(opening)), bytes);
-        while let Some(piece) = next {
+        while let Some(chunk) = next {
             if !sleep(Duration::ZERO) || self.member.upgrade().is_none() {
                 return Ok(Refresh::Stopped);
             }
@@ -338,13 +343,13 @@ impl<R: Runtime> DbFile<R> {
                     "not enough disk space: {room} are free, the backup takes {left} more, and {reserve} are kept for the member"
                 )));
             }
-            hash.update(&piece);
-            file.write(&piece).map_err(fault)?;
-            if piece.len() >= PIECE_BYTES {
+            hash.update(&chunk);
+            file.write(&chunk).map_err(fault)?;
+            if chunk.len() >= CHUNK_BYTES {
                 file.sync().map_err(fault)?;
             }
-            left = left.saturating_sub(piece.len() as u64);
-            next = sweep.next_piece(PIECE_BYTES)?;
+            left = left.saturating_sub(chunk.len() as u64);
+            next = sweep.next_piece(CHUNK_BYTES)?;
         }
         file.write(&hash.finalize()).and_then(|()| file.sync()).map_err(fault)?;
         self.move_etcds_aside().and_then(|()| file.keep()).map_err(fault)?;

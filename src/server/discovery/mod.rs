@@ -21,10 +21,10 @@ mod v3;
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
-use names::{Own, Peer};
+use names::{OwnUrl, Peer};
 pub(crate) use observer::peer_urls;
 use registry::RegistryError;
-use service::{Denial, join};
+use service::{JoinError, join};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -45,7 +45,7 @@ use crate::{
 
 /// How long to retry the DNS lookup of a host in `--initial-cluster`, as in etcd. A pod may start before its name
 /// resolves.
-const LOOKUP_MAX: Duration = Duration::from_secs(30);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 const LOOKUP_PAUSE: Duration = Duration::from_secs(1);
 
 /// Runs the discovery that `config` asks for, if any, and stores the initial members in `config`. It may also change
@@ -54,11 +54,13 @@ const LOOKUP_PAUSE: Duration = Duration::from_secs(1);
 /// `again` means that this member had started to bootstrap the cluster before and was interrupted, so it may already be
 /// registered.
 pub async fn find_members(config: &mut Config, again: bool) -> Result<(), Fault> {
-    discover(config, again).await.map_err(|(Undiscovered::Full(fault) | Undiscovered::Failed(fault))| fault)
+    discover(config, again)
+        .await
+        .map_err(|(DiscoveryFailure::Full(fault) | DiscoveryFailure::Failed(fault))| fault)
 }
 
 /// Why discovery could not determine the initial members of a new cluster.
-pub(crate) enum Undiscovered {
+pub(crate) enum DiscoveryFailure {
     /// The discovery registry already lists as many members as the cluster is to have, and this member is not among
     /// them.
     Full(Fault),
@@ -67,15 +69,15 @@ pub(crate) enum Undiscovered {
 
 /// Determines the initial members like [`find_members`], but returns an error that distinguishes a full cluster from
 /// other failures.
-pub(crate) async fn discover(config: &mut Config, again: bool) -> Result<(), Undiscovered> {
-    let refused = |why| Undiscovered::Failed(Fault::Refused(why));
+pub(crate) async fn discover(config: &mut Config, again: bool) -> Result<(), DiscoveryFailure> {
+    let refused = |why| DiscoveryFailure::Failed(Fault::Refused(why));
     let discovery = &config.discovery;
     if discovery.has_registry() {
         if config.initial_state == InitialState::Existing {
             return Err(refused(DiscoveryError::Existing.to_string()));
         }
         return register(config, again).await.map_err(|error| {
-            let advice = if error == Denial::SameId {
+            let advice = if error == JoinError::SameId {
                 "check data dir if previous bootstrap succeeded or use a new discovery token if previous bootstrap failed"
             } else {
                 "do not reuse discovery token; generate a new one to bootstrap a cluster"
@@ -83,13 +85,13 @@ pub(crate) async fn discover(config: &mut Config, again: bool) -> Result<(), Und
             tracing::warn!(%error, "{advice}");
             let text = format!("failed to join discovery cluster ({error})");
             match error {
-                Denial::Registry(RegistryError::Full) => Undiscovered::Full(Fault::Refused(text)),
-                Denial::Registry(_) | Denial::SameId | Denial::Other(_) => refused(text),
+                JoinError::Registry(RegistryError::Full) => DiscoveryFailure::Full(Fault::Refused(text)),
+                JoinError::Registry(_) | JoinError::SameId | JoinError::Other(_) => refused(text),
             }
         });
     }
     if !discovery.srv.is_empty() {
-        return ask_dns(config)
+        return discover_by_srv(config)
             .await
             .map_err(|error| refused(format!("error setting up initial cluster: {error}")));
     }
@@ -117,7 +119,7 @@ pub(crate) async fn match_advertised_urls(config: &mut Config) -> Result<(), Con
     Ok(())
 }
 
-/// Resolves `hosts` concurrently. Retries each failed DNS lookup for at most [`LOOKUP_MAX`].
+/// Resolves `hosts` concurrently. Retries each failed DNS lookup for at most [`LOOKUP_TIMEOUT`].
 pub(crate) async fn resolve(hosts: impl IntoIterator<Item = String>) -> Resolved {
     let look_up = |host: String| async move {
         let mut result = Err(format!("lookup {host}: i/o timeout"));
@@ -130,7 +132,7 @@ pub(crate) async fn resolve(hosts: impl IntoIterator<Item = String>) -> Resolved
             }
         };
         // The last error stays in `result`.
-        let _ = timeout(LOOKUP_MAX, attempts).await;
+        let _ = timeout(LOOKUP_TIMEOUT, attempts).await;
         (host, result.map(|found| found.iter().map(|address| address.ip().to_string()).collect()))
     };
     join_all(hosts.into_iter().map(look_up)).await.into_iter().collect()
@@ -138,7 +140,7 @@ pub(crate) async fn resolve(hosts: impl IntoIterator<Item = String>) -> Resolved
 
 /// Registers this member with the discovery registry and waits until all initial members have registered. Stores the
 /// resulting initial cluster and its token in `config`.
-async fn register(config: &mut Config, again: bool) -> Result<(), Denial> {
+async fn register(config: &mut Config, again: bool) -> Result<(), JoinError> {
     let discovery = &config.discovery;
     let token = if discovery.url.is_empty() { &discovery.registry.token } else { &discovery.url };
     let urls: Vec<String> = config.advertise_peer.iter().map(Url::to_string).collect();
@@ -160,10 +162,10 @@ async fn register(config: &mut Config, again: bool) -> Result<(), Denial> {
 
 /// Sets the initial cluster in `config` from the SRV records of the `--discovery-srv` domain. Members with and without
 /// TLS may be mixed.
-async fn ask_dns(config: &mut Config) -> Result<(), String> {
+async fn discover_by_srv(config: &mut Config) -> Result<(), String> {
     let mut own = Vec::new();
     for url in &config.advertise_peer {
-        own.push(Own { url: url.clone(), addresses: addresses(url.host_port()).await? });
+        own.push(OwnUrl { url: url.clone(), addresses: addresses(url.host_port()).await? });
     }
     let (mut found, mut refused) = (Vec::new(), Vec::new());
     for scheme in [Scheme::Https, Scheme::Http] {

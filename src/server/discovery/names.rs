@@ -17,7 +17,7 @@ pub(super) struct Peer {
 
 /// One of this member's advertised peer URLs, with the addresses that it resolves to.
 #[derive(Clone, Debug)]
-pub(super) struct Own {
+pub(super) struct OwnUrl {
     pub(super) url: Url,
     pub(super) addresses: Vec<SocketAddr>,
 }
@@ -32,13 +32,13 @@ pub(super) fn members(
     scheme: Scheme,
     peers: &[Peer],
     name: &str,
-    own: &[Own],
+    own: &[OwnUrl],
 ) -> Result<Vec<String>, String> {
     let protocol = if scheme.is_tls() { "https" } else { "http" };
     let (mut found, mut others, mut refused) = (Vec::new(), 0, String::new());
     for peer in peers {
         let url = format!("{protocol}://{}", peer.host);
-        let is_peer = |own: &&Own| own.addresses.iter().any(|address| peer.addresses.contains(address));
+        let is_peer = |own: &&OwnUrl| own.addresses.iter().any(|address| peer.addresses.contains(address));
         match own.iter().find(is_peer) {
             Some(own) if own.url.scheme() == scheme => found.push(format!("{name}={url}")),
             Some(own) => {
@@ -65,7 +65,7 @@ mod tests {
     }
 
     fn named(scheme: Scheme, peers: &[(&str, &str)]) -> Result<Vec<String>, String> {
-        let own = Own {
+        let own = OwnUrl {
             url: Url::parse("http://b.example.com:2380").expect("a URL"),
             addresses: addresses("10.0.0.2:2380"),
         };
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn its_own_record_must_have_its_scheme() {
+    fn own_srv_record_with_another_scheme_is_skipped() {
         let peers = [("a:2380", "10.0.0.1:2380"), ("b:2380", "10.0.0.2:2380")];
         assert_eq!(named(Scheme::Https, &peers), Ok(vec!["0=https://a:2380".into()]));
         let error = "bootstrap at https://b:2380 from DNS for etcd-server has scheme mismatch with expected peer \

@@ -2,7 +2,7 @@
 //! and never registers.
 
 use super::{
-    service::{Denial, observe},
+    service::{JoinError, observe},
     srv, v2, v3,
 };
 use crate::{error::Fault, server::settings::Config};
@@ -18,7 +18,7 @@ pub(crate) async fn peer_urls(config: &Config) -> Result<Vec<String>, Fault> {
     let members = config.initial_members().map_err(|error| Fault::Refused(error.to_string()))?;
     let mut urls: Vec<String> = members.into_values().flatten().collect();
     if urls.is_empty() {
-        return Err(refused(Denial::Other("--initial-cluster names no member".into())));
+        return Err(refused(JoinError::Other("--initial-cluster names no member".into())));
     }
     urls.sort();
     Ok(urls)
@@ -26,7 +26,7 @@ pub(crate) async fn peer_urls(config: &Config) -> Result<Vec<String>, Fault> {
 
 /// Runs the configured discovery and returns the result in the format of `--initial-cluster`. Returns `None` if no
 /// discovery is configured.
-async fn discover(config: &Config) -> Result<Option<String>, Denial> {
+async fn discover(config: &Config) -> Result<Option<String>, JoinError> {
     let discovery = &config.discovery;
     let cluster = if !discovery.url.is_empty() {
         observe(&mut v2::Directory::new(&discovery.url, &discovery.proxy, "", false)?).await?

@@ -9,14 +9,14 @@ use super::registry::{Next, Registry, RegistryError};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     /// A transient failure, which is retried after a backoff.
-    Passing(String),
+    Transient(String),
     /// A permanent failure, which ends discovery.
-    Final(Denial),
+    Permanent(JoinError),
 }
 
 /// A permanent error of discovery through a registry, which no retry can fix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Denial {
+pub(super) enum JoinError {
     #[error(transparent)]
     Registry(#[from] RegistryError),
     #[error("discovery: found duplicate id")]
@@ -25,7 +25,7 @@ pub(super) enum Denial {
     Other(String),
 }
 
-impl From<String> for Denial {
+impl From<String> for JoinError {
     fn from(why: String) -> Self {
         Self::Other(why)
     }
@@ -49,17 +49,17 @@ const DOUBLINGS_MAX: u32 = 8;
 
 /// Registers the member with the id `me` and waits until enough members have registered. Returns the
 /// `--initial-cluster` that they all agree on.
-pub(super) async fn join(service: &mut impl Service, me: &str, urls: &str) -> Result<String, Denial> {
+pub(super) async fn join(service: &mut impl Service, me: &str, urls: &str) -> Result<String, JoinError> {
     follow(service, Some(me), urls).await
 }
 
 /// Waits until enough members have registered and returns their `--initial-cluster`, without registering. Proxies use
 /// this.
-pub(super) async fn observe(service: &mut impl Service) -> Result<String, Denial> {
+pub(super) async fn observe(service: &mut impl Service) -> Result<String, JoinError> {
     follow(service, None, "").await
 }
 
-async fn follow(service: &mut impl Service, me: Option<&str>, urls: &str) -> Result<String, Denial> {
+async fn follow(service: &mut impl Service, me: Option<&str>, urls: &str) -> Result<String, JoinError> {
     let mut failures = 0;
     loop {
         let why = match step(service, me, urls).await {
@@ -68,8 +68,8 @@ async fn follow(service: &mut impl Service, me: Option<&str>, urls: &str) -> Res
                 failures = 0;
                 continue;
             }
-            Err(Failure::Final(why)) => return Err(why),
-            Err(Failure::Passing(why)) => why,
+            Err(Failure::Permanent(why)) => return Err(why),
+            Err(Failure::Transient(why)) => why,
         };
         failures = DOUBLINGS_MAX.min(failures + 1);
         let pause = Duration::from_secs(1 << failures);
@@ -82,7 +82,7 @@ async fn follow(service: &mut impl Service, me: Option<&str>, urls: &str) -> Res
 /// cluster once all its members have registered, and `None` before that.
 async fn step(service: &mut impl Service, me: Option<&str>, urls: &str) -> Result<Option<String>, Failure> {
     let (registry, read_at) = service.read().await?;
-    match registry.next(me).map_err(|error| Failure::Final(error.into()))? {
+    match registry.next(me).map_err(|error| Failure::Permanent(error.into()))? {
         Next::Found(cluster) => {
             tracing::info!(cluster, "found all needed peers from discovery service");
             return Ok(Some(cluster));

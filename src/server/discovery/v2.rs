@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::{
     registry::{Entry, Registry},
-    service::{Denial, Failure, Service},
+    service::{Failure, JoinError, Service},
 };
 use crate::{
     membership::urls::Scheme,
@@ -20,10 +20,10 @@ use crate::{
 };
 
 /// The timeout for a request to the v2 discovery service, as in etcd. It does not apply to watches.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for connecting to the v2 discovery service, as in etcd.
-const DIAL_MAX: Duration = Duration::from_secs(30);
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// The v2 API's error codes for a missing key (`NO_KEY`) and for a key that already exists (`KEY_EXISTS`).
 const NO_KEY: u64 = 100;
@@ -44,7 +44,7 @@ pub(super) struct Directory {
 /// The JSON body of a v2 API response: a node on success, or an error if `error_code` is not 0.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Answer {
+struct V2Response {
     node: Node,
     error_code: u64,
     message: String,
@@ -91,8 +91,8 @@ impl Directory {
 
     /// Sends one request to the discovery service, for `path` relative to the registry's directory. Returns the
     /// response and its `X-Etcd-Index`.
-    async fn ask(&self, method: Method, path: &str, form: String) -> io::Result<(Answer, i64)> {
-        let mut connection = timeout(DIAL_MAX, HttpConnection::open(self.route.clone(), None)).await??;
+    async fn send_request(&self, method: Method, path: &str, form: String) -> io::Result<(V2Response, i64)> {
+        let mut connection = timeout(DIAL_TIMEOUT, HttpConnection::open(self.route.clone(), None)).await??;
         let request = Request::builder()
             .method(method)
             .uri(format!("{}{path}", self.path))
@@ -100,47 +100,53 @@ impl Directory {
             .body(Body::from(form))
             .map_err(io::Error::other)?;
         let (head, body) = connection.send(request).await?.into_parts();
-        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(io::Error::other)?;
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(io::Error::other)?;
         let index = head.headers.get("x-etcd-index").and_then(|index| index.to_str().ok()?.parse().ok());
         Ok((read(head.status, &body.to_bytes())?, index.unwrap_or_default()))
     }
 
-    async fn ask_soon(&self, method: Method, path: &str, form: String) -> Result<(Answer, i64), Failure> {
-        let answer = timeout(ANSWER_MAX, self.ask(method, path, form)).await.map_err(io::Error::from);
+    async fn send_with_timeout(
+        &self,
+        method: Method,
+        path: &str,
+        form: String,
+    ) -> Result<(V2Response, i64), Failure> {
+        let answer =
+            timeout(REQUEST_TIMEOUT, self.send_request(method, path, form)).await.map_err(io::Error::from);
         answer.flatten().map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => {
-                Failure::Final(Denial::Other("discovery: bad discovery endpoint".into()))
+                Failure::Permanent(JoinError::Other("discovery: bad discovery endpoint".into()))
             }
-            _ => Failure::Passing(format!("{}: {error}", self.address)),
+            _ => Failure::Transient(format!("{}: {error}", self.address)),
         })
     }
 }
 
 /// Parses a response of the v2 API. An `InvalidData` error means that the server is not a discovery service.
-fn read(status: StatusCode, body: &Bytes) -> io::Result<Answer> {
+fn read(status: StatusCode, body: &Bytes) -> io::Result<V2Response> {
     if status.is_server_error() {
         return Err(io::Error::other(status.to_string()));
     }
     Ok(serde_json::from_slice(body)?)
 }
 
-impl Answer {
+impl V2Response {
     /// Converts this error response into a permanent failure, with the message that etcd's v2 client would print.
     fn failed(&self) -> Failure {
         let Self { error_code, message, cause, index, .. } = self;
-        Failure::Final(format!("{error_code}: {message} ({cause}) [{index}]").into())
+        Failure::Permanent(format!("{error_code}: {message} ({cause}) [{index}]").into())
     }
 }
 
 impl Service for Directory {
     async fn read(&mut self) -> Result<(Registry, i64), Failure> {
-        let (size, _) = self.ask_soon(Method::GET, "/_config/size", String::new()).await?;
+        let (size, _) = self.send_with_timeout(Method::GET, "/_config/size", String::new()).await?;
         let size = match size.error_code {
             0 => Some(size.node.value),
             NO_KEY => None,
             _ => return Err(size.failed()),
         };
-        let (directory, index) = self.ask_soon(Method::GET, "", String::new()).await?;
+        let (directory, index) = self.send_with_timeout(Method::GET, "", String::new()).await?;
         if directory.error_code != 0 && size.is_some() {
             return Err(directory.failed());
         }
@@ -150,7 +156,7 @@ impl Service for Directory {
         };
         let entries: Vec<Entry> = directory.node.nodes.into_iter().filter_map(entry).collect();
         if !self.registered && entries.iter().any(|entry| entry.member == self.me) {
-            return Err(Failure::Final(Denial::SameId));
+            return Err(Failure::Permanent(JoinError::SameId));
         }
         Ok((Registry { size, entries }, index))
     }
@@ -158,7 +164,7 @@ impl Service for Directory {
     async fn register(&mut self, member: &str, urls: &str) -> Result<(), Failure> {
         let escaped: String = urls.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let path = format!("/{member}?prevExist=false");
-        let (answer, _) = self.ask_soon(Method::PUT, &path, format!("value={escaped}")).await?;
+        let (answer, _) = self.send_with_timeout(Method::PUT, &path, format!("value={escaped}")).await?;
         // `KEY_EXISTS` may come from an earlier attempt by this member whose response was lost.
         self.registered = true;
         match answer.error_code {
@@ -170,7 +176,7 @@ impl Service for Directory {
     async fn changed(&mut self, since: i64) -> Result<(), Failure> {
         let path = format!("?recursive=true&wait=true&waitIndex={}", since + 1);
         // Any answer will do: the registry is read again.
-        let answer = self.ask(Method::GET, &path, String::new()).await;
-        answer.map(drop).map_err(|error| Failure::Passing(format!("{}: {error}", self.address)))
+        let answer = self.send_request(Method::GET, &path, String::new()).await;
+        answer.map(drop).map_err(|error| Failure::Transient(format!("{}: {error}", self.address)))
     }
 }

@@ -35,7 +35,7 @@ pub(super) struct Cluster {
 
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
-        Self::Passing(format!("{:?}: {}", status.code(), status.message()))
+        Self::Transient(format!("{:?}: {}", status.code(), status.message()))
     }
 }
 
@@ -67,13 +67,13 @@ impl Cluster {
 
     /// Runs `call` on a connection to the discovery cluster, after authenticating if a user is configured. If the call
     /// fails, the connection and the auth token are discarded.
-    async fn ask<T>(
+    async fn call_cluster<T>(
         &mut self,
         call: impl AsyncFn(Channel, &Self) -> Result<T, Status>,
     ) -> Result<T, Failure> {
         let limit = self.pool.reach().dial_timeout;
         let picked = timeout(limit, self.pool.pick()).await;
-        let picked = picked.map_err(|_| Failure::Passing(self.pool.last_error()))?;
+        let picked = picked.map_err(|_| Failure::Transient(self.pool.last_error()))?;
         if let Some(user) = self.user.clone().filter(|_| self.token.is_none()) {
             self.token = self.authenticate(&picked, user).await?;
         }
@@ -98,7 +98,7 @@ impl Cluster {
             Ok(answer) => Ok(AsciiMetadataValue::try_from(answer.into_inner().token).ok()),
             Err(status) if status.message() == "etcdserver: authentication is not enabled" => Ok(None),
             Err(status) if status.code() == Code::InvalidArgument => {
-                Err(Failure::Final(status.message().to_owned().into()))
+                Err(Failure::Permanent(status.message().to_owned().into()))
             }
             Err(status) => Err(status.into()),
         }
@@ -122,7 +122,7 @@ impl Cluster {
 
 impl Service for Cluster {
     async fn read(&mut self) -> Result<(Registry, i64), Failure> {
-        let answer = self.ask(async |channel, this| {
+        let answer = self.call_cluster(async |channel, this| {
             let (key, range_end) = this.range();
             let request = pb::RangeRequest { key, range_end, ..Default::default() };
             KvClient::new(channel).range(this.request(request)).await
@@ -131,7 +131,7 @@ impl Service for Cluster {
         let mut registry = Registry::default();
         for kv in &answer.kvs {
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-            let kv = kv.decode_kv().map_err(|error| Failure::Passing(error.to_string()))?;
+            let kv = kv.decode_kv().map_err(|error| Failure::Transient(error.to_string()))?;
             let key = text(&kv.key);
             let Some(name) = key.strip_prefix(&self.prefix) else { continue };
             match name.strip_prefix("/members/") {
@@ -148,7 +148,7 @@ impl Service for Cluster {
     }
 
     async fn register(&mut self, member: &str, urls: &str) -> Result<(), Failure> {
-        let answer = self.ask(async |channel, this| {
+        let answer = self.call_cluster(async |channel, this| {
             let key = format!("{}/members/{member}", this.prefix).into();
             let request = pb::PutRequest { key, value: urls.to_owned().into(), ..Default::default() };
             KvClient::new(channel).put(this.request(request)).await
@@ -157,7 +157,7 @@ impl Service for Cluster {
     }
 
     async fn changed(&mut self, since: i64) -> Result<(), Failure> {
-        let opened = self.ask(async |channel, this| {
+        let opened = self.call_cluster(async |channel, this| {
             let (key, range_end) = this.range();
             let create =
                 WatchCreateRequest { key, range_end, start_revision: since + 1, ..Default::default() };

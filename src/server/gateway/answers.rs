@@ -13,7 +13,7 @@ use crate::{error::Refusal, server::api::Permit};
 
 /// The chunk size, in bytes, for converting a response message to JSON. A larger message is converted chunk by chunk,
 /// without being held whole.
-const PIECE_BYTES: usize = 32 << 10;
+const CHUNK_BYTES: usize = 32 << 10;
 
 /// Limits how many blocking threads convert response chunks to JSON at the same time.
 static TRANSCODING: Semaphore = Semaphore::const_new(4);
@@ -21,12 +21,12 @@ static TRANSCODING: Semaphore = Semaphore::const_new(4);
 /// The JSON form of one response message: either the complete text, or a marker that it follows in chunks.
 pub(super) enum Text {
     Whole(String),
-    /// The message is large. Its JSON must be fetched in chunks with [`Answers::piece`].
-    InPieces,
+    /// The message is large. Its JSON must be fetched in chunks with [`ResponseReader::chunk`].
+    Chunked,
 }
 
 /// A reader for a gRPC response that yields each message as JSON, and then the final status.
-pub(super) struct Answers {
+pub(super) struct ResponseReader {
     body: Body,
     json: Json,
     deadline: Deadline,
@@ -42,7 +42,7 @@ fn malformed() -> Status {
     Status::internal("failed to marshal response to JSON: the message is incomplete or malformed")
 }
 
-impl Answers {
+impl ResponseReader {
     /// Creates a reader for a gRPC response. `headers` are needed because a response without messages carries its
     /// status there.
     pub fn new(headers: &HeaderMap, body: Body, json: Json, deadline: Deadline) -> Self {
@@ -61,9 +61,9 @@ impl Answers {
     pub async fn next(&mut self) -> Result<Option<Text>, Status> {
         let Some(prefix) = self.deadline.keep(self.exactly(5)).await?? else { return Ok(None) };
         let bytes = (&prefix[1..]).get_u32() as usize;
-        if bytes > PIECE_BYTES && Transcoder::supports(&self.json.0) {
+        if bytes > CHUNK_BYTES && Transcoder::supports(&self.json.0) {
             self.large = Some((Transcoder::new(self.json.0.clone(), bytes), bytes));
-            return Ok(Some(Text::InPieces));
+            return Ok(Some(Text::Chunked));
         }
         let message = self.exactly(bytes).await?.ok_or_else(malformed)?;
         self.json.encode(message.into()).map(|text| Some(Text::Whole(text)))
@@ -71,9 +71,9 @@ impl Answers {
 
     /// Returns the next chunk of the current large message's JSON, or `None` once the message is complete. The chunk
     /// keeps its source bytes alive, and with them their memory reservation.
-    pub async fn piece(&mut self) -> Result<Option<Bytes>, Status> {
+    pub async fn chunk(&mut self) -> Result<Option<Bytes>, Status> {
         let Some((mut transcoder, left)) = self.large.take() else { return Ok(None) };
-        let source = self.up_to(left.min(PIECE_BYTES)).await?.ok_or_else(malformed)?;
+        let source = self.up_to(left.min(CHUNK_BYTES)).await?.ok_or_else(malformed)?;
         let turn = TRANSCODING.acquire().await;
         let transcode = move || {
             let _turn = turn;

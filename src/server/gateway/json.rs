@@ -52,7 +52,7 @@ fn check(value: &mut Value, message: &MessageDescriptor) -> Result<(), String> {
     let fields = match value {
         Value::Null => return Ok(()),
         Value::Object(fields) => fields,
-        other => return Err(unfit(other, "map[string]json.RawMessage")),
+        other => return Err(type_error(other, "map[string]json.RawMessage")),
     };
     for (name, value) in fields {
         let field = message.get_field_by_json_name(name).or_else(|| message.get_field_by_name(name));
@@ -61,7 +61,7 @@ fn check(value: &mut Value, message: &MessageDescriptor) -> Result<(), String> {
             (Some(field), Value::Array(values)) if field.is_list() => {
                 values.iter_mut().try_for_each(|value| check_one(value, &field.kind()))?;
             }
-            (Some(field), other) if field.is_list() => return Err(unfit(other, "[]json.RawMessage")),
+            (Some(field), other) if field.is_list() => return Err(type_error(other, "[]json.RawMessage")),
             (Some(field), value) => check_one(value, &field.kind())?,
         }
     }
@@ -84,12 +84,12 @@ fn check_one(value: &mut Value, kind: &Kind) -> Result<(), String> {
             match serde_json::from_str(text) {
                 Ok(mut value) => check_one(&mut value, kind),
                 Err(_) if text.trim().is_empty() => Err("unexpected end of JSON input".to_owned()),
-                Err(error) => Err(syntax::complaint(text.as_bytes()).unwrap_or_else(|| error.to_string())),
+                Err(error) => Err(syntax::error_text(text.as_bytes()).unwrap_or_else(|| error.to_string())),
             }
         }
         (Kind::Bool, Value::Bool(_)) | (Kind::String | Kind::Enum(_), Value::String(_)) => Ok(()),
         (kind, Value::Number(number)) if fits(number, kind) => Ok(()),
-        (kind, other) => Err(unfit(other, go_type(kind))),
+        (kind, other) => Err(type_error(other, go_type(kind))),
     }
 }
 
@@ -136,7 +136,7 @@ fn go_type(kind: &Kind) -> &'static str {
 
 /// Formats Go's "cannot unmarshal" error for a JSON `value` that does not fit `go_type`. Like Go, it includes a
 /// number's value only if the target type is numeric.
-fn unfit(value: &Value, go_type: &str) -> String {
+fn type_error(value: &Value, go_type: &str) -> String {
     let found = match value {
         Value::Null => "null".to_owned(),
         Value::Bool(_) => "bool".to_owned(),

@@ -30,7 +30,7 @@ const SMALL_BYTES: usize = 4 << 10;
 const VALUE_BYTES: usize = 1 << 10;
 
 /// A reader for the body of a gateway request, which converts each JSON object to a gRPC message as it arrives.
-pub(super) struct Asked {
+pub(super) struct RequestReader {
     body: Body,
     json: Json,
     bytes_max: usize,
@@ -79,7 +79,7 @@ impl Nesting {
     }
 }
 
-impl Asked {
+impl RequestReader {
     pub fn new(body: Body, input: MessageDescriptor, bytes_max: usize, upload: Upload) -> Self {
         Self {
             body,
@@ -120,7 +120,7 @@ impl Asked {
                     return self.json.decode(value).map(|message| Some(framed(&message)));
                 }
                 Some(Err(error)) if !error.is_eof() || self.ended => {
-                    let text = syntax::complaint(&self.buffer).unwrap_or_else(|| error.to_string());
+                    let text = syntax::error_text(&self.buffer).unwrap_or_else(|| error.to_string());
                     return Err(Status::invalid_argument(text));
                 }
                 None if self.ended => return Ok(None),

@@ -40,8 +40,8 @@ use super::{
     metrics::{Counted, Metrics},
     net::answers::{go_error, not_found, unbuffered},
 };
-use answers::{Answers, Text};
-use messages::{Asked, Deadline};
+use answers::{ResponseReader, Text};
+use messages::{Deadline, RequestReader};
 use methods::{Methods, Rpc};
 
 pub use crate::deprecated::gateway::*;
@@ -98,7 +98,7 @@ impl Gateway {
             drop(axum::body::to_bytes(request.into_body(), self.json_bytes_max()).await);
             return go_error(StatusCode::BAD_REQUEST, text);
         }
-        if socket::is_asked_for(request.headers()) {
+        if socket::is_upgrade(request.headers()) {
             let bytes_max = self.json_bytes_max();
             let post = async move |request| self.post(self.rpc(&request), request).await;
             return socket::open(request, bytes_max, post).await;
@@ -122,7 +122,7 @@ impl Gateway {
             self.grpc.services().budget.clone(),
             head.extensions.get().cloned().unwrap_or_default(),
         );
-        let mut asked = Asked::new(body, rpc.input.clone(), self.json_bytes_max(), upload);
+        let mut asked = RequestReader::new(body, rpc.input.clone(), self.json_bytes_max(), upload);
         if rpc.input.name() == "TxnRequest" {
             asked.txn_ops_max = Some(self.grpc.services().member.limits().txn_ops_max);
         }
@@ -171,7 +171,7 @@ impl Gateway {
         body: Body,
         memory: BodyMemory,
         deadline: Deadline,
-    ) -> Answers {
+    ) -> ResponseReader {
         let mut request = Request::new(body);
         *request.method_mut() = Method::POST;
         *request.version_mut() = Version::HTTP_2;
@@ -193,7 +193,7 @@ impl Gateway {
             Some(call) => Body::new(call.response(&head.headers, body)),
             None => Body::new(body),
         };
-        Answers::new(&head.headers, body, rpc.json(), deadline)
+        ResponseReader::new(&head.headers, body, rpc.json(), deadline)
     }
 }
 
@@ -218,10 +218,10 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
 }
 
 /// Builds the HTTP response for a unary call: its one message as JSON, or its error.
-async fn one(mut answers: Answers) -> Response<Body> {
+async fn one(mut answers: ResponseReader) -> Response<Body> {
     let text = match answers.next().await {
         Ok(Some(Text::Whole(text))) => text,
-        Ok(Some(Text::InPieces)) => return success(Body::from_stream(pieces(answers))),
+        Ok(Some(Text::Chunked)) => return success(Body::from_stream(pieces(answers))),
         Ok(None) => "{}".into(),
         Err(status) => return refusal(&status),
     };
@@ -231,10 +231,10 @@ async fn one(mut answers: Answers) -> Response<Body> {
 
 /// Streams the JSON of one large response message in chunks. An error aborts the body, so that the client can't mistake
 /// a partial message for a complete one.
-fn pieces(mut answers: Answers) -> impl Stream<Item = Result<Bytes, Status>> {
+fn pieces(mut answers: ResponseReader) -> impl Stream<Item = Result<Bytes, Status>> {
     try_stream! {
-        while let Some(piece) = answers.piece().await? {
-            yield piece;
+        while let Some(chunk) = answers.chunk().await? {
+            yield chunk;
         }
         answers.next().await?;
     }
@@ -243,14 +243,14 @@ fn pieces(mut answers: Answers) -> impl Stream<Item = Result<Bytes, Status>> {
 /// Builds the HTTP response for a server-streaming call, with one line of JSON per message. As in etcd, the HTTP
 /// headers are not sent until the first line is ready.
 async fn lines(
-    mut answers: Answers,
+    mut answers: ResponseReader,
     spare: impl Fn(usize) -> Option<Permit> + Send + Sync + 'static,
 ) -> Response<Body> {
     let first = match answers.next().await {
         Ok(Some(message)) => message,
         Ok(None) => return success(Body::empty()),
         Err(status) => {
-            let mut response = Response::new(Body::from(broken_off(&status)));
+            let mut response = Response::new(Body::from(error_line(&status)));
             *response.status_mut() = http_status(status.code());
             response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));
             return response;
@@ -261,7 +261,7 @@ async fn lines(
 
 fn lines_from(
     first: Text,
-    mut answers: Answers,
+    mut answers: ResponseReader,
     spare: impl Fn(usize) -> Option<Permit>,
 ) -> impl Stream<Item = Result<Bytes, Status>> {
     try_stream! {
@@ -269,27 +269,27 @@ fn lines_from(
         loop {
             match next {
                 Ok(Some(Text::Whole(text))) => yield format!("{{\"result\":{text}}}\n").into(),
-                Ok(Some(Text::InPieces)) => {
+                Ok(Some(Text::Chunked)) => {
                     // Some clients, such as etcd3gw, treat each HTTP chunk as a message. So join the chunks if there is
                     // spare memory.
                     let (mut line, mut permits) = (Vec::from("{\"result\":"), Vec::new());
-                    while let Some(piece) = answers.piece().await? {
-                        if (1..LINE_BYTES_MAX).contains(&line.len()) && let Some(permit) = spare(piece.len()) {
+                    while let Some(chunk) = answers.chunk().await? {
+                        if (1..LINE_BYTES_MAX).contains(&line.len()) && let Some(permit) = spare(chunk.len()) {
                             permits.push(permit);
-                            line.extend_from_slice(&piece);
+                            line.extend_from_slice(&chunk);
                             continue;
                         }
                         if !line.is_empty() {
                             yield Permit::tie(take(&mut permits), take(&mut line).into_boxed_slice());
                         }
-                        yield piece;
+                        yield chunk;
                     }
                     line.extend_from_slice(b"}\n");
                     yield Permit::tie(permits, line.into_boxed_slice());
                 }
                 Ok(None) => return,
                 Err(status) => {
-                    yield broken_off(&status).into();
+                    yield error_line(&status).into();
                     return;
                 }
             }
@@ -322,7 +322,7 @@ fn refusal(status: &Status) -> Response<Body> {
 }
 
 /// Formats `status` as the final JSON line of a streaming response that has failed.
-fn broken_off(status: &Status) -> String {
+fn error_line(status: &Status) -> String {
     let http = http_status(status.code());
     format!(
         "{{\"error\":{{\"grpc_code\":{},\"http_code\":{},\"message\":{},\"http_status\":{}}}}}\n",

@@ -34,7 +34,7 @@ fn limit_of<'de, D: Deserializer<'de>>(json: D) -> Result<u32, D::Error> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_longest_lists_of_all_levels_add_up() {
+    fn needed_limit_sums_the_longest_list_of_each_nesting_level() {
         let json = br#"{"compare": [{}, {}], "success": null, "failure": [{"requestTxn": {"success": [{}, {}, {"request_put": {}}]}}]}"#;
         assert_eq!((super::needed(json), super::needed(b"{")), (Some(5), None));
     }

@@ -45,7 +45,7 @@ const BEARER: &str = "Bearer";
 const READ_BYTES: usize = 4 << 10;
 
 /// Returns whether a request's headers ask for an upgrade to a WebSocket.
-pub(super) fn is_asked_for(headers: &HeaderMap) -> bool {
+pub(super) fn is_upgrade(headers: &HeaderMap) -> bool {
     names(headers, header::CONNECTION, "upgrade") && names(headers, header::UPGRADE, "websocket")
 }
 
@@ -93,7 +93,7 @@ where
     tokio::spawn(async move {
         let Ok(io) = upgrade.await else { return };
         let socket = WebSocketStream::from_raw_socket(TokioIo::new(io), Role::Server, Some(config)).await;
-        tokio::select! { biased; () = talk(socket, as_post(head), answer) => {}, () = connection.evicted() => {} }
+        tokio::select! { biased; () = run_socket(socket, as_post(head), answer) => {}, () = connection.evicted() => {} }
         drop(place);
     });
     response.body(Body::empty()).expect("invalid header in a websocket's handshake")
@@ -118,7 +118,7 @@ fn token(headers: &HeaderMap) -> Option<HeaderValue> {
     HeaderValue::from_str(&format!("{BEARER} {}", cookie.or_else(protocol)?)).ok()
 }
 
-async fn talk<F: Future<Output = Response<Body>>>(
+async fn run_socket<F: Future<Output = Response<Body>>>(
     socket: WebSocketStream<TokioIo<Upgraded>>,
     head: Parts,
     answer: impl FnOnce(Request<Body>) -> F,

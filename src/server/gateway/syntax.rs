@@ -3,7 +3,7 @@
 
 /// Returns Go's error text for the first syntax error in the JSON value at the start of `text`, or `None` if that value
 /// is valid.
-pub(super) fn complaint(text: &[u8]) -> Option<String> {
+pub(super) fn error_text(text: &[u8]) -> Option<String> {
     let mut reader = Reader { text, at: 0 };
     reader.value(0).err().map(|wrong| reader.describe(&wrong, "unexpected EOF"))
 }
@@ -11,10 +11,10 @@ pub(super) fn complaint(text: &[u8]) -> Option<String> {
 /// Returns Go's error text for the first syntax error in `text`, which must be exactly one JSON value, as for Go's
 /// `Unmarshal`. Returns `None` if it is valid.
 #[cfg(not(fuzzing))]
-pub(crate) fn document_complaint(text: &[u8]) -> Option<String> {
+pub(crate) fn document_error_text(text: &[u8]) -> Option<String> {
     let mut reader = Reader { text, at: 0 };
     let wrong = match reader.value(0) {
-        Ok(()) => reader.blank().ok().map(|_| Wrong::Letter("after top-level value"))?,
+        Ok(()) => reader.blank().ok().map(|_| SyntaxError::BadChar("after top-level value"))?,
         Err(wrong) => wrong,
     };
     Some(reader.describe(&wrong, "unexpected end of JSON input"))
@@ -23,12 +23,12 @@ pub(crate) fn document_complaint(text: &[u8]) -> Option<String> {
 /// The maximum nesting depth of JSON objects and arrays that the syntax checker accepts.
 const DEPTH_MAX: usize = 100;
 
-enum Wrong {
+enum SyntaxError {
     End,
     Deep,
     /// The character at the reader's position is invalid. The field is the context that ends Go's error text, such as
     /// "after object key".
-    Letter(&'static str),
+    BadChar(&'static str),
 }
 
 struct Reader<'t> {
@@ -37,11 +37,11 @@ struct Reader<'t> {
 }
 
 impl Reader<'_> {
-    fn describe(&self, wrong: &Wrong, at_end: &str) -> String {
+    fn describe(&self, wrong: &SyntaxError, at_end: &str) -> String {
         match wrong {
-            Wrong::End => at_end.to_owned(),
-            Wrong::Deep => "exceeded max depth".to_owned(),
-            Wrong::Letter(place) => {
+            SyntaxError::End => at_end.to_owned(),
+            SyntaxError::Deep => "exceeded max depth".to_owned(),
+            SyntaxError::BadChar(place) => {
                 let letter = match self.text.get(self.at).copied().unwrap_or_default() {
                     b'\'' => r"'\''".to_owned(),
                     b'"' => "'\"'".to_owned(),
@@ -52,20 +52,20 @@ impl Reader<'_> {
         }
     }
 
-    fn peek(&self) -> Result<u8, Wrong> {
-        self.text.get(self.at).copied().ok_or(Wrong::End)
+    fn peek(&self) -> Result<u8, SyntaxError> {
+        self.text.get(self.at).copied().ok_or(SyntaxError::End)
     }
 
-    fn blank(&mut self) -> Result<u8, Wrong> {
+    fn blank(&mut self) -> Result<u8, SyntaxError> {
         while self.peek()?.is_ascii_whitespace() {
             self.at += 1;
         }
         self.peek()
     }
 
-    fn value(&mut self, depth: usize) -> Result<(), Wrong> {
+    fn value(&mut self, depth: usize) -> Result<(), SyntaxError> {
         if depth > DEPTH_MAX {
-            return Err(Wrong::Deep);
+            return Err(SyntaxError::Deep);
         }
         match self.blank()? {
             b'{' => self.object(depth),
@@ -88,24 +88,24 @@ impl Reader<'_> {
                 ("ll", "in literal null (expecting 'l')"),
             ]),
             b'-' | b'0'..=b'9' => self.number(),
-            _ => Err(Wrong::Letter("looking for beginning of value")),
+            _ => Err(SyntaxError::BadChar("looking for beginning of value")),
         }
     }
 
     /// Consumes a JSON literal such as `true`. Each of `steps` has the rest of the literal, and the error context to
     /// report if the second character of that rest does not match.
-    fn literal(&mut self, steps: &[(&str, &'static str)]) -> Result<(), Wrong> {
+    fn literal(&mut self, steps: &[(&str, &'static str)]) -> Result<(), SyntaxError> {
         self.at += 1;
         for (rest, place) in steps {
             if Some(&self.peek()?) != rest.as_bytes().get(1) {
-                return Err(Wrong::Letter(place));
+                return Err(SyntaxError::BadChar(place));
             }
             self.at += 1;
         }
         Ok(())
     }
 
-    fn object(&mut self, depth: usize) -> Result<(), Wrong> {
+    fn object(&mut self, depth: usize) -> Result<(), SyntaxError> {
         self.at += 1;
         if self.blank()? == b'}' {
             self.at += 1;
@@ -113,17 +113,17 @@ impl Reader<'_> {
         }
         loop {
             if self.blank()? != b'"' {
-                return Err(Wrong::Letter("looking for beginning of object key string"));
+                return Err(SyntaxError::BadChar("looking for beginning of object key string"));
             }
             self.string()?;
             if self.blank()? != b':' {
-                return Err(Wrong::Letter("after object key"));
+                return Err(SyntaxError::BadChar("after object key"));
             }
             self.at += 1;
             self.value(depth + 1)?;
             let next = self.blank()?;
             if next != b',' && next != b'}' {
-                return Err(Wrong::Letter("after object key:value pair"));
+                return Err(SyntaxError::BadChar("after object key:value pair"));
             }
             self.at += 1;
             if next == b'}' {
@@ -132,7 +132,7 @@ impl Reader<'_> {
         }
     }
 
-    fn list(&mut self, depth: usize) -> Result<(), Wrong> {
+    fn list(&mut self, depth: usize) -> Result<(), SyntaxError> {
         self.at += 1;
         if self.blank()? == b']' {
             self.at += 1;
@@ -142,7 +142,7 @@ impl Reader<'_> {
             self.value(depth + 1)?;
             let next = self.blank()?;
             if next != b',' && next != b']' {
-                return Err(Wrong::Letter("after array element"));
+                return Err(SyntaxError::BadChar("after array element"));
             }
             self.at += 1;
             if next == b']' {
@@ -151,7 +151,7 @@ impl Reader<'_> {
         }
     }
 
-    fn string(&mut self) -> Result<(), Wrong> {
+    fn string(&mut self) -> Result<(), SyntaxError> {
         self.at += 1;
         loop {
             match self.peek()? {
@@ -163,15 +163,15 @@ impl Reader<'_> {
                             for _ in 0..4 {
                                 self.at += 1;
                                 if !self.peek()?.is_ascii_hexdigit() {
-                                    return Err(Wrong::Letter("in \\u hexadecimal character escape"));
+                                    return Err(SyntaxError::BadChar("in \\u hexadecimal character escape"));
                                 }
                             }
                         }
                         b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't' => {}
-                        _ => return Err(Wrong::Letter("in string escape code")),
+                        _ => return Err(SyntaxError::BadChar("in string escape code")),
                     }
                 }
-                0..0x20 => return Err(Wrong::Letter("in string literal")),
+                0..0x20 => return Err(SyntaxError::BadChar("in string literal")),
                 _ => {}
             }
             self.at += 1;
@@ -180,7 +180,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn number(&mut self) -> Result<(), Wrong> {
+    fn number(&mut self) -> Result<(), SyntaxError> {
         if self.peek()? == b'-' {
             self.at += 1;
             self.digits("in numeric literal")?;
@@ -203,9 +203,9 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn digits(&mut self, place: &'static str) -> Result<(), Wrong> {
+    fn digits(&mut self, place: &'static str) -> Result<(), SyntaxError> {
         if !self.peek()?.is_ascii_digit() {
-            return Err(Wrong::Letter(place));
+            return Err(SyntaxError::BadChar(place));
         }
         while self.text.get(self.at).is_some_and(u8::is_ascii_digit) {
             self.at += 1;
@@ -216,10 +216,10 @@ impl Reader<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::complaint;
+    use super::error_text;
 
     #[test]
-    fn go_would_say_the_same() {
+    fn syntax_errors_match_gos_texts() {
         let cases = [
             (r#"{"key":"Zm9v","limit":-1.5e3,"x":[true,false,null,{}]}"#, ""),
             ("{bad", "invalid character 'b' looking for beginning of object key string"),
@@ -236,7 +236,7 @@ mod tests {
             (r#"{"key":"#, "unexpected EOF"),
         ];
         for (text, said) in cases {
-            assert_eq!(complaint(text.as_bytes()).unwrap_or_default(), said, "{text}");
+            assert_eq!(error_text(text.as_bytes()).unwrap_or_default(), said, "{text}");
         }
     }
 
@@ -244,8 +244,8 @@ mod tests {
     fn nesting_has_a_limit() {
         for (open, close) in [("[", "]"), (r#"{"a":"#, "}")] {
             let nested = |depth| format!("{}1{}", open.repeat(depth), close.repeat(depth));
-            assert_eq!(complaint(nested(50).as_bytes()), None);
-            assert!(complaint(nested(1_000_000).as_bytes()).is_some());
+            assert_eq!(error_text(nested(50).as_bytes()), None);
+            assert!(error_text(nested(1_000_000).as_bytes()).is_some());
         }
     }
 }

@@ -51,8 +51,8 @@ impl Transcoder {
     }
 
     /// Consumes the next chunk of the protobuf message, and returns the JSON that it produces.
-    pub fn push(&mut self, piece: &[u8]) -> Vec<u8> {
-        let input = [&self.pending, piece].concat();
+    pub fn push(&mut self, chunk: &[u8]) -> Vec<u8> {
+        let input = [&self.pending, chunk].concat();
         self.out.reserve(input.len() * 3 / 2);
         let mut rest = &input[..];
         while let Some(used) = self.token(rest) {
@@ -150,14 +150,14 @@ mod tests {
     }
 
     #[test]
-    fn each_response_has_the_same_json_in_pieces() {
+    fn chunked_json_matches_whole_json_for_every_response_type() {
         let methods = DESCRIPTORS.services().flat_map(|service| service.methods().collect::<Vec<_>>());
         for message in methods.map(|method| method.output()).filter(Transcoder::supports) {
             let bytes = filled(&message, 0).encode_to_vec();
             let whole = json::Json(message.clone()).encode(bytes.clone().into()).expect("it is valid");
-            for piece in [1, 2, 7, 100, 1 << 20] {
+            for chunk in [1, 2, 7, 100, 1 << 20] {
                 let mut transcoder = Transcoder::new(message.clone(), bytes.len());
-                let text: Vec<u8> = bytes.chunks(piece).flat_map(|piece| transcoder.push(piece)).collect();
+                let text: Vec<u8> = bytes.chunks(chunk).flat_map(|chunk| transcoder.push(chunk)).collect();
                 assert_eq!(
                     (String::from_utf8_lossy(&text), transcoder.is_done()),
                     (whole.as_str().into(), true)

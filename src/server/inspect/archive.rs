@@ -36,7 +36,7 @@ impl<R: Runtime> Archive for Inspection<R> {
     ) -> Result<Response<ArchiveTimelineResponse>, Status> {
         self.admit()?.need(&[]).await?;
         for _ in 0..TIMELINE_POLLS {
-            let owned = self.feed()?.known().owned;
+            let owned = self.feed()?.summary().owned;
             if let Some(Ownership { timeline, history, link }) = owned {
                 return Ok(Response::new(ArchiveTimelineResponse {
                     timeline: timeline.to_string(),
@@ -65,7 +65,7 @@ impl<R: Runtime> Archive for Inspection<R> {
         }
         let (failures, index) = (feed.failures.get(), feed.request_snapshot());
         loop {
-            let taken = feed.known().snapshot.filter(|snapshot| snapshot.at.index >= index);
+            let taken = feed.summary().snapshot.filter(|snapshot| snapshot.at.index >= index);
             if let Some(name) = taken {
                 return Ok(Response::new(ArchiveSnapshotResponse {
                     timeline: name.timeline.to_string(),
@@ -73,7 +73,7 @@ impl<R: Runtime> Archive for Inspection<R> {
                     name: name.to_string(),
                     size_bytes: name.bytes,
                 }));
-            } else if self.member.is_accused() {
+            } else if self.member.has_corrupt_alarm() {
                 return Err(Status::failed_precondition(
                     "a CORRUPT alarm names this member; use another endpoint",
                 ));

@@ -54,7 +54,7 @@ impl<R: Runtime> Browse for Inspection<R> {
         let read = async {
             let store = self.member.state().store().clone();
             let read = move || Some(store.key_history(&key, before, limit, BYTES_MAX));
-            self.member.checked(self.member.readers().pieces.run(asker, read).await?)
+            self.member.checked(self.member.readers().chunked.run(asker, read).await?)
         };
         let history = client.read(|| needs, |_| read).await?;
         let events = history.events.into_iter().map(|event| Event {

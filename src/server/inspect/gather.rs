@@ -28,9 +28,9 @@ use crate::{
 };
 
 /// The timeout for another member's response to an inspection request.
-pub(super) const ANSWER_MAX: Duration = Duration::from_secs(1);
+pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
-const QUESTION_BYTES_MAX: usize = 64 << 10;
+const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 /// The reason why another member did not respond to an inspection request. `why` is worded as the end of a sentence.
 pub(super) struct NoResponse {
@@ -54,7 +54,7 @@ impl From<ClientError> for NoResponse {
 
 impl<R: Runtime> Inspector<R> {
     /// Sends an inspection request of the kind `question` to the peer port of `member`, and decodes the response.
-    pub(super) async fn ask<A: Message + Default>(
+    pub(super) async fn call_peer<A: Message + Default>(
         &self,
         member: &Member,
         question: &str,
@@ -82,7 +82,8 @@ impl<R: Runtime> Inspector<R> {
         let view = self.member.view();
         let others = view.roster.members().filter(|other| other.id != self.member.id() && wanted(other));
         let others: Vec<&Member> = others.collect();
-        let answers = join_all(others.iter().map(|other| self.ask(other, question, body, ANSWER_MAX))).await;
+        let answers =
+            join_all(others.iter().map(|other| self.call_peer(other, question, body, PEER_TIMEOUT))).await;
         let (mut parts, mut absent) = (Vec::new(), Vec::new());
         for (other, answer) in others.into_iter().zip(answers) {
             match answer {
@@ -103,10 +104,10 @@ impl<R: Runtime> Inspector<R> {
                 let text = format!("this is member {} of cluster {}", handle.id(), handle.cluster());
                 return go_error(StatusCode::PRECONDITION_FAILED, &text);
             }
-            let part = self.answer_peer(&question, body).await;
+            let part = self.serve_peer(&question, body).await;
             part.map_or_else(not_found, |part| answer(StatusCode::OK, "application/protobuf", part))
         };
-        let route = post(serve).layer(DefaultBodyLimit::max(QUESTION_BYTES_MAX));
+        let route = post(serve).layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX));
         Router::new().route("/kontiki/inspect/{cluster}/{member}/{question}", route)
     }
 }

@@ -82,10 +82,10 @@ impl<R: Runtime> Inspector<R> {
 
     /// Handles another member's request of the kind `question`, and returns this member's encoded part of the
     /// cluster-wide response. Returns `None` if the kind is unknown or `body` is malformed.
-    async fn answer_peer(&self, question: &str, body: bytes::Bytes) -> Option<Vec<u8>> {
+    async fn serve_peer(&self, question: &str, body: bytes::Bytes) -> Option<Vec<u8>> {
         match question {
-            overview::QUESTION => Some(self.report(Message::decode(body).ok()?).await.encode_to_vec()),
-            _ => self.answer_usage(question, body).await,
+            overview::REQUEST_KIND => Some(self.report(Message::decode(body).ok()?).await.encode_to_vec()),
+            _ => self.serve_usage(question, body).await,
         }
     }
 }

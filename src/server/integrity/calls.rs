@@ -9,12 +9,12 @@ use bytes::{BufMut as _, Bytes};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    node::{HistoryId, Past},
+    node::{HistoryId, MemberRecord},
     runtime::Runtime,
 };
 
 /// The timeout for a request that the peer can respond to without lengthy work.
-pub(super) const QUICK: Duration = Duration::from_secs(2);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The position at which a download of backend rows resumes: the index of a backend table, and the first key to read in
 /// it.
@@ -54,7 +54,7 @@ pub(super) enum Call {
 pub(super) enum Response {
     Done,
     Digest(u64),
-    History(Past),
+    History(MemberRecord),
     /// The responding member takes part in Raft, but its backend is damaged.
     Damaged,
     /// The requested digest or snapshot is not ready yet.

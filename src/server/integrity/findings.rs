@@ -15,7 +15,7 @@ use crate::{
     runtime::{IntegrityOptions, Runtime},
     server::member::{
         BlockingPool,
-        hooks::{BackendView, Moment},
+        hooks::{BackendView, CheckView},
     },
     state::Machine,
     storage::Paths,
@@ -63,7 +63,7 @@ pub(crate) struct Integrity<R: Runtime> {
 
 pub(super) struct Findings<R: Runtime> {
     /// The backend view of the most recently applied consistency check, until the scrubber picks it up.
-    pub due: Option<Moment<R>>,
+    pub due: Option<CheckView<R>>,
     /// The log index and the digest of recent consistency checks, newest first. The digest is `None` if it could not be
     /// computed.
     digests: VecDeque<(Index, Option<u64>)>,
@@ -170,7 +170,7 @@ impl<R: Runtime> Integrity<R> {
 
     /// Passes the consistency check entry with request id `id`, just applied at `index`, to the scrubber. It supersedes
     /// any check that is still in progress.
-    pub(super) fn begin(&self, id: u64, index: Index, moment: Moment<R>) {
+    pub(super) fn begin(&self, id: u64, index: Index, moment: CheckView<R>) {
         let mut findings = self.findings();
         for (offer, _) in findings.offers.values_mut() {
             if matches!(offer, Offer::Proposed(proposed) if *proposed == id) {

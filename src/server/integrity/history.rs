@@ -19,7 +19,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::{
-    calls::{Call, QUICK, Response},
+    calls::{CALL_TIMEOUT, Call, Response},
     checked::CheckedMember,
 };
 use crate::{
@@ -42,7 +42,7 @@ pub(super) async fn learn<R: Runtime>(handle: CheckedMember<R>) {
     let mut pause = PAUSE.0;
     loop {
         handle.ready().await;
-        match ask_peers(&handle).await {
+        match query_peers(&handle).await {
             Ok(false) => {}
             Ok(true) => return,
             Err(fault) => return handle.stop(fault),
@@ -53,12 +53,12 @@ pub(super) async fn learn<R: Runtime>(handle: CheckedMember<R>) {
 }
 
 /// Runs one round of history requests to the peers. Returns `true` if no further round is needed.
-async fn ask_peers<R: Runtime>(handle: &CheckedMember<R>) -> Result<bool, Fault> {
-    let own = handle.past_of(handle.id());
+async fn query_peers<R: Runtime>(handle: &CheckedMember<R>) -> Result<bool, Fault> {
+    let own = handle.record_of(handle.id());
     let members: Vec<_> = handle.view().roster.members().map(|member| member.id).collect();
     let ask = async |id: NodeId| {
         handle.links().active_since(id).filter(|_| handle.links().capabilities(id).answers_calls)?;
-        match handle.call(id, Call::History, QUICK).await {
+        match handle.call(id, Call::History, CALL_TIMEOUT).await {
             Ok(Response::History(present)) => Some(present),
             Ok(_) | Err(_) => None,
         }

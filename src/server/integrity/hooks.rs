@@ -13,13 +13,13 @@ use crate::{
     runtime::Runtime,
     server::member::{
         Handle, StopReason,
-        hooks::{IntegrityHooks, Moment},
+        hooks::{CheckView, IntegrityHooks},
     },
     types::{Index, NodeId},
 };
 
 impl<R: Runtime> IntegrityHooks<R, Handle<R>> for Integrity<R> {
-    fn check_applied(&self, id: u64, index: Index, moment: Moment<R>) {
+    fn check_applied(&self, id: u64, index: Index, moment: CheckView<R>) {
         self.begin(id, index, moment);
     }
 
@@ -49,8 +49,8 @@ impl<R: Runtime> IntegrityHooks<R, Handle<R>> for Integrity<R> {
         repair::can_repair(member)
     }
 
-    fn withdraw(&self, member: &Handle<R>, found: Condition, cause: String, advice: Advice) -> StopReason {
-        repair::withdraw(member, self, found, cause, advice)
+    fn self_fence(&self, member: &Handle<R>, found: Condition, cause: String, advice: Advice) -> StopReason {
+        repair::self_fence(member, self, found, cause, advice)
     }
 
     fn respond(self: Arc<Self>, member: Handle<R>, request: &[u8]) -> BoxFuture<'_, Bytes> {

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_set_back_neither_blocks_repairs_nor_ends_their_limit() {
+    fn clock_set_back_neither_blocks_repairs_nor_lifts_their_rate_limit() {
         let hour = Duration::from_secs(3600);
         let before = [90_000; 3].into_iter().fold(Ledger::default(), Ledger::with_repair);
         assert_eq!(before.wait(5, hour), Duration::ZERO);

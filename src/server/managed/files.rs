@@ -92,7 +92,7 @@ impl<D: Disk> Files<D> {
 
     /// Writes the marker that blocks normal starts until a request to force a new cluster is carried out or cancelled.
     /// Returns whether the marker already existed.
-    pub fn hold_start(&self) -> Result<bool, Fault> {
+    pub fn block_normal_start(&self) -> Result<bool, Fault> {
         if self.read_forcing()?.is_some() {
             return Ok(true);
         }
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn kept_data_is_limited_and_never_replaced() {
+    fn removed_member_directories_are_limited_and_never_overwritten() {
         let files = removed_member(None);
         for number in 1..=KEPT_MAX {
             files.disk.create_dir_all(&files.kept(number)).unwrap();

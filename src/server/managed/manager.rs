@@ -389,7 +389,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                     "running peers may have a quorum or newer data. Run `kontiki utl force-new-cluster`, which compares them",
                 ),
                 // The checks that need the data directory follow in `wait_for_restart`.
-                Some(request) if self.requests.pass_on(request) => return Ok(Some(StopReason::Stopped)),
+                Some(request) if self.requests.defer_to_restart(request) => return Ok(Some(StopReason::Stopped)),
                 Some(_) | None => {}
             }
             if step == Step::Retire {

@@ -40,7 +40,7 @@ use crate::{
             production::Production,
             report_status,
             restart::Restart,
-            serve::{Served, end_first_process_at_signals, serve_with},
+            serve::{Served, exit_on_signal_if_pid_1, serve_with},
             server::Hooks,
         },
         settings::{Config, Extensions, MemberOptions, SetLevel, config::InitialState},
@@ -78,7 +78,7 @@ type Managed = Arc<Manager<Production, Http>>;
 pub(crate) async fn serve(config: Config, extensions: Extensions, set_level: SetLevel) -> Served {
     // Check the backup settings first: a member that can't start must not be added to its cluster.
     store::of_member(&config, &extensions)?;
-    let starting = end_first_process_at_signals();
+    let starting = exit_on_signal_if_pid_1();
     // The server restricts the umask itself, after it has made its sockets with the operator's.
     let restart = Restart::prepare();
     let operators_umask = umask(Mode::RWXG | Mode::RWXO);
@@ -237,7 +237,7 @@ impl Hooks for Managed {
     /// recovered if it were left for later.
     fn while_repairing(&self) -> Option<(Router, BoxFuture<'_, StopReason>)> {
         let interrupt = async {
-            while !self.requests.next_force().is_some_and(|request| self.requests.pass_on(request)) {
+            while !self.requests.next_force().is_some_and(|request| self.requests.defer_to_restart(request)) {
                 tokio::time::sleep(FORCE_POLL).await;
             }
             StopReason::Stopped

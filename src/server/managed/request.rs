@@ -98,14 +98,18 @@ pub(super) struct Requests<D> {
     files: Files<D>,
     /// Set while the request file [`ALIAS`] exists and could not be deleted. That request is ignored even if a later
     /// deletion succeeds.
-    is_alias_stuck: AtomicBool,
+    is_alias_undeletable: AtomicBool,
     /// Set while checking for the request file [`ALIAS`] fails, so that the error is logged only once.
     is_alias_unreadable: AtomicBool,
 }
 
 impl<D: Disk> Requests<D> {
     pub fn new(files: Files<D>) -> Self {
-        Self { files, is_alias_stuck: AtomicBool::new(false), is_alias_unreadable: AtomicBool::new(false) }
+        Self {
+            files,
+            is_alias_undeletable: AtomicBool::new(false),
+            is_alias_unreadable: AtomicBool::new(false),
+        }
     }
 
     /// Returns the request of a waiting command, if there is one. Otherwise consumes the file `force-new-cluster` if it
@@ -164,7 +168,7 @@ impl<D: Disk> Requests<D> {
 
     /// Makes sure that the process restart that follows immediately finds `request` again, by recreating the file
     /// `force-new-cluster` if the request came from there. If that fails, rejects the request and returns `false`.
-    pub fn pass_on(&self, request: Request) -> bool {
+    pub fn defer_to_restart(&self, request: Request) -> bool {
         request != Request::Alias
             || StagedFile::replace(&self.files.disk, &self.files.paths.data, ALIAS, b"")
                 .inspect_err(|error| self.refuse(request, &format!("the request can't be stored: {error}")))
@@ -185,7 +189,7 @@ impl<D: Disk> Requests<D> {
         if !self.has_alias() {
             return Ok(false);
         }
-        let was_held = self.files.hold_start()?;
+        let was_held = self.files.block_normal_start()?;
         Ok(self.take_alias() && !was_held)
     }
 
@@ -203,13 +207,13 @@ impl<D: Disk> Requests<D> {
     fn take_alias(&self) -> bool {
         let path = self.files.paths.data.join(ALIAS);
         let removed = self.has_alias().then(|| remove_durably(&self.files.disk, &path));
-        let was_stuck = self.is_alias_stuck.swap(matches!(removed, Some(Err(_))), SeqCst);
+        let was_stuck = self.is_alias_undeletable.swap(matches!(removed, Some(Err(_))), SeqCst);
         if let Some(Err(error)) = &removed
             && !was_stuck
         {
             // Block normal starts, or the next start would obey the file. Even a mounted file leaves a plain file
             // behind.
-            let _ = self.files.hold_start();
+            let _ = self.files.block_normal_start();
             tracing::warn!(
                 path = %path.display(), %error,
                 "the request to force a new cluster is ignored, because it can't be deleted. Remove it, and then run \
@@ -240,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_counts_once_and_only_while_it_runs() {
+    fn force_request_is_valid_once_and_only_while_its_command_runs() {
         let disk = disk_with(&[]);
         let (member, send) =
             (start(&disk), || ForceCommand::send(disk.clone(), Path::new(DATA), false).unwrap());
@@ -253,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_power_loss_at_any_step_the_alias_counts_at_most_once_and_holds_the_start() {
+    fn force_file_acts_at_most_once_and_blocks_starts_after_a_power_loss() {
         for (step, survives) in (0..12).flat_map(|step| [(step, 0), (step, 1)]) {
             let disk = disk_with(&[ALIAS]);
             disk.crash_at(disk.operations() + step);
@@ -266,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn an_alias_that_could_not_be_deleted_never_counts() {
+    fn force_file_that_could_not_be_deleted_is_always_ignored() {
         for restarts in [false, true] {
             let disk = disk_with(&[ALIAS]);
             let member = start(&disk);

@@ -58,7 +58,7 @@ pub(crate) type Urls = Vec<String>;
 
 /// The cluster id and member list that each peer has reported, keyed by the peer's URLs. Peers that did not respond, or
 /// that know no members yet, are absent.
-pub(crate) type Heard = BTreeMap<Urls, (ClusterId, Vec<Member>)>;
+pub(crate) type PeerResponses = BTreeMap<Urls, (ClusterId, Vec<Member>)>;
 
 /// Pairs of a peer's URLs and a member id that the peer reports as neither added nor removed. Such a peer merely lags
 /// behind the addition.
@@ -119,7 +119,7 @@ fn missing(me: NodeId, members: &[Member], has_answered: impl Fn(&Urls) -> bool)
 impl InitialMember {
     /// Returns the peer URLs of the members to query: the other initial members and those that joined later. URLs from
     /// the responses in `heard` override the initial ones.
-    pub fn whom(&self, heard: &Heard) -> Vec<Urls> {
+    pub fn peers_to_query(&self, heard: &PeerResponses) -> Vec<Urls> {
         let lists = heard.values().filter(|(cluster, _)| *cluster == self.cluster);
         let members = self.members.iter().chain(lists.flat_map(|(_, members)| members));
         let urls: BTreeMap<NodeId, Urls> =
@@ -129,7 +129,7 @@ impl InitialMember {
 
     /// Decides whether this initial member may take part, from all peer responses since its log was created. Responses
     /// never expire, because anything that the member may have forgotten happened before the log was created.
-    pub fn judge(&self, heard: &Heard) -> Verdict {
+    pub fn judge(&self, heard: &PeerResponses) -> Verdict {
         let is_ours = |urls: &Urls| heard.get(urls).is_some_and(|(cluster, _)| *cluster == self.cluster);
         let lists: Vec<&Vec<Member>> = heard
             .values()
@@ -155,7 +155,7 @@ impl InitialMember {
     }
 
     /// Returns the URLs and the cluster id of a peer that responded with a different cluster id, if there is one.
-    pub fn strangers<'a>(&self, heard: &'a Heard) -> Option<(&'a Urls, ClusterId)> {
+    pub fn foreign_peer<'a>(&self, heard: &'a PeerResponses) -> Option<(&'a Urls, ClusterId)> {
         heard
             .iter()
             .map(|(urls, (cluster, _))| (urls, *cluster))
@@ -181,7 +181,7 @@ pub(super) fn join(
     name: &str,
     has_client_urls: bool,
     cluster: &BTreeMap<String, Vec<String>>,
-    heard: &Heard,
+    heard: &PeerResponses,
     lagging: &Lagging,
 ) -> Result<Joined, String> {
     let (mut has_run, mut refused) = (None, None);
@@ -230,10 +230,10 @@ pub(super) fn join(
 
 /// Returns the peers whose member lists lack an id that another peer's list assigns to this member. The keys are the
 /// peer's URLs and the missing id, and the values are the id's cluster.
-pub(super) fn doubters(
+pub(super) fn peers_missing_id(
     name: &str,
     cluster: &BTreeMap<String, Vec<String>>,
-    heard: &Heard,
+    heard: &PeerResponses,
 ) -> BTreeMap<(Urls, NodeId), ClusterId> {
     let mut found = BTreeMap::new();
     for (id, members) in heard.values() {
@@ -245,12 +245,12 @@ pub(super) fn doubters(
 }
 
 /// Returns whether the peer at `urls` has responded with a member list that contains `id`.
-pub(crate) fn lists(heard: &Heard, urls: &Urls, id: NodeId) -> bool {
+pub(crate) fn lists(heard: &PeerResponses, urls: &Urls, id: NodeId) -> bool {
     heard.get(urls).is_some_and(|(_, members)| members.iter().any(|member| member.id == id))
 }
 
 /// Returns whether all peers have reported the same set of members. If not, some of them are lagging.
-pub(super) fn agree(heard: &Heard) -> bool {
+pub(super) fn agree(heard: &PeerResponses) -> bool {
     let mut listed = heard.values().flat_map(|(_, members)| members);
     listed.all(|member| heard.keys().all(|urls| lists(heard, urls, member.id)))
 }
@@ -315,8 +315,8 @@ mod tests {
         text.split(',').map(member).collect()
     }
 
-    fn heard(answers: &[Argument]) -> Result<Heard, Box<dyn Error>> {
-        let mut heard = Heard::new();
+    fn heard(answers: &[Argument]) -> Result<PeerResponses, Box<dyn Error>> {
+        let mut heard = PeerResponses::new();
         for answer in answers {
             let from = answer.key.as_deref().ok_or("who answers?")?.parse()?;
             let said = match answer.value.as_str() {
@@ -348,7 +348,8 @@ mod tests {
                 );
             }
             let initial_member = InitialMember { id, cluster: ClusterId(1), members: list };
-            let asks: Vec<String> = initial_member.whom(&heard).iter().map(|urls| urls.join(",")).collect();
+            let asks: Vec<String> =
+                initial_member.peers_to_query(&heard).iter().map(|urls| urls.join(",")).collect();
             Ok(match initial_member.judge(&heard) {
                 Verdict::Admitted => "takes part".into(),
                 Verdict::Refused(why) => format!("refused: {why}"),

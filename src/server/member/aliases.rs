@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::admission::{Heard, Urls, sorted};
+use super::admission::{PeerResponses, Urls, sorted};
 use crate::membership::{
     resolved::{self, Resolved},
     urls::Url,
@@ -15,7 +15,7 @@ type Cluster = BTreeMap<String, Urls>;
 
 /// Returns the host names that must be resolved to match `--initial-cluster` with the peers' member lists. The result
 /// is empty if the URLs are spelled alike.
-pub(super) fn names_to_resolve(cluster: &Cluster, heard: &Heard) -> Vec<String> {
+pub(super) fn names_to_resolve(cluster: &Cluster, heard: &PeerResponses) -> Vec<String> {
     let (given, known) = unmatched(cluster, heard);
     let pairs = given.iter().flat_map(|given| known.iter().map(move |known| (parse(given), parse(known))));
     let names: BTreeSet<String> =
@@ -25,7 +25,11 @@ pub(super) fn names_to_resolve(cluster: &Cluster, heard: &Heard) -> Vec<String> 
 
 /// Replaces each member's URLs in `--initial-cluster` with the URLs from the peers' member lists that resolve to the
 /// same addresses. The keys of `heard` are rewritten in the same way.
-pub(super) fn respell(cluster: &Cluster, heard: Heard, resolved: &Resolved) -> (Cluster, Heard) {
+pub(super) fn respell(
+    cluster: &Cluster,
+    heard: PeerResponses,
+    resolved: &Resolved,
+) -> (Cluster, PeerResponses) {
     let (given, mut known) = unmatched(cluster, &heard);
     let mut aliases = BTreeMap::new();
     for urls in given {
@@ -43,7 +47,7 @@ pub(super) fn respell(cluster: &Cluster, heard: Heard, resolved: &Resolved) -> (
 
 /// Returns the members' URLs that appear only in `--initial-cluster`, and those that appear only in the peers' member
 /// lists. Lists of another length than `--initial-cluster` are ignored.
-fn unmatched(cluster: &Cluster, heard: &Heard) -> (BTreeSet<Urls>, BTreeSet<Urls>) {
+fn unmatched(cluster: &Cluster, heard: &PeerResponses) -> (BTreeSet<Urls>, BTreeSet<Urls>) {
     let given: BTreeSet<Urls> = cluster.values().map(|urls| sorted(urls)).collect();
     let lists = heard.values().map(|(_, members)| members).filter(|members| members.len() == cluster.len());
     let known: BTreeSet<Urls> = lists.flatten().map(|member| sorted(&member.peer_urls)).collect();
@@ -71,8 +75,10 @@ mod tests {
         let urls = |host: &str| vec![format!("http://{host}:2380")];
         let cluster = Cluster::from([("1".into(), urls(given[0])), ("2".into(), urls(given[1]))]);
         let member = |id, host| Member { id: NodeId(id), peer_urls: urls(host), ..Member::default() };
-        let heard =
-            Heard::from([(urls(given[0]), (ClusterId(9), vec![member(1, known[0]), member(2, known[1])]))]);
+        let heard = PeerResponses::from([(
+            urls(given[0]),
+            (ClusterId(9), vec![member(1, known[0]), member(2, known[1])]),
+        )]);
         let address = |name: &str| Ok(vec![if name == "b" { "10.0.0.2" } else { "10.0.0.1" }.to_owned()]);
         let resolved = names_to_resolve(&cluster, &heard)
             .into_iter()
@@ -90,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn no_member_is_taken_for_another() {
+    fn urls_that_resolve_to_the_wrong_member_are_rejected() {
         for given in [["a", "10.0.0.3"], ["a", "alias"], ["10.0.0.1", "a"]] {
             let error = joins_as(given, ["10.0.0.1", "10.0.0.2"]).unwrap_err();
             assert!(error.starts_with("error validating peerURLs"), "{given:?}: {error}");

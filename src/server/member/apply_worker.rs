@@ -6,11 +6,11 @@ use std::{sync::Arc, time::Duration};
 use super::{
     context::{Shared, View},
     deferred_reads::Reads,
-    driver::{Reports, Way},
-    hooks::Moment,
+    driver::{ReportRoute, Reports},
+    hooks::CheckView,
     jobs::ApplyJob,
     roster_log, slow, space,
-    stats::During,
+    stats::GaugeGuard,
     stop_reason::StopReason,
     watch_worker::HubJob,
 };
@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// The state of the apply worker: the state machine, and the handles through which it publishes its results.
-pub(crate) struct Applier<R: Runtime> {
+pub(crate) struct ApplyWorker<R: Runtime> {
     pub machine: Machine<R::Backend>,
     pub shared: Arc<Shared<R>>,
     pub driver: Reports<R>,
@@ -43,7 +43,7 @@ pub(crate) struct Applier<R: Runtime> {
     pub failed: bool,
 }
 
-impl<R: Runtime> Applier<R> {
+impl<R: Runtime> ApplyWorker<R> {
     /// Runs the apply worker's jobs in order, and merges consecutive entries into one apply batch.
     pub fn work(&mut self, jobs: Vec<ApplyJob<R>>) {
         let mut run = Vec::new();
@@ -71,7 +71,7 @@ impl<R: Runtime> Applier<R> {
                     }
                     let _ = done.send(waiting);
                 }
-                ApplyJob::Look(look) => {
+                ApplyJob::Inspect(look) => {
                     self.guarded(|a| a.apply(&std::mem::take(&mut run)));
                     // After a fatal error the state machine may be in the middle of a batch.
                     if !self.failed {
@@ -121,7 +121,7 @@ impl<R: Runtime> Applier<R> {
                 self.shared.stats.logged.applied(begun, applied.replies.iter().map(|replied| replied.id));
             }
             let took = Duration::from_micros(clock.micros().saturating_sub(start));
-            stats.apply_time.observe_run(&applied.replies, took);
+            stats.apply_time.observe_batch(&applied.replies, took);
             stats.logged.ran(start..start + took.as_micros() as u64);
             let entries = (applied.index.0 - before.0) as usize;
             if slow::is_slow(took, entries, self.slow) {
@@ -171,7 +171,7 @@ impl<R: Runtime> Applier<R> {
         integrity.check_applied(
             id,
             index,
-            Moment { view, state: self.shared.state(), check: Some((index, check)) },
+            CheckView { view, state: self.shared.state(), check: Some((index, check)) },
         );
         Ok(())
     }
@@ -195,7 +195,7 @@ impl<R: Runtime> Applier<R> {
             let _ = self.shared.hub.send(HubJob::Users(self.machine.auth().clone()));
         }
         let stats = &self.shared.stats;
-        stats.note_run(replies.iter().filter_map(|replied| replied.reply.as_ref().ok()), &events);
+        stats.note_batch(replies.iter().filter_map(|replied| replied.reply.as_ref().ok()), &events);
         stats.note_leases(&leases);
         lock(&self.shared.receipts).keep(self.shared.me, &replies);
         if applied.members_changed {
@@ -209,19 +209,19 @@ impl<R: Runtime> Applier<R> {
         }
         self.shared.facts.note_applied(index);
         // Sending fails if the member is stopping and the watch hub has already exited.
-        if !events.is_empty() && self.shared.audience.is_there() {
+        if !events.is_empty() && self.shared.watch_activity.has_watchers() {
             let bytes_max = self.shared.settings.memory.share(Part::Watches) / 2;
-            let _ = self.shared.hub.send(self.shared.audience.job(events, revision, bytes_max));
+            let _ = self.shared.hub.send(self.shared.watch_activity.job(events, revision, bytes_max));
         }
         if let Some(revision) = compacted {
             let _ = self.shared.hub.send(HubJob::Compacted(revision));
             self.shared.facts.compact.send_replace(revision);
         }
         let changes = changes.into_iter().map(|c| (c.index, c.change)).collect();
-        let way = Way::of(replies.len());
+        let route = ReportRoute::of(replies.len());
         let report =
             Report { index, state_hash, state_hashes, replies, leases, changes, ..Report::default() };
-        self.driver.send(Event::Applied(report), way);
+        self.driver.send(Event::Applied(report), route);
     }
 
     /// Publishes the state machine's current backend, key index and users to readers.
@@ -245,7 +245,7 @@ impl<R: Runtime> Applier<R> {
     /// Updates the peer links to match the member list, and logs if this member was removed.
     fn members_changed(&self) {
         let (me, roster) = (self.shared.me, self.machine.roster());
-        point_links(&self.shared.peers, me, roster, &[], &self.shared.foreseen.removed);
+        update_peer_links(&self.shared.peers, me, roster, &[], &self.shared.log_membership.removed);
         if roster.is_removed(me) {
             tracing::warn!(
                 "this member was removed from the cluster; stopping once its peers know of the removal"
@@ -256,7 +256,7 @@ impl<R: Runtime> Applier<R> {
     fn install(&mut self, snapshot: &Snapshot) -> Result<(), Fault> {
         let index = snapshot.meta.last.index;
         let shared = self.shared.clone();
-        let _under_way = During::of(&shared.stats.snapshot_applies);
+        let _under_way = GaugeGuard::of(&shared.stats.snapshot_applies);
         shared.note_skipped_entries();
         let (disk, old) = (shared.runtime.disk(), self.machine.tables());
         let backend = snapshot_body::install(&disk, &shared.paths, old, index)?;
@@ -287,7 +287,7 @@ impl<R: Runtime> Applier<R> {
             leases_replaced: Some(self.machine.leases().seconds().collect()),
             ..Report::default()
         };
-        self.driver.send(Event::Applied(report), Way::Task);
+        self.driver.send(Event::Applied(report), ReportRoute::Task);
         Ok(())
     }
 
@@ -313,7 +313,7 @@ impl<R: Runtime> Applier<R> {
 /// `removed` names the members that unapplied log entries remove. They are rejected before the log is replayed: a
 /// removal by `--force-new-cluster` has the old leader's term, so that leader would mistake it for its own entry, and
 /// append after it.
-pub(super) fn point_links(
+pub(super) fn update_peer_links(
     peers: &impl PeerNet,
     me: NodeId,
     roster: &Roster,

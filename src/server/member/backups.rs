@@ -38,12 +38,12 @@ pub(crate) struct Backups<R: Runtime> {
     /// at the same index reuses the layout.
     last: (Index, Weak<Planned<R>>),
     /// The maximum number of bytes that the worker reads for a backup in one step.
-    piece_bytes_max: usize,
+    chunk_bytes_max: usize,
 }
 
 impl<R: Runtime> Backups<R> {
-    pub fn new(shared: Arc<Shared<R>>, piece_bytes_max: usize) -> Self {
-        Self { shared, last: Default::default(), piece_bytes_max }
+    pub fn new(shared: Arc<Shared<R>>, chunk_bytes_max: usize) -> Self {
+        Self { shared, last: Default::default(), chunk_bytes_max }
     }
 
     pub fn work(&mut self, jobs: Vec<BackupJob<R>>) {
@@ -57,7 +57,7 @@ impl<R: Runtime> Backups<R> {
                 }
                 BackupJob::Read(mut backup, reply) => {
                     let piece = backup
-                        .next_piece(self.piece_bytes_max)
+                        .next_piece(self.chunk_bytes_max)
                         .map_err(|fault| refusal_for(&self.shared, &fault));
                     drop(reply.send((backup, piece.unwrap_or_default())));
                 }
@@ -93,7 +93,7 @@ fn refusal_for<R: Runtime>(shared: &Shared<R>, fault: &Fault) -> Refusal {
 
 /// Streams a backup to its client in chunks, until it is complete or the client disconnects. After an error the stream
 /// ends early, and the receiver detects that bytes are missing.
-pub(crate) async fn hand_out<R: Runtime>(
+pub(crate) async fn stream_to_client<R: Runtime>(
     shared: Arc<Shared<R>>,
     mut backup: Backup<R>,
     pieces: mpsc::Sender<Bytes>,

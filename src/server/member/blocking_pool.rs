@@ -35,10 +35,10 @@ const READS_WAITING_MAX: usize = 4_096;
 /// The thread pools and locks that keep long reads from delaying other requests. The `reads` module uses them.
 pub(crate) struct Readers {
     /// The pool for range reads, which run one chunk at a time. Its queue is limited only by the memory budget.
-    pub pieces: BlockingPool,
+    pub chunked: BlockingPool,
     /// The pool for reads that can't be interrupted, such as hashes. It is separate so that no range read waits for
     /// them.
-    pub wholes: BlockingPool,
+    pub uninterruptible: BlockingPool,
     /// Serializes requests that list all leases, because each blocks the driver or the apply worker. `leased_keys` does
     /// the same for long lists of a lease's keys.
     pub leases: tokio::sync::Mutex<()>,
@@ -49,8 +49,8 @@ impl Readers {
     /// Starts `workers` threads for range reads, and one thread for uninterruptible reads such as hashes.
     pub fn start<R: Runtime>(runtime: &R, workers: usize) -> Self {
         Self {
-            pieces: BlockingPool::start(runtime, "reader", workers, usize::MAX),
-            wholes: BlockingPool::start(runtime, "hasher", 1, READS_WAITING_MAX),
+            chunked: BlockingPool::start(runtime, "reader", workers, usize::MAX),
+            uninterruptible: BlockingPool::start(runtime, "hasher", 1, READS_WAITING_MAX),
             leases: Default::default(),
             leased_keys: Default::default(),
         }
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn turns_go_round_between_users_and_between_their_connections() {
+    fn jobs_run_round_robin_by_user_and_then_by_connection() {
         let of = |user: &str| Asker { user: user.into(), connection: Connection::default() };
         let (greedy, again, same, other) = (of("a"), of("a"), of("a"), of("b"));
         let mut waiting = Waiting::new(100);
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_with_much_is_refused_when_many_wait() {
+    fn full_queue_rejects_only_clients_with_many_queued_jobs() {
         let (greedy, other) = (Asker::default(), Asker::default());
         let mut waiting = Waiting::new(64);
         let taken = (0..100).filter(|_| waiting.add(job(&greedy))).count();

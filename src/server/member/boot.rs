@@ -12,7 +12,7 @@ use super::{
     joining::join,
     log_tail,
     log_worker::SnapshotFiles,
-    recovery::{self, Foreseen},
+    recovery::{self, UnappliedMembership},
     space,
     stop_reason::StopReason,
     stored,
@@ -50,7 +50,7 @@ pub(crate) struct Booted<R: Runtime> {
     pub remotes: Vec<Member>,
     /// The membership according to the log, including unapplied entries. Peers may request the member list before the
     /// backend has caught up.
-    pub foreseen: Foreseen,
+    pub log_membership: UnappliedMembership,
     /// Set if this is an initial member of a new cluster that must first confirm with its peers that it has not run
     /// before.
     pub(super) initial_member: Option<InitialMember>,
@@ -72,10 +72,10 @@ pub(crate) async fn boot<R: Runtime>(
 ) -> Result<Booted<R>, StopReason> {
     let disk = runtime.disk();
     wal::check_unused(&disk, &paths.wal)?;
-    let contents = look(&disk, paths)?;
-    let begin = directory::begin(contents).map_err(|unfit| unfit.explain(paths))?;
+    let contents = inspect_dir(&disk, paths)?;
+    let begin = directory::begin(contents).map_err(|unusable_dir| unusable_dir.explain(paths))?;
     prepare_dirs(&disk, paths, contents)?;
-    if begin == Begin::Again && !(contents.bootstrapping && is_only_bootstrapped(&disk, options, paths)?) {
+    if begin == Begin::Restart && !(contents.bootstrapping && is_only_bootstrapped(&disk, options, paths)?) {
         return restart(runtime, options, paths, memory, contents.bootstrapping).await;
     }
     // Otherwise a member that has lost its disk would remove the members that have the data, and skip admission.
@@ -182,7 +182,7 @@ fn prepare_dirs(disk: &impl Disk, paths: &Paths, contents: Contents) -> Result<(
 }
 
 /// Inspects which kinds of files the data directory holds, without modifying it.
-fn look(disk: &impl Disk, paths: &Paths) -> Result<Contents, Fault> {
+fn inspect_dir(disk: &impl Disk, paths: &Paths) -> Result<Contents, Fault> {
     let has = |path: &Path| disk.exists(path).map_err(|e| Fault::io(format!("stat {}", path.display()), e));
     let db = SnapDb::of(disk, paths)
         .map_err(|e| Fault::io(format!("stat {}", paths.snap.join("db").display()), e))?;
@@ -322,7 +322,13 @@ async fn finish<R: Runtime>(
     // A change of the commit index alone is not synced to the WAL, so the backend may be ahead of it.
     hard.commit = hard.commit.max(applied);
     if is_forced {
-        let known = Foreseen::of(machine.roster(), applied, Index(u64::MAX), &entries, options.learners_max);
+        let known = UnappliedMembership::of(
+            machine.roster(),
+            applied,
+            Index(u64::MAX),
+            &entries,
+            options.learners_max,
+        );
         forcing::check_not_removed(runtime, &joined, known.members).await?;
         let members = (machine.roster(), applied);
         let removals =
@@ -337,10 +343,11 @@ async fn finish<R: Runtime>(
         leases: machine.leases().seconds().collect(),
         checkpointed: base,
     };
-    let foreseen = Foreseen::of(machine.roster(), applied, hard.commit, &entries, options.learners_max);
+    let log_membership =
+        UnappliedMembership::of(machine.roster(), applied, hard.commit, &entries, options.learners_max);
     let Joined { id: me, cluster, others: remotes } = joined;
     let initial_member =
-        bootstraps.then(|| InitialMember { id: me, cluster, members: foreseen.members.clone() });
+        bootstraps.then(|| InitialMember { id: me, cluster, members: log_membership.members.clone() });
     let restored = Restored { hard, snapshot, entries, applied, config };
     let end = wal::EndMark::open(&runtime.disk(), paths)?;
     let files = SnapshotFiles { disk: runtime.disk(), dir: paths.snap.clone(), max: options.snapshots_max };
@@ -355,7 +362,7 @@ async fn finish<R: Runtime>(
         restored,
         start,
         remotes,
-        foreseen,
+        log_membership,
         initial_member,
     })
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::{
-    admission::{Heard, InitialMember, Urls, Verdict},
+    admission::{InitialMember, PeerResponses, Urls, Verdict},
     stop_reason::StopReason,
 };
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
 
 /// The timeout for an initial member's request for a peer's member list, after which it retries. etcd uses the same
 /// value.
-const RESPONSE_MAX: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The initial and the maximum pause between two rounds of member list requests, in milliseconds.
 const PAUSE_MS: (u64, u64) = (50, 1_000);
@@ -50,10 +50,10 @@ pub(super) fn end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
 /// `response_max` are left out of the result.
 pub(crate) async fn ask<R: Runtime>(
     runtime: &R,
-    whom: impl IntoIterator<Item = Urls>,
+    peers_to_query: impl IntoIterator<Item = Urls>,
     response_max: Duration,
-) -> Heard {
-    let requests = whom.into_iter().map(|urls| {
+) -> PeerResponses {
+    let requests = peers_to_query.into_iter().map(|urls| {
         let (runtime, clock) = (runtime.clone(), runtime.clock());
         async move {
             let said = tokio::select! {
@@ -78,9 +78,9 @@ pub(super) async fn admit<R: Runtime>(
     let clock = runtime.clock();
     let began = clock.now();
     let (mut pause, mut log_after) = (PAUSE_MS.0, LOG_AFTER_MS.0);
-    let mut heard = Heard::new();
+    let mut heard = PeerResponses::new();
     loop {
-        heard.extend(ask(runtime, initial_member.whom(&heard), RESPONSE_MAX).await);
+        heard.extend(ask(runtime, initial_member.peers_to_query(&heard), RESPONSE_TIMEOUT).await);
         let missing = match initial_member.judge(&heard) {
             Verdict::Admitted => return Ok(end(&runtime.disk(), paths)?),
             Verdict::Refused(why) => return Err(StopReason::NotAdmitted(why)),
@@ -96,8 +96,8 @@ pub(super) async fn admit<R: Runtime>(
     }
 }
 
-fn log_waiting(initial_member: &InitialMember, heard: &Heard, missing: usize, seconds: u64) {
-    if let Some((urls, cluster)) = initial_member.strangers(heard) {
+fn log_waiting(initial_member: &InitialMember, heard: &PeerResponses, missing: usize, seconds: u64) {
+    if let Some((urls, cluster)) = initial_member.foreign_peer(heard) {
         tracing::warn!(
             peer = urls.join(","), its_cluster = %cluster, our_cluster = %initial_member.cluster,
             error = "cluster ID mismatch",
@@ -106,7 +106,7 @@ fn log_waiting(initial_member: &InitialMember, heard: &Heard, missing: usize, se
         );
     }
     let silent: Vec<String> = initial_member
-        .whom(heard)
+        .peers_to_query(heard)
         .iter()
         .filter(|urls| !heard.contains_key(*urls))
         .map(|urls| urls.join(","))

@@ -20,12 +20,12 @@ use super::{
     jobs::{ApplyJob, BackupJob, LogJob, MaintenanceJob, PendingAnswer, Waiter},
     probe::Probe,
     quota_writes::QuotaWrites,
-    recovery::Foreseen,
+    recovery::UnappliedMembership,
     sessions::Sessions,
     stats::Stats,
     stop_reason::{Exits, StopReason},
     v2::V2Member,
-    watch_worker::{Audience, HubJob},
+    watch_worker::{HubJob, WatchActivity},
     withdrawn::WithdrawnProposals,
     write_window::WriteWindow,
 };
@@ -80,7 +80,7 @@ pub(super) struct Shared<R: Runtime> {
     pub maintenance: mpsc::UnboundedSender<MaintenanceJob>,
     pub backups: mpsc::UnboundedSender<BackupJob<R>>,
     pub hub: mpsc::UnboundedSender<HubJob>,
-    pub audience: Arc<Audience>,
+    pub watch_activity: Arc<WatchActivity>,
     pub exits: Exits,
     pub sessions: Sessions,
     pub readers: Readers,
@@ -98,7 +98,7 @@ pub(super) struct Shared<R: Runtime> {
     pub integrity: Arc<dyn IntegrityHooks<R, Handle<R>>>,
     pub history: Mutex<Known>,
     /// The membership according to the log at startup, including entries that were not applied yet.
-    pub foreseen: Foreseen,
+    pub log_membership: UnappliedMembership,
 }
 
 /// The cluster's member list and active alarms, which change rarely and are read often. The apply worker replaces both
@@ -273,7 +273,7 @@ impl<R: Runtime> Shared<R> {
     /// Stops the member in the damage state `found`, and prepares a self-repair if one is possible. `advice` is shown
     /// to the operator if no repair follows.
     pub fn stop_in(self: &Arc<Self>, found: Condition, cause: String, advice: Advice) {
-        self.exits.report(self.integrity.withdraw(&self.handle(), found, cause, advice));
+        self.exits.report(self.integrity.self_fence(&self.handle(), found, cause, advice));
     }
 
     /// Prepares a self-repair if `reason` is corruption, whichever worker found it, and returns the resulting stop
@@ -281,14 +281,14 @@ impl<R: Runtime> Shared<R> {
     pub fn prepare_repair(self: &Arc<Self>, reason: StopReason) -> StopReason {
         match reason {
             StopReason::Corrupt { cause, advice } if self.integrity.condition().takes_part() => {
-                self.integrity.withdraw(&self.handle(), Condition::Withdrawn, cause, advice)
+                self.integrity.self_fence(&self.handle(), Condition::Withdrawn, cause, advice)
             }
             other => other,
         }
     }
 
     /// Whether a CORRUPT alarm names this member.
-    pub fn is_accused(&self) -> bool {
+    pub fn has_corrupt_alarm(&self) -> bool {
         self.facts.view().alarms.contains(&Alarm { member: self.me, kind: AlarmKind::Corrupt })
     }
 
@@ -378,8 +378,8 @@ impl<R: Runtime> Shared<R> {
     /// Returns the member list to report to peers, which use it to learn which members have started. While the log is
     /// being replayed after a start, the list includes the effect of the unapplied entries.
     pub fn members_known(&self) -> Vec<Member> {
-        if self.facts.applied() < self.foreseen.until {
-            return self.foreseen.members.clone();
+        if self.facts.applied() < self.log_membership.until {
+            return self.log_membership.members.clone();
         }
         self.facts.view().roster.members().cloned().collect()
     }
@@ -387,7 +387,7 @@ impl<R: Runtime> Shared<R> {
     /// Returns whether the member `id` was removed from the cluster, counting removals in the startup log that are not
     /// applied yet.
     pub fn is_known_removed(&self, id: NodeId) -> bool {
-        self.foreseen.removed.contains(&id) || self.facts.view().roster.is_removed(id)
+        self.log_membership.removed.contains(&id) || self.facts.view().roster.is_removed(id)
     }
 
     pub fn is_learner(&self) -> bool {

@@ -43,16 +43,16 @@ pub(super) struct Contents {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Begin {
     /// The member starts without data: it bootstraps a cluster or joins one.
-    Anew,
+    Fresh,
     /// The member restarts from its existing WAL.
-    Again,
+    Restart,
 }
 
 /// Why a member can't start from its data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Unfit {
+pub(super) enum UnusableDir {
     /// The directory belongs to etcd: it has etcd's database and no Kontiki backend.
-    Etcds,
+    OwnedByEtcd,
     /// The directory has a backend database but no WAL.
     NoLog,
     /// The directory has the partial output of an interrupted snapshot restore.
@@ -61,12 +61,12 @@ pub(super) enum Unfit {
     OnlyBackup,
 }
 
-impl Unfit {
+impl UnusableDir {
     /// Returns the startup error that tells the operator what is wrong with the data directory, and what to do.
     pub fn explain(self, paths: &Paths) -> Fault {
         let data = paths.data.display();
         Fault::Refused(match self {
-            Self::Etcds => format!(
+            Self::OwnedByEtcd => format!(
                 "{data} is a data directory of etcd, and nothing in it was changed. To take this member over, stop etcd and start \
                  this server with --take-over-etcd"
             ),
@@ -90,16 +90,16 @@ impl Unfit {
 
 /// Decides from a data directory's contents whether the member starts without data, restarts from its WAL, or can't
 /// start.
-pub(super) fn begin(contents: Contents) -> Result<Begin, Unfit> {
+pub(super) fn begin(contents: Contents) -> Result<Begin, UnusableDir> {
     match contents {
-        Contents { etcd: true, backend: false, .. } => Err(Unfit::Etcds),
+        Contents { etcd: true, backend: false, .. } => Err(UnusableDir::OwnedByEtcd),
         // The restore may already have written the WAL, if that is in a separate directory.
-        Contents { restoring: true, backend: false, .. } => Err(Unfit::HalfRestored),
-        Contents { log: true, .. } => Ok(Begin::Again),
-        Contents { bootstrapping: true, .. } => Ok(Begin::Anew),
-        Contents { backend: true, .. } => Err(Unfit::NoLog),
-        Contents { backup: true, .. } => Err(Unfit::OnlyBackup),
-        Contents { .. } => Ok(Begin::Anew),
+        Contents { restoring: true, backend: false, .. } => Err(UnusableDir::HalfRestored),
+        Contents { log: true, .. } => Ok(Begin::Restart),
+        Contents { bootstrapping: true, .. } => Ok(Begin::Fresh),
+        Contents { backend: true, .. } => Err(UnusableDir::NoLog),
+        Contents { backup: true, .. } => Err(UnusableDir::OnlyBackup),
+        Contents { .. } => Ok(Begin::Fresh),
     }
 }
 
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_its_own_directory_is_gone_on_from() {
+    fn directory_contents_decide_between_fresh_start_restart_and_error() {
         let of = |text: &str| {
             let has = |what| text.split(' ').any(|word| word == what);
             begin(Contents {
@@ -121,24 +121,24 @@ mod tests {
             })
         };
         for (contents, expected) in [
-            ("", Ok(Begin::Anew)),
-            ("log backend", Ok(Begin::Again)),
-            ("log", Ok(Begin::Again)),
-            ("log backend etcd", Ok(Begin::Again)),
-            ("log etcd", Err(Unfit::Etcds)),
-            ("etcd", Err(Unfit::Etcds)),
-            ("backend", Err(Unfit::NoLog)),
-            ("backend etcd", Err(Unfit::NoLog)),
-            ("log backup", Ok(Begin::Again)),
-            ("log backend backup", Ok(Begin::Again)),
-            ("backend backup", Err(Unfit::NoLog)),
-            ("backup", Err(Unfit::OnlyBackup)),
+            ("", Ok(Begin::Fresh)),
+            ("log backend", Ok(Begin::Restart)),
+            ("log", Ok(Begin::Restart)),
+            ("log backend etcd", Ok(Begin::Restart)),
+            ("log etcd", Err(UnusableDir::OwnedByEtcd)),
+            ("etcd", Err(UnusableDir::OwnedByEtcd)),
+            ("backend", Err(UnusableDir::NoLog)),
+            ("backend etcd", Err(UnusableDir::NoLog)),
+            ("log backup", Ok(Begin::Restart)),
+            ("log backend backup", Ok(Begin::Restart)),
+            ("backend backup", Err(UnusableDir::NoLog)),
+            ("backup", Err(UnusableDir::OnlyBackup)),
             // A crash came between the marker and the log.
-            ("backend bootstrapping", Ok(Begin::Anew)),
-            ("log backend bootstrapping", Ok(Begin::Again)),
-            ("restoring", Err(Unfit::HalfRestored)),
-            ("log restoring", Err(Unfit::HalfRestored)),
-            ("log backend restoring", Ok(Begin::Again)),
+            ("backend bootstrapping", Ok(Begin::Fresh)),
+            ("log backend bootstrapping", Ok(Begin::Restart)),
+            ("restoring", Err(UnusableDir::HalfRestored)),
+            ("log restoring", Err(UnusableDir::HalfRestored)),
+            ("log backend restoring", Ok(Begin::Restart)),
         ] {
             assert_eq!(of(contents), expected, "{contents}");
         }

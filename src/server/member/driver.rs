@@ -57,9 +57,9 @@ pub(crate) struct Core<R: Runtime> {
     shared: Arc<Shared<R>>,
     /// The index of the last entry that the node rejected because this release can't apply it. It is kept so that the
     /// entry is logged only once.
-    unfit: Index,
+    last_unsupported: Index,
     /// The peers that have rejected this member as removed from the cluster.
-    turned_away_by: BTreeSet<NodeId>,
+    rejected_by: BTreeSet<NodeId>,
     /// Set once the member must neither vote nor acknowledge entries, because it was removed or its log can't be
     /// trusted. The node gets no events from then on.
     is_out: bool,
@@ -86,20 +86,20 @@ pub(crate) struct Reports<R: Runtime>(Weak<Driver<R>>);
 
 /// Which thread passes a worker's report to the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum ReportRoute {
     /// The worker steps the node on its own thread. This is for reports with few effects.
-    Straight,
+    Inline,
     /// The driver's task steps the node. It can wake many waiting tasks more cheaply, and the worker is free to
     /// continue.
     Task,
 }
 
-impl Way {
+impl ReportRoute {
     /// Chooses the route for a report that covers `entries` log entries: the worker's own thread for a few, the
     /// driver's task for more.
     pub fn of(entries: usize) -> Self {
         const FEW: Knob<usize> = Knob::new("driver.few", 4, 1..=64);
-        if entries <= FEW.get() { Self::Straight } else { Self::Task }
+        if entries <= FEW.get() { Self::Inline } else { Self::Task }
     }
 }
 
@@ -119,12 +119,12 @@ impl<R: Runtime> Reports<R> {
         });
     }
 
-    pub fn send(&self, event: Event<Waiter>, way: Way) {
+    pub fn send(&self, event: Event<Waiter>, route: ReportRoute) {
         let Some(driver) = self.0.upgrade() else { return };
         driver.shared.report(event);
-        match way {
-            Way::Straight => driver.turn(),
-            Way::Task => driver.reported.notify_one(),
+        match route {
+            ReportRoute::Inline => driver.turn(),
+            ReportRoute::Task => driver.reported.notify_one(),
         }
     }
 }
@@ -134,7 +134,7 @@ impl<R: Runtime> Driver<R> {
         Arc::new(Self { shared: Handover::new(core), reported: Notify::new() })
     }
 
-    pub fn way_in(self: &Arc<Self>) -> Reports<R> {
+    pub fn reporter(self: &Arc<Self>) -> Reports<R> {
         Reports(Arc::downgrade(self))
     }
 
@@ -228,8 +228,8 @@ impl<R: Runtime> Core<R> {
             tick_ms,
             log,
             shared,
-            unfit: Index(0),
-            turned_away_by: BTreeSet::new(),
+            last_unsupported: Index(0),
+            rejected_by: BTreeSet::new(),
             is_out: false,
             leaderless_ticks: 0,
             introduced: Term(0),
@@ -297,21 +297,21 @@ impl<R: Runtime> Core<R> {
         let is_led = self.node.raft().leader().is_some_and(|leader| !foreign.contains(&leader));
         self.leaderless_ticks = if is_led || foreign.is_empty() { 0 } else { self.leaderless_ticks + 1 };
         if self.shared.is_known_removed(self.shared.me) {
-            foreign.into_iter().for_each(|peer| self.turned_away(peer));
+            foreign.into_iter().for_each(|peer| self.rejected_as_removed(peer));
         } else {
-            self.is_out |= self.shared.gives_way(foreign, self.leaderless_ticks);
+            self.is_out |= self.shared.exits_for_foreign_peers(foreign, self.leaderless_ticks);
         }
     }
 
     /// Handles `peer` rejecting this member as removed from the cluster. Once enough peers have done so, the member
     /// stops.
-    fn turned_away(&mut self, peer: NodeId) {
+    fn rejected_as_removed(&mut self, peer: NodeId) {
         let Shared { me, facts, exits, .. } = &*self.shared;
-        self.turned_away_by.insert(peer);
-        if !facts.view().roster.may_leave(*me, &self.turned_away_by) {
+        self.rejected_by.insert(peer);
+        if !facts.view().roster.may_leave(*me, &self.rejected_by) {
             return;
         }
-        facts.note_removed(&self.turned_away_by);
+        facts.note_removed(&self.rejected_by);
         exits.report(StopReason::Removed);
         let removes_me = |entry: &Entry| entry.payload.removes(*me);
         // A new cluster may have been forced without this member. The excluded members may form a quorum, and whatever
@@ -382,7 +382,7 @@ impl<R: Runtime> Core<R> {
                 self.node.step(Event::SnapshotArrived);
                 drop(self.shared.maintenance.send(MaintenanceJob::Verify { from, term, snapshot, body }));
             }
-            PeerEvent::TurnedAwayBy(peer) => self.turned_away(peer),
+            PeerEvent::TurnedAwayBy(peer) => self.rejected_as_removed(peer),
         }
     }
 
@@ -393,8 +393,7 @@ impl<R: Runtime> Core<R> {
             self.read_index = index;
         }
         let raft = self.node.raft();
-        if self.read_index > raft.commit() && raft.leader() == Some(message.from) && raft.has_worked_off_log()
-        {
+        if self.read_index > raft.commit() && raft.leader() == Some(message.from) && raft.is_log_settled() {
             self.shared.facts.awaited_entries_at.store(self.clock.now().0, Relaxed);
         }
     }
@@ -455,7 +454,7 @@ impl<R: Runtime> Core<R> {
             Effect::CheckpointLeases(term, left) => self.checkpoint_leases(term, left),
             Effect::Corrupt(term, member) => self.alarm(term, member),
             Effect::Answer(waiter, answer) => waiter.answer(answer),
-            Effect::Unfit(leader, index) => self.warn_unfit(leader, index),
+            Effect::Unfit(leader, index) => self.warn_unsupported(leader, index),
             Effect::Diverged(how) => self.diverged(&how),
             Effect::Lead(lead) => {
                 let before = *self.shared.facts.leader.borrow();
@@ -503,9 +502,9 @@ impl<R: Runtime> Core<R> {
         *self.shared.facts.leader.borrow() == Some(self.shared.me)
     }
 
-    fn warn_unfit(&mut self, leader: NodeId, index: Index) {
+    fn warn_unsupported(&mut self, leader: NodeId, index: Index) {
         self.shared.facts.note_rejected(index);
-        if std::mem::replace(&mut self.unfit, index) != index {
+        if std::mem::replace(&mut self.last_unsupported, index) != index {
             tracing::error!(
                 %leader, %index,
                 "the leader sent an entry that this version of Kontiki does not support: an operation of a \

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// How long `--force-new-cluster` waits for the peers' responses. It bounds the delay that unreachable peers cause.
-const RESPONSE_MAX: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Asks the peers in `members` whether they have removed this member from the cluster, and returns an error if any has.
 /// Peers that don't respond in time are ignored.
@@ -39,6 +39,6 @@ pub(super) async fn check_not_removed<R: Runtime>(
     tokio::select! {
         biased;
         checked = try_join_all(requests) => checked.map(drop),
-        () = clock.sleep(RESPONSE_MAX) => Ok(()),
+        () = clock.sleep(RESPONSE_TIMEOUT) => Ok(()),
     }
 }

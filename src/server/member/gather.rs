@@ -2,7 +2,7 @@
 //! here.
 //!
 //! Key-values are kept in the response while few have been loaded from the backend and memory is free. For the others
-//! only row locators (`Places`) are kept, with a view of the backend, and the values are read as the client receives
+//! only row locators (`RowLocators`) are kept, with a view of the backend, and the values are read as the client receives
 //! them. The request's own task runs the first step, which is enough for most requests. The reader threads do the rest.
 
 use std::{sync::Arc, time::Duration};
@@ -14,10 +14,10 @@ use super::{context::Handle, deferred_reads::Reads, hooks::BackendView};
 use crate::{
     error::Refusal,
     knob::Knob,
-    mvcc::{self, CursorMemory, KvBytes, Places, RangeResponse},
+    mvcc::{self, CursorMemory, KvBytes, RangeResponse, RowLocators},
     runtime::{Clock as _, Runtime},
     server::{
-        api::{Charge, Connection, Remainder, Source},
+        api::{Charge, Connection, DeferredValues, Source},
         limits::Limit,
     },
     storage::Backend as _,
@@ -151,7 +151,7 @@ impl<R: Runtime> Gathering<R> {
         let done = self.run(Self::read).await?;
         *charge = done.charge;
         let places =
-            charge.remainders.iter().flat_map(|remainder| &remainder.chunks).map(Places::memory).sum();
+            charge.deferred.iter().flat_map(|remainder| &remainder.chunks).map(RowLocators::memory).sum();
         charge.plan.take_if(|plan| {
             plan.shrink_to(places);
             places == 0
@@ -166,18 +166,18 @@ impl<R: Runtime> Gathering<R> {
         step: fn(&mut Self) -> Result<bool, mvcc::Error>,
     ) -> Result<Box<Self>, Refusal> {
         let first = step(&mut self);
-        if self.handle.checked(first)? { Ok(self) } else { self.run_apart(step).await }
+        if self.handle.checked(first)? { Ok(self) } else { self.run_on_readers(step).await }
     }
 
     /// Repeats `step` on the thread pool for long reads until it returns true.
-    pub async fn run_apart(
+    pub async fn run_on_readers(
         self: Box<Self>,
         step: fn(&mut Self) -> Result<bool, mvcc::Error>,
     ) -> Result<Box<Self>, Refusal> {
         let (handle, asker, mut job) =
             (self.handle.clone(), self.charge.connection().clone().into(), Some(self));
         let next = move || step(job.as_mut()?).map(|is_done| job.take_if(|_| is_done)).transpose();
-        handle.checked(handle.shared.readers.pieces.run(asker, next).await?)
+        handle.checked(handle.shared.readers.chunked.run(asker, next).await?)
     }
 
     fn count(&mut self) -> Result<bool, mvcc::Error> {
@@ -213,9 +213,9 @@ impl<R: Runtime> Gathering<R> {
             self.source = Some(self.handle.source(view, self.charge.connection()));
         }
         match (&self.source, self.source.as_ref().map(|_| cursor.places())) {
-            (Some(source), Some(places)) if places.unread() > 0 => match self.charge.remainders.last_mut() {
+            (Some(source), Some(places)) if places.unread() > 0 => match self.charge.deferred.last_mut() {
                 Some(last) if last.slot == *slot => last.chunks.push_back(places),
-                _ => self.charge.remainders.push(Remainder {
+                _ => self.charge.deferred.push(DeferredValues {
                     slot: *slot,
                     chunks: [places].into(),
                     source: source.clone(),
@@ -253,16 +253,16 @@ struct ViewSource<R: Runtime> {
 impl<R: Runtime> Source for ViewSource<R> {
     fn read(
         &self,
-        mut places: Places,
+        mut places: RowLocators,
         number: u8,
         bytes_max: usize,
-    ) -> BoxFuture<'_, Result<(Places, Bytes), Refusal>> {
+    ) -> BoxFuture<'_, Result<(RowLocators, Bytes), Refusal>> {
         let view = self.view.clone();
         let read = move || {
             Some(places.read(&*view, number, bytes_max).map(|bytes| (std::mem::take(&mut places), bytes)))
         };
         Box::pin(async move {
-            let read = self.handle.shared.readers.pieces.run(self.connection.clone().into(), read).await?;
+            let read = self.handle.shared.readers.chunked.run(self.connection.clone().into(), read).await?;
             self.handle.checked(read.map_err(Into::into))
         })
     }

@@ -138,21 +138,22 @@ impl<R: Runtime> Handle<R> {
         self.shared.exits.check(mvcc::Error::split(result)).ok_or(Refusal::Stopped)?
     }
 
-    /// Runs `look` with the state machine on the apply worker, between two apply batches, and returns its result.
-    pub(crate) async fn look<T: Send + 'static>(
+    /// Runs `inspect_machine` with the state machine on the apply worker, between two apply batches, and returns its result.
+    pub(crate) async fn inspect_machine<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&Machine<R::Backend>) -> T + Send + 'static,
+        inspect_machine: impl FnOnce(&Machine<R::Backend>) -> T + Send + 'static,
     ) -> Result<T, Refusal> {
         let (sender, receiver) = oneshot::channel();
-        let look = Box::new(move |machine: &Machine<R::Backend>| drop(sender.send(look(machine))));
-        self.shared.applier.send(ApplyJob::Look(look)).map_err(|_| Refusal::Stopped)?;
+        let inspect_machine =
+            Box::new(move |machine: &Machine<R::Backend>| drop(sender.send(inspect_machine(machine))));
+        self.shared.applier.send(ApplyJob::Inspect(inspect_machine)).map_err(|_| Refusal::Stopped)?;
         receiver.await.map_err(|_| Refusal::Stopped)
     }
 
     /// Sends `question` to the current leader, which may be this member, and retries until `is_final` accepts a
     /// response. The second argument of `is_final` is whether an earlier attempt got no response, and so may have taken
     /// effect.
-    async fn ask_leader(
+    async fn request_from_leader(
         &self,
         question: Question,
         token: Option<&str>,
@@ -432,7 +433,9 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
                 None
             };
             let (who, needs) = (who.clone(), needs.to_vec());
-            return self.look(move |machine| machine.auth().permits(&who, &needs, machine.leases())).await?;
+            return self
+                .inspect_machine(move |machine| machine.auth().permits(&who, &needs, machine.leases()))
+                .await?;
         }
         self.users().await.permits(who, needs, &Book::default())
     }
@@ -447,7 +450,7 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
 
     fn token(&self, simple: String, user: &str, revision: u64) -> Result<String, Refusal> {
         match self.shared.sessions.signer() {
-            None => Ok(self.in_form_of_peers(simple)),
+            None => Ok(self.token_for_peers(simple)),
             Some(signer) => signer.sign(user, revision, self.unix_seconds()).ok_or_else(|| signer.refusal()),
         }
     }
@@ -481,8 +484,9 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
             Ok(_) => return Err(Refusal::Stopped),
         };
         let places: BTreeMap<_, _> = order.into_iter().zip(0..).collect();
-        let leases =
-            self.look(|machine| machine.leases().iter().map(|(id, lease)| (id, lease.left())).collect());
+        let leases = self.inspect_machine(|machine| {
+            machine.leases().iter().map(|(id, lease)| (id, lease.left())).collect()
+        });
         let mut leases: Vec<(LeaseId, i64)> = leases.await?;
         // Leases granted since then are not in the leader's order yet. A follower has no such order: it sorts by the
         // remaining time that the leader reported last.
@@ -545,12 +549,12 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
         self.shared.backups.send(BackupJob::Begin(reply)).map_err(|_| Refusal::Stopped)?;
         let backup = begun.await.map_err(|_| Refusal::Stopped)??;
         self.warn_of_v2_keys("the snapshot");
-        let (sender, pieces) = mpsc::channel(BACKUP_PIECES_MAX.get());
+        let (sender, pieces) = mpsc::channel(BACKUP_CHUNKS_MAX.get());
         let bytes = backup.bytes();
-        self.shared.runtime.spawn(backups::hand_out(self.shared.clone(), backup, sender));
+        self.shared.runtime.spawn(backups::stream_to_client(self.shared.clone(), backup, sender));
         Ok(SnapshotBody { bytes, pieces })
     }
 }
 
 /// The number of chunks of a backup that are read ahead of the client.
-const BACKUP_PIECES_MAX: Knob<usize> = Knob::new("handle.backup_pieces_max", 4, 1..=2);
+const BACKUP_CHUNKS_MAX: Knob<usize> = Knob::new("handle.backup_pieces_max", 4, 1..=2);

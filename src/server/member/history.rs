@@ -11,7 +11,7 @@ use super::{
 use crate::{
     error::{Advice, Fault},
     membership::Member,
-    node::{Condition, HistoryId, Origin, Past, Standoff},
+    node::{Condition, HistoryConflict, HistoryId, MemberRecord, Origin},
     raft::{Entry, Payload},
     runtime::{PeerNet, Runtime},
     sync::lock,
@@ -30,10 +30,10 @@ fn other_history(evidence: &str) -> String {
 impl<R: Runtime> Handle<R> {
     /// Returns this member's history id and applied index, and whether its member list shows that `member` has started.
     /// Two members compare these to find out whether they share a history.
-    pub(crate) fn past_of(&self, member: NodeId) -> Past {
+    pub(crate) fn record_of(&self, member: NodeId) -> MemberRecord {
         let shared = &self.shared;
         let published = shared.facts.view().roster.member(member).is_some_and(Member::has_published);
-        Past { history: lock(&shared.history).id(), applied: shared.facts.applied().0, published }
+        MemberRecord { history: lock(&shared.history).id(), applied: shared.facts.applied().0, published }
     }
 
     /// Stores `id` as this member's history id, provided that the cluster's members are still exactly `members`.
@@ -59,7 +59,7 @@ impl<R: Runtime> Shared<R> {
     /// Presents the store's initial revision to the peers as this member's origin, until its first command gives it a
     /// history id. Call this only when the member is about to take part in Raft: a peer that exited earlier because of
     /// that origin could no longer reject the member's admission.
-    pub(super) fn show_beginning(&self) {
+    pub(super) fn advertise_origin(&self) {
         if *lock(&self.history) == Known::Pending {
             self.peers.set_origin(Origin::at(self.current.get().store().revision()).0);
         }
@@ -102,7 +102,11 @@ impl<R: Runtime> Shared<R> {
     /// the cluster. Returns whether it stops.
     ///
     /// If one side has removed the other side's members, it is the side that keeps running, as in etcd.
-    pub(super) fn gives_way(self: &Arc<Self>, mut foreign: Vec<NodeId>, leaderless_ticks: u64) -> bool {
+    pub(super) fn exits_for_foreign_peers(
+        self: &Arc<Self>,
+        mut foreign: Vec<NodeId>,
+        leaderless_ticks: u64,
+    ) -> bool {
         foreign.retain(|peer| !self.is_known_removed(*peer));
         if foreign.is_empty() {
             return false;
@@ -121,11 +125,11 @@ impl<R: Runtime> Shared<R> {
         let ids: Vec<_> = foreign.iter().map(NodeId::to_string).collect();
         let cause = other_history(&format!("either it or {} bootstrapped or restored again", ids.join(", ")));
         let may_catch_up = leaderless_ticks <= CATCH_UP_TIMEOUTS * self.settings.options.election_ticks;
-        match Standoff::of(&voters, &foreign) {
-            Standoff::Ignores => return false,
-            Standoff::LacksQuorum if may_catch_up => return false,
-            Standoff::LacksQuorum => refuse(&cause),
-            Standoff::Outnumbered => self.stop_in(Condition::OtherHistory, cause, Advice::KeepHistory),
+        match HistoryConflict::of(&voters, &foreign) {
+            HistoryConflict::Ignores => return false,
+            HistoryConflict::LacksQuorum if may_catch_up => return false,
+            HistoryConflict::LacksQuorum => refuse(&cause),
+            HistoryConflict::Outnumbered => self.stop_in(Condition::OtherHistory, cause, Advice::KeepHistory),
         }
         true
     }

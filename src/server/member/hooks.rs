@@ -21,7 +21,7 @@ use crate::{
 pub(crate) type BackendView<R> = <<R as Runtime>::Backend as Backend>::View;
 
 /// A consistent view of the backend for the scrubber to check, together with the `State` that it was taken from.
-pub(crate) struct Moment<R: Runtime> {
+pub(crate) struct CheckView<R: Runtime> {
     pub view: Arc<BackendView<R>>,
     pub state: Arc<State<R::Backend>>,
     /// The log index and the options of the consistency check entry at which the view was taken. `None` for a view that
@@ -34,7 +34,7 @@ pub(crate) struct Moment<R: Runtime> {
 pub(crate) trait IntegrityHooks<R: Runtime, M>: Send + Sync {
     /// Called when the consistency check entry with request id `id` was applied at `index`. `moment` has the backend
     /// view at that index.
-    fn check_applied(&self, id: u64, index: Index, moment: Moment<R>);
+    fn check_applied(&self, id: u64, index: Index, moment: CheckView<R>);
 
     /// Called when a consistency check entry has restarted the state hash, the running checksum of applied entries.
     fn hash_restarted(&self);
@@ -57,7 +57,7 @@ pub(crate) trait IntegrityHooks<R: Runtime, M>: Send + Sync {
 
     /// Called when the member must stop in the damage state `found`. Stores what the next start needs for a repair, and
     /// returns the reason to stop with.
-    fn withdraw(&self, member: &M, found: Condition, cause: String, advice: Advice) -> StopReason;
+    fn self_fence(&self, member: &M, found: Condition, cause: String, advice: Advice) -> StopReason;
 
     /// Handles an encoded consistency-check or repair request from another member, and returns the encoded response.
     fn respond(self: Arc<Self>, member: M, request: &[u8]) -> BoxFuture<'_, Bytes>;

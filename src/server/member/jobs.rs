@@ -16,7 +16,7 @@ use crate::{
     state::Machine,
     storage::{
         Backend,
-        wal::{Piece, Place, Surplus},
+        wal::{Surplus, WalChunk, WalPosition},
     },
     types::{Index, NodeId, Term},
 };
@@ -70,10 +70,10 @@ pub(crate) enum LogJob {
     Checkpoint(SnapshotMeta),
     /// Read durable WAL bytes for the scrubber. The fields are the start position, the maximum number of bytes, and the
     /// reply channel.
-    Reread(Place, usize, oneshot::Sender<Result<Piece, Fault>>),
+    Reread(WalPosition, usize, oneshot::Sender<Result<WalChunk, Fault>>),
     /// Read durable WAL bytes for the continuous backup. The fields are the first log index that it wants, the start
     /// position, the maximum number of bytes, and the reply channel.
-    ReadFor(Index, Place, usize, oneshot::Sender<Result<Piece, Fault>>),
+    ReadFor(Index, WalPosition, usize, oneshot::Sender<Result<WalChunk, Fault>>),
     /// Start a new WAL segment, and reply with its first log index.
     Cut(oneshot::Sender<Index>),
     /// At the next checkpoint that reaches this log index, rename the earlier (damaged) WAL segments to `*.wal.broken`,
@@ -88,7 +88,7 @@ pub(crate) enum ApplyJob<R: Runtime> {
     /// Replace the whole state with this snapshot, whose data is already on disk.
     Install(Snapshot),
     /// Call this function with the state machine, between two apply batches.
-    Look(Look<R>),
+    Inspect(Inspect<R>),
     /// Compare the node's copy of the applied state with the state machine, and reply with the number of requests that
     /// wait in the node.
     #[cfg(feature = "internals")]
@@ -96,7 +96,7 @@ pub(crate) enum ApplyJob<R: Runtime> {
 }
 
 /// A closure that the apply worker calls with read access to the state machine.
-pub(crate) type Look<R> = Box<dyn FnOnce(&Machine<<R as Runtime>::Backend>) + Send>;
+pub(crate) type Inspect<R> = Box<dyn FnOnce(&Machine<<R as Runtime>::Backend>) + Send>;
 
 /// A job for the maintenance worker, which makes checkpoints and handles snapshot files.
 pub(crate) enum MaintenanceJob {

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The timeout for a joining member's request for a peer's member list.
-const RESPONSE_MAX: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a joining member waits for its peers to agree on the member list, in milliseconds. Meanwhile it polls them
 /// every `PAUSE`.
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(super) async fn join<R: Runtime>(runtime: &R, options: &MemberOptions) -> Result<Joined, StopReason> {
     let others = options.cluster.iter().filter(|(name, _)| **name != options.name);
     let others: Vec<_> = others.map(|(_, urls)| sorted(urls)).collect();
-    let ask = || bootstrap::ask(runtime, others.clone(), RESPONSE_MAX);
+    let ask = || bootstrap::ask(runtime, others.clone(), RESPONSE_TIMEOUT);
     let (clock, mut answers) = (runtime.clock(), ask().await);
     let until = clock.now().after(LAG_MAX_MS);
     loop {
@@ -34,7 +34,7 @@ pub(super) async fn join<R: Runtime>(runtime: &R, options: &MemberOptions) -> Re
         let (is_last, mut lagging) = (clock.now() >= until, Lagging::new());
         if is_last {
             // Accept lagging peers now: without this member there may be no leader for them to catch up from.
-            for ((urls, me), cluster) in admission::doubters(&options.name, &cluster, &heard) {
+            for ((urls, me), cluster) in admission::peers_missing_id(&options.name, &cluster, &heard) {
                 if runtime.fetch_absence(urls.clone(), cluster, me).await == Some(Absence::Unknown) {
                     lagging.insert((urls, me));
                 }

@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_says_who_until_it_ends() {
+    fn token_identifies_its_user_until_it_expires() {
         let jwt = with_secret("s", "sign-method=HS256,ttl=1m").expect("good options");
         let token = jwt.sign("u", 7, 1_000).expect("signed");
         assert_eq!(jwt.verify(&token, 1_059), Some(("u".into(), 7)));
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn invalid_options_give_specific_errors() {
         let why = |options: &str| Jwt::of_options(options).expect_err("it is wrong");
         assert_eq!(why(""), "sign-method is missing");
         assert_eq!(why("sign-method=HS256"), "priv-key is missing");
@@ -182,7 +182,7 @@ mod tests {
     const PRIVATE: &str = "MC4CAQAwBQYDK2VwBCIEICxxbMOJO0P/GJOO/gBygG61y68yBY6AvfumKhnBbkN0";
     const PUBLIC: &str = "MCowBQYDK2VwAyEAxTWk+p8cK3OZYXdncctNX6R/nOWIvKNDDO0SL1XcDCA=";
     /// An Ed25519 public key that does not match `PRIVATE`.
-    const STRANGE: &str = "MCowBQYDK2VwAyEAfZJtDAXDFoc8FXN2CV2cjonw+iVQZrarTnzWVCSb5ik=";
+    const OTHER_PUBLIC: &str = "MCowBQYDK2VwAyEAfZJtDAXDFoc8FXN2CV2cjonw+iVQZrarTnzWVCSb5ik=";
 
     fn with_pair(private: Option<&str>, public: &str) -> Result<Jwt, String> {
         let dir = tempfile::tempdir().expect("a directory");
@@ -198,14 +198,14 @@ mod tests {
     }
 
     #[test]
-    fn keys_have_to_be_a_pair() {
+    fn private_and_public_key_must_match() {
         let both = with_pair(Some(PRIVATE), PUBLIC).expect("a pair");
         let token = both.sign("u", 7, 1_000).expect("signed");
         let reader = with_pair(None, PUBLIC).expect("one that signs nothing");
         assert_eq!(reader.sign("u", 7, 1_000), None);
         assert_eq!(reader.verify(&token, 1_000), Some(("u".into(), 7)));
-        assert_eq!(with_pair(None, STRANGE).expect("as well").verify(&token, 1_000), None);
-        let why = with_pair(Some(PRIVATE), STRANGE).expect_err("they are no pair");
+        assert_eq!(with_pair(None, OTHER_PUBLIC).expect("as well").verify(&token, 1_000), None);
+        let why = with_pair(Some(PRIVATE), OTHER_PUBLIC).expect_err("they are no pair");
         assert_eq!(why, "priv-key and pub-key do not match");
     }
 }

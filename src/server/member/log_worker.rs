@@ -8,7 +8,7 @@ use std::{path::PathBuf, sync::Arc};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    driver::{Reports, Way},
+    driver::{ReportRoute, Reports},
     hooks::BackupHooks,
     jobs::{LogJob, MaintenanceJob},
     stats::Stats,
@@ -117,7 +117,7 @@ impl<R: Runtime> LogWorker<R> {
         }
         self.stats.wal_bytes.set(self.wal.written());
         if let Some(id) = done {
-            self.driver.send(Event::Persisted(id), Way::of(entries));
+            self.driver.send(Event::Persisted(id), ReportRoute::of(entries));
         }
         if let Some(snapshot) = checkpoint {
             self.checkpoint(&snapshot)?;
@@ -161,7 +161,7 @@ impl<R: Runtime> LogWorker<R> {
         let _ = self.maintenance.send(MaintenanceJob::Purge(self.wal.surplus(first, bytes_max)?, index));
         tracing::info!(snapshot_index = index.0, "saved snapshot");
         let report = Report { flushed: Some(index), ..Report::default() };
-        self.driver.send(Event::Applied(report), Way::Task);
+        self.driver.send(Event::Applied(report), ReportRoute::Task);
         Ok(())
     }
 }

@@ -190,7 +190,7 @@ impl<R: Runtime> MaintenanceWorker<R> {
             if for_kontiki { snapshot_body::describe(&view)? } else { ForEtcd(&view).snapshot()? };
         let disk = self.shared.runtime.disk();
         let path = self.shared.paths.outgoing(to, snapshot.meta.last.index);
-        let mut room = || snapshot_body::check_room(&disk, &self.shared.paths.snap);
+        let mut room = || snapshot_body::check_free_space(&disk, &self.shared.paths.snap);
         if for_kontiki {
             let frame_bytes_max = self.shared.settings.tuning.snapshot_frame_bytes_max;
             snapshot_body::write_body(&disk, &path, &view, frame_bytes_max, &mut room)?;
@@ -209,7 +209,7 @@ impl<R: Runtime> MaintenanceWorker<R> {
     /// support that.
     fn link_files(&self, state: &State<R::Backend>, to: NodeId) -> Result<Option<Snapshot>, Fault> {
         let (disk, paths) = (self.shared.runtime.disk(), &self.shared.paths);
-        snapshot_body::check_room(&disk, &paths.backend)?;
+        snapshot_body::check_free_space(&disk, &paths.backend)?;
         // The receiver opens the files like a member that restarts after a clean stop.
         self.save_index(state, Occasion::Stop)?;
         // A failed flush stops the member, even if it was only for a snapshot.

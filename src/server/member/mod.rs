@@ -70,12 +70,12 @@ mod sync {
 }
 
 pub(super) use self::{
-    admission::{Heard, lists, sorted},
+    admission::{PeerResponses, lists, sorted},
     blocking_pool::BlockingPool,
     boot::{Booted, boot, wal_options},
     bootstrap::ask as fetch_clusters,
     handle::WeakHandle,
-    recovery::{Foreseen, is_only_bootstrapped},
+    recovery::{UnappliedMembership, is_only_bootstrapped},
     start::{Workers, start as start_workers},
 };
 pub use context::Handle;

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leaders_are_logged_in_the_words_of_etcd() {
+    fn leader_changes_are_logged_with_etcd_messages() {
         let [one, two] = [NodeId(0xa1), NodeId(0xb2)];
         let text = |before, now| changed(one, before, now, Term(7)).unwrap_or_default();
         assert_eq!(text(None, Some(two)), "raft.node: a1 elected leader b2 at term 7");

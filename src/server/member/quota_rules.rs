@@ -26,7 +26,7 @@ pub(super) struct Space {
 
 /// Returns the total unused bytes in the quotas that don't overlap `prefix`. A quota that is nested in another is not
 /// counted separately.
-pub(super) fn promised_beside(prefix: &[u8], quotas: &BTreeMap<Bytes, Quota>) -> u64 {
+pub(super) fn unused_by_other_quotas(prefix: &[u8], quotas: &BTreeMap<Bytes, Quota>) -> u64 {
     let others = quotas.iter().filter(|(other, _)| !other.starts_with(prefix) && !prefix.starts_with(other));
     let mut unused: Vec<_> = others
         .filter_map(|(other, quota)| Some((other, quota.limits.bytes?.saturating_sub(quota.used.bytes))))
@@ -122,14 +122,14 @@ mod tests {
     }
 
     #[test]
-    fn nested_quotas_are_promised_once() {
+    fn unused_bytes_of_nested_quotas_are_counted_once() {
         let quotas = ["", "a/", "a/x/", "b/", "b/x/", "b/y/", "c/"]
             .map(|prefix| (prefix.into(), growth(100, Amount::default()).quota));
-        assert_eq!(promised_beside(b"a/", &quotas.into()), 2 * 900);
+        assert_eq!(unused_by_other_quotas(b"a/", &quotas.into()), 2 * 900);
     }
 
     #[test]
-    fn only_a_clean_up_exceeds_the_reserve_and_it_leaves_what_is_promised() {
+    fn only_clean_up_exceeds_the_reserve_and_it_spares_other_quotas() {
         // The store has 29,000 bytes.
         let most_used = |keys, clean_up_bytes, is_terminating, promised| {
             let at = |used| Growth {

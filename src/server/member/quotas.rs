@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{
     context::Handle,
-    quota_rules::{Excess, Space, check, is_terminating, promised_beside},
+    quota_rules::{Excess, Space, check, is_terminating, unused_by_other_quotas},
     quota_writes::{Obstacle, Reservation},
     write_window::Admitted,
 };
@@ -118,7 +118,7 @@ impl<R: Runtime> Handle<R> {
     fn space_beside(&self, prefix: &[u8]) -> Space {
         Space {
             free: self.limits().quota_bytes_max.saturating_sub(self.db_size()),
-            promised: promised_beside(prefix, &self.shared.state().store().quotas()),
+            promised: unused_by_other_quotas(prefix, &self.shared.state().store().quotas()),
         }
     }
 

@@ -86,7 +86,7 @@ impl<R: Runtime> Handle<R> {
                     return;
                 }
                 yield (RangeChunk { kvs: std::mem::take(&mut reading.current.kvs), tail: None }, charge);
-                reading = reading.run_apart(step).await?;
+                reading = reading.run_on_readers(step).await?;
             }
         }))
     }
@@ -133,7 +133,7 @@ impl<R: Runtime> Handle<R> {
             let store = store.clone();
             self.shared
                 .readers
-                .wholes
+                .uninterruptible
                 .run(connection.clone().into(), move || Some(store.txn_readonly(&decide)))
                 .await?
         } else {
@@ -166,7 +166,7 @@ impl<R: Runtime> Handle<R> {
             let hash = || shared.state().store().hash_kv(revision);
             Some(shared.stats.hash_kv_time.time(&shared.runtime.clock(), hash))
         };
-        let hashed = self.shared.readers.wholes.run(connection.into(), hash).await?;
+        let hashed = self.shared.readers.uninterruptible.run(connection.into(), hash).await?;
         self.checked(hashed)
     }
 
@@ -177,7 +177,7 @@ impl<R: Runtime> Handle<R> {
             let hash = || hash_tables(&shared.state().tables().snapshot()?);
             Some(shared.stats.hash_time.time(&shared.runtime.clock(), hash))
         };
-        let hashed = self.shared.readers.wholes.run(connection.into(), hash).await?;
+        let hashed = self.shared.readers.uninterruptible.run(connection.into(), hash).await?;
         self.shared.exits.check(hashed).ok_or(Refusal::Stopped)
     }
 }

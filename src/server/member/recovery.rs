@@ -69,7 +69,7 @@ pub(crate) fn is_only_bootstrapped(hard: &HardState, start: &SnapshotMeta, entri
 /// The cluster's membership according to the log, including entries that the backend has not applied yet. Peers may
 /// request the member list right after a start, while the backend is still behind the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Foreseen {
+pub(crate) struct UnappliedMembership {
     /// The index of the last log entry that contributed to this member list. Once it is applied, the backend's list is
     /// at least as current. Later entries are not waited for, because they may not commit until this member's backend
     /// shows that it is a member.
@@ -78,7 +78,7 @@ pub(crate) struct Foreseen {
     pub removed: Vec<NodeId>,
 }
 
-impl Foreseen {
+impl UnappliedMembership {
     /// Computes the membership that results from `roster`, the member list at index `applied`, and the later `entries`.
     ///
     /// Only committed changes decide who is a member: a joining member takes its id from this list, and no peer would
@@ -305,7 +305,7 @@ mod tests {
                 return Ok(is_only_bootstrapped(&hard, &SnapshotMeta::default(), &entries).to_string());
             }
             if command.name == "members" {
-                let known = Foreseen::of(&Roster::default(), applied, commit, &entries, 1);
+                let known = UnappliedMembership::of(&Roster::default(), applied, commit, &entries, 1);
                 let show =
                     |member: &Member| format!("{}{}", member.id, if member.is_started() { "*" } else { "" });
                 let members = known.members.iter().map(show).collect::<Vec<_>>().join(" ");

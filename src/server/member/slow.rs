@@ -39,7 +39,7 @@ mod tests {
     };
 
     #[test]
-    fn a_long_run_may_take_longer() {
+    fn slow_threshold_grows_with_the_batch_size() {
         let expected = Duration::from_millis(100);
         for (millis, entries, slow) in [(100, 1, false), (101, 1, true), (150, 200, false), (250, 200, true)]
         {

@@ -3,7 +3,7 @@
 
 use tokio::sync::oneshot;
 
-use super::{context::Shared, stats::During};
+use super::{context::Shared, stats::GaugeGuard};
 use crate::{
     error::{Fault, Refusal},
     runtime::{Clock as _, Runtime},
@@ -14,7 +14,7 @@ use crate::{
 /// Defragments the backend while the member keeps serving. If the backend declines to start, the client gets `NoSpace`;
 /// any other failure stops the member.
 pub(super) async fn defragment<R: Runtime>(shared: &Shared<R>) -> Result<(), Refusal> {
-    let _under_way = During::of(&shared.stats.defrags);
+    let _under_way = GaugeGuard::of(&shared.stats.defrags);
     let (clock, state) = (shared.runtime.clock(), shared.state());
     let start = clock.micros();
     let (ended, end) = oneshot::channel();

@@ -7,7 +7,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{
     admission::InitialMember,
-    apply_worker::{self, Applier},
+    apply_worker::{self, ApplyWorker},
     background,
     backups::Backups,
     blocking_pool::Readers,
@@ -80,7 +80,7 @@ impl<R: Runtime> Workers<R> {
         let mut leader = shared.facts.leader.subscribe();
         // The sender lives as long as the member.
         let _ = leader.wait_for(|leader| *leader != Some(shared.me)).await;
-        self.handle.sleep(LEAVING).await;
+        self.handle.sleep(STOP_DELAY_AFTER_REMOVAL).await;
         StopReason::Removed
     }
 
@@ -99,7 +99,7 @@ impl<R: Runtime> Workers<R> {
 }
 
 /// How long a member keeps running after its removal from the cluster. etcd uses the same value.
-const LEAVING: Duration = Duration::from_secs(1);
+const STOP_DELAY_AFTER_REMOVAL: Duration = Duration::from_secs(1);
 
 /// The capacity of the queue of peer events for the driver. When it is full, the peer links wait.
 const PEER_EVENTS_MAX: usize = 16 * 1024;
@@ -137,7 +137,13 @@ pub(crate) fn start<R: Runtime>(
     history.id().inspect(|id| peers.set_origin(id.origin.0));
     peers.set_leader_priority(settings.leader_priority);
     let view = View { roster: machine.roster().clone(), alarms: machine.alarms().get(AlarmKind::None) };
-    apply_worker::point_links(&peers, me, &view.roster, &booted.remotes, &booted.foreseen.removed);
+    apply_worker::update_peer_links(
+        &peers,
+        me,
+        &view.roster,
+        &booted.remotes,
+        &booted.log_membership.removed,
+    );
     let shared = Arc::new(Shared {
         me,
         cluster,
@@ -149,7 +155,7 @@ pub(crate) fn start<R: Runtime>(
         maintenance: maintenance_tx,
         backups: backups_tx,
         hub: hub_tx,
-        audience: Arc::default(),
+        watch_activity: Arc::default(),
         exits: exits_tx,
         sessions: Sessions::new(&runtime, &settings),
         readers: Readers::start(&runtime, settings.readers),
@@ -164,7 +170,7 @@ pub(crate) fn start<R: Runtime>(
         backup,
         integrity,
         history: Mutex::new(history),
-        foreseen: booted.foreseen,
+        log_membership: booted.log_membership,
         paths,
         runtime: runtime.clone(),
         settings,
@@ -222,7 +228,7 @@ async fn drive<R: Runtime>(
         }
     }
     if has_log {
-        shared.show_beginning();
+        shared.advertise_origin();
     }
     let clock = shared.runtime.clock();
     drop(shared);
@@ -240,7 +246,7 @@ fn log_worker<R: Runtime>(
         wal,
         end,
         files,
-        driver: driver.way_in(),
+        driver: driver.reporter(),
         exits: shared.exits.clone(),
         clock: shared.runtime.clock(),
         stats: shared.stats.clone(),
@@ -256,11 +262,11 @@ fn applier<R: Runtime>(
     shared: &Arc<Shared<R>>,
     machine: Machine<R::Backend>,
     driver: &Arc<Driver<R>>,
-) -> Applier<R> {
-    Applier {
+) -> ApplyWorker<R> {
+    ApplyWorker {
         machine,
         shared: shared.clone(),
-        driver: driver.way_in(),
+        driver: driver.reporter(),
         run_entries_max: shared.settings.tuning.run_entries_max,
         slow: shared.settings.slow_apply,
         failed: false,
@@ -298,7 +304,7 @@ fn hub_worker<R: Runtime>(shared: &Arc<Shared<R>>) -> HubWorker<R> {
         is_stopping: false,
         counted: shared.runtime.clock().now(),
         stats: shared.stats.clone(),
-        audience: shared.audience.clone(),
+        watch_activity: shared.watch_activity.clone(),
         again: shared.hub.downgrade(),
         exits: shared.exits.clone(),
     }

@@ -54,16 +54,16 @@ pub(crate) struct Checked {
 }
 
 /// A guard that increments a gauge, and decrements it again when dropped.
-pub(crate) struct During<'a>(&'a Count);
+pub(crate) struct GaugeGuard<'a>(&'a Count);
 
-impl<'a> During<'a> {
+impl<'a> GaugeGuard<'a> {
     pub fn of(count: &'a Count) -> Self {
         count.add(1);
         Self(count)
     }
 }
 
-impl Drop for During<'_> {
+impl Drop for GaugeGuard<'_> {
     fn drop(&mut self) {
         self.0.subtract(1);
     }
@@ -103,7 +103,7 @@ impl Observed {
 impl Observed<(&'static str, bool, f64, usize)> {
     /// Records the apply time of each command in a batch. The commands are applied together, so each is assigned an
     /// equal share of `took`.
-    pub fn observe_run(&self, replies: &[Replied], took: Duration) {
+    pub fn observe_batch(&self, replies: &[Replied], took: Duration) {
         let share = took.as_micros() as f64 / replies.len().max(1) as f64;
         let kind =
             |replied: &Replied| (replied.command, matches!(replied.reply, Ok(_) | Err(Refusal::Compacted)));
@@ -190,7 +190,7 @@ pub(crate) struct Stats {
 impl Stats {
     /// Updates the operation and key metrics from the replies and events of an apply batch. Keys that are deleted
     /// because their lease was revoked count as deletes.
-    pub fn note_run<'r>(&self, replies: impl Iterator<Item = &'r Reply>, events: &[Event]) {
+    pub fn note_batch<'r>(&self, replies: impl Iterator<Item = &'r Reply>, events: &[Event]) {
         let asked: u64 = replies.map(|reply| self.note_reply(reply)).sum();
         let deleted = self.note_events(events);
         self.deletes.add(deleted.saturating_sub(asked));
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_counts_its_operations_and_itself_if_they_are_many() {
+    fn txn_counts_each_operation_and_itself_only_if_it_has_several() {
         let stats = Stats::default();
         let counted = || (stats.ranges.get(), stats.puts.get(), stats.deletes.get(), stats.txns.get());
         let put = || OpResponse::Put(PutResponse::default());
@@ -308,17 +308,17 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_counted_as_they_come_and_go() {
+    fn key_metrics_follow_puts_deletes_and_lease_revocations() {
         let stats = Stats::default();
         let events = [event(1, false), event(2, false), event(0, true), event(1, false), event(0, true)];
         let asked = Reply::Delete(DeleteResponse { deleted: 1, ..DeleteResponse::default() });
-        stats.note_run([asked, Reply::LeaseRevoke].iter(), &events);
+        stats.note_batch([asked, Reply::LeaseRevoke].iter(), &events);
         assert_eq!((stats.keys.get(), stats.put_bytes.get()), (0, 24));
         assert_eq!(stats.deletes.get(), 2, "the one that was asked for, and the one by a lease's end");
     }
 
     #[test]
-    fn a_run_shares_its_time() {
+    fn apply_time_is_split_equally_among_the_commands_of_a_batch() {
         let replied = |command, reply| Replied { id: 1, command, revision: Revision(2), reply };
         let run = [
             replied("Put", Err(Refusal::PermissionDenied)),
@@ -329,22 +329,22 @@ mod tests {
         let (times, heard) = (Observed::default(), Arc::new(Mutex::new(Vec::new())));
         let sink = heard.clone();
         times.listen(move |run| sink.lock().expect("nobody panics").push(run));
-        times.observe_run(&run, Duration::from_micros(10));
+        times.observe_batch(&run, Duration::from_micros(10));
         let wanted = [("Put", false, 2.5, 1), ("LeaseRevoke", true, 2.5, 2), ("Compaction", true, 2.5, 1)];
         assert_eq!(*heard.lock().expect("nobody panics"), wanted);
     }
 
     #[test]
-    fn what_lasts_is_counted_while_it_does() {
+    fn gauge_guard_counts_until_it_is_dropped() {
         let stats = Stats::default();
-        let pending = During::of(&stats.proposals_pending);
+        let pending = GaugeGuard::of(&stats.proposals_pending);
         assert_eq!(stats.proposals_pending.get(), 1);
         drop(pending);
         assert_eq!(stats.proposals_pending.get(), 0);
     }
 
     #[test]
-    fn the_first_listener_hears() {
+    fn only_the_first_listener_receives_observations() {
         let stats = Stats::default();
         let heard = std::sync::Arc::new(Count::default());
         stats.note_leases(&[LeaseChange::Granted(LeaseId(1), 5)]);

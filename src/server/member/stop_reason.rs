@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn released_programs_still_learn_of_a_repair() {
+    fn public_exit_reports_a_pending_repair() {
         let cause = || "damage".to_owned();
         assert!(Exit::from(StopReason::Repair { cause: cause() }).awaits_repair());
         assert!(!Exit::from(StopReason::Corrupt { cause: cause(), advice: Advice::Replace }).awaits_repair());

@@ -74,7 +74,7 @@ pub(crate) fn newest_roster(
 
 /// Returns the id of the newest entry that a member has, in the readable part of its WAL or applied to its backend.
 /// After a loss of quorum, the surviving members are ranked by it.
-pub(crate) fn newest_entry(log: &wal::Remains, backend: Option<&impl Tables>) -> LogId {
+pub(crate) fn newest_entry(log: &wal::SalvagedLog, backend: Option<&impl Tables>) -> LogId {
     let applied = backend.and_then(|tables| state::position(tables).ok()).map(|position| position.last);
     log.last().max(applied.unwrap_or_default())
 }

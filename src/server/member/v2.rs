@@ -17,7 +17,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
     server::limits::Limit,
-    v2::{self, Action, ErrorCode, Event, Outcome, Request, Standing, Store, WatchStart, Watcher, Watchers},
+    v2::{
+        self, Action, ErrorCode, Event, IndexState, Outcome, Request, Store, WatchStart, Watcher, Watchers,
+    },
 };
 use crate::{
     state::State,
@@ -112,7 +114,7 @@ impl V2Member {
         self.bytes.store(store.bytes(), Relaxed);
         let expiring = store.next_expiration().is_some();
         self.expiring.send_if_modified(|known| std::mem::replace(known, expiring) != expiring);
-        let diverged = store.standing() == Standing::Diverged;
+        let diverged = store.index_state() == IndexState::Diverged;
         if !self.diverged.swap(diverged, Relaxed) && diverged {
             tracing::warn!("v2 requests are refused: {DIVERGED}");
         }
@@ -159,7 +161,7 @@ impl V2Member {
             WatchStart::Past(event) => {
                 let unreadable =
                     |fault| v2::Error::new(ErrorCode::RAFT_INTERNAL, format!("{fault}"), start_index);
-                sink.send(&self.queued(store.whole_event(*event, state.tables()).map_err(unreadable)?));
+                sink.send(&self.queued(store.event_with_values(*event, state.tables()).map_err(unreadable)?));
                 // As in etcd, a stream that begins in the history stays open, and gets nothing more.
                 stream.then_some(u64::MAX)
             }

@@ -14,7 +14,7 @@ use crate::{
         Asker, Connection, LocalMember, V2Api, V2Error, V2Header, V2Watch, quota, version::Version,
     },
     state::AlarmKind,
-    v2::{self, Entry, ErrorCode, Event, Method, Request, Standing, Timestamp},
+    v2::{self, Entry, ErrorCode, Event, IndexState, Method, Request, Timestamp},
 };
 
 /// How often the leader checks for expired v2 keys while any key has a TTL. etcd uses the same value.
@@ -95,7 +95,7 @@ impl<R: Runtime> Handle<R> {
         let long = store.read().may_list_more_than(&request.path, INLINE_NODES_MAX.get());
         let read = move || store.read().get(&request, now);
         let result = match long {
-            true => self.shared.readers.pieces.run(Asker::default(), move || Some(read())).await?,
+            true => self.shared.readers.chunked.run(Asker::default(), move || Some(read())).await?,
             false => read(),
         };
         self.shared.v2.count_read(result.is_ok());
@@ -142,11 +142,11 @@ impl<R: Runtime> Handle<R> {
 
     /// Returns an error if this member's v2 store differs from the other members', and so must not be served.
     fn check_standing(&self) -> Result<(), V2Error> {
-        let standing = self.shared.state().v2().read().standing();
-        match standing {
-            Standing::Diverged => Err(unavailable(DIVERGED)),
-            Standing::Uncounted if self.is_beside_etcd() => Err(unavailable(DIVERGED)),
-            Standing::Counted | Standing::Uncounted | Standing::Written => Ok(()),
+        let index_state = self.shared.state().v2().read().index_state();
+        match index_state {
+            IndexState::Diverged => Err(unavailable(DIVERGED)),
+            IndexState::Uncounted if self.is_beside_etcd() => Err(unavailable(DIVERGED)),
+            IndexState::Counted | IndexState::Uncounted | IndexState::Written => Ok(()),
         }
     }
 

@@ -24,7 +24,7 @@ use super::{
 use crate::{
     auth::AuthStore,
     error::Fault,
-    mvcc::{Event, KvBytes, Places, Store},
+    mvcc::{Event, KvBytes, RowLocators, Store},
     runtime::{Clock as _, Runtime},
     server::api::{Connection, Pace, Source, StallTimer, WatchClient, WatchInput, WatchStream},
     state::Current,
@@ -59,14 +59,14 @@ pub(crate) enum HubJob {
     /// The member is stopping: close all watch streams, and open no more.
     Stopping,
     /// Call this closure with read access to the watch hub.
-    Look(Look),
+    Inspect(Inspect),
 }
 
-pub(crate) struct Look(pub Box<dyn FnOnce(&Hub) + Send>);
+pub(crate) struct Inspect(pub Box<dyn FnOnce(&Hub) + Send>);
 
-impl std::fmt::Debug for Look {
+impl std::fmt::Debug for Inspect {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Look")
+        f.write_str("Inspect")
     }
 }
 
@@ -84,8 +84,8 @@ const STALL_STEP_MS: u64 = 500;
 /// hub sets the flag, then reads the revision. Both put a fence between their two steps. So either the apply worker
 /// sees the flag and sends the event, or the revision that the hub reads includes the event.
 #[derive(Debug, Default)]
-pub(crate) struct Audience {
-    is_there: AtomicBool,
+pub(crate) struct WatchActivity {
+    has_watchers: AtomicBool,
     /// The size of the events that are queued for the watch hub, in bytes.
     backlog: AtomicUsize,
 }
@@ -94,7 +94,7 @@ fn memory_of(events: &[Event]) -> usize {
     events.iter().map(|event| size_of::<Event>() + event.kv.0.len()).sum()
 }
 
-impl Audience {
+impl WatchActivity {
     /// Returns the size of the events that are queued for the watch hub, in bytes.
     #[cfg(feature = "internals")]
     pub fn backlog(&self) -> usize {
@@ -102,13 +102,13 @@ impl Audience {
     }
 
     fn set(&self, there: bool) {
-        self.is_there.store(there, SeqCst);
+        self.has_watchers.store(there, SeqCst);
         fence(SeqCst);
     }
 
-    pub fn is_there(&self) -> bool {
+    pub fn has_watchers(&self) -> bool {
         fence(SeqCst);
-        self.is_there.load(SeqCst)
+        self.has_watchers.load(SeqCst)
     }
 
     /// Returns the watch worker's job for newly published `events`. If more than `bytes_max` bytes of events are
@@ -138,7 +138,7 @@ pub(crate) async fn distribute(mut rounds: mpsc::UnboundedReceiver<Outgoing>) {
 }
 
 /// The watch worker's sending side of one client's watch stream.
-pub(crate) struct Outlet {
+pub(crate) struct StreamSender {
     frames: mpsc::UnboundedSender<Frame>,
     /// The number of events in each watch response that was sent but that the client has not received yet, oldest
     /// first.
@@ -148,7 +148,7 @@ pub(crate) struct Outlet {
     stalled: StallTimer,
 }
 
-impl Outlet {
+impl StreamSender {
     fn may_read(&self, users: &AuthStore, range: &KeyRange) -> bool {
         users.permits_watch(self.client.user.get().map(String::as_str), range)
     }
@@ -159,14 +159,14 @@ impl Outlet {
 type OpenSource<R> = Box<dyn Fn(Arc<BackendView<R>>, &Connection) -> Option<Arc<dyn Source>> + Send>;
 
 /// Gives the watch hub access to the store's past events and previous values, for the duration of one poll.
-struct Past<'s, R: Runtime> {
+struct StoreHistory<'s, R: Runtime> {
     store: &'s Arc<Store<Arc<R::Backend>>>,
     /// The backend view from which deferred previous values are read later. It is taken before the first value is
     /// deferred, so it has every value that was not yet compacted when it was deferred.
     view: OnceCell<Arc<BackendView<R>>>,
 }
 
-impl<R: Runtime> History for Past<'_, R> {
+impl<R: Runtime> History for StoreHistory<'_, R> {
     fn compacted(&self) -> Revision {
         self.store.compacted()
     }
@@ -201,7 +201,7 @@ pub(crate) struct HubWorker<R: Runtime> {
     /// The MVCC store that the watch hub's revisions refer to. [`HubJob::Restored`] replaces it.
     pub store: Arc<Store<Arc<R::Backend>>>,
     pub current: Arc<Current<R::Backend>>,
-    pub streams: BTreeMap<StreamId, Outlet>,
+    pub streams: BTreeMap<StreamId, StreamSender>,
     pub clock: R::Clock,
     pub now: Instant,
     /// The time at which the watcher count metrics were last updated.
@@ -209,7 +209,7 @@ pub(crate) struct HubWorker<R: Runtime> {
     pub stalls_checked: Instant,
     pub stats: Arc<Stats>,
     pub out: mpsc::UnboundedSender<Outgoing>,
-    pub audience: Arc<Audience>,
+    pub watch_activity: Arc<WatchActivity>,
     pub again: mpsc::WeakUnboundedSender<HubJob>,
     pub exits: Exits,
     pub source: OpenSource<R>,
@@ -234,7 +234,7 @@ impl<R: Runtime> HubWorker<R> {
         if may_need_memory {
             self.stats.watch_bytes.set(self.hub.share_memory(self.bytes_max) as u64);
         }
-        if let Err(fault) = self.hand_out() {
+        if let Err(fault) = self.send_frames() {
             self.exits.report(StopReason::of_backend(fault));
         }
     }
@@ -244,7 +244,7 @@ impl<R: Runtime> HubWorker<R> {
             HubJob::Open(..) if self.is_stopping => {}
             HubJob::Open(client, reply) => {
                 if self.hub.streams() == 0 {
-                    self.audience.set(true);
+                    self.watch_activity.set(true);
                     // The hub was not notified of changes while no stream was open. Watches read those from the store.
                     self.hub.events(&[], self.store.revision());
                 }
@@ -256,7 +256,7 @@ impl<R: Runtime> HubWorker<R> {
                 opened.client = client.clone();
                 self.streams.insert(
                     stream,
-                    Outlet { frames, pending: VecDeque::new(), client, stalled: StallTimer::default() },
+                    StreamSender { frames, pending: VecDeque::new(), client, stalled: StallTimer::default() },
                 );
                 // If the client has left meanwhile, the stream is dropped, which notifies the hub.
                 drop(reply.send(opened));
@@ -268,7 +268,7 @@ impl<R: Runtime> HubWorker<R> {
             }
             HubJob::Input(WatchInput::Closed(stream)) => self.close(stream),
             HubJob::Events(events, revision) => {
-                self.audience.backlog.fetch_sub(memory_of(&events), SeqCst);
+                self.watch_activity.backlog.fetch_sub(memory_of(&events), SeqCst);
                 self.hub.events(&events, revision);
             }
             HubJob::Skipped(revision) => self.hub.restored(revision),
@@ -303,7 +303,7 @@ impl<R: Runtime> HubWorker<R> {
                     self.close(stream);
                 }
             }
-            HubJob::Look(Look(look)) => look(&self.hub),
+            HubJob::Inspect(Inspect(look)) => look(&self.hub),
         }
     }
 
@@ -311,21 +311,21 @@ impl<R: Runtime> HubWorker<R> {
         let range =
             if let WatchRequest::Create(create) = &request { Some(create.range.clone()) } else { None };
         self.hub.request(stream, request, self.store.revision(), self.now);
-        let (Some(range), Some(outlet)) = (range, self.streams.get(&stream)) else { return };
-        if outlet.client.pace.is_some() {
+        let (Some(range), Some(sender)) = (range, self.streams.get(&stream)) else { return };
+        if sender.client.pace.is_some() {
             self.hub.allow_placeholders(stream);
         }
         // The permission may have been revoked since the API checked the request.
         let state = self.current.get();
-        if !outlet.may_read(state.users(), &range) {
-            self.hub.revoke(stream, |range| outlet.may_read(state.users(), range));
+        if !sender.may_read(state.users(), &range) {
+            self.hub.revoke(stream, |range| sender.may_read(state.users(), range));
         }
     }
 
     /// Cancels the watches whose clients lack read permission according to `users`.
     fn revoke(&mut self, users: &AuthStore) {
-        for (stream, outlet) in self.streams.iter().filter(|_| users.enabled()) {
-            self.hub.revoke(*stream, |range| outlet.may_read(users, range));
+        for (stream, sender) in self.streams.iter().filter(|_| users.enabled()) {
+            self.hub.revoke(*stream, |range| sender.may_read(users, range));
         }
     }
 
@@ -337,7 +337,7 @@ impl<R: Runtime> HubWorker<R> {
             users.enabled() && old.zip(new).is_some_and(|(old, new)| old.password != new.password)
         };
         let streams =
-            self.streams.iter().filter(|(_, outlet)| outlet.client.user.get().is_some_and(is_replaced));
+            self.streams.iter().filter(|(_, sender)| sender.client.user.get().is_some_and(is_replaced));
         for stream in streams.map(|(stream, _)| *stream).collect::<Vec<_>>() {
             self.close(stream);
         }
@@ -348,15 +348,15 @@ impl<R: Runtime> HubWorker<R> {
         // Ticks pile up while this worker is busy, and clients may have waited for it meanwhile.
         let now = self.clock.now();
         let millis = now.since(std::mem::replace(&mut self.stalls_checked, now)).min(STALL_STEP_MS);
-        let (in_the_way, mut evicted) = (self.hub.in_the_way(), Vec::new());
-        for (stream, outlet) in &mut self.streams {
-            let Some(&held) = in_the_way.get(stream) else {
-                outlet.stalled.reset();
+        let (blocking_streams, mut evicted) = (self.hub.blocking_streams(), Vec::new());
+        for (stream, sender) in &mut self.streams {
+            let Some(&held) = blocking_streams.get(stream) else {
+                sender.stalled.reset();
                 continue;
             };
-            let pace = &outlet.client.pace.clone().unwrap_or_else(|| Pace::new(&Connection::default()));
-            outlet.stalled.tick(pace, millis);
-            if outlet.stalled.is_over(held, self.bytes_max) {
+            let pace = &sender.client.pace.clone().unwrap_or_else(|| Pace::new(&Connection::default()));
+            sender.stalled.tick(pace, millis);
+            if sender.stalled.has_timed_out(held, self.bytes_max) {
                 pace.connection.evict(held);
                 evicted.push(*stream);
             }
@@ -373,7 +373,7 @@ impl<R: Runtime> HubWorker<R> {
     /// Records that the client of `stream` has received its oldest `frames` responses: resets its stall timer, and
     /// lowers the metric of pending events.
     fn count_received(&mut self, stream: StreamId, frames: usize) {
-        if let Some(Outlet { pending, stalled, .. }) = self.streams.get_mut(&stream) {
+        if let Some(StreamSender { pending, stalled, .. }) = self.streams.get_mut(&stream) {
             stalled.reset();
             self.stats.events_pending.subtract(pending.drain(..frames.min(pending.len())).sum());
         }
@@ -384,14 +384,14 @@ impl<R: Runtime> HubWorker<R> {
         self.hub.close_stream(stream);
         self.streams.remove(&stream);
         if self.hub.streams() == 0 {
-            self.audience.set(false);
+            self.watch_activity.set(false);
         }
     }
 
     /// Polls the watch hub once, and sends the resulting bounded batch of responses to the streams. Any remaining
     /// responses follow after the jobs that have arrived meanwhile.
-    fn hand_out(&mut self) -> Result<(), Fault> {
-        let history = Past::<R> { store: &self.store, view: OnceCell::new() };
+    fn send_frames(&mut self) -> Result<(), Fault> {
+        let history = StoreHistory::<R> { store: &self.store, view: OnceCell::new() };
         let frames = self.hub.poll(&history)?;
         // A chunk of past revisions with no matching events yields no frames, but more chunks may follow.
         if self.hub.has_work()
@@ -403,18 +403,18 @@ impl<R: Runtime> HubWorker<R> {
         self.stats.events_sent.add(frames.iter().map(|(_, frame)| frame.events.len() as u64).sum());
         let addressed = frames.into_iter().filter_map(|(stream, frame)| {
             // Frames for a stream that has closed are dropped.
-            let outlet = self.streams.get_mut(&stream)?;
-            outlet.pending.push_back(frame.events.len() as u64);
+            let sender = self.streams.get_mut(&stream)?;
+            sender.pending.push_back(frame.events.len() as u64);
             self.stats.events_pending.add(frame.events.len() as u64);
             let mut previous = frame.events.iter().filter_map(|event| event.prev_kv.as_ref());
             if let Some(view) = history.view.get()
-                && previous.any(|kv| Places::stands_for(&kv.0).is_some())
+                && previous.any(|kv| RowLocators::placeholder_len(&kv.0).is_some())
             {
-                let client = &outlet.client;
+                let client = &sender.client;
                 let source = (self.source)(view.clone(), &client.pace.as_ref()?.connection)?;
                 lock(&client.sources).push_back(source);
             }
-            Some((outlet.frames.clone(), frame))
+            Some((sender.frames.clone(), frame))
         });
         let out: Outgoing = addressed.collect();
         if !out.is_empty() {

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn each_slow_request_of_this_member_gets_its_own_time() {
+    fn apply_time_is_recorded_only_for_slow_local_requests() {
         let (times, now) = (ApplyTimes::default(), Cell::new(0));
         let (lap, own, other) = (times.stopwatch(NodeId(1), || now.get()), 1 << 48, 2 << 48);
         let requests = [(own, 5_000), (own + 1, 3), (other, 9_000), (own + 2, 700)];

@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_that_took_longer_than_they_paid_for_slow_down_their_own_connection() {
+    fn underestimated_writes_slow_down_only_their_own_connection() {
         let (window, heavy, light) =
             (WriteWindow::new(32 << 20), Connection::default(), Connection::default());
         let enter = |connection| window.enter("", connection, || 1_000).now_or_never();

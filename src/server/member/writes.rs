@@ -16,7 +16,7 @@ use super::{
     deferred_reads::Reads,
     gather::Gathering,
     jobs::PendingAnswer,
-    stats::During,
+    stats::GaugeGuard,
     write_cost,
     write_window::{Admitted, settle},
 };
@@ -96,7 +96,7 @@ impl<R: Runtime> Handle<R> {
     /// Waits for the result of a proposal, and counts it in the metrics of pending and failed proposals.
     async fn await_proposal(&self, pending: PendingAnswer) -> Result<Answer, Refusal> {
         let stats = &self.shared.stats;
-        let _pending = During::of(&stats.proposals_pending);
+        let _pending = GaugeGuard::of(&stats.proposals_pending);
         let answer = pending.await.unwrap_or(Err(Refusal::Stopped));
         if has_failed(&answer) {
             stats.proposals_failed.add(1);
@@ -185,7 +185,8 @@ impl<R: Runtime> Handle<R> {
         }
         let ((mut reply, revision, reads), state) = (receipt.ok_or(Refusal::Timeout)?, self.shared.state());
         if !reads.is_empty() {
-            let cursors = reads.iter().map(|read| Some((read.slot, state.store().late_cursor(read)?)));
+            let cursors =
+                reads.iter().map(|read| Some((read.slot, state.store().try_deferred_cursor(read)?)));
             let cursors = cursors.collect::<Option<_>>().ok_or(Refusal::Timeout)?;
             reply = self.complete(reply, Reads { state, cursors }, user, charge).await?;
         }
@@ -202,7 +203,8 @@ impl<R: Runtime> Handle<R> {
     ) -> Result<Admitted, WriteError> {
         let mut fixed = bytes + write_cost::ENTRY_COST;
         if let Command::LeaseRevoke { id } = entry.command {
-            let keys = self.look(move |machine| machine.leases().get(id).map_or(0, Lease::key_count));
+            let keys =
+                self.inspect_machine(move |machine| machine.leases().get(id).map_or(0, Lease::key_count));
             fixed += Box::pin(self.timeout(keys)).await.ok_or(Refusal::Timeout)?? * write_cost::KEY_COST;
         }
         let price = || fixed + write_cost::of_visits(self.shared.state().store(), &entry.command);
@@ -284,7 +286,7 @@ impl<R: Runtime> Handle<R> {
         let voters = self.view().roster.voters().count().clamp(1, SLOT_VOTERS_MAX);
         self.sleep(SLOT_TIME * voters as u32).await;
         // While the apply worker is behind, more writes would only lengthen its queue.
-        let _ = self.look(|_| ()).await;
+        let _ = self.inspect_machine(|_| ()).await;
     }
 
     /// Completes the reply to an applied write by reading its deferred ranges and previous values.

@@ -165,7 +165,7 @@ impl GrpcMetrics {
             Some(at) => method.requests[at].get_or_init(of_label).inc(),
             None => of_label().inc(),
         }
-        Some(Call(Ending { method, started: Instant::now(), code: None }))
+        Some(Call(CallGuard { method, started: Instant::now(), code: None }))
     }
 
     /// Returns the value of the label `client_api_version` for the version (`MAJOR.MINOR`) that a client reports. It is
@@ -190,7 +190,7 @@ impl GrpcMetrics {
 
 /// Tracks one in-flight RPC for the gRPC metrics. If it is dropped before there is a response, the RPC counts as
 /// canceled.
-pub struct Call(Ending);
+pub struct Call(CallGuard);
 
 impl Call {
     /// Wraps the request body so that its messages and bytes are counted as received.
@@ -221,13 +221,13 @@ fn is_transport_error(trailers: &HeaderMap) -> bool {
 
 /// A guard that records an RPC's status code and duration in the metrics when it is dropped. If no code has been set by
 /// then, the RPC counts as canceled by the client.
-struct Ending {
+struct CallGuard {
     method: Arc<Method>,
     started: Instant,
     code: Option<usize>,
 }
 
-impl Drop for Ending {
+impl Drop for CallGuard {
     fn drop(&mut self) {
         self.method.handled[self.code.unwrap_or(CANCELED)].inc();
         if let Some(seconds) = &self.method.seconds {
@@ -248,7 +248,7 @@ pub struct Counted<B> {
 enum Part {
     Uncounted,
     Request(Arc<Method>),
-    Response(Ending),
+    Response(CallGuard),
 }
 
 impl<B> Counted<B> {

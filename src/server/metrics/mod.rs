@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fresh_page_has_etcds_families_of_a_running_server() {
+    fn first_scrape_has_the_metric_families_of_etcd() {
         let metrics = Metrics::new(NodeId(0x7ea7), "3.5.1", false);
         metrics.set_cluster_version("3.5.0");
         let page = page(&metrics);
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn hooks_run_before_each_page() {
+    fn hooks_run_before_each_scrape() {
         let metrics = Metrics::new(NodeId(1), "3.5.1", false);
         let keys = metrics.mvcc.keys.clone();
         metrics.on_scrape(move || keys.set(42));

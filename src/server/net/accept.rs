@@ -8,10 +8,10 @@ use tokio::io::AsyncWriteExt;
 use super::{
     certificates::common_name,
     explain::explained,
-    refusals::Refusals,
+    refusals::RejectionLog,
     source,
     stream::{Socket, Stream},
-    tls::{HANDSHAKE_MAX, Tls},
+    tls::{HANDSHAKE_TIMEOUT, Tls},
 };
 
 /// The TLS acceptor of a listener: runs the server's handshake on incoming connections and checks their client
@@ -23,7 +23,7 @@ pub struct Secure {
     from: &'static str,
     /// Whether a client certificate must be valid for the IP address that its connection comes from.
     check_source: bool,
-    refusals: Refusals,
+    refusals: RejectionLog,
 }
 
 /// The first byte that a TLS client sends: the content type of a handshake record.
@@ -37,7 +37,7 @@ impl Secure {
     /// Creates an acceptor that uses `tls`. `from` is `client` or `peer`, and appears in log messages. With
     /// `check_source`, a client certificate must be valid for the address that the connection comes from.
     pub fn new(tls: Arc<Tls>, from: &'static str, check_source: bool) -> Self {
-        Self { tls, from, check_source, refusals: Refusals::new() }
+        Self { tls, from, check_source, refusals: RejectionLog::new() }
     }
 
     /// Runs the TLS handshake on an accepted socket, or lets a plaintext connection through if `plain_too` is set.
@@ -71,7 +71,7 @@ impl Secure {
     async fn try_accept(&self, socket: Socket, plain_too: bool) -> io::Result<(Stream, Option<String>)> {
         let source = socket.remote_ip().filter(|_| self.check_source);
         let late = |_| io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out after 10 s");
-        let handshake = tokio::time::timeout(HANDSHAKE_MAX, self.handshake(socket, plain_too));
+        let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.handshake(socket, plain_too));
         let stream = handshake.await.map_err(late)??;
         let shown = match &stream {
             Stream::Tls(stream) => stream.get_ref().1.peer_certificates().and_then(|shown| shown.first()),

@@ -153,7 +153,7 @@ pub(super) fn unix_seconds(time: UnixTime) -> i64 {
 }
 
 /// Logs that `certificate` was loaded from `path`, or warns if it has expired or is not yet valid.
-pub(super) fn announce(path: &str, certificate: &Certificate) {
+pub(super) fn log_loaded(path: &str, certificate: &Certificate) {
     let (subject, now) = (&certificate.subject_text, unix_seconds(UnixTime::now()));
     let until = rfc3339(certificate.not_after);
     let why = if now > certificate.not_after {

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tonic::transport::{Channel, Endpoint, Error, Uri};
 
 use super::{
-    greeting::Greeted,
+    greeting::PrefaceChecked,
     http_client::{HttpConnection, Route},
     proxy::Proxy,
     stream::Stream,
@@ -141,7 +141,7 @@ impl Security {
         let mut report = Some(report);
         let connector = tower::service_fn(move |_: Uri| {
             let (dialling, report) = (security.clone().dial_grpc(endpoint.clone()), report.take());
-            async move { Ok::<_, io::Error>(TokioIo::new(Greeted::new(dialling.await?, report))) }
+            async move { Ok::<_, io::Error>(TokioIo::new(PrefaceChecked::new(dialling.await?, report))) }
         });
         Ok((configure(target).connect_with_connector(connector).await?, greeted))
     }
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_say_how_they_are_spoken_to() {
+    fn endpoint_is_parsed_into_scheme_and_address() {
         let plain = Security::default();
         let secure = Security { preferred: true, ..Security::default() };
         for (endpoint, without, with, address) in [

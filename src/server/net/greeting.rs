@@ -18,12 +18,12 @@ use super::{explain::explained, stream::Stream};
 const SETTINGS: u8 = 4;
 
 /// A client connection that reports, after its first read, whether the server speaks HTTP/2.
-pub struct Greeted {
+pub struct PrefaceChecked {
     stream: Stream,
     report: Option<oneshot::Sender<io::Result<()>>>,
 }
 
-impl Greeted {
+impl PrefaceChecked {
     /// Wraps `stream`. The outcome of the first read is sent to `report`, if one is given.
     pub fn new(stream: Stream, report: Option<oneshot::Sender<io::Result<()>>>) -> Self {
         Self { stream, report }
@@ -32,7 +32,7 @@ impl Greeted {
 
 /// Checks that a server's first bytes can be the start of an HTTP/2 SETTINGS frame. Empty `bytes` mean that the server
 /// closed the connection.
-fn judge(bytes: &[u8]) -> io::Result<()> {
+fn check_preface(bytes: &[u8]) -> io::Result<()> {
     match bytes {
         [] => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "EOF")),
         // The frame type follows three bytes of length.
@@ -41,7 +41,7 @@ fn judge(bytes: &[u8]) -> io::Result<()> {
     }
 }
 
-impl AsyncRead for Greeted {
+impl AsyncRead for PrefaceChecked {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -53,7 +53,7 @@ impl AsyncRead for Greeted {
         // The receiver may have timed out and been dropped, so send errors are ignored.
         match read {
             Ok(()) => {
-                let _ = report.send(judge(&buffer.filled()[before..]));
+                let _ = report.send(check_preface(&buffer.filled()[before..]));
                 Poll::Ready(Ok(()))
             }
             Err(error) => {
@@ -65,7 +65,7 @@ impl AsyncRead for Greeted {
     }
 }
 
-impl AsyncWrite for Greeted {
+impl AsyncWrite for PrefaceChecked {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -57,7 +57,7 @@ mod turn;
 pub(crate) use http_client::{HttpConnection, Route, send_once};
 #[doc(hidden)]
 pub use http2::filter::inbound::repair_authority;
-pub(crate) use refusals::Refusals;
+pub(crate) use refusals::RejectionLog;
 #[cfg(madsim)]
 pub use simulated::{Listener, Secure, Socket, Stream, Tls};
 #[cfg(madsim)]

@@ -29,11 +29,11 @@ const KEEPALIVE_MIN: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);
 
 /// How long to wait for a server's HTTP/2 preface before the connection attempt fails, as in grpc-go.
-const GREETING_MAX: Duration = Duration::from_secs(20);
+const PREFACE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long a pool created by `Pool::open_eager` waits for a server's HTTP/2 preface before it uses the connection
 /// anyway.
-const GREETING_EAGER: Duration = Duration::from_millis(500);
+const PREFACE_TIMEOUT_EAGER: Duration = Duration::from_millis(500);
 
 /// The connection settings of a gRPC client: a cluster's endpoints, the TLS configuration, and the dial and keepalive
 /// timeouts.
@@ -230,7 +230,8 @@ impl Reach {
         let (channel, greeted) =
             connected.map_err(|error| dial_failed(&self.security.address(endpoint), &error))?;
         let greeting =
-            tokio::time::timeout(if is_eager { GREETING_EAGER } else { GREETING_MAX }, greeted).await;
+            tokio::time::timeout(if is_eager { PREFACE_TIMEOUT_EAGER } else { PREFACE_TIMEOUT }, greeted)
+                .await;
         let why = match greeting {
             Ok(Ok(Ok(()))) => return Ok(channel),
             Ok(Ok(Err(error))) => error.to_string(),
@@ -293,7 +294,7 @@ mod tests {
     /// Among I/O errors, only a refused connection counts as unsent, because a write that may have reached the server
     /// must not be resent.
     #[test]
-    fn only_a_refused_connection_has_surely_carried_nothing() {
+    fn refused_connection_is_the_only_io_error_that_counts_as_unsent() {
         let failed = |kind| Status::from_error(Box::new(io::Error::from(kind)));
         assert!(is_unsent(&failed(io::ErrorKind::ConnectionRefused)));
         assert!(!is_unsent(&failed(io::ErrorKind::ConnectionReset)));

@@ -9,12 +9,12 @@ use crate::sync::{Mutex, lock};
 
 /// A rate limiter for log lines about rejected connections and requests.
 #[derive(Debug)]
-pub(crate) struct Refusals {
+pub(crate) struct RejectionLog {
     start: Instant,
     window: Mutex<LogWindow>,
 }
 
-impl Refusals {
+impl RejectionLog {
     pub(crate) fn new() -> Self {
         Self { start: Instant::now(), window: Mutex::default() }
     }
@@ -57,7 +57,7 @@ mod tests {
     use super::LogWindow;
 
     #[test]
-    fn a_noisy_client_hides_no_other() {
+    fn noisy_client_does_not_suppress_log_lines_of_others() {
         let mut window = LogWindow::default();
         let mut should_log =
             |second, last, error| window.should_log(second, Some([127, 0, 0, last].into()), error);

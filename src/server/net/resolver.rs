@@ -56,11 +56,12 @@ pub(crate) async fn host_addresses(host: &str, port: u16) -> Result<Vec<SocketAd
         None => {}
     }
     let name = host.to_owned();
-    let found = spawn_blocking(move || ask_system(&name, port)).await.map_err(|error| error.to_string())?;
+    let found =
+        spawn_blocking(move || system_lookup(&name, port)).await.map_err(|error| error.to_string())?;
     found.map_err(|why| format!("lookup {host}: {why}"))
 }
 
-fn ask_system(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
+fn system_lookup(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     // The C library does not find a name with a final dot in the hosts file.
     if let Some(name) = Name::from_ascii(host).ok().filter(Name::is_fqdn) {
         let listed = [RecordType::A, RecordType::AAAA].map(|kind| in_hosts_file(name.clone(), kind)).concat();
@@ -187,7 +188,7 @@ impl Dns {
         for candidate in self.candidates(parsed) {
             for _ in 0..self.options.attempts * self.servers.len() {
                 let server = self.servers[0];
-                let answer = self.ask(server, Query::query(candidate.clone(), kind)).await;
+                let answer = self.query_server(server, Query::query(candidate.clone(), kind)).await;
                 let why = match &answer {
                     Ok(records) if !records.is_empty() => return Ok(records.clone()),
                     Ok(_) => NO_SUCH_HOST.into(),
@@ -208,7 +209,7 @@ impl Dns {
 
     /// Sends `query` to one name server, falling back to TCP if the response is too long for UDP. Returns no records if
     /// the name does not exist.
-    async fn ask(&self, server: SocketAddr, query: Query) -> Result<Vec<Record>, NetError> {
+    async fn query_server(&self, server: SocketAddr, query: Query) -> Result<Vec<Record>, NetError> {
         let mut config = NameServerConfig::udp_and_tcp(server.ip());
         config.connections.iter_mut().for_each(|connection| connection.port = server.port());
         let context = Arc::new(PoolContext::new(self.options.clone(), TlsConfig::new()?));
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_is_silent_is_passed_over_and_a_long_answer_comes_over_tcp() {
+    async fn lookup_skips_silent_server_and_uses_tcp_for_long_response() {
         let name = "_etcd._tcp.svc.local";
         let server = dns::serve((1..=100).map(|port| (name, "host.local", port)).collect()).await;
         let silent = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();

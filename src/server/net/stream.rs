@@ -29,7 +29,7 @@ use crate::membership::urls::Url;
 const PROBE_PERIOD: Duration = Duration::from_secs(30);
 
 /// How long `Socket::see_off` waits for the remote end to read a final error and close its side.
-const FAREWELL_MAX: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The listen backlog: how many connections may wait to be accepted. It is large, as with etcd, because all clients
 /// reconnect at once after a restart.
@@ -148,7 +148,7 @@ impl Socket {
             io::Result::Ok(())
         };
         // Errors are ignored: the remote end may already have closed.
-        let _ = timeout(FAREWELL_MAX, read).await;
+        let _ = timeout(LINGER_TIMEOUT, read).await;
     }
 
     /// Returns the address of the remote end, or `None` for a Unix socket.
@@ -209,7 +209,7 @@ impl From<TcpStream> for Stream {
 }
 
 /// Implements `AsyncRead` and `AsyncWrite` for an enum by delegating to the stream in each variant.
-macro_rules! passed_on {
+macro_rules! delegate_io {
     ($kind:ident: $($variant:ident)+) => {
         impl AsyncRead for $kind {
             fn poll_read(
@@ -249,8 +249,8 @@ macro_rules! passed_on {
     };
 }
 
-passed_on!(Socket: Tcp Unix);
-passed_on!(Stream: Plain Tls);
+delegate_io!(Socket: Tcp Unix);
+delegate_io!(Stream: Plain Tls);
 
 /// A listening TCP or Unix socket.
 #[derive(Debug)]

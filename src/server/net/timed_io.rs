@@ -15,7 +15,7 @@ use tokio::time::{Instant, Sleep};
 
 use super::{
     Stream,
-    http2::filter::{pings::CALM_DOWN, repaired::Repaired},
+    http2::filter::{pings::TOO_MANY_PINGS_GOAWAY, repaired::Repaired},
 };
 
 /// A connection that coalesces small writes into large ones. With a timeout, a write fails if the remote end accepts no
@@ -163,7 +163,7 @@ impl Write for TimedIo {
         }
         if self.io.inner().too_many_pings() {
             if !std::mem::replace(&mut self.goaway_sent, true) {
-                self.held.extend_from_slice(CALM_DOWN);
+                self.held.extend_from_slice(TOO_MANY_PINGS_GOAWAY);
             }
             ready!(self.write_on(context, &[]))?;
             let polled = Pin::new(&mut self.io).poll_flush(context);

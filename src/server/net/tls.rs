@@ -36,7 +36,7 @@ use super::{
     pki::Certificate,
     reload::Reloaded,
     stream::{Socket, Stream},
-    trust::{Guard, Roots, with_rejection},
+    trust::{CertVerifier, Roots, with_rejection},
 };
 use crate::{
     go::net::split_host_port,
@@ -45,18 +45,18 @@ use crate::{
 };
 
 /// The timeout for a TLS handshake, as in etcd.
-pub(super) const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a handshake waits for the TLS files to be checked for changes and reloaded. After that it uses the content
 /// loaded before.
-const LOOK_MAX: Duration = Duration::from_millis(500);
+const RELOAD_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// A part of the TLS configuration that is reloaded as a unit: the server certificate and key, the client certificate
 /// and key, the trusted CAs, or the revocation list.
 #[derive(Clone, Copy)]
 enum Part {
-    Own,
-    Shown,
+    ServerCert,
+    ClientCert,
     Roots,
     Revoked,
 }
@@ -128,8 +128,12 @@ impl Tls {
     /// Returns the parts of the TLS configuration for which a file is set.
     fn parts(&self) -> impl Iterator<Item = Part> + use<> {
         let TlsFiles { cert, client_cert, trusted_ca, crl, .. } = &self.files;
-        let all =
-            [(Part::Own, cert), (Part::Shown, client_cert), (Part::Roots, trusted_ca), (Part::Revoked, crl)];
+        let all = [
+            (Part::ServerCert, cert),
+            (Part::ClientCert, client_cert),
+            (Part::Roots, trusted_ca),
+            (Part::Revoked, crl),
+        ];
         all.map(|(part, path)| (!path.is_empty()).then_some(part)).into_iter().flatten()
     }
 
@@ -138,12 +142,12 @@ impl Tls {
         let TlsFiles { cert, key, client_cert, client_key, trusted_ca, crl, .. } = &self.files;
         let identity = |certificate: &str, key: &str| {
             let (leaf, found) = certificates::identity(certificate, key, &self.provider())?;
-            certificates::announce(certificate, &leaf);
+            certificates::log_loaded(certificate, &leaf);
             Ok(found)
         };
         match part {
-            Part::Own => self.own.refresh(&[cert, key], || identity(cert, key)),
-            Part::Shown => {
+            Part::ServerCert => self.own.refresh(&[cert, key], || identity(cert, key)),
+            Part::ClientCert => {
                 self.shown.refresh(&[client_cert, client_key], || identity(client_cert, client_key))
             }
             Part::Roots => self.roots.refresh(&[trusted_ca], || Roots::of_file(trusted_ca).map(Arc::new)),
@@ -157,8 +161,8 @@ impl Tls {
         let mut loaded = Loaded::default();
         for part in self.parts() {
             match part {
-                Part::Own => loaded.own = Some(self.own.get()?),
-                Part::Shown => loaded.shown = Some(self.shown.get()?),
+                Part::ServerCert => loaded.own = Some(self.own.get()?),
+                Part::ClientCert => loaded.shown = Some(self.shown.get()?),
                 Part::Roots => loaded.roots = Some(self.roots.get()?),
                 Part::Revoked => loaded.revoked = self.revoked.get()?,
             }
@@ -190,7 +194,7 @@ impl Tls {
 
     fn server_config(&self, loaded: Loaded) -> io::Result<ServerConfig> {
         let own = loaded.own.ok_or_else(|| io::Error::other("no server certificate configured"))?;
-        let guard = self.files.asks_for_certificates().then(|| Guard {
+        let guard = self.files.asks_for_certificates().then(|| CertVerifier {
             roots: Some(loaded.roots.unwrap_or_else(system_roots)),
             revoked: loaded.revoked,
             names: self.files.allowed_names.clone(),
@@ -220,7 +224,7 @@ impl Tls {
             tokio::task::spawn_blocking(move || this.refresh(part))
         }));
         // If another thread is reading, or reading takes long, go on with the content that is loaded.
-        let _ = tokio::time::timeout(LOOK_MAX, refreshed).await;
+        let _ = tokio::time::timeout(RELOAD_WAIT_MAX, refreshed).await;
         self.loaded()
     }
 
@@ -241,7 +245,10 @@ impl Tls {
         let found = [
             (if self.files.auto { "auto-tls" } else { "cert-file" }, first_to_end(&own)),
             ("client-cert-file", first_to_end(&shown)),
-            ("trusted-ca-file", loaded.roots.as_ref().and_then(|roots| roots.deciding(&own)).cloned()),
+            (
+                "trusted-ca-file",
+                loaded.roots.as_ref().and_then(|roots| roots.longest_valid_issuer(&own)).cloned(),
+            ),
         ];
         found.into_iter().filter_map(|(flag, certificate)| Some((flag, certificate?))).collect()
     }
@@ -288,12 +295,12 @@ impl Tls {
             "" => server_name(address),
             name => name,
         };
-        // `Guard` verifies the host; this name is only for SNI. rustls rejects some names, such as numbers, so those
+        // `CertVerifier` verifies the host; this name is only for SNI. rustls rejects some names, such as numbers, so those
         // are replaced by an IP address, for which it sends no SNI.
         let name = ServerName::try_from(host.to_owned()).unwrap_or(Ipv4Addr::UNSPECIFIED.into());
         let config = self.client_config(&loaded, host, protocol).await?;
         let connecting = with_rejection(TlsConnector::from(Arc::new(config)).connect(name, socket));
-        match tokio::time::timeout(HANDSHAKE_MAX, connecting).await? {
+        match tokio::time::timeout(HANDSHAKE_TIMEOUT, connecting).await? {
             (Ok(connected), _) => Ok(Stream::Tls(Box::new(TlsStream::Client(connected)))),
             (Err(error), Some(why)) => Err(io::Error::new(error.kind(), TlsFailure(why.to_string()))),
             (Err(error), None) => Err(explained(error)),
@@ -311,7 +318,7 @@ impl Tls {
             Some(roots) => Some(Arc::clone(roots)),
             None => Some(tokio::task::spawn_blocking(system_roots).await?),
         };
-        let guard = Guard {
+        let guard = CertVerifier {
             roots,
             revoked: Arc::default(),
             names: self.files.allowed_names.clone(),

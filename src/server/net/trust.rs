@@ -45,7 +45,7 @@ impl Roots {
     pub(super) fn of_file(path: &str) -> Result<Self, FileError> {
         let certificates = certificates::trusted(path)?;
         for certificate in &certificates {
-            certificates::announce(path, certificate);
+            certificates::log_loaded(path, certificate);
         }
         Ok(Self::new(certificates.into_iter().collect()))
     }
@@ -61,7 +61,7 @@ impl Roots {
 
     /// Returns the CA whose expiry matters for `chain`: the one that expires last among the chain's issuers, or among
     /// all trusted CAs if none is an issuer. Other CAs may be leftovers from a rotation.
-    pub(super) fn deciding(&self, chain: &[Certificate]) -> Option<&Certificate> {
+    pub(super) fn longest_valid_issuer(&self, chain: &[Certificate]) -> Option<&Certificate> {
         let is_issuer = |ca: &Certificate| chain.iter().any(|issued| issued.issuer == ca.subject);
         self.pool.iter().max_by_key(|ca| (is_issuer(ca), ca.not_after))
     }
@@ -78,7 +78,7 @@ tokio::task_local! {
     static REJECTION: RefCell<Option<String>>;
 }
 
-/// Awaits a TLS handshake and returns its result, together with the reason if a [`Guard`] rejected the remote end's
+/// Awaits a TLS handshake and returns its result, together with the reason if a [`CertVerifier`] rejected the remote end's
 /// certificate.
 pub(super) async fn with_rejection<T>(handshake: impl Future<Output = T>) -> (T, Option<String>) {
     REJECTION.scope(RefCell::default(), async { (handshake.await, REJECTION.with(RefCell::take)) }).await
@@ -98,7 +98,7 @@ fn parse(der: &CertificateDer<'_>) -> Result<Certificate, Error> {
 /// The rustls verifier for the remote end's certificate. It checks the chain, the revocation list, and the allowed
 /// common names and hosts.
 #[derive(Debug)]
-pub(super) struct Guard {
+pub(super) struct CertVerifier {
     /// The trusted CAs. `None` disables the verification of servers.
     pub(super) roots: Option<Arc<Roots>>,
     /// The serial numbers of revoked certificates.
@@ -111,7 +111,7 @@ pub(super) struct Guard {
     pub(super) server: String,
 }
 
-impl Guard {
+impl CertVerifier {
     fn check(
         &self,
         leaf: &CertificateDer<'_>,
@@ -181,7 +181,7 @@ fn check_signature(
     }
 }
 
-impl ClientCertVerifier for Guard {
+impl ClientCertVerifier for CertVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.roots.as_ref().map_or(&[], |roots| &roots.subjects)
     }
@@ -218,7 +218,7 @@ impl ClientCertVerifier for Guard {
     }
 }
 
-impl ServerCertVerifier for Guard {
+impl ServerCertVerifier for CertVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,

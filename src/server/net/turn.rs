@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn no_wake_is_lost_and_a_turn_ends_with_one_finish() {
+    async fn no_wakeup_is_lost_and_finish_runs_once_per_turn() {
         let calls = RefCell::new(String::new());
         let round = |context: &mut Context<'_>| {
             calls.borrow_mut().push('r');

@@ -6,7 +6,7 @@ use std::{io, sync::Arc, time::Duration};
 use hyper::StatusCode;
 use serde::Deserialize;
 
-use super::client::{ClientError, PeerRequest, ask_any};
+use super::client::{ClientError, PeerRequest, request_any};
 use crate::{
     server::{net::Tls, transport::headers},
     types::{ClusterId, Revision},
@@ -16,7 +16,7 @@ use crate::{
 pub(crate) const CALL_PATH: &str = "/kontiki/call";
 
 /// The timeout for a `HashKV` request to a peer, which has to hash its whole store.
-const HASH_MAX: Duration = Duration::from_secs(300);
+const HASH_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Posts the encoded request `call` to `path` on the member at `urls`, and returns the response body. If the member
 /// does not serve that path, the error has the kind `Unsupported`.
@@ -29,9 +29,9 @@ pub(crate) async fn call_member(
     timeout: Duration,
 ) -> Result<bytes::Bytes, ClientError> {
     // A backend row is never split, and its value may be as large as a WAL record.
-    let answer_bytes_max = crate::storage::wal::RECORD_MAX as usize + (64 << 20);
-    let request = PeerRequest { answer_bytes_max, ..PeerRequest::post(path, call) };
-    ask_any(tls, urls, request, timeout, |answer| {
+    let response_bytes_max = crate::storage::wal::RECORD_MAX as usize + (64 << 20);
+    let request = PeerRequest { response_bytes_max, ..PeerRequest::post(path, call) };
+    request_any(tls, urls, request, timeout, |answer| {
         Ok(match answer.status {
             StatusCode::OK => Ok(answer.body.clone()),
             StatusCode::NOT_FOUND => {
@@ -60,7 +60,7 @@ pub(super) async fn hash_kv(
     let body = format!("{{\"revision\":{}}}", at.0).into();
     let mut request = PeerRequest { body, ..PeerRequest::get("/members/hashkv") };
     headers::set_cluster(&mut request.headers, cluster);
-    ask_any(tls, urls, request, HASH_MAX, |answer| {
+    request_any(tls, urls, request, HASH_TIMEOUT, |answer| {
         if answer.status != StatusCode::OK {
             return Ok(Err(answer.unknown()));
         }

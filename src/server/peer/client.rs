@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// The default limit on the size of a peer's response body, in bytes.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 /// The protobuf messages for lease requests between members: etcd's `leasepb` wrappers for `/leases/internal`, and
 /// Kontiki's batched renewals for `/kontiki/leases`.
@@ -121,13 +121,13 @@ pub struct ClusterView {
 }
 
 /// An HTTP response from a peer, with its body fully read.
-pub(super) struct Answer {
+pub(super) struct PeerResponse {
     pub status: StatusCode,
     headers: HeaderMap,
     pub body: Bytes,
 }
 
-impl Answer {
+impl PeerResponse {
     /// Returns an error that shows this response's status and body, for a response that the caller did not expect.
     pub fn unknown(&self) -> io::Error {
         let text = String::from_utf8_lossy(&self.body);
@@ -150,7 +150,7 @@ pub(super) struct PeerRequest<'a> {
     pub path: &'a str,
     pub headers: HeaderMap,
     pub body: Bytes,
-    pub answer_bytes_max: usize,
+    pub response_bytes_max: usize,
 }
 
 impl<'a> PeerRequest<'a> {
@@ -160,7 +160,7 @@ impl<'a> PeerRequest<'a> {
             path,
             headers: HeaderMap::new(),
             body: Bytes::new(),
-            answer_bytes_max: ANSWER_BYTES_MAX,
+            response_bytes_max: RESPONSE_BYTES_MAX,
         }
     }
 
@@ -169,42 +169,47 @@ impl<'a> PeerRequest<'a> {
     }
 }
 
-async fn ask(tls: &Arc<Tls>, url: &str, request: &PeerRequest<'_>, timeout: Duration) -> io::Result<Answer> {
+async fn send_to(
+    tls: &Arc<Tls>,
+    url: &str,
+    request: &PeerRequest<'_>,
+    timeout: Duration,
+) -> io::Result<PeerResponse> {
     let exchange = async {
         let mut connection = Connection::open(tls, url, timeout).await?;
-        ask_on(&mut connection, request, timeout).await
+        request_on(&mut connection, request, timeout).await
     };
     tokio::time::timeout(timeout, exchange).await?
 }
 
 /// Sends `request` on an open connection to a peer and reads the whole response. After a success the connection can be
 /// reused.
-async fn ask_on(
+async fn request_on(
     connection: &mut Connection,
     request: &PeerRequest<'_>,
     timeout: Duration,
-) -> io::Result<Answer> {
-    let PeerRequest { method, path, headers, body, answer_bytes_max } = request;
+) -> io::Result<PeerResponse> {
+    let PeerRequest { method, path, headers, body, response_bytes_max } = request;
     let kind = (!body.is_empty()).then_some("application/protobuf");
     let request = headers::request(method.clone(), path, headers.clone(), kind, Body::from(body.clone()));
     let (head, body) = connection.send(request, timeout).await?.into_parts();
-    let body = Limited::new(body, *answer_bytes_max).collect().await.map_err(io::Error::other)?.to_bytes();
-    Ok(Answer { status: head.status, headers: head.headers, body })
+    let body = Limited::new(body, *response_bytes_max).collect().await.map_err(io::Error::other)?.to_bytes();
+    Ok(PeerResponse { status: head.status, headers: head.headers, body })
 }
 
 /// Sends `request` to each of a peer's `urls` in turn, until `read` accepts a response. `read` returns `Ok(Err(_))` to
 /// move on to the next URL, or a `Refusal` to fail at once. `timeout` applies to each URL.
-pub(super) async fn ask_any<T>(
+pub(super) async fn request_any<T>(
     tls: &Arc<Tls>,
     urls: &[String],
     request: PeerRequest<'_>,
     timeout: Duration,
-    read: impl Fn(&Answer) -> Result<io::Result<T>, Refusal>,
+    read: impl Fn(&PeerResponse) -> Result<io::Result<T>, Refusal>,
 ) -> Result<T, ClientError> {
     let none = io::Error::from(io::ErrorKind::NotFound);
     let mut last = ClientError::Unreachable { url: String::new(), error: none };
     for url in urls {
-        let error = match ask(tls, url, &request, timeout).await {
+        let error = match send_to(tls, url, &request, timeout).await {
             Err(error) => error,
             Ok(answer) => match read(&answer)? {
                 Ok(found) => return Ok(found),
@@ -223,10 +228,10 @@ pub async fn cluster_members(
     urls: &[String],
     timeout: Duration,
 ) -> Result<ClusterView, ClientError> {
-    ask_any(tls, urls, PeerRequest::get("/members"), timeout, |answer| Ok(view(answer))).await
+    request_any(tls, urls, PeerRequest::get("/members"), timeout, |answer| Ok(view(answer))).await
 }
 
-fn view(answer: &Answer) -> io::Result<ClusterView> {
+fn view(answer: &PeerResponse) -> io::Result<ClusterView> {
     if answer.status != StatusCode::OK {
         return Err(answer.unknown());
     }
@@ -254,12 +259,12 @@ pub(crate) async fn fetch_absence(
     request.headers.insert(headers::VERSION, HeaderValue::from_static(own_version));
     headers::set_cluster(&mut request.headers, cluster);
     let refusal = crate::server::transport::UNKNOWN_SENDER.as_bytes();
-    let absence = |answer: &Answer| match answer.status {
+    let absence = |answer: &PeerResponse| match answer.status {
         StatusCode::NOT_FOUND if answer.body.starts_with(refusal) => Some(Absence::Unknown),
         StatusCode::GONE if headers::cluster(&answer.headers) == Some(cluster) => Some(Absence::Removed),
         _ => None,
     };
-    ask_any(tls, urls, request, TIMEOUT, |answer| Ok(Ok(absence(answer)))).await.ok()?
+    request_any(tls, urls, request, TIMEOUT, |answer| Ok(Ok(absence(answer)))).await.ok()?
 }
 
 /// Posts `body` to `path` at one peer URL. Returns the status and the body of the response.
@@ -270,7 +275,9 @@ pub(crate) async fn post_to(
     body: Bytes,
     timeout: Duration,
 ) -> io::Result<(StatusCode, Bytes)> {
-    ask(tls, url, &PeerRequest::post(path, body), timeout).await.map(|answer| (answer.status, answer.body))
+    send_to(tls, url, &PeerRequest::post(path, body), timeout)
+        .await
+        .map(|answer| (answer.status, answer.body))
 }
 
 /// Fetches a peer's server, cluster and storage versions from `/version`, trying each of its `urls` in turn.
@@ -282,7 +289,7 @@ pub async fn version_of(tls: &Arc<Tls>, urls: &[String], timeout: Duration) -> R
         etcdcluster: String,
         storage: Option<String>,
     }
-    ask_any(tls, urls, PeerRequest::get("/version"), timeout, |answer| {
+    request_any(tls, urls, PeerRequest::get("/version"), timeout, |answer| {
         if answer.status != StatusCode::OK {
             return Ok(Err(answer.unknown()));
         }
@@ -323,7 +330,7 @@ pub(super) async fn promote_with_token(
         value.set_sensitive(true);
         request.headers.insert(AUTHORIZATION, value);
     }
-    ask_any(tls, urls, request, timeout, |answer| {
+    request_any(tls, urls, request, timeout, |answer| {
         let text = String::from_utf8_lossy(&answer.body);
         match answer.status {
             StatusCode::OK => {
@@ -354,7 +361,7 @@ pub(super) async fn check_promotion_on(
     timeout: Duration,
 ) -> Result<(), ClientError> {
     let path = format!("/kontiki/promotable/{}", id.0);
-    ask_any(tls, urls, PeerRequest::get(&path), timeout, |answer| match answer.status {
+    request_any(tls, urls, PeerRequest::get(&path), timeout, |answer| match answer.status {
         StatusCode::NO_CONTENT => Ok(Ok(())),
         _ => answer.refusal(),
     })
@@ -397,7 +404,7 @@ impl Renewer {
             }
         };
         let unreachable = |error| ClientError::Unreachable { url: url.into(), error };
-        let answer = self.ask(url, path, body.into(), timeout).await.map_err(unreachable)?;
+        let answer = self.send_to(url, path, body.into(), timeout).await.map_err(unreachable)?;
         match lease_status(&answer) {
             Err(Refusal::LeaseNotFound) if ids.len() == 1 => return Ok(vec![None]),
             // etcd returns 404 for this path. An etcd member may have replaced the Kontiki one at this URL.
@@ -417,12 +424,20 @@ impl Renewer {
         timeout: Duration,
     ) -> Result<LeaseInfo, ClientError> {
         let unreachable = |error| ClientError::Unreachable { url: url.into(), error };
-        let answer =
-            self.ask(url, LEASE_INFO_PATH, lease_question(id, keys), timeout).await.map_err(unreachable)?;
+        let answer = self
+            .send_to(url, LEASE_INFO_PATH, lease_info_request(id, keys), timeout)
+            .await
+            .map_err(unreachable)?;
         lease_info(&answer, id)?.map_err(unreachable)
     }
 
-    async fn ask(&mut self, url: &str, path: &str, body: Bytes, timeout: Duration) -> io::Result<Answer> {
+    async fn send_to(
+        &mut self,
+        url: &str,
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> io::Result<PeerResponse> {
         tokio::time::timeout(timeout, self.exchange(url, PeerRequest::post(path, body), timeout)).await?
     }
 
@@ -431,17 +446,17 @@ impl Renewer {
         url: &str,
         request: PeerRequest<'_>,
         timeout: Duration,
-    ) -> io::Result<Answer> {
+    ) -> io::Result<PeerResponse> {
         if let Some((to, mut connection)) = self.kept.take()
             && to == url
             // If the connection has been closed meanwhile, ask again: renewing twice does no harm.
-            && let Ok(answer) = ask_on(&mut connection, &request, timeout).await
+            && let Ok(answer) = request_on(&mut connection, &request, timeout).await
         {
             self.kept = Some((to, connection));
             return Ok(answer);
         }
         let mut connection = Connection::open(&self.tls, url, timeout).await?;
-        let answer = ask_on(&mut connection, &request, timeout).await?;
+        let answer = request_on(&mut connection, &request, timeout).await?;
         self.kept = Some((url.into(), connection));
         Ok(answer)
     }
@@ -449,7 +464,7 @@ impl Renewer {
 
 /// Decodes the leader's response to a renewal of `ids` into the TTL of each lease, in seconds. `None` marks a lease
 /// that does not exist.
-fn renewed(answer: &Answer, ids: &[LeaseId]) -> io::Result<Vec<Option<i64>>> {
+fn renewed(answer: &PeerResponse, ids: &[LeaseId]) -> io::Result<Vec<Option<i64>>> {
     if answer.status != StatusCode::OK {
         return Err(answer.unknown());
     }
@@ -475,19 +490,19 @@ pub async fn lease_info_on(
     keys: bool,
     timeout: Duration,
 ) -> Result<LeaseInfo, ClientError> {
-    let request = PeerRequest::post(LEASE_INFO_PATH, lease_question(id, keys));
-    ask_any(tls, urls, request, timeout, |answer| lease_info(answer, id)).await
+    let request = PeerRequest::post(LEASE_INFO_PATH, lease_info_request(id, keys));
+    request_any(tls, urls, request, timeout, |answer| lease_info(answer, id)).await
 }
 
 const LEASE_INFO_PATH: &str = "/leases/internal";
 
-fn lease_question(id: LeaseId, keys: bool) -> Bytes {
+fn lease_info_request(id: LeaseId, keys: bool) -> Bytes {
     internal::LeaseRequest { time_to_live: Some(LeaseTimeToLiveRequest { id: id.0, keys }) }
         .encode_to_vec()
         .into()
 }
 
-fn lease_info(answer: &Answer, id: LeaseId) -> Result<io::Result<LeaseInfo>, Refusal> {
+fn lease_info(answer: &PeerResponse, id: LeaseId) -> Result<io::Result<LeaseInfo>, Refusal> {
     lease_status(answer)?;
     if answer.status != StatusCode::OK {
         return Ok(Err(answer.unknown()));
@@ -503,7 +518,7 @@ fn lease_info(answer: &Answer, id: LeaseId) -> Result<io::Result<LeaseInfo>, Ref
 
 /// Returns the `Refusal` that the HTTP status of a lease response stands for: 404 for a missing lease, and 408 for a
 /// timeout. Any other status gives `Ok`.
-fn lease_status(answer: &Answer) -> Result<(), Refusal> {
+fn lease_status(answer: &PeerResponse) -> Result<(), Refusal> {
     match answer.status {
         StatusCode::NOT_FOUND => Err(Refusal::LeaseNotFound),
         StatusCode::REQUEST_TIMEOUT => Err(Refusal::Timeout),

@@ -13,7 +13,7 @@ use std::{
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::{
-    ASK_TIMEOUT,
+    PEER_TIMEOUT,
     client::{ClientError, Renewer, answered},
 };
 use crate::{
@@ -79,7 +79,7 @@ impl LeaseClient {
         }
         let (waiter, renewed) = oneshot::channel();
         self.batched.get()?.try_send((id, waiter)).ok()?;
-        tokio::time::timeout(ASK_TIMEOUT, renewed).await.ok()?.ok()
+        tokio::time::timeout(PEER_TIMEOUT, renewed).await.ok()?.ok()
     }
 
     pub async fn read(
@@ -89,7 +89,7 @@ impl LeaseClient {
         keys: bool,
     ) -> Response<Option<LeaseInfo>> {
         let read = self.reads.request(peer, |mut client| async move {
-            (client.lease_info(&peer.url(), id, keys, ASK_TIMEOUT).await, client)
+            (client.lease_info(&peer.url(), id, keys, PEER_TIMEOUT).await, client)
         });
         match read.await? {
             Err(Refusal::LeaseNotFound) => Some(Ok(None)),
@@ -131,10 +131,9 @@ struct Connections {
 
 impl Connections {
     async fn renew(&self, peer: &Peer<impl Environment>, ids: &[LeaseId]) -> Response<Vec<Option<i64>>> {
-        self.request(
-            peer,
-            |mut client| async move { (client.renew(&peer.url(), ids, ASK_TIMEOUT).await, client) },
-        )
+        self.request(peer, |mut client| async move {
+            (client.renew(&peer.url(), ids, PEER_TIMEOUT).await, client)
+        })
         .await
     }
 

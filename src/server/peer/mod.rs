@@ -231,7 +231,7 @@ impl PeerNet for HttpPeers {
 
     async fn server_version(&self, id: NodeId) -> Option<String> {
         let urls = self.shared.peer(id)?.urls();
-        Some(version_of(&self.shared.env.tls, &urls, ASK_TIMEOUT).await.ok()?.server)
+        Some(version_of(&self.shared.env.tls, &urls, PEER_TIMEOUT).await.ok()?.server)
     }
 
     fn etcd_version(&self, id: NodeId) -> Option<[u32; 3]> {
@@ -265,7 +265,7 @@ impl PeerNet for HttpPeers {
 
     async fn check_promotion(&self, leader: NodeId, learner: NodeId) -> Option<Result<(), Refusal>> {
         let urls = self.shared.peer(leader)?.urls();
-        answered(leader, client::check_promotion_on(&self.shared.env.tls, &urls, learner, ASK_TIMEOUT).await)
+        answered(leader, client::check_promotion_on(&self.shared.env.tls, &urls, learner, PEER_TIMEOUT).await)
     }
 
     async fn ask(&self, id: NodeId, question: Question) -> Option<Result<PeerAnswer, Refusal>> {
@@ -288,7 +288,7 @@ impl PeerNet for HttpPeers {
             }
             Question::Promote(learner) => {
                 let promoted =
-                    Box::pin(client::promote_with_token(tls, &peer.urls(), learner, token, ASK_TIMEOUT))
+                    Box::pin(client::promote_with_token(tls, &peer.urls(), learner, token, PEER_TIMEOUT))
                         .await;
                 answered(id, promoted)?.map(PeerAnswer::Members)
             }
@@ -297,4 +297,4 @@ impl PeerNet for HttpPeers {
 }
 
 /// The timeout for a request to a peer, such as a forwarded promotion or a version query. The caller may then retry it.
-const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -129,15 +129,15 @@ pub fn peer_router(peers: &HttpPeers, service: Arc<dyn PeerService>) -> Router {
 
 impl Port {
     /// Adds the cluster id header, which all responses of the Raft transport carry.
-    fn marked(&self, mut response: Response) -> Response {
+    fn with_cluster_id(&self, mut response: Response) -> Response {
         self.shared.mark(response.headers_mut());
         response
     }
 
     /// Builds the response to a posted Raft message or snapshot: 204 if it was accepted, and otherwise the error's
     /// status and text.
-    fn taken(&self, result: Result<(), Refused>) -> Response {
-        self.marked(result.map_or_else(|(status, text)| go_error(status, &text), |()| no_content()))
+    fn empty_response(&self, result: Result<(), Refused>) -> Response {
+        self.with_cluster_id(result.map_or_else(|(status, text)| go_error(status, &text), |()| no_content()))
     }
 
     async fn read(&self, request: Request) -> Option<Bytes> {
@@ -160,7 +160,7 @@ async fn stream(State(port): State<Port>, request: Request) -> Response {
         Err((status, text)) => go_error(status, &text),
     };
     port.shared.mark_stream(response.headers_mut());
-    port.marked(response)
+    port.with_cluster_id(response)
 }
 
 async fn post(State(port): State<Port>, request: Request) -> Response {
@@ -168,7 +168,7 @@ async fn post(State(port): State<Port>, request: Request) -> Response {
         return not_allowed("POST");
     }
     let (head, body) = request.into_parts();
-    port.taken(port.shared.receive_message(&head.headers, incoming(body)).await)
+    port.empty_response(port.shared.receive_message(&head.headers, incoming(body)).await)
 }
 
 async fn post_snapshot(State(port): State<Port>, request: Request) -> Response {
@@ -176,7 +176,7 @@ async fn post_snapshot(State(port): State<Port>, request: Request) -> Response {
         return not_allowed("POST");
     }
     let (head, body) = request.into_parts();
-    port.taken(port.shared.receive_snapshot(&head.headers, incoming(body)).await)
+    port.empty_response(port.shared.receive_snapshot(&head.headers, incoming(body)).await)
 }
 
 /// Handles `/kontiki/snapshot/…`, the requests with which a Kontiki leader sends a snapshot as RocksDB table files.
@@ -185,7 +185,7 @@ async fn post_table_files(State(port): State<Port>, request: Request) -> Respons
         return not_allowed("POST");
     }
     let (head, body) = request.into_parts();
-    port.marked(match port.shared.receive_table_files(&head, incoming(body)).await {
+    port.with_cluster_id(match port.shared.receive_table_files(&head, incoming(body)).await {
         Ok(json) if json.is_empty() => no_content(),
         Ok(json) => answer(StatusCode::OK, "application/json", json),
         Err((status, text)) => go_error(status, &text),
@@ -221,7 +221,7 @@ async fn members(State(port): State<Port>, request: Request) -> Response {
         return not_allowed("GET");
     }
     let body = members_json(port.service.members());
-    port.marked(answer(StatusCode::OK, "application/json", body))
+    port.with_cluster_id(answer(StatusCode::OK, "application/json", body))
 }
 
 async fn promote(State(port): State<Port>, request: Request) -> Response {
@@ -231,7 +231,7 @@ async fn promote(State(port): State<Port>, request: Request) -> Response {
     let id = request.uri().path().trim_start_matches("/members/promote/").to_owned();
     let Ok(id) = id.parse::<u64>() else {
         let text = format!("member {id} not found in cluster");
-        return port.marked(go_error(StatusCode::NOT_FOUND, &text));
+        return port.with_cluster_id(go_error(StatusCode::NOT_FOUND, &text));
     };
     // A value that is not text counts as an invalid token, not as a missing one.
     let token = request.headers().get(AUTHORIZATION).filter(|value| !value.is_empty());
@@ -250,7 +250,7 @@ async fn promote(State(port): State<Port>, request: Request) -> Response {
             go_error(status, &text)
         }
     };
-    port.marked(response)
+    port.with_cluster_id(response)
 }
 
 /// Handles `/kontiki/promotable/{id}`, which etcd does not have. Responds with 204 if the learner is ready to be
@@ -262,7 +262,7 @@ async fn check_promotion(State(port): State<Port>, request: Request) -> Response
     let Ok(id) = request.uri().path().trim_start_matches("/kontiki/promotable/").parse() else {
         return not_found();
     };
-    port.marked(match port.service.check_promotion(NodeId(id)).await {
+    port.with_cluster_id(match port.service.check_promotion(NodeId(id)).await {
         Ok(()) => no_content(),
         Err(refusal) => go_error(StatusCode::PRECONDITION_FAILED, &refusal.to_string()),
     })
@@ -307,7 +307,7 @@ async fn hash_kv(State(port): State<Port>, request: Request) -> Response {
     };
     let revision = question.get("revision").and_then(serde_json::Value::as_i64).unwrap_or(0);
     match port.service.hash_kv(Revision(revision)).await {
-        Ok(found) => port.marked(answer(StatusCode::OK, "application/json", hash_json(&found))),
+        Ok(found) => port.with_cluster_id(answer(StatusCode::OK, "application/json", hash_json(&found))),
         // etcd's members look for the store's own text. It is the API's text without its prefix.
         Err(refusal) => bad(refusal.to_string().trim_start_matches("etcdserver: ")),
     }
@@ -346,7 +346,7 @@ async fn downgrade_enabled(State(port): State<Port>, request: Request) -> Respon
         Ok(enabled) => answer(StatusCode::OK, "text/plain", enabled.to_string()),
         Err(refusal) => go_error(StatusCode::INTERNAL_SERVER_ERROR, &refusal.to_string()),
     };
-    port.marked(response)
+    port.with_cluster_id(response)
 }
 
 /// Returns the 405 response of the lease routes, which has no `Allow` header.

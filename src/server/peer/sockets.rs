@@ -16,7 +16,7 @@ use crate::{
     runtime::PeerEvent,
     server::{
         metrics::Metrics,
-        net::{Refusals, Tls, tasks},
+        net::{RejectionLog, Tls, tasks},
         transport::{Body, Count, Environment, Observation, Progress, Transport, headers, link::Peer},
     },
     storage::MachineDisk,
@@ -34,7 +34,7 @@ pub(super) struct Sockets {
     start: tokio::time::Instant,
     pub metrics: Arc<Metrics>,
     pub runtime: Handle,
-    refusals: Refusals,
+    refusals: RejectionLog,
     /// The statistics on Raft appends for `/v2/stats`. They are only recorded once `HttpPeers::measure_traffic` has set
     /// this field.
     pub traffic: OnceLock<Arc<Traffic>>,
@@ -70,7 +70,7 @@ impl Sockets {
             start: tokio::time::Instant::now(),
             metrics,
             runtime: Handle::current(),
-            refusals: Refusals::new(),
+            refusals: RejectionLog::new(),
             traffic: OnceLock::new(),
         }
     }

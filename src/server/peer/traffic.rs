@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_is_that_of_the_latest_messages() {
+    fn rate_is_computed_from_recent_messages() {
         let (mut flow, start) = (Flow::default(), Instant::now());
         let at = |quarters: u32| start + Duration::from_millis(250) * quarters;
         flow.add(at(0), 9_999);

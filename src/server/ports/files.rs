@@ -61,7 +61,7 @@ mod tests {
     use super::Connections;
 
     #[test]
-    fn connections_leave_a_third_of_few_files_and_a_thousand_of_many() {
+    fn connection_limits_reserve_file_descriptors_for_storage() {
         assert_eq!(Connections::of(200), Connections { clients_max: 101, peers_max: 33 });
         assert_eq!(Connections::of(65_536), Connections { clients_max: 53_590, peers_max: 6_826 });
     }

@@ -78,7 +78,7 @@ impl Gate {
             return plain(response);
         }
         if !self.is_for_metrics {
-            self.hold(uri.path()).await;
+            self.wait_for_startup(uri.path()).await;
         }
         match self.of_connection.clone().or_else(|| Some(self.service.get()?.over(&self.connection))) {
             Some(mut service) => service.respond(request).await,
@@ -106,7 +106,7 @@ impl Gate {
 
     /// Waits until the starting member may handle a client request for `path`. Console requests wait only until the
     /// member runs, because the console itself rejects early API calls with an explanation.
-    async fn hold(&self, path: &str) {
+    async fn wait_for_startup(&self, path: &str) {
         self.startup.until_member_runs().await;
         let is_console = path.split('/').nth(1) == Some("console");
         let is_inspecting = INSPECTING.iter().any(|start| path.starts_with(start));

@@ -34,7 +34,7 @@ use crate::server::{
     limits::Limit,
     net::{
         Listener, Secure, Socket, Stream,
-        http2::{self, GIVEN_UP_MAX, Received, Respond},
+        http2::{self, PENDING_RESETS_MAX, Received, Respond},
         tasks::{Executor, JoinSet, Timer},
         timed_io::TimedIo,
         without_tls,
@@ -223,14 +223,14 @@ where
 type ServeHttp2<S> = fn(
     TimedIo,
     http2::Options,
-    Proved<S>,
+    WithTlsInfo<S>,
     watch::Receiver<bool>,
 ) -> BoxFuture<'static, Result<(), h2::Error>>;
 
 fn serve_http2<S: Respond + Clone>(
     io: TimedIo,
     options: http2::Options,
-    service: Proved<S>,
+    service: WithTlsInfo<S>,
     mut stopped: watch::Receiver<bool>,
 ) -> BoxFuture<'static, Result<(), h2::Error>> {
     http2::serve(io, options, service, async move { until(&mut stopped).await }).boxed()
@@ -313,7 +313,7 @@ fn builder(options: &ServeOptions) -> auto::Builder<Executor> {
         .http2()
         .timer(Timer::default())
         .max_concurrent_streams(streams_max)
-        .max_pending_accept_reset_streams(GIVEN_UP_MAX)
+        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         .max_local_error_reset_streams(None)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
@@ -348,14 +348,14 @@ impl Opener {
 
     /// Performs the TLS handshake on `socket` if the port uses TLS. Returns the stream and what the handshake
     /// established about the client, or `None` if the handshake fails.
-    async fn open(&self, socket: Socket) -> Option<(Stream, Proof)> {
-        let Some(secure) = &self.secure else { return Some((without_tls(socket), Proof::default())) };
+    async fn open(&self, socket: Socket) -> Option<(Stream, TlsInfo)> {
+        let Some(secure) = &self.secure else { return Some((without_tls(socket), TlsInfo::default())) };
         // The handshake's future is large. Unboxed, it would occupy memory for the whole life of the connection.
         let (stream, name) = Box::pin(secure.accept(socket, self.plain)).await?;
         let over_tls = stream.has_tls();
         let name = name.filter(|_| self.names_are_users);
         let name = name.map(|name| CommonName(name.into()));
-        Some((stream, Proof { over_tls, name }))
+        Some((stream, TlsInfo { over_tls, name }))
     }
 
     async fn connection<S: HyperService>(
@@ -371,7 +371,7 @@ impl Opener {
             opened = self.open(socket) => opened,
             () = until(&mut stopped) => None,
         };
-        let Some((stream, proof)) = opened else { return };
+        let Some((stream, tls_info)) = opened else { return };
         let mut io = TimedIo::new(stream, self.options.write_timeout);
         if let Some(time_min) = self.options.ping_time_min {
             io = io.with_pings(time_min);
@@ -399,7 +399,7 @@ impl Opener {
                 () = until(&mut stopped) => return,
             }
         }
-        let service = Proved { service: service.over(&connection), proof };
+        let service = WithTlsInfo { service: service.over(&connection), tls_info };
         let served = match (is_http2, http2) {
             (Ok(Ok(true)), Some(serve)) => {
                 let (stream_bytes, parked) = connection.open_windows(STREAM_WINDOW_BYTES);
@@ -430,7 +430,7 @@ impl Opener {
     async fn serve_by_hyper<S: HyperService>(
         &self,
         io: TimedIo,
-        service: Proved<S>,
+        service: WithTlsInfo<S>,
         stopped: &mut watch::Receiver<bool>,
     ) -> Result<(), BoxError> {
         let mut serving =
@@ -454,12 +454,12 @@ async fn until(stopped: &mut watch::Receiver<bool>) {
 /// What the TLS handshake established about a connection: whether it uses TLS, and the common name in the client's
 /// certificate if that identifies a user.
 #[derive(Clone, Debug, Default)]
-struct Proof {
+struct TlsInfo {
     over_tls: bool,
     name: Option<CommonName>,
 }
 
-impl Proof {
+impl TlsInfo {
     fn attach<B>(&self, mut request: Request<B>) -> Request<B> {
         if self.over_tls {
             request.extensions_mut().insert(OverTls);
@@ -474,12 +474,12 @@ impl Proof {
 /// Wraps a connection's service, and adds the results of the TLS handshake (`OverTls`, `CommonName`) to the extensions
 /// of each request.
 #[derive(Clone)]
-struct Proved<S> {
+struct WithTlsInfo<S> {
     service: S,
-    proof: Proof,
+    tls_info: TlsInfo,
 }
 
-impl<S: HyperService> Service<Request<Incoming>> for Proved<S> {
+impl<S: HyperService> Service<Request<Incoming>> for WithTlsInfo<S> {
     type Response = S::Response;
     type Error = S::Error;
     type Future = S::Future;
@@ -489,14 +489,14 @@ impl<S: HyperService> Service<Request<Incoming>> for Proved<S> {
     }
 
     fn call(&mut self, request: Request<Incoming>) -> Self::Future {
-        self.service.call(self.proof.attach(request))
+        self.service.call(self.tls_info.attach(request))
     }
 }
 
-impl<S: Respond + Clone> Respond for Proved<S> {
+impl<S: Respond + Clone> Respond for WithTlsInfo<S> {
     type Body = S::Body;
 
     fn respond(&mut self, request: Request<Received>) -> BoxFuture<'static, Response<S::Body>> {
-        self.service.respond(self.proof.attach(request))
+        self.service.respond(self.tls_info.attach(request))
     }
 }

@@ -65,15 +65,15 @@ impl Listeners {
         self.tasks.spawn(listen::serve_peers(port, service, peer_options(connections), GRACE, closes));
     }
 
-    /// Shuts down the listeners and the member. If `was_asked` is true, the stop was requested, and the member keeps
+    /// Shuts down the listeners and the member. If `is_graceful` is true, the stop was requested, and the member keeps
     /// running until in-flight requests finish or the grace period ends. Otherwise the member stops at once.
-    pub async fn close<R: Runtime>(mut self, running: Running<R>, was_asked: bool) {
+    pub async fn close<R: Runtime>(mut self, running: Running<R>, is_graceful: bool) {
         self.stop.send_replace(true);
         let mut closed = pin!(timeout(GRACE, async {
             while self.tasks.join_next().await.is_some() {}
             self.grpc.claims_ended().await;
         }));
-        if was_asked {
+        if is_graceful {
             if timeout(WATCH_GRACE, &mut closed).await.is_err() {
                 running.handle.end_watches();
                 let _ = closed.await;

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_paths_that_are_not_clean_lead_elsewhere() {
+    fn only_non_canonical_paths_are_redirected() {
         for (path, clean) in [
             ("/health", None),
             ("/v3/kv/range", None),

@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_limit_counts() {
+    fn memory_limit_is_the_lowest_of_machine_and_cgroup_limits() {
         let machine = ("proc/meminfo", "MemTotal:        8000 kB\nMemFree: 1 kB\n");
         assert_eq!((limit(&[]), limit(&[machine])), (None, Some(8_192_000)));
         let pod = [
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn version_1_has_limits_too() {
+    fn cgroup_v1_memory_limits_are_read() {
         let groups = ("proc/self/cgroup", "5:cpu,cpuacct:/other\n4:memory:/docker/1f2e\n0::/\n");
         assert_eq!(limit(&[groups, ("sys/fs/cgroup/memory/memory.limit_in_bytes", "4000\n")]), Some(4000));
         let stat = "rss 7\nhierarchical_memory_limit 3000\nhierarchical_memsw_limit 9\n";

@@ -20,7 +20,7 @@ const WARN_EVERY: u64 = 300;
 
 #[derive(Default)]
 pub(super) struct QuotaGrace {
-    looks: u64,
+    checks: u64,
 }
 
 impl QuotaGrace {
@@ -31,12 +31,12 @@ impl QuotaGrace {
         let in_use = tables.size_in_use()?;
         if in_use < quota / 100 * END_PERCENT {
             tables.forget_compressed_size()?;
-            if self.looks > 0 {
+            if self.checks > 0 {
                 tracing::info!(db_size_in_use = in_use, "the quota now counts uncompressed bytes");
             }
             return Ok(0);
         }
-        if self.looks.is_multiple_of(WARN_EVERY) {
+        if self.checks.is_multiple_of(WARN_EVERY) {
             tracing::warn!(
                 db_size_in_use = in_use,
                 quota_backend_bytes = quota,
@@ -45,7 +45,7 @@ impl QuotaGrace {
                  goes on counting compressed bytes for now: raise --quota-backend-bytes"
             );
         }
-        self.looks += 1;
+        self.checks += 1;
         Ok(in_use.saturating_sub(compressed))
     }
 }

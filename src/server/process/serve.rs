@@ -51,7 +51,7 @@ pub(crate) async fn serve_with(
     set_level: SetLevel,
     hooks: Option<&dyn Hooks>,
 ) -> Served {
-    let starting = end_first_process_at_signals();
+    let starting = exit_on_signal_if_pid_1();
     let startup = hooks.map(Hooks::startup).unwrap_or_default();
     let _status = report_status(&startup);
     let server = start(config, extensions, set_level, startup, hooks).await?;
@@ -83,7 +83,7 @@ pub(super) async fn start(
 /// Makes SIGTERM and SIGINT exit the process with status 0 if it is PID 1, until the returned flag is cleared. A signal
 /// should end a long start at once, and the kernel does that by default for every process except the first of a
 /// container.
-pub(crate) fn end_first_process_at_signals() -> Arc<AtomicBool> {
+pub(crate) fn exit_on_signal_if_pid_1() -> Arc<AtomicBool> {
     let starting = Arc::new(AtomicBool::new(true));
     if std::process::id() == 1 {
         for signal in [SIGTERM, SIGINT] {

@@ -435,8 +435,8 @@ async fn find_initial_members(
     if only_bootstrapped || !has_member(config)? {
         convert::warn_if_empty(config, &paths);
         discovery::discover(config, only_bootstrapped).await.map_err(|failure| match failure {
-            discovery::Undiscovered::Full(fault) => StopReason::ClusterFull(fault),
-            discovery::Undiscovered::Failed(fault) => fault.into(),
+            discovery::DiscoveryFailure::Full(fault) => StopReason::ClusterFull(fault),
+            discovery::DiscoveryFailure::Failed(fault) => fault.into(),
         })?;
         config.initial_roster().map_err(|e| Fault::Refused(e.to_string()))?;
         if config.initial_state == InitialState::Existing {

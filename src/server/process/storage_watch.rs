@@ -28,11 +28,11 @@ impl Handle<Production> {
     pub(crate) fn watch_storage(&self) -> Result<(), Fault> {
         let mut watch = StorageWatch::new(self.paths())?;
         // A fatal error in this first check stops the member as in a later one, so that damage leads to a repair.
-        watch.look(self);
+        watch.run_checks(self);
         let member = self.downgrade();
         let run = move |mut stop: Stop| {
             while stop.sleep(EVERY) {
-                let looked = member.upgrade().and_then(|handle| watch.look(&handle));
+                let looked = member.upgrade().and_then(|handle| watch.run_checks(&handle));
                 if looked.is_none() {
                     return;
                 }
@@ -52,7 +52,7 @@ struct StorageWatch {
     grace: QuotaGrace,
     /// Whether the last attempt to reclaim the space of compacted revisions failed for lack of free disk space. It
     /// keeps the warning from being repeated.
-    lacks_room: bool,
+    lacks_space: bool,
 }
 
 impl StorageWatch {
@@ -63,12 +63,12 @@ impl StorageWatch {
         };
         let directories = [&paths.member, &paths.wal, &paths.snap, &paths.backend];
         let directories = directories.into_iter().map(open).collect::<Result<_, _>>()?;
-        Ok(Self { directories, segment: None, grace: QuotaGrace::default(), lacks_room: false })
+        Ok(Self { directories, segment: None, grace: QuotaGrace::default(), lacks_space: false })
     }
 
     /// Runs one round of storage checks and maintenance. Returns `None` if it found a fatal error and stopped the
     /// member.
-    fn look(&mut self, handle: &Handle<Production>) -> Option<()> {
+    fn run_checks(&mut self, handle: &Handle<Production>) -> Option<()> {
         // Stop without a repair, which would cover up that files are gone.
         self.check_files(handle.paths()).map_err(|fault| handle.stop(StopReason::Failed(fault))).ok()?;
         handle.or_stop(self.tend_backend(handle))
@@ -89,9 +89,9 @@ impl StorageWatch {
             return Ok(());
         }
         match tables.reclaim(store.compacted()) {
-            Ok(()) => self.lacks_room = false,
+            Ok(()) => self.lacks_space = false,
             Err(Fault::Refused(error)) => {
-                if !std::mem::replace(&mut self.lacks_room, true) {
+                if !std::mem::replace(&mut self.lacks_space, true) {
                     tracing::warn!(error, "failed to free the disk space of compacted revisions");
                 }
             }

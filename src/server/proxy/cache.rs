@@ -19,8 +19,8 @@ use crate::{
 /// The key of a cached range response: the caller's credentials and the encoded request.
 type Key = (Caller, Vec<u8>);
 
-struct Kept {
-    answer: RangeResponse,
+struct CacheEntry {
+    response: RangeResponse,
     /// The key range that the cached response covers. `None` if the request named a fixed revision, so that no write
     /// can invalidate the response.
     range: Option<KeyRange>,
@@ -31,8 +31,8 @@ struct Kept {
 
 #[derive(Default)]
 pub(super) struct Cache {
-    answers_max: usize,
-    answers: BTreeMap<Key, Kept>,
+    capacity: usize,
+    responses: BTreeMap<Key, CacheEntry>,
     /// The keys of the cached responses by the logical time of their last use, least recently used first.
     by_use: BTreeMap<u64, Key>,
     clock: u64,
@@ -51,58 +51,58 @@ fn key(caller: &Caller, request: &RangeRequest) -> Key {
 }
 
 impl Cache {
-    pub(super) fn new(answers_max: usize) -> Self {
-        Self { answers_max, ..Self::default() }
+    pub(super) fn new(capacity: usize) -> Self {
+        Self { capacity, ..Self::default() }
     }
 
     /// Returns the number of cached responses.
     pub(super) fn len(&self) -> usize {
-        self.answers.len()
+        self.responses.len()
     }
 
     /// Returns the current value of the write counter. Read it before sending a range request, and pass it to
-    /// [`Cache::keep`] with the response.
-    pub(super) fn now(&self) -> u64 {
+    /// [`Cache::insert_fresh`] with the response.
+    pub(super) fn write_count(&self) -> u64 {
         self.writes
     }
 
     pub(super) fn get(&mut self, caller: &Caller, request: &RangeRequest) -> Option<RangeResponse> {
         let key = key(caller, request);
-        let kept = self.answers.get_mut(&key)?;
+        let cached = self.responses.get_mut(&key)?;
         self.clock += 1;
-        self.by_use.remove(&kept.used);
-        kept.used = self.clock;
+        self.by_use.remove(&cached.used);
+        cached.used = self.clock;
         self.by_use.insert(self.clock, key);
-        Some(kept.answer.clone())
+        Some(cached.response.clone())
     }
 
     /// Caches the response to `request`, unless it could hide a write or its revision is compacted. `since` is the
     /// write counter from before the read. Any response already cached for the request is evicted in either case.
-    pub(super) fn keep(
+    pub(super) fn insert_fresh(
         &mut self,
         caller: &Caller,
         request: &RangeRequest,
-        answer: &RangeResponse,
+        response: &RangeResponse,
         since: u64,
     ) {
         let (key, revision) = (key(caller, request), request.revision);
-        if let Some(before) = self.answers.remove(&key) {
+        if let Some(before) = self.responses.remove(&key) {
             self.by_use.remove(&before.used);
         }
-        let lags = request.serializable && ordering::revision(answer.header) < self.written;
+        let lags = request.serializable && ordering::revision(response.header) < self.written;
         if self.writes != since || lags || (revision > 0 && revision < self.compacted) {
             return;
         }
         let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
         self.clock += 1;
         let range = (revision <= 0).then_some(range);
-        let kept = Kept { answer: answer.clone(), range, revision, used: self.clock };
+        let cached = CacheEntry { response: response.clone(), range, revision, used: self.clock };
         self.by_use.insert(self.clock, key.clone());
-        self.answers.insert(key, kept);
-        if self.answers.len() > self.answers_max
+        self.responses.insert(key, cached);
+        if self.responses.len() > self.capacity
             && let Some((_, oldest)) = self.by_use.pop_first()
         {
-            self.answers.remove(&oldest);
+            self.responses.remove(&oldest);
         }
     }
 
@@ -111,21 +111,23 @@ impl Cache {
     pub(super) fn written(&mut self, ranges: &[KeyRange], revision: i64) {
         self.writes += 1;
         self.written = self.written.max(revision);
-        self.drop_if(|kept| kept.range.iter().any(|kept| ranges.iter().any(|range| overlap(kept, range))));
+        self.drop_if(|cached| {
+            cached.range.iter().any(|cached| ranges.iter().any(|range| overlap(cached, range)))
+        });
     }
 
     /// Records a compaction at `revision`, and evicts the cached responses for earlier revisions.
     pub(super) fn compacted(&mut self, revision: i64) {
         self.compacted = self.compacted.max(revision);
-        self.drop_if(|kept| kept.revision > 0 && kept.revision < revision);
+        self.drop_if(|cached| cached.revision > 0 && cached.revision < revision);
     }
 
-    fn drop_if(&mut self, stale: impl Fn(&Kept) -> bool) {
+    fn drop_if(&mut self, stale: impl Fn(&CacheEntry) -> bool) {
         let by_use = &mut self.by_use;
-        self.answers.retain(|_, kept| {
-            let stale = stale(kept);
+        self.responses.retain(|_, cached| {
+            let stale = stale(cached);
             if stale {
-                by_use.remove(&kept.used);
+                by_use.remove(&cached.used);
             }
             !stale
         });
@@ -142,9 +144,9 @@ mod tests {
     use super::*;
     use crate::wire::etcdserverpb::ResponseHeader;
 
-    const ANSWERS_MAX: usize = 8;
+    const CAPACITY: usize = 8;
 
-    fn ask(key: &str, end: &str) -> RangeRequest {
+    fn query(key: &str, end: &str) -> RangeRequest {
         RangeRequest { key: key.to_owned().into(), range_end: end.to_owned().into(), ..Default::default() }
     }
 
@@ -153,50 +155,50 @@ mod tests {
     }
 
     #[test]
-    fn writes_drop_what_they_change() {
-        let (mut cache, me, answer) = (Cache::new(ANSWERS_MAX), Caller::default(), RangeResponse::default());
-        for request in [ask("a", "c"), ask("b", ""), ask("d", "\0")] {
-            cache.keep(&me, &request, &answer, 0);
+    fn write_evicts_overlapping_responses() {
+        let (mut cache, me, response) = (Cache::new(CAPACITY), Caller::default(), RangeResponse::default());
+        for request in [query("a", "c"), query("b", ""), query("d", "\0")] {
+            cache.insert_fresh(&me, &request, &response, 0);
         }
-        let serializable = RangeRequest { serializable: true, ..ask("b", "") };
+        let serializable = RangeRequest { serializable: true, ..query("b", "") };
         assert!(cache.get(&me, &serializable).is_some());
-        let before = cache.now();
+        let before = cache.write_count();
         cache.written(&[range("b")], 0);
-        assert_eq!((cache.len(), cache.get(&me, &ask("b", ""))), (1, None));
+        assert_eq!((cache.len(), cache.get(&me, &query("b", ""))), (1, None));
         // This response was read before the write finished.
-        cache.keep(&me, &ask("b", ""), &answer, before);
-        assert_eq!(cache.get(&me, &ask("b", "")), None);
+        cache.insert_fresh(&me, &query("b", ""), &response, before);
+        assert_eq!(cache.get(&me, &query("b", "")), None);
     }
 
     #[test]
-    fn no_older_answer_stays() {
-        let (mut cache, me) = (Cache::new(ANSWERS_MAX), Caller::default());
+    fn response_older_than_a_write_or_newer_read_is_not_served() {
+        let (mut cache, me) = (Cache::new(CAPACITY), Caller::default());
         let at = |revision| RangeResponse {
             header: Some(ResponseHeader { revision, ..Default::default() }),
             ..Default::default()
         };
         // A negative revision means the current one.
-        let read = RangeRequest { serializable: true, revision: -1, ..ask("a", "") };
-        cache.keep(&me, &read, &at(4), cache.now());
+        let read = RangeRequest { serializable: true, revision: -1, ..query("a", "") };
+        cache.insert_fresh(&me, &read, &at(4), cache.write_count());
         cache.written(&[range("a")], 5);
         assert_eq!(cache.get(&me, &read), None);
         // A response from a member that has not applied the write is not cached.
-        cache.keep(&me, &read, &at(4), cache.now());
+        cache.insert_fresh(&me, &read, &at(4), cache.write_count());
         assert_eq!(cache.get(&me, &read), None);
-        cache.keep(&me, &read, &at(5), cache.now());
+        cache.insert_fresh(&me, &read, &at(5), cache.write_count());
         assert_eq!(cache.get(&me, &read), Some(at(5)));
         // A newer response evicts the cached one even if it can't be cached itself.
-        let before = cache.now();
+        let before = cache.write_count();
         cache.written(&[range("b")], 7);
-        cache.keep(&me, &RangeRequest { serializable: false, ..read.clone() }, &at(6), before);
+        cache.insert_fresh(&me, &RangeRequest { serializable: false, ..read.clone() }, &at(6), before);
         assert_eq!(cache.get(&me, &read), None);
     }
 
     #[test]
-    fn old_revisions_go_when_they_are_compacted() {
-        let (mut cache, me, answer) = (Cache::new(ANSWERS_MAX), Caller::default(), RangeResponse::default());
-        let at = |revision| RangeRequest { revision, ..ask("a", "") };
-        cache.keep(&me, &at(5), &answer, 0);
+    fn compaction_evicts_responses_for_older_revisions() {
+        let (mut cache, me, response) = (Cache::new(CAPACITY), Caller::default(), RangeResponse::default());
+        let at = |revision| RangeRequest { revision, ..query("a", "") };
+        cache.insert_fresh(&me, &at(5), &response, 0);
         cache.written(&[range("a")], 0);
         assert!(cache.get(&me, &at(5)).is_some());
         cache.compacted(6);
@@ -204,13 +206,13 @@ mod tests {
     }
 
     #[test]
-    fn the_one_not_used_for_longest_goes_first() {
-        let (mut cache, me, answer) = (Cache::new(ANSWERS_MAX), Caller::default(), RangeResponse::default());
-        for number in 0..ANSWERS_MAX {
-            cache.keep(&me, &ask(&number.to_string(), ""), &answer, 0);
+    fn least_recently_used_response_is_evicted_first() {
+        let (mut cache, me, response) = (Cache::new(CAPACITY), Caller::default(), RangeResponse::default());
+        for number in 0..CAPACITY {
+            cache.insert_fresh(&me, &query(&number.to_string(), ""), &response, 0);
         }
-        assert!(cache.get(&me, &ask("0", "")).is_some());
-        cache.keep(&me, &ask("new", ""), &answer, 0);
-        assert!(cache.get(&me, &ask("0", "")).is_some() && cache.get(&me, &ask("1", "")).is_none());
+        assert!(cache.get(&me, &query("0", "")).is_some());
+        cache.insert_fresh(&me, &query("new", ""), &response, 0);
+        assert!(cache.get(&me, &query("0", "")).is_some() && cache.get(&me, &query("1", "")).is_none());
     }
 }

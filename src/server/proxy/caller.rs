@@ -8,16 +8,16 @@ use tonic::{
 
 /// The gRPC metadata keys that the proxy copies from a client's request to its upstream request: the auth token (under
 /// either name) and the require-leader flag.
-const PASSED_ON: [&str; 3] = ["token", "authorization", "hasleader"];
+const METADATA_KEYS: [&str; 3] = ["token", "authorization", "hasleader"];
 
 /// The identity under which the proxy calls the cluster for a client: the client's auth token, and whether it requires
 /// a leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Caller([Option<String>; PASSED_ON.len()]);
+pub struct Caller([Option<String>; METADATA_KEYS.len()]);
 
 impl Caller {
     pub(super) fn of(metadata: &MetadataMap) -> Self {
-        Self(PASSED_ON.map(|name| Some(metadata.get(name)?.to_str().ok()?.to_owned())))
+        Self(METADATA_KEYS.map(|name| Some(metadata.get(name)?.to_str().ok()?.to_owned())))
     }
 
     /// Returns a caller without a token that requires a leader. The proxy uses it for its own streams that must fail
@@ -34,7 +34,7 @@ impl Caller {
     /// Wraps `message` in a gRPC request that carries this caller's token and require-leader flag.
     pub fn request<M>(&self, message: M) -> Request<M> {
         let mut request = Request::new(message);
-        for (name, value) in PASSED_ON.into_iter().zip(&self.0) {
+        for (name, value) in METADATA_KEYS.into_iter().zip(&self.0) {
             if let Some(value) = value.as_ref().and_then(|value| AsciiMetadataValue::try_from(value).ok()) {
                 request.metadata_mut().insert(name, value);
             }

@@ -55,10 +55,10 @@ impl KvProxy {
 impl Kv for KvProxy {
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
         let (caller, request) = (Caller::of(request.metadata()), request.into_inner());
-        let since = self.cache().now();
+        let since = self.cache().write_count();
         if request.serializable {
-            let kept = self.cache().get(&caller, &request);
-            if let Some(answer) = kept.filter(|kept| revision(kept.header) >= self.remote.floor()) {
+            let cached = self.cache().get(&caller, &request);
+            if let Some(answer) = cached.filter(|cached| revision(cached.header) >= self.remote.floor()) {
                 self.remote.runtime.measure(Metric::CacheHit);
                 return Ok(Response::new(answer));
             }
@@ -69,7 +69,7 @@ impl Kv for KvProxy {
             None => self.remote.range(&caller, request.clone()).await?,
         };
         let mut cache = self.cache();
-        cache.keep(&caller, &request, &answer, since);
+        cache.insert_fresh(&caller, &request, &answer, since);
         self.remote.runtime.measure(Metric::CacheKeys(cache.len()));
         Ok(Response::new(answer))
     }

@@ -15,7 +15,7 @@ use crate::{
 
 type Renewed = Result<pb::LeaseKeepAliveResponse, Status>;
 /// A queued lease renewal: the lease id, and the channel on which the client waits for the result.
-type Asked = (i64, oneshot::Sender<Renewed>);
+type Renewal = (i64, oneshot::Sender<Renewed>);
 
 /// The gRPC proxy's implementation of etcd's Lease service, which multiplexes its clients' renewals onto shared
 /// streams.
@@ -25,16 +25,16 @@ pub struct LeaseProxy {
     namespace: Namespace,
     /// For each set of client credentials, the queue of the task that runs the keepalive stream to the cluster with
     /// those credentials.
-    lines: Arc<Mutex<BTreeMap<Caller, mpsc::UnboundedSender<Asked>>>>,
+    queues: Arc<Mutex<BTreeMap<Caller, mpsc::UnboundedSender<Renewal>>>>,
 }
 
 impl LeaseProxy {
     pub(super) fn new(runtime: Runtime, namespace: Namespace) -> Self {
-        Self { runtime, namespace, lines: Arc::default() }
+        Self { runtime, namespace, queues: Arc::default() }
     }
 
-    fn lines(&self) -> MutexGuard<'_, BTreeMap<Caller, mpsc::UnboundedSender<Asked>>> {
-        lock(&self.lines)
+    fn queues(&self) -> MutexGuard<'_, BTreeMap<Caller, mpsc::UnboundedSender<Renewal>>> {
+        lock(&self.queues)
     }
 
     /// Serves [`Lease::lease_keep_alive`] from any stream of requests, so that it can be called without a gRPC
@@ -54,34 +54,35 @@ impl LeaseProxy {
     pub(super) async fn renew(&self, caller: &Caller, id: i64) -> Renewed {
         let (waiter, renewed) = oneshot::channel();
         {
-            let mut lines = self.lines();
+            let mut queues = self.queues();
             // A closed queue means that its task has just exited after being idle.
-            if lines.get(caller).is_none_or(mpsc::UnboundedSender::is_closed) {
-                let (line, asked) = mpsc::unbounded_channel();
-                lines.insert(caller.clone(), line);
-                self.runtime.spawn(self.clone().run(caller.clone(), asked));
+            if queues.get(caller).is_none_or(mpsc::UnboundedSender::is_closed) {
+                let (queue, queued) = mpsc::unbounded_channel();
+                queues.insert(caller.clone(), queue);
+                self.runtime.spawn(self.clone().run(caller.clone(), queued));
             }
-            let _ = lines[caller].send((id, waiter));
+            let _ = queues[caller].send((id, waiter));
         }
         renewed.await.unwrap_or_else(|_| Err(Status::unavailable("lease keepalive was aborted")))
     }
 
     /// Sends the queued lease renewals to the cluster with the credentials of `caller`, reopening the stream as needed.
     /// Exits when no renewal has arrived for `idle_max`.
-    async fn run(self, caller: Caller, mut asked: mpsc::UnboundedReceiver<Asked>) {
-        while let Some(Some(first)) = self.runtime.timeout(self.runtime.limits.idle_max, asked.recv()).await {
+    async fn run(self, caller: Caller, mut queued: mpsc::UnboundedReceiver<Renewal>) {
+        while let Some(Some(first)) = self.runtime.timeout(self.runtime.limits.idle_max, queued.recv()).await
+        {
             let mut waiting = BTreeMap::new();
-            if let Err(status) = self.renew_all(&caller, first, &mut asked, &mut waiting).await {
+            if let Err(status) = self.renew_all(&caller, first, &mut queued, &mut waiting).await {
                 let waiters = waiting.into_values().flatten();
                 waiters.for_each(|waiter: oneshot::Sender<Renewed>| drop(waiter.send(Err(status.clone()))));
             }
         }
         // Close the queue under the lock, so that no renewal is queued in between.
-        let mut lines = self.lines();
-        asked.close();
-        lines.retain(|_, line| !line.is_closed());
-        drop(lines);
-        while let Ok((_, waiter)) = asked.try_recv() {
+        let mut queues = self.queues();
+        queued.close();
+        queues.retain(|_, queue| !queue.is_closed());
+        drop(queues);
+        while let Ok((_, waiter)) = queued.try_recv() {
             let _ = waiter.send(Err(Status::unavailable("lease keepalive was aborted")));
         }
     }
@@ -91,8 +92,8 @@ impl LeaseProxy {
     async fn renew_all(
         &self,
         caller: &Caller,
-        (first, waiter): Asked,
-        asked: &mut mpsc::UnboundedReceiver<Asked>,
+        (first, waiter): Renewal,
+        queued: &mut mpsc::UnboundedReceiver<Renewal>,
         waiting: &mut BTreeMap<i64, Vec<oneshot::Sender<Renewed>>>,
     ) -> Result<(), Status> {
         waiting.insert(first, vec![waiter]);
@@ -109,7 +110,7 @@ impl LeaseProxy {
                         let _ = waiter.send(Ok(answer));
                     }
                 }
-                more = asked.recv() => {
+                more = queued.recv() => {
                     let Some((id, waiter)) = more else { return Ok(()) };
                     let waiters = waiting.entry(id).or_default();
                     waiters.push(waiter);

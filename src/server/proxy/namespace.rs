@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_stay_inside() {
+    fn prefixed_ranges_stay_inside_the_namespace() {
         assert_eq!(entered("a", ""), ("app/a".into(), "".into()));
         assert_eq!(entered("a", "b"), ("app/a".into(), "app/b".into()));
         assert_eq!(entered("a", "\0"), ("app/a".into(), "app0".into()));
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_shows_the_keys_inside() {
+    fn lease_lists_only_keys_inside_the_namespace() {
         let keys = ["app/a", "other/b", "app"].map(Bytes::from).to_vec();
         assert_eq!(Namespace::new("app/").leave_keys(keys), [Bytes::from("a")]);
     }

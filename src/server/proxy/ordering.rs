@@ -27,7 +27,7 @@ impl Ordering {
         self.0.load(SeqCst)
     }
 
-    pub(super) fn saw(&self, revision: i64) {
+    pub(super) fn observe_revision(&self, revision: i64) {
         self.0.fetch_max(revision, SeqCst);
     }
 
@@ -47,7 +47,7 @@ impl Ordering {
             let response = read().await?.into_inner();
             let revision = revision(header(&response));
             if revision >= floor {
-                self.saw(revision);
+                self.observe_revision(revision);
                 return Ok(response);
             }
         }
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn members_that_lag_are_passed_over() {
+    async fn read_skips_members_that_lag() {
         let (ordering, calls) = (Ordering::default(), Cell::new(0));
         let read = async |members: [i64; 2]| {
             let next = || ready(Ok(Response::new(members[calls.replace(calls.get() + 1) % 2])));

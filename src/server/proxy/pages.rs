@@ -25,11 +25,11 @@ use crate::{
 };
 
 /// The timeout for the test read of a health check, as in etcd.
-const READ_MAX: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for creating the test watch of `/proxy/health`, as in etcd.
-const WATCH_MAX: Duration = Duration::from_secs(3);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for fetching a member's `/metrics` page.
-const PAGE_MAX: Duration = Duration::from_secs(10);
+const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
 const PAGE_BYTES_MAX: usize = 64 << 20;
 
 /// The key that the proxy's health checks read and watch, as in etcd.
@@ -59,7 +59,7 @@ impl Pages {
     /// Handles a request for the metrics and health endpoints. Any other `path` gets a 404.
     pub(super) async fn monitoring(&self, method: Method, path: &str) -> Response<Body> {
         match path {
-            "/metrics" => self.members_page().await,
+            "/metrics" => self.member_metrics().await,
             "/proxy/metrics" => answer(StatusCode::OK, metrics::CONTENT_TYPE, self.page.render()),
             "/health" | "/proxy/health" if method != Method::GET => not_allowed("GET"),
             "/health" => health(self.read().await),
@@ -77,7 +77,7 @@ impl Pages {
         let caller = Caller::default();
         let read = self.remote.range(&caller, RangeRequest { key: KEY, ..RangeRequest::default() });
         let late = |_| Status::deadline_exceeded("context deadline exceeded");
-        match timeout(READ_MAX, read).await.map_err(late).flatten() {
+        match timeout(READ_TIMEOUT, read).await.map_err(late).flatten() {
             Ok(_) => Ok(()),
             Err(status) if status.code() == Code::PermissionDenied => Ok(()),
             Err(status) => Err(format!("GET ERROR:{}", status.message())),
@@ -85,13 +85,13 @@ impl Pages {
     }
 
     async fn try_watch(&self) -> Result<(), String> {
-        let watched = timeout(WATCH_MAX, self.watch.is_served(KEY)).await;
+        let watched = timeout(WATCH_TIMEOUT, self.watch.is_served(KEY)).await;
         watched.map_err(|_| "WATCH TIMEOUT".to_owned())?.map_err(|status| status.message().to_owned())
     }
 
     /// Handles `/metrics` by fetching and returning the metrics page of one of the cluster's members.
-    async fn members_page(&self) -> Response<Body> {
-        match timeout(PAGE_MAX, self.fetch("/metrics")).await.map_err(io::Error::from).flatten() {
+    async fn member_metrics(&self) -> Response<Body> {
+        match timeout(METRICS_TIMEOUT, self.fetch("/metrics")).await.map_err(io::Error::from).flatten() {
             Ok(page) if self.protected => {
                 answer(StatusCode::OK, metrics::CONTENT_TYPE, without_prefixes(&page))
             }

@@ -123,7 +123,7 @@ impl Remote {
 
     fn wrote(&self, header: Option<pb::ResponseHeader>) {
         if let Some(ordering) = &self.ordering {
-            ordering.saw(revision(header));
+            ordering.observe_revision(revision(header));
         }
     }
 

@@ -20,10 +20,10 @@ use tokio::{
 use crate::server::discovery::srv::Target;
 
 /// The timeout for opening a TCP connection to a member.
-const DIAL_MAX: Duration = Duration::from_secs(10);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between attempts to reconnect to an unreachable member if the configured retry delay is zero, as in
 /// etcd.
-const RETRY_UNSET: Duration = Duration::from_secs(300);
+const RETRY_DEFAULT: Duration = Duration::from_secs(300);
 /// How long the gateway pauses after it has failed to accept a connection, for example because too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -46,13 +46,13 @@ struct Gateway {
 pub async fn serve(listener: TcpListener, targets: Vec<Target>, retry: Duration) -> Infallible {
     let endpoints: Vec<String> = targets.iter().map(Target::address).collect();
     tracing::info!(endpoints = endpoints.join(","), "ready to proxy client requests");
-    let retry = if retry.is_zero() { RETRY_UNSET } else { retry };
+    let retry = if retry.is_zero() { RETRY_DEFAULT } else { retry };
     let remotes = targets.into_iter().map(|target| Remote { target, active: true.into() }).collect();
     let gateway = Arc::new(Gateway { remotes, turn: AtomicUsize::new(0), retry });
     loop {
         match listener.accept().await {
             Ok((client, _)) => {
-                tokio::spawn(Arc::clone(&gateway).pass_on(client));
+                tokio::spawn(Arc::clone(&gateway).forward(client));
             }
             Err(error) => {
                 tracing::debug!(%error, "failed to accept connection");
@@ -63,7 +63,7 @@ pub async fn serve(listener: TcpListener, targets: Vec<Target>, retry: Duration)
 }
 
 impl Gateway {
-    async fn pass_on(self: Arc<Self>, mut client: TcpStream) {
+    async fn forward(self: Arc<Self>, mut client: TcpStream) {
         let Some(mut server) = self.connect().await else { return };
         let _ = client.set_nodelay(true);
         // Ignore errors: if either side disconnects, the other sees its connection close.
@@ -114,7 +114,7 @@ impl Gateway {
 }
 
 async fn dial(target: &Target) -> io::Result<TcpStream> {
-    let server = timeout(DIAL_MAX, TcpStream::connect(target.address())).await??;
+    let server = timeout(DIAL_TIMEOUT, TcpStream::connect(target.address())).await??;
     let _ = server.set_nodelay(true);
     Ok(server)
 }
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_members_take_turns() {
+    fn unweighted_members_are_picked_round_robin() {
         let targets = [target(1, 0), target(0, 0), target(0, 0)];
         let picked = |turn| pick(&targets.each_ref(), turn, 7);
         assert_eq!([picked(0), picked(1), picked(2)], [Some(1), Some(2), Some(1)]);

@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// How long a request waits for a connection to any member before it fails with `Unavailable`, as in etcd.
-const PICK_MAX: Duration = Duration::from_secs(5);
+const PICK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum number of attempts for a request that keeps being rejected by learners. `ROUND_PAUSE` is the pause after
 /// each round over all endpoints. Both are etcd's values.
@@ -37,9 +37,9 @@ const ATTEMPTS_MAX: usize = 100;
 const ROUND_PAUSE: Duration = Duration::from_millis(25);
 
 /// Waits until `pool` has a connection to some member, and returns the pool with that connection. Fails with
-/// `Unavailable` after `PICK_MAX`.
+/// `Unavailable` after `PICK_TIMEOUT`.
 pub(super) async fn pick(pool: Arc<Pool>) -> Result<(Arc<Pool>, Picked), Status> {
-    match timeout(PICK_MAX, pool.pick()).await {
+    match timeout(PICK_TIMEOUT, pool.pick()).await {
         Ok(picked) => Ok((pool, picked)),
         Err(_) => {
             let error = pool.last_error();

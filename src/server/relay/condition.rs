@@ -14,7 +14,7 @@ pub(super) enum Delay {
     #[default]
     Tolerable,
     /// The health check is so late that calls already waiting on this member are also sent to the relay target.
-    Stuck,
+    Blocked,
     /// The health check is very late and the member applies no writes either, so its watches are also mirrored from the
     /// relay target.
     Stalled,

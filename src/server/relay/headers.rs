@@ -70,7 +70,7 @@ const PASSED: [&str; 10] = [
 /// Additional fields for a request that the relay builds itself, such as a retry or a mirrored watch stream. They
 /// travel as a request extension until they are encoded as headers.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Extra {
+pub(super) struct RelayFields {
     pub password: Option<PasswordDigest>,
     pub proposal: Option<u64>,
     pub queued_at: Option<Revision>,
@@ -112,7 +112,7 @@ pub(super) fn of_call(
     headers.extend(passed.map(|(name, value)| (name.clone(), value.clone())));
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     headers.extend(call.extensions.get().map(|CommonName(name)| (CLIENT_NAME, encode(name))));
-    let Extra { password, proposal, queued_at } = call.extensions.get().copied().unwrap_or_default();
+    let RelayFields { password, proposal, queued_at } = call.extensions.get().copied().unwrap_or_default();
     headers.extend(password.map(|PasswordDigest(digest)| (PASSWORD_DIGEST, digest.into())));
     headers.extend(proposal.map(|id| (PROPOSAL, id.into())));
     headers.extend(queued_at.map(|created| (QUEUED_AT, created.0.into())));
@@ -156,7 +156,11 @@ pub(super) fn take_floor(response: &mut HeaderMap) -> Option<(Index, Option<u64>
 
 /// Builds the headers of the response to a health probe: this member's revision, its auth revision, and the user of the
 /// probe's token, if any.
-pub(super) fn of_probed(revision: Revision, auth_revision: Option<u64>, user: Option<Who>) -> HeaderMap {
+pub(super) fn of_probe_response(
+    revision: Revision,
+    auth_revision: Option<u64>,
+    user: Option<Who>,
+) -> HeaderMap {
     let mut headers = of_user(user);
     headers.insert(REVISION, revision.0.into());
     headers.extend(auth_revision.map(|revision| (AUTH_REVISION, revision.into())));

@@ -50,7 +50,7 @@ const OVERDUE: u32 = 2;
 
 /// After a health check has been pending for this many monitor periods, calls and streams that are already waiting on
 /// this member also go to the relay target.
-const STUCK: u32 = 7;
+const BLOCKED: u32 = 7;
 
 /// The number of consecutive fast health checks after which a degraded member counts as healthy again.
 const QUICK_CHECKS: u32 = 4;
@@ -150,7 +150,7 @@ impl<R: Runtime> Relay<R> {
     pub async fn answer_probe(&self, probe: &Parts) -> Result<HeaderMap, StatusCode> {
         probe.extensions.get::<Relayed>().ok_or(StatusCode::FORBIDDEN)?;
         let member = &self.member;
-        let is_fit = || self.is_steady.load(Relaxed) && !member.is_learner() && !member.is_accused();
+        let is_fit = || self.is_steady.load(Relaxed) && !member.is_learner() && !member.has_corrupt_alarm();
         let is_quick = async {
             tokio::select! { biased; done = member.catch_up() => done.is_ok(), () = self.wait(OVERDUE) => false }
         };
@@ -158,7 +158,7 @@ impl<R: Runtime> Relay<R> {
             return Err(StatusCode::SERVICE_UNAVAILABLE);
         }
         let user = token(&probe.headers).and_then(|token| member.look_up_token(token));
-        Ok(headers::of_probed(member.header().revision, member.auth_revision(), user))
+        Ok(headers::of_probe_response(member.header().revision, member.auth_revision(), user))
     }
 
     /// Returns the possible relay targets: the other voters that accept relayed calls, with their links. The list is
@@ -212,16 +212,16 @@ impl<R: Runtime> Relay<R> {
             self.wait(1).await;
             (waited, idle) =
                 (waited + 1, if self.member.header().revision == revision { idle + 1 } else { 0 });
-            if waited >= STUCK && self.member.stand_in().is_some() {
+            if waited >= BLOCKED && self.member.stand_in().is_some() {
                 // Don't mirror while the member is catching up: it needs its link, and mirrors fetch each event once
                 // per watch.
-                self.set_delay(if idle >= STUCK { Delay::Stalled } else { Delay::Stuck });
+                self.set_delay(if idle >= BLOCKED { Delay::Stalled } else { Delay::Blocked });
             }
         }
     }
 
     fn set_delay(&self, delay: Delay) {
-        self.member.set_stalled(delay >= Delay::Stuck);
+        self.member.set_stalled(delay >= Delay::Blocked);
         self.condition.send_if_modified(|condition| std::mem::replace(&mut condition.delay, delay) != delay);
     }
 

@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_route_changes_after_its_writes_have_ended_and_its_doubts_are_settled() {
+    fn route_changes_only_after_writes_finish_and_doubts_are_settled() {
         let (order, relayed) = (WriteOrder::default(), Some(NodeId(2)));
         let in_flight = order.try_enter(None).expect("the first route is the member's own");
         assert!(order.enter(relayed, ready(())).now_or_never().is_none());
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_settles_no_later_proposal_and_no_forgotten_one_counts_as_settled() {
+    fn later_and_evicted_proposals_stay_in_doubt_until_settled() {
         let mut doubts = ProposalsInDoubt::default();
         (0..PROPOSALS_MAX as u64).for_each(|id| doubts.add(id));
         let mark = doubts.mark();

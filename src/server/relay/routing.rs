@@ -17,7 +17,7 @@ use super::{
     monitor::Relay,
     order::RoutePermit,
     renewals,
-    target::{Target, ending_with_status, has_failed, has_stopped, lost, repetition},
+    target::{Target, ending_with_status, has_failed, has_stopped, retry_request, timeout_response},
 };
 use crate::{
     auth::Who,
@@ -106,7 +106,7 @@ impl<R: Runtime> Relay<R> {
         // Read the message first, so that a slow client can't delay a route change.
         while let Some(request) = call.copy_request().await? {
             let (target, permit) =
-                client.during(stage, self.in_time(self.choose_target(method, context))).await??;
+                client.during(stage, self.with_timeout(self.choose_target(method, context))).await??;
             let (target, permit) = match (target, permit) {
                 (Some(target), Some(permit)) => (target, permit),
                 (_, permit) => return Ok(self.serve_here(method, client, call, permit).await),
@@ -115,9 +115,9 @@ impl<R: Runtime> Relay<R> {
             match self.forward_write(&target, target.lane(context), request, permit).await {
                 // Nothing was sent, so the write can take the next route.
                 Err(error) if error.kind() == io::ErrorKind::NotConnected => {
-                    self.in_time(self.given_up(target)).await?
+                    self.with_timeout(self.target_lost(target)).await?
                 }
-                response => return Ok(response.unwrap_or_else(|_| lost())),
+                response => return Ok(response.unwrap_or_else(|_| timeout_response())),
             }
         }
         // The message is too large, so the local handler rejects it.
@@ -126,13 +126,13 @@ impl<R: Runtime> Relay<R> {
 
     /// Awaits `wait`, a write's wait for its route to the leader, with a timeout. The timeout is long enough for the
     /// earlier writes that block it to time out first.
-    async fn in_time<T>(&self, wait: impl Future<Output = T>) -> Result<T, Refusal> {
+    async fn with_timeout<T>(&self, wait: impl Future<Output = T>) -> Result<T, Refusal> {
         let deadline = self.deadline().after(self.election_timeout().as_millis() as u64);
         tokio::select! { biased; done = wait => Ok(done), () = self.sleep_until(deadline) => Err(Refusal::Timeout) }
     }
 
     /// Returns a future that completes once `target` is no longer this member's relay target.
-    fn given_up(&self, target: Arc<Target>) -> impl Future<Output = ()> + Send + use<R> {
+    fn target_lost(&self, target: Arc<Target>) -> impl Future<Output = ()> + Send + use<R> {
         let mut conditions = self.conditions();
         let is_other =
             move |now: &Condition| !now.target.as_ref().is_some_and(|now| Arc::ptr_eq(now, &target));
@@ -239,7 +239,7 @@ impl<R: Runtime> Relay<R> {
         let response = target.forward(lane, request).await;
         // A former relay target is no longer monitored, so close the stream then, and let the client reopen it.
         response
-            .map(|body| ending_with_status(self.floor.clone().follow(body), self.given_up(target.clone())))
+            .map(|body| ending_with_status(self.floor.clone().follow(body), self.target_lost(target.clone())))
     }
 
     /// Returns whether a new call should be forwarded while this member has a relay target. Streams stay local where
@@ -333,7 +333,7 @@ impl<R: Runtime> Relay<R> {
             }
         });
         let stuck = async {
-            let is_stuck = |condition: &Condition| target_for(method, condition, Delay::Stuck).is_some();
+            let is_stuck = |condition: &Condition| target_for(method, condition, Delay::Blocked).is_some();
             drop(self.condition.subscribe().wait_for(is_stuck).await);
         };
         let response = tokio::select! {
@@ -355,8 +355,8 @@ impl<R: Runtime> Relay<R> {
         permit: &mut Option<RoutePermit>,
     ) -> Response<Body> {
         loop {
-            let target = target_for(method, &self.condition.borrow(), Delay::Stuck);
-            let repetition = |message: &[u8]| repetition(context, method.path, message, None);
+            let target = target_for(method, &self.condition.borrow(), Delay::Blocked);
+            let retry_request = |message: &[u8]| retry_request(context, method.path, message, None);
             match (target, method.relaying, context.progress()) {
                 // The write may still be in transit, so wait for its receipt from the relay target, or for its own
                 // timeout.
@@ -375,21 +375,27 @@ impl<R: Runtime> Relay<R> {
                     Relaying::Queue,
                     Progress { message: Some(message), queued_at: Some(_), .. },
                 ) => {
-                    let repeated = target.forward(target.lane(context), repetition(&message));
-                    if let Some(response) = wait_at_both(&mut local, repeated, self.given_up(target)).await {
+                    let repeated = target.forward(target.lane(context), retry_request(&message));
+                    if let Some(response) = wait_at_both(&mut local, repeated, self.target_lost(target)).await
+                    {
                         return response;
                     }
                 }
                 (Some(target), Relaying::Write, Progress { message: Some(message), .. }) => {
                     drop((local, permit.take()));
-                    let Ok(permit) = self.in_time(self.enter(Some(&target))).await else { return lost() };
-                    let response =
-                        self.forward_write(&target, target.lane(context), repetition(&message), permit).await;
-                    return response.unwrap_or_else(|_| lost());
+                    let Ok(permit) = self.with_timeout(self.enter(Some(&target))).await else {
+                        return timeout_response();
+                    };
+                    let response = self
+                        .forward_write(&target, target.lane(context), retry_request(&message), permit)
+                        .await;
+                    return response.unwrap_or_else(|_| timeout_response());
                 }
                 (Some(target), Relaying::Read | Relaying::Login, Progress { message: Some(message), .. }) => {
                     drop(local);
-                    return self.forward(method, &target, target.lane(context), repetition(&message)).await;
+                    return self
+                        .forward(method, &target, target.lane(context), retry_request(&message))
+                        .await;
                 }
                 _ => {}
             }
@@ -401,12 +407,12 @@ impl<R: Runtime> Relay<R> {
 /// Waits for a lock or an election both on this member and at the relay target. Returns `None` if the `repeated` call
 /// at the target fails while the `local` one is still waiting.
 ///
-/// If the local call fails first, the repeated call continues until `given_up` resolves, because it may already hold
+/// If the local call fails first, the repeated call continues until `target_lost` resolves, because it may already hold
 /// the lock.
 async fn wait_at_both(
     local: &mut Responding,
     mut repeated: Responding,
-    given_up: impl Future<Output = ()>,
+    target_lost: impl Future<Output = ()>,
 ) -> Option<Response<Body>> {
     let granted = |response| Some(response).filter(|response| !has_failed(response));
     let own =
@@ -414,7 +420,7 @@ async fn wait_at_both(
     if !has_failed(&own) || has_stopped(&own) {
         return Some(own);
     }
-    tokio::select! { biased; response = repeated => granted(response).or(Some(own)), () = given_up => Some(own) }
+    tokio::select! { biased; response = repeated => granted(response).or(Some(own)), () = target_lost => Some(own) }
 }
 
 #[cfg(test)]
@@ -427,8 +433,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lock_that_fails_here_is_still_granted_by_the_relay_target() {
-        let ((grant, granted), mut local) = (oneshot::channel(), ready(lost()).boxed());
+    fn lock_that_fails_locally_is_still_granted_by_the_relay_target() {
+        let ((grant, granted), mut local) = (oneshot::channel(), ready(timeout_response()).boxed());
         let mut waiting = pin!(wait_at_both(&mut local, granted.map(Result::unwrap).boxed(), pending()));
         assert!((&mut waiting).now_or_never().is_none());
         grant.send(Response::default()).expect("the repeated call still waits");
@@ -436,8 +442,9 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_that_fails_here_does_not_wait_for_a_former_relay_target() {
-        let response = wait_at_both(&mut ready(lost()).boxed(), pending().boxed(), ready(())).now_or_never();
+    fn lock_that_fails_locally_does_not_wait_for_a_former_relay_target() {
+        let response =
+            wait_at_both(&mut ready(timeout_response()).boxed(), pending().boxed(), ready(())).now_or_never();
         assert!(has_failed(&response.flatten().expect("a response")));
     }
 }

@@ -49,7 +49,9 @@ impl Target {
     /// Forwards a call to the relay target, along with its client's identity. If the link breaks, the client gets a
     /// timeout error.
     pub fn forward(&self, lane: Lane, request: Request<Body>) -> Responding {
-        Box::pin(self.try_forward(lane, request).map(|response| response.unwrap_or_else(|_| lost())))
+        Box::pin(
+            self.try_forward(lane, request).map(|response| response.unwrap_or_else(|_| timeout_response())),
+        )
     }
 
     /// Forwards a call like [`Self::forward`], but returns an I/O error if the link breaks before the response begins.
@@ -96,7 +98,7 @@ impl Target {
 
 /// Builds the request that retries at the relay target a call that is waiting on this member, with the call's `message`
 /// and credentials. If `proposal` is set, the target only looks up the result of that proposal.
-pub(super) fn repetition(
+pub(super) fn retry_request(
     context: &RequestContext,
     path: &'static str,
     message: &[u8],
@@ -104,7 +106,7 @@ pub(super) fn repetition(
 ) -> Request<Body> {
     let mut request = context.request(path, Body::new(Full::new(framed(message))));
     let queued_at = context.progress().queued_at;
-    request.extensions_mut().insert(headers::Extra { proposal, queued_at, password: None });
+    request.extensions_mut().insert(headers::RelayFields { proposal, queued_at, password: None });
     request
 }
 
@@ -131,13 +133,13 @@ pub(super) fn ending_with_status(body: Body, cut: impl Future<Output = ()> + Sen
             }
         }
         drop(body);
-        yield Frame::trailers(lost().into_parts().0.headers);
+        yield Frame::trailers(timeout_response().into_parts().0.headers);
     };
     Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)))
 }
 
 /// Returns the response for a relayed call whose outcome is unknown: etcd's timeout error.
-pub(super) fn lost() -> Response<Body> {
+pub(super) fn timeout_response() -> Response<Body> {
     Status::from(Refusal::Timeout).into_http()
 }
 

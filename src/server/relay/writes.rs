@@ -13,7 +13,7 @@ use super::{
     link::Lane,
     monitor::Relay,
     order::RoutePermit,
-    target::{Target, has_failed, has_stopped, lost, repetition},
+    target::{Target, has_failed, has_stopped, retry_request, timeout_response},
 };
 use crate::{
     runtime::Runtime,
@@ -99,7 +99,7 @@ impl<R: Runtime> Relay<R> {
         }
         drop(ScopeGuard::into_inner(abandoned));
         // The client contacted this member, which has not stopped, so report a timeout instead.
-        response.map(|response| if has_stopped(&response) { lost() } else { response })
+        response.map(|response| if has_stopped(&response) { timeout_response() } else { response })
     }
 
     /// Records the latest proposal of a locally served call as in doubt, because the call failed or was cancelled, but
@@ -139,7 +139,7 @@ impl<R: Runtime> Relay<R> {
     ) -> Response<Body> {
         let mut conditions = self.conditions();
         while let Some(target) = await_target(&mut conditions).await {
-            let request = repetition(context, method.path, &wire::command::message(entry), Some(id));
+            let request = retry_request(context, method.path, &wire::command::message(entry), Some(id));
             let response = target.forward(target.lane(context), request).await;
             if !has_failed(&response) {
                 return response;

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_what_to_write_and_quotes_no_secret() {
+    fn parse_error_gives_a_hint_and_quotes_no_secret() {
         for (text, part) in [
             ("", "it is empty"),
             ("s3:/bucket", "two slashes"),

@@ -365,7 +365,7 @@ impl Config {
         self.auto_compaction()?;
         self.gates.check()?;
         self.tracing.check()?;
-        tls::check(&self.asked_tls())?;
+        tls::check(&self.tls_config())?;
         if !self.peer_tls.is_given() {
             // Only a listener with TLS reads the revocation list, so the file need not exist.
             self.peer_tls.crl.clear();
@@ -400,8 +400,8 @@ impl Config {
         Ok(())
     }
 
-    fn asked_tls(&self) -> tls::Asked<'_> {
-        tls::Asked {
+    fn tls_config(&self) -> tls::TlsConfig<'_> {
+        tls::TlsConfig {
             client_tls: &self.client_tls,
             peer_tls: &self.peer_tls,
             tls: &self.tls,
@@ -535,7 +535,7 @@ impl Config {
 
     /// Returns the warnings to log at startup about options that are valid, but probably a mistake.
     pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = tls::warnings(&self.asked_tls());
+        let mut warnings = tls::warnings(&self.tls_config());
         if self.quota_backend_bytes > QUOTA_WARNED {
             let quota = self.quota_backend_bytes;
             warnings

@@ -247,7 +247,7 @@ pub enum TlsError {
 }
 
 /// The parts of a `Config` that the validation of TLS needs: the TLS options and the listen URLs.
-pub(super) struct Asked<'a> {
+pub(super) struct TlsConfig<'a> {
     pub(super) client_tls: &'a TlsFiles,
     pub(super) peer_tls: &'a TlsFiles,
     pub(super) tls: &'a TlsRules,
@@ -258,8 +258,8 @@ pub(super) struct Asked<'a> {
 }
 
 /// Validates the TLS options, and checks that every listen URL with a TLS scheme has a certificate.
-pub(super) fn check(asked: &Asked<'_>) -> Result<(), TlsError> {
-    let Asked { client_tls, peer_tls, tls, .. } = asked;
+pub(super) fn check(asked: &TlsConfig<'_>) -> Result<(), TlsError> {
+    let TlsConfig { client_tls, peer_tls, tls, .. } = asked;
     // As in etcd, options that only a listener with a certificate would use don't stop a member without one.
     if client_tls.is_given() || peer_tls.is_given() { tls.check() } else { tls.check_as_etcd() }?;
     if (client_tls.auto || peer_tls.auto) && tls.self_signed_years == 0 {
@@ -284,7 +284,7 @@ pub(super) fn check(asked: &Asked<'_>) -> Result<(), TlsError> {
 }
 
 /// Returns the warnings to log at startup about TLS options that have no effect.
-pub(super) fn warnings(asked: &Asked<'_>) -> Vec<String> {
+pub(super) fn warnings(asked: &TlsConfig<'_>) -> Vec<String> {
     let mut warnings = Vec::new();
     let sides = [
         ("peer", asked.peer_tls, [asked.listen_peer, &[]]),

@@ -134,7 +134,7 @@ impl Report {
         match interchange::inspect(&meter.count(OsDisk), paths) {
             Ok(mut found) => {
                 self.problems.append(&mut found.problems);
-                self.check_room(paths, found.data_bytes);
+                self.check_free_space(paths, found.data_bytes);
                 for alarm in &found.alarms {
                     let kind = if alarm.kind == AlarmKind::NoSpace { "NOSPACE" } else { "CORRUPT" };
                     let member = alarm.member;
@@ -149,7 +149,7 @@ impl Report {
 
     /// Reports a problem for each file system that lacks the free space that the takeover needs. `data_bytes` is the
     /// uncompressed size of the new backend.
-    fn check_room(&mut self, paths: &Paths, data_bytes: u64) {
+    fn check_free_space(&mut self, paths: &Paths, data_bytes: u64) {
         let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
         let mut copied = [files(&paths.wal, "wal"), files(&paths.snap, "snap")].concat();
         copied

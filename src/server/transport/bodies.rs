@@ -14,7 +14,7 @@ use crate::server::limits::Limit;
 const BYTES_MAX: usize = 64 << 20;
 
 /// The maximum total size in bytes of all request bodies that are being read at the same time.
-const TOGETHER_MAX: usize = 2 * BYTES_MAX;
+const TOTAL_BYTES_MAX: usize = 2 * BYTES_MAX;
 
 /// The timeout for receiving a whole request body on the peer port.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,7 +24,7 @@ pub(super) struct Bodies(Semaphore);
 
 impl Default for Bodies {
     fn default() -> Self {
-        Self(Semaphore::new(TOGETHER_MAX))
+        Self(Semaphore::new(TOTAL_BYTES_MAX))
     }
 }
 

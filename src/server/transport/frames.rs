@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn an_append_that_continues_goes_without_its_head() {
+    fn consecutive_append_is_encoded_without_its_header() {
         let mut writer = FrameWriter::new(StreamKind::Append);
         let mut out = BytesMut::new();
         writer.message(&append(3, (2, 5606), 1, 5606), &mut out);
@@ -425,7 +425,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn what_is_written_is_read(
+        fn append_frames_round_trip(
             steps in prop::collection::vec((1_u64..4, 0_u64..3, 0_u64..50, 0_u64..4, any::<bool>()), 1..12),
             chunk in 1_usize..200,
         ) {
@@ -444,7 +444,7 @@ mod tests {
         }
 
         #[test]
-        fn rubbish_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200), append: bool) {
+        fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200), append: bool) {
             let kind = if append { StreamKind::Append } else { StreamKind::Message };
             let mut reader = FrameReader::new(kind, FROM, TO);
             reader.feed(&bytes);

@@ -37,19 +37,19 @@ use crate::{
 const HEARTBEAT_PERIOD: Duration = Duration::from_nanos(5_000_000_000 / 3);
 
 /// A Raft message in a peer's send queue. Its size counts against the peer's limit on queued bytes until it is dropped.
-pub(super) struct Parcel {
+pub(super) struct QueuedMessage {
     message: Message,
     size: usize,
     queued: Arc<AtomicUsize>,
 }
 
-impl Parcel {
+impl QueuedMessage {
     pub(super) fn message(&self) -> &Message {
         &self.message
     }
 }
 
-impl Drop for Parcel {
+impl Drop for QueuedMessage {
     fn drop(&mut self) {
         self.queued.fetch_sub(self.size, Ordering::Relaxed);
     }
@@ -106,7 +106,7 @@ struct State {
     presence: Presence,
     /// For each kind of stream, the send queue of the stream that the peer has dialled, with that stream's sequence
     /// number. `None` while no such stream is open.
-    lanes: [Option<(u64, mpsc::Sender<Parcel>)>; 2],
+    send_queues: [Option<(u64, mpsc::Sender<QueuedMessage>)>; 2],
     streams: u64,
     /// For each kind of stream, whether the stream that this member dialled to receive from the peer is up. `since`
     /// holds the time since which both have been up.
@@ -121,7 +121,7 @@ struct State {
 pub(crate) struct Peer<E: Environment> {
     pub(crate) id: NodeId,
     state: Mutex<State>,
-    post: mpsc::Sender<Parcel>,
+    post: mpsc::Sender<QueuedMessage>,
     queued: Arc<AtomicUsize>,
     /// The state that the `Environment` keeps for this peer, such as its metrics.
     pub(crate) outer: E::PeerState,
@@ -134,14 +134,14 @@ impl<E: Environment> Peer<E> {
         transport: &Transport<E>,
         id: NodeId,
         urls: Vec<String>,
-    ) -> (Arc<Self>, mpsc::Receiver<Parcel>) {
+    ) -> (Arc<Self>, mpsc::Receiver<QueuedMessage>) {
         let (post, parcels) = mpsc::channel(transport.local.limits.post_queue_max);
         let state = State {
             urls: Urls { list: urls, picked: 0 },
             capabilities: PeerCapabilities::default(),
             greeting: Default::default(),
             presence: Presence::Unknown,
-            lanes: [None, None],
+            send_queues: [None, None],
             streams: 0,
             incoming: [false; 2],
             since: None,
@@ -171,7 +171,7 @@ impl<E: Environment> Peer<E> {
         for task in state.tasks.drain(..) {
             task.abort();
         }
-        state.lanes = [None, None];
+        state.send_queues = [None, None];
         drop(state);
         for kind in StreamKind::ALL {
             self.set_incoming(env, kind, false);
@@ -279,14 +279,14 @@ impl<E: Environment> Peer<E> {
         };
         let size = weight(&message);
         let queued = self.queued.fetch_add(size, Ordering::Relaxed);
-        let parcel = Parcel { message, size, queued: Arc::clone(&self.queued) };
+        let parcel = QueuedMessage { message, size, queued: Arc::clone(&self.queued) };
         // The byte limit applies only to appends, because heartbeats, votes and the like must always pass. It ignores
         // this message's own size, or an entry larger than the limit could never be sent.
         if kind == StreamKind::Append && queued >= limits.queue_bytes_max {
             return false;
         }
         let state = self.lock();
-        match &state.lanes[kind.slot()] {
+        match &state.send_queues[kind.slot()] {
             Some((_, lane)) => lane.try_send(parcel).is_ok(),
             None => self.post.try_send(parcel).is_ok(),
         }
@@ -299,7 +299,7 @@ impl<E: Environment> Peer<E> {
         let mut state = self.lock();
         state.streams += 1;
         let number = state.streams;
-        state.lanes[kind.slot()] = Some((number, lane));
+        state.send_queues[kind.slot()] = Some((number, lane));
         drop(state);
         StreamBody {
             transport: Arc::clone(transport),
@@ -315,7 +315,7 @@ impl<E: Environment> Peer<E> {
 
     /// Returns whether to log `why` as the reason that the peer is unreachable. Each reason is logged once per outage,
     /// and only after the outage has lasted for `grace`.
-    pub(super) fn is_news(&self, env: &E, why: &str, grace: Duration) -> bool {
+    pub(super) fn should_log_failure(&self, env: &E, why: &str, grace: Duration) -> bool {
         let mut state = self.lock();
         let now = env.elapsed();
         let (since, logged) = state.failing.get_or_insert_with(|| (now, BTreeSet::new()));
@@ -360,7 +360,7 @@ pub(super) struct StreamBody<E: Environment> {
     peer: Arc<Peer<E>>,
     kind: StreamKind,
     number: u64,
-    parcels: mpsc::Receiver<Parcel>,
+    parcels: mpsc::Receiver<QueuedMessage>,
     writer: FrameWriter,
     /// The timer for the next link heartbeat, which is skipped if a message was written in the meantime. The first
     /// heartbeat is due immediately.
@@ -407,7 +407,7 @@ impl<E: Environment> Stream for StreamBody<E> {
 impl<E: Environment> Drop for StreamBody<E> {
     fn drop(&mut self) {
         let mut state = self.peer.lock();
-        let lane = &mut state.lanes[self.kind.slot()];
+        let lane = &mut state.send_queues[self.kind.slot()];
         let detached = lane.as_ref().is_some_and(|(number, _)| *number == self.number);
         if detached {
             *lane = None;

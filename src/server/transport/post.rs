@@ -9,7 +9,7 @@ use tokio::sync::{Mutex, mpsc};
 
 use super::{
     Transport, headers,
-    link::{Parcel, Peer},
+    link::{Peer, QueuedMessage},
     seam::{Body, Count, Environment, Observation},
 };
 use crate::{runtime::PeerEvent, wire::raftpb};
@@ -21,7 +21,7 @@ const WORKERS: usize = 4;
 pub(super) fn start<E: Environment>(
     transport: &Arc<Transport<E>>,
     peer: &Arc<Peer<E>>,
-    parcels: mpsc::Receiver<Parcel>,
+    parcels: mpsc::Receiver<QueuedMessage>,
 ) {
     let parcels = Arc::new(Mutex::new(parcels));
     for _ in 0..WORKERS {
@@ -32,7 +32,7 @@ pub(super) fn start<E: Environment>(
 async fn work<E: Environment>(
     transport: Arc<Transport<E>>,
     peer: Arc<Peer<E>>,
-    parcels: Arc<Mutex<mpsc::Receiver<Parcel>>>,
+    parcels: Arc<Mutex<mpsc::Receiver<QueuedMessage>>>,
 ) {
     let env = &transport.env;
     let mut kept = None;

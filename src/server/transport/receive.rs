@@ -81,16 +81,18 @@ pub(super) async fn run<E: Environment>(transport: Arc<Transport<E>>, peer: Arc<
             }
             End::Broken(error) | End::Unknown(error) => {
                 let text = error.to_string();
-                if peer.is_news(env, &text, LOG_AFTER) {
+                if peer.should_log_failure(env, &text, LOG_AFTER) {
                     tracing::info!(
                         remote_peer_id = %peer.id, url, error = text, "failed to reach peer; retrying"
                     );
                 }
             }
-            End::OtherCluster(theirs) if peer.is_news(env, Mismatch::Cluster.text(), Duration::ZERO) => {
+            End::OtherCluster(theirs)
+                if peer.should_log_failure(env, Mismatch::Cluster.text(), Duration::ZERO) =>
+            {
                 transport.log().dialled_other_cluster(peer.id, &url, theirs);
             }
-            End::Incompatible if peer.is_news(env, INCOMPATIBLE, Duration::ZERO) => {
+            End::Incompatible if peer.should_log_failure(env, INCOMPATIBLE, Duration::ZERO) => {
                 tracing::warn!(remote_peer_id = %peer.id, url, "{INCOMPATIBLE}");
             }
             End::OtherCluster(_) | End::Incompatible => {}

@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_keeps_its_plus_and_needs_whole_escapes() {
+    fn path_unescape_keeps_plus_and_rejects_partial_escapes() {
         assert_eq!(unescape(b"/a+b%2Fc%E2%80").as_deref(), Ok("/a+b/c\u{fffd}\u{fffd}"));
         assert_eq!(unescape(b"/a%2"), Err(r#"invalid URL escape "%2""#.into()));
         assert_eq!(unescape(b"/%zzz"), Err(r#"invalid URL escape "%zz""#.into()));

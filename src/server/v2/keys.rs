@@ -14,7 +14,7 @@ use super::{
     failure::{Failure, Outcome},
     form::{self, Form},
     json::{self, JSON},
-    memory::{paced, pieces},
+    memory::{chunks, paced},
 };
 use crate::{
     error::Refusal,
@@ -80,7 +80,7 @@ impl<R: Runtime> Api<R> {
             if omits_nodes && writes.contains(&event.action) {
                 (event.node, event.prev_node) = (None, None);
             }
-            (status, event.etcd_index, self.held_line(event, connection).await?)
+            (status, event.etcd_index, self.encode_metered(event, connection).await?)
         };
         let mut response = paced(answer(status, JSON, "").map(|_| text), &self.host.budget, connection);
         if lists_hidden {
@@ -89,7 +89,7 @@ impl<R: Runtime> Api<R> {
         Ok(self.with_indexes(response, etcd_index))
     }
 
-    async fn held_line(&self, event: Event, connection: &Connection) -> Result<Bytes, Refusal> {
+    async fn encode_metered(&self, event: Event, connection: &Connection) -> Result<Bytes, Refusal> {
         let (budget, connection, is_long) =
             (self.host.budget.clone(), connection.clone(), event.bytes() > INLINE_BYTES_MAX);
         let encode = move || budget.hold(&connection, line(event));
@@ -147,7 +147,7 @@ impl<R: Runtime> Api<R> {
             (self.host.store.clone(), self.host.budget.clone(), watch.events.fuse());
         // Encode an event from the store's history now, while the request still holds its memory reservation.
         let mut next = match events.next().now_or_never().flatten() {
-            Some(event) => Some(self.held_line(for_client(event), &connection).await?),
+            Some(event) => Some(self.encode_metered(for_client(event), &connection).await?),
             None => None,
         };
         let lines = async_stream::stream! {
@@ -159,7 +159,7 @@ impl<R: Runtime> Api<R> {
                 if !permit.holds(&*store).await.unwrap_or(false) {
                     return;
                 }
-                for await piece in pieces(text, &budget, &connection) {
+                for await piece in chunks(text, &budget, &connection) {
                     yield piece;
                 }
             }

@@ -149,7 +149,7 @@ async fn read_peer_urls(call: &Call, body: Body) -> Result<Vec<String>, Failure>
 /// Parses and normalizes the `peerURLs` list in a JSON body. The error texts match those of Go's JSON decoder.
 fn parse_peer_urls(body: &[u8]) -> Result<Vec<String>, String> {
     let value: Value = serde_json::from_slice(body)
-        .map_err(|error| syntax::document_complaint(body).unwrap_or_else(|| error.to_string()))?;
+        .map_err(|error| syntax::document_error_text(body).unwrap_or_else(|| error.to_string()))?;
     let fields = Fields::of(&value).map_err(|Mismatch { found, .. }| {
         format!(r#"json: cannot unmarshal {found} into Go value of type struct {{ PeerURLs []string "json:\"peerURLs\"" }}"#)
     })?;

@@ -11,7 +11,7 @@ use hyper::{Response, header};
 use super::{Api, call::Call};
 use crate::{
     runtime::Runtime,
-    server::api::{Budget, Connection, PIECE_BYTES, Pace, Permit, watch_for_stall},
+    server::api::{Budget, CHUNK_BYTES, Connection, Pace, Permit, watch_for_stall},
     v2::Request,
 };
 
@@ -21,34 +21,34 @@ const COPIES: usize = 3;
 
 /// Splits a response body that is already counted in the memory budget into a stream of chunks. Tracking the progress
 /// of the chunks reveals a client that has stopped reading.
-pub(super) fn pieces(
+pub(super) fn chunks(
     mut text: Bytes,
     budget: &Budget,
     connection: &Connection,
 ) -> impl Stream<Item = Result<Bytes, Infallible>> + use<> {
     let pace = Pace::new(connection);
-    if text.len() > PIECE_BYTES {
+    if text.len() > CHUNK_BYTES {
         watch_for_stall(budget, &pace, &budget.plans, text.len());
     }
     stream::iter(std::iter::from_fn(move || {
-        pace.advance(PIECE_BYTES);
-        (!text.is_empty()).then(|| Ok(Permit::tie(pace.clone(), text.split_to(text.len().min(PIECE_BYTES)))))
+        pace.advance(CHUNK_BYTES);
+        (!text.is_empty()).then(|| Ok(Permit::tie(pace.clone(), text.split_to(text.len().min(CHUNK_BYTES)))))
     }))
 }
 
 /// Converts a response whose body is already counted in the memory budget for sending. A large body is streamed in
-/// chunks by [`pieces`].
+/// chunks by [`chunks`].
 pub(super) fn paced(
     mut response: Response<Bytes>,
     budget: &Budget,
     connection: &Connection,
 ) -> Response<Body> {
     let bytes = response.body().len();
-    if bytes <= PIECE_BYTES {
+    if bytes <= CHUNK_BYTES {
         return response.map(Body::from);
     }
     response.headers_mut().insert(header::CONTENT_LENGTH, bytes.into());
-    response.map(|text| Body::from_stream(pieces(text, budget, connection)))
+    response.map(|text| Body::from_stream(chunks(text, budget, connection)))
 }
 
 impl<R: Runtime> Api<R> {
@@ -56,7 +56,7 @@ impl<R: Runtime> Api<R> {
     /// Unlike a read, such a request cannot be repeated if its result does not fit. Small results need no reservation.
     pub(super) async fn reserve_result(&self, call: &Call, request: &Request) {
         let needed = || self.host.store.result_bytes(request);
-        while let bytes @ PIECE_BYTES.. = needed() {
+        while let bytes @ CHUNK_BYTES.. = needed() {
             let permit = self.host.budget.plans.acquire("", call.connection(), COPIES * bytes).await;
             // The value may have grown meanwhile.
             if needed() <= 2 * bytes {
@@ -68,7 +68,7 @@ impl<R: Runtime> Api<R> {
 
     /// Counts an error response against the memory budget, and prepares it for sending. Such a response can be large,
     /// because a failed comparison includes the stored value.
-    pub(super) async fn held_failure(&self, call: &Call, response: Response<Body>) -> Response<Body> {
+    pub(super) async fn meter_failure(&self, call: &Call, response: Response<Body>) -> Response<Body> {
         let ((head, body), budget) = (response.into_parts(), &self.host.budget);
         let text = budget.hold(call.connection(), to_bytes(body, usize::MAX).await.unwrap_or_default());
         paced(Response::from_parts(head, text), budget, call.connection())

@@ -108,9 +108,9 @@ impl<R: Runtime> Api<R> {
         }
         let mut response = match self.handle(&call, &route, body).await {
             Ok(response) => response,
-            Err(failure) => self.held_failure(&call, self.failed(&call, &route, failure)).await,
+            Err(failure) => self.meter_failure(&call, self.failed(&call, &route, failure)).await,
         };
-        if route.names_cluster() {
+        if route.sends_cluster_id() {
             let cluster = self.host.member.header().cluster.to_string();
             let cluster = HeaderValue::try_from(cluster).expect("a cluster id is hexadecimal");
             response.headers_mut().insert("x-etcd-cluster-id", cluster);

@@ -89,7 +89,7 @@ impl Route {
     }
 
     /// Returns whether responses for this route carry the `X-Etcd-Cluster-Id` header.
-    pub fn names_cluster(&self) -> bool {
+    pub fn sends_cluster_id(&self) -> bool {
         !matches!(
             self,
             Self::Machines | Self::SelfStats | Self::LeaderStats | Self::StoreStats | Self::InvalidAuthPath

@@ -135,7 +135,7 @@ mod tests {
     use crate::storage::{Disk, DiskFile, OpenMode};
 
     #[test]
-    fn a_file_is_durable_when_its_bytes_and_its_name_are() -> io::Result<()> {
+    fn file_is_durable_once_it_and_its_directory_are_synced() -> io::Result<()> {
         let (disk, dir, path) = (MemDisk::new(), Path::new("/dir"), Path::new("/dir/file"));
         let events = Arc::new(Mutex::new(0));
         let counted = events.clone();

@@ -60,9 +60,9 @@ impl RocksBackend {
     /// Installs the RocksDB database in `dir` as the replacement of this backend: renames `dir` to the next `tables-N`
     /// directory, and opens it.
     pub(super) fn adopt(&self, dir: &Path) -> Result<Self, Fault> {
-        let Inner { place, shared, replaced, .. } = &*self.inner;
+        let Inner { location, shared, replaced, .. } = &*self.inner;
         assert!(!replaced.load(Ordering::Acquire), "backend was already replaced through this handle");
-        let (next, upgraded) = (place.next(), usage::is_upgraded(self.inner.database())?);
+        let (next, upgraded) = (location.next(), usage::is_upgraded(self.inner.database())?);
         next.adopt(&OsDisk, dir)
             .map_err(|error| Fault::io(format!("replace the backend in {}", self.path().display()), error))?;
         replaced.store(true, Ordering::Release);
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn linked_files_have_unflushed_rows_and_replace_other_tables() {
+    fn linked_files_include_unflushed_rows_and_can_replace_a_backend() {
         let temp = tempfile::tempdir().expect("a directory");
         let (sender, home) = (filled(&temp.path().join("a")), temp.path().join("b"));
         let old = RocksBackend::open(&home, &Default::default()).expect("a new database");

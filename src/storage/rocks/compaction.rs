@@ -26,11 +26,11 @@ const DELETED_MIN: u64 = 1 << 20;
 
 /// The free disk space, as a multiple of the backend's size, below which reclaiming deleted rows is no longer
 /// postponed. One copy is for the rewrite of the files, and one for writes in the meantime.
-const ROOM_COPIES_MIN: u64 = 2;
+const FREE_COPIES_MIN: u64 = 2;
 
 impl RocksBackend {
     pub(super) fn start_defragmentation(&self, done: Done) -> Result<(), Fault> {
-        self.check_room()?;
+        self.check_free_space()?;
         let mut rewrites = lock(&self.inner.rewrites);
         if !rewrites.is_running {
             self.start_thread(&mut rewrites, None)?;
@@ -50,7 +50,7 @@ impl RocksBackend {
         }
         let is_due = self.schedule(&mut rewrites, &end, || self.room())?;
         if rewrites.scheduled.is_some() {
-            self.check_room()?;
+            self.check_free_space()?;
         }
         if is_due {
             self.start_thread(&mut rewrites, Some(end))?;
@@ -65,8 +65,8 @@ impl RocksBackend {
         if rewrites.scheduled.is_none() && usage.deleted() >= DELETED_MIN {
             // Listing the files is slow, so do it only after further deletions.
             let sequence = usage.last_deletion();
-            let is_new = rewrites.weighed_at.replace(sequence) != Some(sequence);
-            if room() < ROOM_COPIES_MIN * database.allocated()? || is_new && self.frees_half(end)? {
+            let is_new = rewrites.evaluated_at.replace(sequence) != Some(sequence);
+            if room() < FREE_COPIES_MIN * database.allocated()? || is_new && self.frees_half(end)? {
                 rewrites.scheduled = Some(usage.take_deletions());
             }
         }
@@ -94,7 +94,7 @@ impl RocksBackend {
 
     /// Returns an error if the disk has too little free space to rewrite the backend's files. Filling the disk would
     /// stop the member.
-    fn check_room(&self) -> Result<(), Fault> {
+    fn check_free_space(&self) -> Result<(), Fault> {
         let (path, room) = (self.path(), self.room());
         let needed = self.inner.database().allocated()?.min(self.size_in_use()?);
         if room >= needed {
@@ -166,7 +166,7 @@ mod tests {
     use crate::{storage::RocksOptions, table::Batch};
 
     const ROW_BYTES: usize = 512 << 10;
-    const AMPLE_ROOM: u64 = u64::MAX;
+    const AMPLE_SPACE: u64 = u64::MAX;
 
     fn key(revision: i64) -> Vec<u8> {
         SubRevision { main: Revision(revision), sub: 0 }.to_key(false)
@@ -230,9 +230,9 @@ mod tests {
         let (_dir, backend) = filled()?;
         let before = files(&backend);
         delete(&backend, 25..31)?;
-        assert!(reclaim(&backend, AMPLE_ROOM)?);
+        assert!(reclaim(&backend, AMPLE_SPACE)?);
         assert_eq!((files(&backend).intersection(&before).count(), stored_rows(&backend)), (6, 26));
-        assert!(!reclaim(&backend, AMPLE_ROOM)?);
+        assert!(!reclaim(&backend, AMPLE_SPACE)?);
         Ok(())
     }
 
@@ -244,15 +244,15 @@ mod tests {
         drop(backend);
         let backend = RocksBackend::open(dir.path(), &RocksOptions::default())?;
         delete(&backend, 17..31)?;
-        assert!(!reclaim(&backend, AMPLE_ROOM)?);
+        assert!(!reclaim(&backend, AMPLE_SPACE)?);
         delete(&backend, 15..17)?;
-        assert!(reclaim(&backend, AMPLE_ROOM)?);
+        assert!(reclaim(&backend, AMPLE_SPACE)?);
         assert_eq!(stored_rows(&backend), 15);
         Ok(())
     }
 
     #[test]
-    fn a_disk_that_is_filling_up_has_no_rewrite_put_off() -> Result<(), Fault> {
+    fn rewrite_is_not_postponed_when_the_disk_is_filling_up() -> Result<(), Fault> {
         let (_dir, backend) = filled()?;
         delete(&backend, 0..4)?;
         let stored_bytes = 32 * ROW_BYTES as u64;
@@ -264,32 +264,32 @@ mod tests {
     }
 
     #[test]
-    fn overlapping_views_do_not_put_a_rewrite_off() -> Result<(), Fault> {
+    fn overlapping_views_do_not_postpone_a_rewrite_forever() -> Result<(), Fault> {
         let (_dir, backend) = filled()?;
         let older = backend.snapshot()?;
         delete(&backend, 0..20)?;
-        assert!(!reclaim(&backend, AMPLE_ROOM)?);
+        assert!(!reclaim(&backend, AMPLE_SPACE)?);
         let newer = backend.snapshot()?;
         delete(&backend, 20..30)?;
         for (view, rows) in [(older, 12), (newer, 2)] {
             drop(view);
-            assert!(reclaim(&backend, AMPLE_ROOM)?);
+            assert!(reclaim(&backend, AMPLE_SPACE)?);
             assert_eq!(stored_rows(&backend), rows);
         }
         Ok(())
     }
 
     #[test]
-    fn rows_that_a_view_keeps_from_a_defragmentation_are_freed_after_it() -> Result<(), Fault> {
+    fn rows_pinned_during_defragmentation_are_freed_when_the_view_closes() -> Result<(), Fault> {
         let (_dir, backend) = filled()?;
         let older = backend.snapshot()?;
         delete(&backend, 0..3)?;
         let _newer = backend.snapshot()?;
         lock(&backend.inner.rewrites).defragmentations.push(Box::new(|| {}));
         assert!(backend.inner.rewrite(None));
-        assert_eq!((stored_rows(&backend), reclaim(&backend, AMPLE_ROOM)?), (32, false));
+        assert_eq!((stored_rows(&backend), reclaim(&backend, AMPLE_SPACE)?), (32, false));
         drop(older);
-        assert!(reclaim(&backend, AMPLE_ROOM)?);
+        assert!(reclaim(&backend, AMPLE_SPACE)?);
         assert_eq!(stored_rows(&backend), 29);
         Ok(())
     }

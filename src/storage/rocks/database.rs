@@ -480,7 +480,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn damage_is_told_from_a_lack_of_resources_and_from_failed_writes() {
+    fn resource_errors_and_failed_writes_do_not_count_as_corruption() {
         for (kind, text, expected) in [
             (ErrorKind::Corruption, "block checksum mismatch", true),
             (ErrorKind::NotSupported, "Unsupported compression method", true),

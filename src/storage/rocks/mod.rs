@@ -62,7 +62,7 @@ pub(crate) struct RocksMemory {
 struct Inner {
     /// The open RocksDB database. It is `None` only while the backend is being dropped.
     database: Option<Database>,
-    place: TablesDir,
+    location: TablesDir,
     /// The RocksDB options and block cache, shared with any backend that later replaces this one.
     shared: SharedOptions,
     /// The counter of the backend's uncompressed size, for the quota. `None` if the database is open read-only.
@@ -86,7 +86,7 @@ struct Rewrites {
     scheduled: Option<Deletions>,
     /// The value of [`Usage::last_deletion`] when the space that rewriting SST files would free was last compared with
     /// the cost of the rewrite.
-    weighed_at: Option<u64>,
+    evaluated_at: Option<u64>,
 }
 
 fn current(home: &Path) -> Result<TablesDir, Fault> {
@@ -101,17 +101,17 @@ impl RocksBackend {
     /// Returns [`Fault::Refused`] if another process has the directory open, and [`Fault::Corrupt`] if files are
     /// damaged.
     pub fn open(path: &Path, options: &RocksOptions) -> Result<Self, Fault> {
-        let (place, shared) = (current(path)?, SharedOptions::new(options));
-        let dir = place.path();
+        let (location, shared) = (current(path)?, SharedOptions::new(options));
+        let dir = location.path();
         let database = if dir == path && files::table_files(path)?.is_empty() {
             Database::create(path, &shared)?
         } else {
             files::keep_if_manifest_is_cut(&dir, &path.with_extension("broken"))?;
             Database::open(&dir, &shared)?
         };
-        let backend = Self::writable(database, place, shared)?;
+        let backend = Self::writable(database, location, shared)?;
         // The database is open and locked, so no other process uses this directory.
-        if let Err(error) = backend.inner.place.tidy(&OsDisk) {
+        if let Err(error) = backend.inner.location.tidy(&OsDisk) {
             tracing::warn!(%error, "failed to remove the old backend from {}", path.display());
         }
         Ok(backend)
@@ -120,10 +120,10 @@ impl RocksBackend {
     /// Opens the backend in `path` without modifying any file, or returns `None` if it holds no data. Reads may fail if
     /// another process writes to the backend meanwhile; [`RocksBackend::lock_shared`] prevents that.
     pub(crate) fn open_read_only(path: &Path, options: &RocksOptions) -> Result<Option<Self>, Fault> {
-        let (place, shared) = (current(path)?, SharedOptions::new(options));
-        let dir = place.path();
+        let (location, shared) = (current(path)?, SharedOptions::new(options));
+        let dir = location.path();
         match Database::open_read_only(&dir, &shared)? {
-            Some(database) => Ok(Some(Self::new(database, place, shared, None))),
+            Some(database) => Ok(Some(Self::new(database, location, shared, None))),
             None if dir == path => Ok(None),
             None => Err(files::damaged(&dir, "the SST files are missing")),
         }
@@ -132,7 +132,7 @@ impl RocksBackend {
     /// Returns whether opening the backend in `path` fails because of a missing or damaged SST file.
     pub(crate) fn fails_at_a_table_file(path: &Path) -> bool {
         let shared = SharedOptions::new(&RocksOptions::default());
-        current(path).is_ok_and(|place| Database::fails_at_a_table_file(&place.path(), &shared))
+        current(path).is_ok_and(|location| Database::fails_at_a_table_file(&location.path(), &shared))
     }
 
     /// Opens a damaged backend by running RocksDB's repair on links to the SST files in `path`, ignoring their
@@ -152,14 +152,15 @@ impl RocksBackend {
         files::lock_shared(&current(path)?.path())
     }
 
-    fn writable(database: Database, place: TablesDir, shared: SharedOptions) -> Result<Self, Fault> {
+    fn writable(database: Database, location: TablesDir, shared: SharedOptions) -> Result<Self, Fault> {
         let usage = Usage::open(&database)?;
-        Ok(Self::new(database, place, shared, Some(usage)))
+        Ok(Self::new(database, location, shared, Some(usage)))
     }
 
-    fn new(database: Database, place: TablesDir, shared: SharedOptions, usage: Option<Usage>) -> Self {
+    fn new(database: Database, location: TablesDir, shared: SharedOptions, usage: Option<Usage>) -> Self {
         let (rewrites, replaced, has_grown) = Default::default();
-        let inner = Inner { database: Some(database), place, shared, usage, rewrites, replaced, has_grown };
+        let inner =
+            Inner { database: Some(database), location, shared, usage, rewrites, replaced, has_grown };
         Self { inner: Arc::new(inner) }
     }
 
@@ -233,7 +234,7 @@ impl Inner {
     }
 
     fn usage(&self) -> Result<&Usage, Fault> {
-        let read_only = || Fault::Refused(format!("{} is open read-only", self.place.path().display()));
+        let read_only = || Fault::Refused(format!("{} is open read-only", self.location.path().display()));
         self.usage.as_ref().ok_or_else(read_only)
     }
 
@@ -260,11 +261,11 @@ impl Drop for Inner {
         if !*self.replaced.get_mut() {
             return;
         }
-        let (db, place) = (self.database.take(), self.place.clone());
+        let (db, location) = (self.database.take(), self.location.clone());
         let close = move || {
             drop(db);
-            if let Err(error) = place.remove(&OsDisk) {
-                tracing::warn!(%error, "the old backend remains in {} until the next start", place.path().display());
+            if let Err(error) = location.remove(&OsDisk) {
+                tracing::warn!(%error, "the old backend remains in {} until the next start", location.path().display());
             }
         };
         // If no thread can be started, the database is closed here, and the next startup removes its files.
@@ -346,17 +347,17 @@ impl Backend for RocksBackend {
     }
 
     fn replace(&self, batches: &mut dyn Iterator<Item = Result<Batch, Fault>>) -> Result<Self, Fault> {
-        let Inner { place, shared, replaced, .. } = &*self.inner;
+        let Inner { location, shared, replaced, .. } = &*self.inner;
         assert!(!replaced.load(Ordering::Acquire), "backend was already replaced through this handle");
-        let next = place.next();
+        let next = location.next();
         let cannot = |error| Fault::io(format!("replace the backend in {}", self.path().display()), error);
         let staging = next.stage(&OsDisk).map_err(cannot)?;
         if let Err(fault) = self.inner.fill(&staging, batches) {
             // If this fails, the next start removes the directory.
-            let _ = next.give_up(&OsDisk);
+            let _ = next.discard_staging(&OsDisk);
             return Err(fault);
         }
-        next.establish(&OsDisk).map_err(cannot)?;
+        next.activate(&OsDisk).map_err(cannot)?;
         replaced.store(true, Ordering::Release);
         Self::writable(Database::open(&next.path(), shared)?, next, shared.clone())
     }
@@ -428,7 +429,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_large_store_keeps_more_rows_in_a_memtable() -> Result<(), Fault> {
+    fn memtables_grow_only_once_the_store_is_large() -> Result<(), Fault> {
         const MEMTABLE_ROWS: u64 = 16;
         const ROW_BYTES: usize = 32 << 10;
         let dir = tempfile::tempdir().expect("a directory");

@@ -57,7 +57,7 @@ impl Database {
                 let values = read(group);
                 if began.elapsed() > CACHED_GROUP_MAX {
                     let threads = THREADS.min(unread.len() / THREAD_GROUPS_MIN);
-                    shared = Some(in_turns(scope, threads, std::mem::take(&mut unread), read));
+                    shared = Some(map_in_parallel(scope, threads, std::mem::take(&mut unread), read));
                 }
                 Some(values)
             });
@@ -84,14 +84,14 @@ impl Database {
             options.fill_cache(false);
             self.scan(table, start, *end, options, &mut |_, _| Ok(Scan::Continue))
         };
-        thread::scope(|scope| in_turns(scope, THREADS.min(parts.len()), &parts, &read).collect())
+        thread::scope(|scope| map_in_parallel(scope, THREADS.min(parts.len()), &parts, &read).collect())
     }
 }
 
 /// Runs `work` on all `jobs` with up to `threads` threads, including the caller's, and yields the results in order.
 /// Jobs are assigned round-robin, and each thread runs at most two jobs ahead. If a thread can't be started, the caller
 /// runs its jobs.
-fn in_turns<'s, J: Sync, R: Send + 's>(
+fn map_in_parallel<'s, J: Sync, R: Send + 's>(
     scope: &'s Scope<'s, '_>,
     threads: usize,
     jobs: &'s [J],
@@ -123,14 +123,14 @@ mod tests {
         let jobs: Vec<u32> = (0..100).collect();
         for (threads, taken) in [(0, 100), (1, 100), (3, 100), (4, 5)] {
             let results: Vec<u32> = thread::scope(|scope| {
-                in_turns(scope, threads, &jobs, &|n: &u32| n * 2).take(taken).collect()
+                map_in_parallel(scope, threads, &jobs, &|n: &u32| n * 2).take(taken).collect()
             });
             assert!(results.into_iter().eq((0..200).step_by(2).take(taken)), "{threads} threads");
         }
     }
 
     #[test]
-    fn a_batch_has_the_rows_that_exist() {
+    fn get_sorted_returns_the_existing_rows_in_order() {
         let dir = tempfile::tempdir().expect("a directory");
         let backend = RocksBackend::open(dir.path(), &Default::default()).expect("a new database");
         let keys: Vec<Vec<u8>> = (0..600_u32).map(|n| n.to_be_bytes().to_vec()).collect();

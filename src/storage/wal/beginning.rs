@@ -94,7 +94,7 @@ mod tests {
     };
 
     #[test]
-    fn the_log_of_a_restore_does_not_show_what_its_first_command_was_applied_to() {
+    fn first_command_after_a_restore_is_unknown_once_applied() {
         let (disk, dir) = (MemDisk::new(), Path::new("/wal"));
         let own = Identity { node: NodeId(1), cluster: ClusterId(2) };
         let mut wal = Wal::create(disk.clone(), dir, own, WalOptions::default()).expect("no fault");
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_command_that_is_known_to_be_committed_counts() {
+    fn first_command_is_reported_only_if_known_to_be_committed() {
         for gets_snapshot in [false, true] {
             let (disk, dir) = (MemDisk::new(), Path::new("/wal"));
             let own = Identity { node: NodeId(1), cluster: ClusterId(2) };

@@ -133,7 +133,7 @@ pub(crate) fn is_replaced_by_etcd(disk: &impl Disk, paths: &Paths) -> Result<boo
     while (reader.offset as u64) < until
         && let Ok(Some(record)) = reader.next()?
     {
-        is_etcds = !record.ours;
+        is_etcds = !record.by_kontiki;
     }
     // Kontiki's records may follow a damaged one.
     Ok(is_etcds && reader.furthest_durable(reader.used()?)? == 0)

@@ -54,7 +54,7 @@ pub(super) struct Record<'a> {
     pub durable: Option<u64>,
     /// Whether Kontiki wrote this record, and not etcd: it has Kontiki's per-record checksum, and that checksum is
     /// valid.
-    pub ours: bool,
+    pub by_kontiki: bool,
 }
 
 /// The ways in which the frame of a WAL record can be damaged. Recovery uses them to tell a torn write from corruption.
@@ -150,7 +150,7 @@ impl Encoder {
         self.out[head..head + 8].copy_from_slice(&(len as u64 | flag << 56).to_le_bytes());
         self.out.resize(self.out.len() + pad as usize, 0);
         let durable = durable.filter(|_| self.stamped);
-        self.check_last(head, Record { kind, crc: self.chain, data, durable, ours: self.stamped });
+        self.check_last(head, Record { kind, crc: self.chain, data, durable, by_kontiki: self.stamped });
     }
 
     /// Asserts that the record just encoded, at offset `head` in the buffer, decodes to `written` as it will in
@@ -274,13 +274,13 @@ fn parse(mut buf: &[u8]) -> Option<Fields<'_>> {
 fn checked(fields: Fields<'_>, seq: u64, offset: usize) -> Result<Record<'_>, &'static str> {
     let kind = Kind::from_number(fields.kind).ok_or("unknown record type")?;
     let crc = u32::try_from(fields.crc).map_err(|_| "record checksum is out of range")?;
-    let ours = match fields.check {
+    let by_kontiki = match fields.check {
         Some(found) if found == check(seq, offset as u64, kind, crc, fields.durable) => true,
         Some(_) => return Err("per-record checksum mismatch"),
         None => false,
     };
-    let durable = fields.durable.filter(|_| ours);
-    Ok(Record { kind, crc, data: fields.data, durable, ours })
+    let durable = fields.durable.filter(|_| by_kontiki);
+    Ok(Record { kind, crc, data: fields.data, durable, by_kontiki })
 }
 
 /// Reads WAL records in order from the in-memory bytes of a segment, and verifies their checksums.

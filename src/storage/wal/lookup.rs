@@ -7,7 +7,7 @@
 use super::{
     content::Content,
     frame::{Damage, Reader},
-    scrub::{Piece, Place},
+    scrub::{WalChunk, WalPosition},
 };
 use crate::{
     error::Fault,
@@ -31,7 +31,7 @@ pub(crate) struct Wanted {
 pub(crate) struct Lookup {
     wanted: Wanted,
     /// The WAL position from which the next chunk must be read.
-    pub next: Place,
+    pub next: WalPosition,
     /// The bytes already read from the WAL that do not yet form a complete record.
     partial: Vec<u8>,
     chain: Option<u32>,
@@ -55,36 +55,36 @@ impl Lookup {
     ///
     /// # Errors
     /// Fails if the WAL does not have the entries, is damaged, or if the entries exceed the size limit.
-    pub fn take(&mut self, piece: &Piece) -> Result<Option<Vec<Entry>>, Fault> {
-        if piece.at != self.next {
+    pub fn take(&mut self, chunk: &WalChunk) -> Result<Option<Vec<Entry>>, Fault> {
+        if chunk.at != self.next {
             *self = Self { wanted: self.wanted, ..Self::default() };
         }
         let mut bytes = std::mem::take(&mut self.partial);
-        let base = piece.at.offset as usize - bytes.len();
-        bytes.extend_from_slice(&piece.bytes);
-        let mut reader = Reader::new(&bytes, piece.at.seq, self.chain).starting_at(base);
-        let lacks = |why: &str| Fault::corrupt(format!("{}: {why}", piece.path.display()));
+        let base = chunk.at.offset as usize - bytes.len();
+        bytes.extend_from_slice(&chunk.bytes);
+        let mut reader = Reader::new(&bytes, chunk.at.seq, self.chain).starting_at(base);
+        let lacks = |why: &str| Fault::corrupt(format!("{}: {why}", chunk.path.display()));
         let ends_segment = loop {
             let record = match reader.next() {
                 Ok(Some((_, record))) => record,
                 // If zeroed bytes hide records here, the next segment's CRC record will not match.
-                Ok(None) => break piece.ends_segment || reader.offset < bytes.len(),
-                Err(Damage::Cut) if !piece.ends_segment => break false,
+                Ok(None) => break chunk.ends_segment || reader.offset < bytes.len(),
+                Err(Damage::Cut) if !chunk.ends_segment => break false,
                 Err(damage) => return Err(lacks(damage.text())),
             };
             if self.add(Content::of(record).ok_or_else(|| lacks("invalid record"))?).map_err(lacks)? {
                 self.chain = reader.chain;
-                self.next = Place { offset: (base + reader.offset) as u64, ..piece.at };
+                self.next = WalPosition { offset: (base + reader.offset) as u64, ..chunk.at };
                 return Ok(Some(std::mem::take(&mut self.found)));
             }
         };
         self.chain = reader.chain;
         if !ends_segment {
-            self.next = Place { offset: (base + bytes.len()) as u64, ..piece.at };
+            self.next = WalPosition { offset: (base + bytes.len()) as u64, ..chunk.at };
             bytes.drain(..reader.offset);
             self.partial = bytes;
-        } else if piece.at.seq < piece.log_end.seq {
-            self.next = Place { seq: piece.at.seq + 1, offset: 0 };
+        } else if chunk.at.seq < chunk.log_end.seq {
+            self.next = WalPosition { seq: chunk.at.seq + 1, offset: 0 };
         } else {
             return Err(lacks("the log ends before the entries"));
         }
@@ -142,7 +142,7 @@ mod tests {
     };
 
     #[test]
-    fn it_has_what_a_checkpoint_covers_and_nothing_that_was_replaced() {
+    fn lookup_finds_checkpointed_entries_but_never_replaced_ones() {
         let (disk, dir) = (MemDisk::new(), Path::new("/wal"));
         let identity = Identity { node: NodeId(1), cluster: ClusterId(1) };
         let options = WalOptions { segment_bytes: 256, wals_max: 1, ..WalOptions::default() };
@@ -159,12 +159,12 @@ mod tests {
             ..SnapshotMeta::default()
         };
         let mut reused = Lookup::default();
-        let mut read = |wal: &Wal<MemDisk>, first, (term, index), piece_bytes| {
+        let mut read = |wal: &Wal<MemDisk>, first, (term, index), chunk_bytes| {
             let wanted = Wanted { first: Index(first), last: at(term, index).last, bytes_max: 1 << 20 };
             let mut lookup = std::mem::take(&mut reused).then(wanted);
             loop {
-                let piece = wal.read_for(wanted.first, lookup.next, piece_bytes).ok()?;
-                if let Some(entries) = lookup.take(&piece).ok()? {
+                let chunk = wal.read_for(wanted.first, lookup.next, chunk_bytes).ok()?;
+                if let Some(entries) = lookup.take(&chunk).ok()? {
                     reused = lookup;
                     return Some(entries.iter().map(|entry| entry.term.0).collect::<Vec<_>>());
                 }
@@ -174,10 +174,10 @@ mod tests {
         append(&mut wal, 1, 3..=4, 2);
         wal.save_snapshot_record(&at(1, 2), None).unwrap();
         append(&mut wal, 2, 4..=6, 2);
-        for piece_bytes in [7, 100, 1 << 20] {
-            assert_eq!(read(&wal, 1, (1, 2), piece_bytes), Some(vec![1, 1]));
-            assert_eq!(read(&wal, 3, (2, 5), piece_bytes), Some(vec![1, 2, 2]));
-            assert_eq!(read(&wal, 4, (2, 4), piece_bytes), Some(vec![2]));
+        for chunk_bytes in [7, 100, 1 << 20] {
+            assert_eq!(read(&wal, 1, (1, 2), chunk_bytes), Some(vec![1, 1]));
+            assert_eq!(read(&wal, 3, (2, 5), chunk_bytes), Some(vec![1, 2, 2]));
+            assert_eq!(read(&wal, 4, (2, 4), chunk_bytes), Some(vec![2]));
         }
         wal.save_snapshot_record(&at(3, 6), hard(3, 6)).unwrap();
         append(&mut wal, 3, 7..=7, 6);

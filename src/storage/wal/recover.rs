@@ -77,7 +77,7 @@ pub fn read<D: Disk>(disk: &D, dir: &Path, start: Option<LogId>) -> Result<Recov
 /// Checks the WAL in `dir` like [`read`], but records only where each entry is on disk instead of loading it into
 /// memory.
 pub(crate) fn locate<D: Disk>(disk: &D, dir: &Path, start: Option<LogId>) -> Result<StoredLog, Fault> {
-    conclude(disk, dir, &Findings::gather(disk, dir, Index(0))?, start)
+    finish_recovery(disk, dir, &Findings::gather(disk, dir, Index(0))?, start)
 }
 
 #[derive(Clone, Debug)]
@@ -101,7 +101,7 @@ pub(super) struct Findings {
     /// synced.
     pub durable: u64,
     /// Whether Kontiki, and not etcd, wrote the last valid record of the WAL.
-    pub ours: bool,
+    pub by_kontiki: bool,
     pub torn: Option<Torn>,
     /// The index of the most recently written entry in the WAL, or of a later snapshot record if that is higher. It is
     /// used to locate damage in error messages.
@@ -146,14 +146,14 @@ impl Findings {
             end: 0,
             chain: 0,
             durable: 0,
-            ours: false,
+            by_kontiki: false,
             torn: None,
             last: Index(0),
         };
         let mut chain = (names[first].seq == 0).then_some(0);
         for name in names[first..].iter().copied() {
             let reader = SegmentReader::open(disk, &name.path(dir), name.seq, chain)?;
-            let mut pass = Pass { dir, name, found: &mut found, durable: 0, headed: false };
+            let mut pass = SegmentScan { dir, name, found: &mut found, durable: 0, has_metadata: false };
             chain = Some(pass.run(reader, name == tail)?);
             let durable = pass.durable;
             found.durable = durable;
@@ -182,7 +182,7 @@ impl Findings {
 }
 
 /// The state of the first pass of WAL recovery while it scans one segment.
-struct Pass<'a> {
+struct SegmentScan<'a> {
     dir: &'a Path,
     name: Name,
     found: &'a mut Findings,
@@ -190,10 +190,10 @@ struct Pass<'a> {
     durable: u64,
     /// Whether the segment's metadata record has been read. A segment gets its name only after its header is synced, so
     /// missing metadata means corruption.
-    headed: bool,
+    has_metadata: bool,
 }
 
-impl Pass<'_> {
+impl SegmentScan<'_> {
     fn corrupt(&self, offset: usize, what: &str) -> Fault {
         corrupt(self.dir, self.name, offset as u64, self.found.last, what)
     }
@@ -220,8 +220,8 @@ impl Pass<'_> {
             (used > end).then_some(Damage::Hole)
         });
         if let Some(damage) = damage {
-            self.judge(end, damage, tail, reader.furthest_durable(used)?)?;
-        } else if !self.headed {
+            self.classify_damage(end, damage, tail, reader.furthest_durable(used)?)?;
+        } else if !self.has_metadata {
             return Err(self.corrupt(end, "metadata record is missing"));
         }
         self.found.end = end as u64;
@@ -232,16 +232,16 @@ impl Pass<'_> {
     /// Classifies the `damage` at offset `end` of a WAL segment: records it if it is a torn tail, and returns an error
     /// if it is corruption. `tail` says whether this is the last segment. `durable` is the highest durable offset in
     /// the records after the damage.
-    fn judge(&mut self, end: usize, damage: Damage, tail: bool, durable: u64) -> Result<(), Fault> {
+    fn classify_damage(&mut self, end: usize, damage: Damage, tail: bool, durable: u64) -> Result<(), Fault> {
         let what = damage.text();
-        if !tail || !self.headed {
+        if !tail || !self.has_metadata {
             return Err(self.corrupt(end, what));
         }
         let durable = durable.max(self.durable);
         if durable > end as u64 {
             return Err(self.corrupt(end, &format!("{what} (the first {durable} bytes were synced)")));
         }
-        let torn = self.found.ours || matches!(damage, Damage::Cut | Damage::Hole);
+        let torn = self.found.by_kontiki || matches!(damage, Damage::Cut | Damage::Hole);
         if !torn {
             return Err(self.corrupt(end, what));
         }
@@ -263,7 +263,7 @@ impl Pass<'_> {
                 if self.found.metadata.get_or_insert_with(|| data.to_vec()) != data {
                     return Err(self.corrupt(offset, "metadata differs from that of earlier segments"));
                 }
-                self.headed = true;
+                self.has_metadata = true;
             }
             Kind::Entry => {
                 // The second pass decodes the payload and refuses what raft can't work with.
@@ -288,7 +288,7 @@ impl Pass<'_> {
                 self.found.snapshot_records.push(snapshot);
             }
         }
-        self.found.ours = record.ours;
+        self.found.by_kontiki = record.by_kontiki;
         if let Some(durable) = record.durable {
             if durable > offset as u64 {
                 return Err(self.corrupt(offset, "synced offset is beyond its own record"));
@@ -396,7 +396,7 @@ fn replay<D: Disk>(disk: &D, dir: &Path, found: &Findings, start: LogId) -> Resu
 
 /// Completes WAL recovery from the first pass's results, `found`. Locates the entries after the snapshot `start` (the
 /// newest, if `None`), and checks that entries, snapshots and hard state are consistent.
-pub(super) fn conclude<D: Disk>(
+pub(super) fn finish_recovery<D: Disk>(
     disk: &D,
     dir: &Path,
     found: &Findings,

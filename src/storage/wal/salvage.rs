@@ -23,7 +23,7 @@ use crate::{
 
 /// The readable contents of a possibly damaged WAL, and descriptions of the damage.
 #[derive(Debug, Default)]
-pub(crate) struct Remains {
+pub(crate) struct SalvagedLog {
     /// The readable WAL entries that no later record replaced, by index. There may be gaps.
     pub entries: BTreeMap<Index, Entry>,
     /// The highest commit index in any readable hard state of the WAL.
@@ -42,18 +42,18 @@ pub(crate) struct Remains {
 }
 
 /// Reads all readable records of a member's WAL, skipping damaged ones. Fails only if the segments can't be listed.
-pub(crate) fn salvage(disk: &impl Disk, paths: &Paths) -> Result<Remains, Fault> {
-    read_into(Remains::default(), disk, paths)
+pub(crate) fn salvage(disk: &impl Disk, paths: &Paths) -> Result<SalvagedLog, Fault> {
+    read_into(SalvagedLog::default(), disk, paths)
 }
 
 /// Reads a damaged WAL like [`salvage`], but saves memory by keeping only what determines the membership after the
 /// index `applied`. Entries before `applied` are dropped, and all commands except updates of member attributes become
 /// empty entries.
-pub(crate) fn salvage_members(disk: &impl Disk, paths: &Paths, applied: Index) -> Result<Remains, Fault> {
-    read_into(Remains { members_after: Some(applied), ..Remains::default() }, disk, paths)
+pub(crate) fn salvage_members(disk: &impl Disk, paths: &Paths, applied: Index) -> Result<SalvagedLog, Fault> {
+    read_into(SalvagedLog { members_after: Some(applied), ..SalvagedLog::default() }, disk, paths)
 }
 
-fn read_into(mut remains: Remains, disk: &impl Disk, paths: &Paths) -> Result<Remains, Fault> {
+fn read_into(mut remains: SalvagedLog, disk: &impl Disk, paths: &Paths) -> Result<SalvagedLog, Fault> {
     if !super::exists(disk, &paths.wal)? {
         remains.gap(format!("no WAL found in {}; use --wal-dir if it is elsewhere", paths.wal.display()));
         return Ok(remains);
@@ -89,7 +89,7 @@ pub(crate) fn identity(disk: &impl Disk, dir: &Path) -> Option<Identity> {
     segment::list(disk, dir).ok()?.into_iter().rev().find_map(of_segment)
 }
 
-impl Remains {
+impl SalvagedLog {
     /// Returns the highest index that the WAL is known to have reached, from its readable entries, snapshot records and
     /// commit index.
     pub fn last_index(&self) -> Index {
@@ -195,11 +195,11 @@ mod tests {
     use super::{super::frame::Encoder, *};
 
     #[test]
-    fn zeros_that_are_too_few_for_a_frame_end_a_segment() {
+    fn short_run_of_trailing_zeros_is_not_reported_as_damage() {
         let mut records = Encoder::new(0, 0, 0);
         records.push(Kind::Crc, None, Some(0));
         for zeros in 0..=8 {
-            let (mut remains, bytes) = (Remains::default(), [&records.out[..], &vec![0; zeros]].concat());
+            let (mut remains, bytes) = (SalvagedLog::default(), [&records.out[..], &vec![0; zeros]].concat());
             let (disk, path) = (crate::storage::MemDisk::new(), Path::new("/segment"));
             disk.put(path, &bytes).expect("no fault");
             remains.segment(&disk, path, 0).expect("no fault");

@@ -8,7 +8,7 @@ use crate::error::Fault;
 
 /// A byte position in the WAL: a segment and an offset in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct WalPosition {
     /// The sequence number of the WAL segment that contains the position.
     pub seq: u64,
     pub offset: u64,
@@ -16,42 +16,42 @@ pub(crate) struct Place {
 
 /// A chunk of durable bytes that was read from one segment of the open WAL.
 #[derive(Debug)]
-pub(crate) struct Piece {
+pub(crate) struct WalChunk {
     pub path: PathBuf,
-    pub at: Place,
+    pub at: WalPosition,
     pub bytes: Vec<u8>,
     /// Whether the chunk reaches the end of its segment's durable bytes.
     pub ends_segment: bool,
     /// The position up to which the whole WAL was durable when this chunk was read.
-    pub log_end: Place,
+    pub log_end: WalPosition,
 }
 
 /// The state of one scrubber pass over the WAL, which verifies all durable records chunk by chunk.
 #[derive(Debug, Default)]
 pub(crate) struct Scrub {
     /// The WAL position from which the next chunk must be read.
-    pub next: Place,
+    pub next: WalPosition,
     /// The bytes already read from the WAL that do not yet form a complete record.
     partial: Vec<u8>,
     chain: Option<u32>,
     /// The WAL's durable end when the scrubber pass began. The pass stops there, because the WAL may grow faster than
     /// it is checked.
-    until: Option<Place>,
+    until: Option<WalPosition>,
 }
 
 impl Scrub {
     /// Verifies the records in the next chunk of the WAL, as returned by [`Wal::reread`](super::Wal::reread). Returns
     /// `true` once the scrubber pass is complete.
-    pub fn take(&mut self, piece: &Piece) -> Result<bool, Fault> {
-        let until = *self.until.get_or_insert(piece.log_end);
-        if piece.at != self.next {
+    pub fn take(&mut self, chunk: &WalChunk) -> Result<bool, Fault> {
+        let until = *self.until.get_or_insert(chunk.log_end);
+        if chunk.at != self.next {
             // The reader skipped segments that are no longer needed.
             (self.partial, self.chain) = (Vec::new(), None);
         }
-        let base = piece.at.offset as usize - self.partial.len();
-        self.partial.extend_from_slice(&piece.bytes);
-        let mut reader = Reader::new(&self.partial, piece.at.seq, self.chain).starting_at(base);
-        let is_tail = piece.at.seq == piece.log_end.seq;
+        let base = chunk.at.offset as usize - self.partial.len();
+        self.partial.extend_from_slice(&chunk.bytes);
+        let mut reader = Reader::new(&self.partial, chunk.at.seq, self.chain).starting_at(base);
+        let is_tail = chunk.at.seq == chunk.log_end.seq;
         let damage = loop {
             match reader.next() {
                 Ok(Some(_)) => {}
@@ -62,7 +62,7 @@ impl Scrub {
                     break None;
                 }
                 Ok(None) => break Some(Damage::Hole),
-                Err(Damage::Cut) if !piece.ends_segment => break None,
+                Err(Damage::Cut) if !chunk.ends_segment => break None,
                 Err(damage) => break Some(damage),
             }
         };
@@ -71,17 +71,17 @@ impl Scrub {
             return Err(Fault::corrupt(format!(
                 "the WAL is corrupt: {} in {} at offset {}",
                 damage.text(),
-                piece.path.display(),
+                chunk.path.display(),
                 base + checked
             )));
         }
         self.chain = chain;
-        if piece.ends_segment {
+        if chunk.ends_segment {
             self.partial.clear();
-            self.next = Place { seq: piece.at.seq + 1, offset: 0 };
+            self.next = WalPosition { seq: chunk.at.seq + 1, offset: 0 };
         } else {
             self.partial.drain(..checked);
-            self.next = Place { offset: piece.at.offset + piece.bytes.len() as u64, ..piece.at };
+            self.next = WalPosition { offset: chunk.at.offset + chunk.bytes.len() as u64, ..chunk.at };
         }
         Ok(self.next >= until)
     }
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn each_flipped_byte_of_a_record_is_found_in_pieces_of_any_size() {
+    fn scrub_detects_each_flipped_record_byte_at_any_chunk_size() {
         let (disk, dir, own) =
             (MemDisk::new(), Path::new("/wal"), Identity { node: NodeId(1), cluster: ClusterId(2) });
         let options = WalOptions { segment_bytes: 400, ..WalOptions::default() };

@@ -77,7 +77,7 @@ impl<F: DiskFile> SegmentReader<F> {
         for at in (damaged..end).step_by(8) {
             if let Some((record, length)) = self.file.unverified(self.seq, at)? {
                 (self.offset, self.chain) = (at + length, Some(record.crc));
-                return Ok((at == damaged && record.ours).then_some(record.kind));
+                return Ok((at == damaged && record.by_kontiki).then_some(record.kind));
             }
         }
         self.offset = end.next_multiple_of(8);
@@ -97,7 +97,7 @@ impl<F: DiskFile> SegmentReader<F> {
                 return Ok(None);
             }
         }
-        let found = self.file.unverified(self.seq, next)?.filter(|(record, _)| record.ours);
+        let found = self.file.unverified(self.seq, next)?.filter(|(record, _)| record.by_kontiki);
         let Some((record, length)) = found else { return Ok(None) };
         (self.offset, self.chain) = (next + length, Some(record.crc));
         Ok(Some(record))

@@ -37,7 +37,7 @@ pub(crate) struct Suffix {
 
 /// The Raft state collected from the consecutive intact WAL records since the most recent damage.
 #[derive(Default)]
-struct Run {
+struct IntactRecords {
     hard: Option<HardState>,
     /// The entries after the backend's applied entry, or `None` if some of them may be missing.
     entries: Option<Vec<Entry>>,
@@ -46,7 +46,7 @@ struct Run {
     awaits_applied: bool,
 }
 
-impl Run {
+impl IntactRecords {
     fn take(&mut self, content: Content, applied: LogId) {
         self.awaits_applied = match &content {
             Content::Entry(entry) => entry.index.next() == applied.index,
@@ -80,18 +80,18 @@ impl Suffix {
     pub fn read(disk: &impl Disk, paths: &Paths, applied: LogId) -> Option<Self> {
         missing_end(disk, paths).ok()?.is_none().then_some(())?;
         let names = segment::list(disk, &paths.wal).ok()?;
-        let (mut run, mut is_damaged, mut chain) = (Run::default(), false, None);
+        let (mut run, mut is_damaged, mut chain) = (IntactRecords::default(), false, None);
         for name in segment::newest_run(&names) {
             let mut reader = SegmentReader::open(disk, &name.path(&paths.wal), name.seq, chain).ok()?;
             let used = reader.used().ok().filter(|used| *used > 0)?;
             while reader.offset < used {
                 match reader.next().ok()? {
-                    Ok(Some(record)) if record.ours => run.take(Content::of(record)?, applied),
+                    Ok(Some(record)) if record.by_kontiki => run.take(Content::of(record)?, applied),
                     // Only Kontiki's per-record checksum proves that a record is at its original position.
-                    Ok(Some(_)) => run = Run::default(),
+                    Ok(Some(_)) => run = IntactRecords::default(),
                     Ok(None) | Err(_) => {
                         let next = if run.awaits_applied { reader.skip_damaged_record().ok()? } else { None };
-                        (run, is_damaged) = (Run::default(), true);
+                        (run, is_damaged) = (IntactRecords::default(), true);
                         match next {
                             // A single damaged record can be the applied entry, but can't also hide a later one.
                             Some(record) => {
@@ -157,7 +157,7 @@ mod tests {
     };
 
     #[test]
-    fn whichever_byte_is_damaged_a_suffix_has_every_vote_and_unapplied_entry() {
+    fn suffix_keeps_the_vote_and_unapplied_entries_after_any_bit_flip() {
         let (sound, paths) = (MemDisk::new(), Paths::new(Path::new("/data"), None));
         let own = Identity { node: NodeId(1), cluster: ClusterId(2) };
         let options = WalOptions { segment_bytes: 500, ..WalOptions::default() };

@@ -63,7 +63,7 @@ fn round_trip(name: &str, seq: u64) {
         assert_eq!(record.kind, kind_of(expected["type"].as_str().expect("type")));
         assert_eq!(format!("{:08x}", record.crc), expected["crc"]);
         assert_eq!(record.data.map(<[u8]>::to_vec), expected["data_hex"].as_str().map(unhex));
-        assert!(!record.ours && record.durable.is_none());
+        assert!(!record.by_kontiki && record.durable.is_none());
         let data = record.data.map(|data| recode(record.kind, data));
         encoder.push(record.kind, data.as_deref(), None);
     }
@@ -92,7 +92,7 @@ fn recode(kind: Kind, data: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn etcds_segments_come_out_as_they_went_in() {
+fn segments_from_etcd_round_trip_byte_for_byte() {
     round_trip("wal-0", 0);
     round_trip("wal-1-segment-head", 1);
     round_trip("wal-joined-by-snapshot", 0);
@@ -132,7 +132,7 @@ fn a_log_of_etcd_is_opened_and_continued() {
 }
 
 #[test]
-fn a_member_that_joined_by_snapshot_starts_behind_it() {
+fn wal_of_member_that_joined_by_snapshot_starts_after_the_snapshot() {
     let disk = etcds(&fixture("wal-joined-by-snapshot.wal"));
     let (_, found) = Wal::open(disk, &dir(), options()).expect("open");
     assert_eq!(found.start.last.index, Index(5606));
@@ -143,7 +143,7 @@ fn a_member_that_joined_by_snapshot_starts_behind_it() {
 /// A damaged last record is corruption if etcd wrote it, but may be a torn write if Kontiki did. So the first open of
 /// an etcd WAL must append a record that marks where Kontiki's records begin, and later opens must write nothing.
 #[test]
-fn from_its_first_start_on_our_rule_holds_for_a_log_of_etcd() {
+fn etcd_wal_uses_durable_offsets_after_its_first_open() {
     let path = dir().join(FIRST);
     let disk = etcds(&fixture("wal-0.wal"));
     let contents = |disk: &MemDisk| {
@@ -173,7 +173,7 @@ fn from_its_first_start_on_our_rule_holds_for_a_log_of_etcd() {
 /// A record whose length extends past the end of the file counts as a torn write, unless the length is implausibly
 /// large, which is corruption.
 #[test]
-fn a_length_is_below_the_limit() {
+fn length_past_the_file_end_is_torn_unless_implausibly_large() {
     let whole = fixture("wal-0.wal");
     let mut reader = Reader::new(&whole, 0, None);
     while reader.next().expect("sound").is_some() {}
@@ -271,11 +271,12 @@ fn without_durable_offsets_an_empty_sector_inside_a_record_is_torn() {
 /// Kontiki's per-record checksum must reject a record that was moved to another segment or offset, or whose durable
 /// offset was changed.
 #[test]
-fn a_record_of_ours_belongs_where_it_is() {
+fn record_checksum_covers_segment_position_and_durable_offset() {
     let mut encoder = Encoder::new(5, 0, 0);
     encoder.push(Kind::Crc, None, Some(0));
-    let read =
-        |bytes: &[u8], seq| Reader::new(bytes, seq, None).next().map(|record| record.map(|(_, r)| r.ours));
+    let read = |bytes: &[u8], seq| {
+        Reader::new(bytes, seq, None).next().map(|record| record.map(|(_, r)| r.by_kontiki))
+    };
     assert_eq!(read(&encoder.out, 5), Ok(Some(true)));
     assert!(read(&encoder.out, 6).is_err(), "another segment");
     let mut moved = Encoder::new(5, 64, 0);
@@ -301,7 +302,7 @@ fn with_one_more(kind: Kind, data: &[u8]) -> Result<super::Recovered, Fault> {
 }
 
 #[test]
-fn what_is_wrong_with_a_sound_record_is_said() {
+fn invalid_record_with_valid_checksum_is_reported_with_its_cause() {
     for (kind, what) in
         [(Kind::Entry, "an entry"), (Kind::State, "a hard state"), (Kind::Snapshot, "a snapshot record")]
     {
@@ -337,7 +338,7 @@ fn names_are_16_lowercase_digits_each() {
 }
 
 #[test]
-fn zeros_at_the_end_are_not_used() {
+fn used_length_excludes_trailing_zeros() {
     for len in [0, 1, 63, 64, 65, 200] {
         for zeros in [0, 1, 63, 64, 65, 200] {
             let bytes = [vec![1; len], vec![0; zeros]].concat();

@@ -12,7 +12,7 @@ use super::{
     extent::Extent,
     frame::{Encoder, Kind},
     recover::{self, Findings},
-    scrub::{Piece, Place},
+    scrub::{WalChunk, WalPosition},
     segment::{self, Name},
 };
 use crate::{
@@ -76,7 +76,7 @@ impl<D: Disk> Locked<D> {
     /// remaining records durable.
     pub fn repair(self) -> Result<Wal<D>, Fault> {
         let Self { mut wal, found } = self;
-        wal.settle(&found)?;
+        wal.repair_tail(&found)?;
         assert!(wal.is_synced(), "WAL is not synced after recovery");
         wal.check();
         Ok(wal)
@@ -159,7 +159,7 @@ impl<D: Disk> Wal<D> {
             held.push((*name, file));
         }
         let found = Findings::gather(&disk, dir, options.from)?;
-        let log = recover::conclude(&disk, dir, &found, options.start)?;
+        let log = recover::finish_recovery(&disk, dir, &found, options.start)?;
         let Some((name, tail)) = held.pop() else {
             return Err(Fault::Refused(format!("no WAL found in {}", dir.display())));
         };
@@ -203,7 +203,7 @@ impl<D: Disk> Wal<D> {
     /// Prepares the last segment for appending: truncates a torn tail so that only zeros follow the records, and makes
     /// the recovered records durable. They may be only in the page cache so far, but later records will claim that they
     /// are on disk.
-    fn settle(&mut self, found: &Findings) -> Result<(), Fault> {
+    fn repair_tail(&mut self, found: &Findings) -> Result<(), Fault> {
         let path = self.name.path(&self.dir);
         let fault = |error| Fault::io(format!("repairing {}", path.display()), error);
         let len = self.tail.len().map_err(fault)?;
@@ -221,7 +221,7 @@ impl<D: Disk> Wal<D> {
         }
         self.tail.sync().map_err(fault)?;
         self.disk.sync_dir(&self.dir).map_err(fault)?;
-        if !found.ours {
+        if !found.by_kontiki {
             // etcd wrote the last record, and Kontiki's rule for a torn tail applies from here on. So first durably
             // mark where that begins.
             let mut batch = self.encoder();
@@ -298,7 +298,7 @@ impl<D: Disk> Wal<D> {
         }
         if let Some(hard) = hard.filter(|hard| *hard != HardState::default()) {
             batch.push(Kind::State, Some(&state(&hard)), durable.take());
-            self.promise(hard);
+            self.set_hard_state(hard);
         }
         // Recovery treats an entry's term that has no hard state as a term in which this member has not voted.
         let term = entries.last().map_or(Term(0), |entry| entry.term);
@@ -340,7 +340,7 @@ impl<D: Disk> Wal<D> {
         batch.push(Kind::Snapshot, Some(&snapshot(meta)), Some(self.durable));
         if hard != self.hard {
             batch.push(Kind::State, Some(&state(&hard)), None);
-            self.promise(hard);
+            self.set_hard_state(hard);
         }
         self.last = self.last.max(meta.last.index);
         self.snapshot = self.snapshot.max(meta.last.index);
@@ -354,7 +354,7 @@ impl<D: Disk> Wal<D> {
 
     /// Records `hard` as the WAL's latest hard state. Panics if that would lower the term or the commit index, or
     /// change a vote within a term.
-    fn promise(&mut self, hard: HardState) {
+    fn set_hard_state(&mut self, hard: HardState) {
         let before = std::mem::replace(&mut self.hard, hard);
         assert!(hard.term >= before.term, "term regressed to {} from {}", hard.term, before.term);
         assert!(
@@ -428,19 +428,24 @@ impl<D: Disk> Wal<D> {
     /// Reads up to `bytes_max` durable WAL bytes from the storage device, bypassing the page cache, for a
     /// [`Scrub`](super::Scrub). Starts at `from`, but skips segments that recovery no longer needs. Uses the WAL's open
     /// files, because closing another handle would release their locks.
-    pub(crate) fn reread(&self, from: Place, bytes_max: usize) -> Result<Piece, Fault> {
+    pub(crate) fn reread(&self, from: WalPosition, bytes_max: usize) -> Result<WalChunk, Fault> {
         let held = self.held.iter().map(|(name, file)| (*name, file));
         let segments: Vec<_> = held.chain([(self.name, &self.tail)]).collect();
         let needed = segments.iter().rposition(|(name, _)| name.index <= self.snapshot).unwrap_or(0);
         let found = segments[needed..].iter().find(|(name, _)| name.seq >= from.seq);
         let (name, file) = found.copied().unwrap_or((self.name, &self.tail));
-        self.piece(name, file, from, bytes_max, DiskFile::read_device_at)
+        self.read_segment(name, file, from, bytes_max, DiskFile::read_device_at)
     }
 
     /// Reads up to `bytes_max` durable WAL bytes for a [`Lookup`](super::Lookup) of the entries from the index `first`.
     /// Starts at `from`, or at the beginning of the segment that holds `first` if that is later. Fails if that segment
     /// was purged.
-    pub(crate) fn read_for(&self, first: Index, from: Place, bytes_max: usize) -> Result<Piece, Fault> {
+    pub(crate) fn read_for(
+        &self,
+        first: Index,
+        from: WalPosition,
+        bytes_max: usize,
+    ) -> Result<WalChunk, Fault> {
         let names = segment::list(&self.disk, &self.dir)?;
         let names = segment::newest_run(&names);
         let start = names.iter().rposition(|name| name.index <= first);
@@ -457,27 +462,27 @@ impl<D: Disk> Wal<D> {
                 }
             })?,
         };
-        self.piece(name, file, from, bytes_max, DiskFile::read_at)
+        self.read_segment(name, file, from, bytes_max, DiskFile::read_at)
     }
 
-    fn piece(
+    fn read_segment(
         &self,
         name: Name,
         file: &D::File,
-        from: Place,
+        from: WalPosition,
         bytes_max: usize,
         read: fn(&D::File, u64, &mut [u8]) -> std::io::Result<usize>,
-    ) -> Result<Piece, Fault> {
+    ) -> Result<WalChunk, Fault> {
         let (path, is_tail) = (name.path(&self.dir), name == self.name);
         let fault = |error| Fault::reading(format!("reading {}", path.display()), error);
-        let at = if name.seq == from.seq { from } else { Place { seq: name.seq, offset: 0 } };
+        let at = if name.seq == from.seq { from } else { WalPosition { seq: name.seq, offset: 0 } };
         let end = if is_tail { self.durable } else { file.len().map_err(fault)? };
         let left = end.saturating_sub(at.offset);
         let mut bytes = vec![0; left.min(bytes_max as u64) as usize];
         // If the file was truncated, the missing bytes stay zeros, which the reader reports as damage.
         read(file, at.offset, &mut bytes).map_err(fault)?;
-        let log_end = Place { seq: self.name.seq, offset: self.durable };
-        Ok(Piece { path, at, ends_segment: bytes.len() as u64 == left, log_end, bytes })
+        let log_end = WalPosition { seq: self.name.seq, offset: self.durable };
+        Ok(WalChunk { path, at, ends_segment: bytes.len() as u64 == left, log_end, bytes })
     }
 
     /// Returns the last Raft hard state that was written to the WAL.

@@ -35,7 +35,7 @@ use crate::history::{Call, Fact, History, Micros, Op, Outcome, Reply};
 
 /// All recorded calls and revisions that concern one lease id.
 #[derive(Default)]
-struct Life<'a> {
+struct LeaseLog<'a> {
     /// The successful grants of the lease, each with the granted TTL.
     grants: Vec<(&'a Op, Micros)>,
     /// The grants of the lease whose outcome is unknown.
@@ -53,10 +53,10 @@ struct Life<'a> {
     /// The successful puts that attached a key to the lease, each with its revision.
     puts: Vec<(i64, &'a Op)>,
     /// The successful `LeaseTimeToLive` calls for the lease.
-    questions: Vec<&'a Op>,
+    ttl_calls: Vec<&'a Op>,
 }
 
-impl<'a> Life<'a> {
+impl<'a> LeaseLog<'a> {
     /// Returns the grants that may have created the lease that `op` saw. Each comes with its granted TTL, or `None` if
     /// the grant's outcome is unknown.
     fn grants_for(&self, op: &Op) -> Vec<(&'a Op, Option<Micros>)> {
@@ -111,19 +111,19 @@ pub(crate) fn led_since(history: &History) -> Option<Micros> {
 struct Leases<'a> {
     history: &'a History,
     timeline: &'a Timeline,
-    lives: BTreeMap<i64, Life<'a>>,
+    logs: BTreeMap<i64, LeaseLog<'a>>,
     attached: BTreeMap<i64, Vec<Attached<'a>>>,
     /// The calls with an unknown outcome that may have deleted keys, each with the ranges that it may delete.
     open_deletions: Vec<(&'a Op, Vec<Span>)>,
     /// Pairs each apparently early lease expiry with a distinct call from `open_deletions` that may have deleted the
     /// lease's keys instead.
-    excuses: Matching,
+    other_causes: Matching,
     /// The successful `LeaseLeases` calls.
     lists: Vec<&'a Op>,
     /// The successful range, put or transaction with the latest start time.
     latest: Option<&'a Op>,
     /// Whether a grant with an unknown outcome let the cluster choose the lease id, so that any id may exist.
-    nameless: bool,
+    unknown_id: bool,
     /// The time from which a stable leader has been counting down all leases in the liveness phase, if the run has that
     /// phase.
     led_since: Option<Micros>,
@@ -146,18 +146,18 @@ fn is_stale_list(history: &History, op: &Op, then: Micros) -> bool {
 
 impl<'a> Leases<'a> {
     fn of(history: &'a History, timeline: &'a Timeline) -> Self {
-        let (lives, attached, open_deletions, lists, latest, found) = Default::default();
-        let (nameless, led_since) = (false, led_since(history));
+        let (logs, attached, open_deletions, lists, latest, found) = Default::default();
+        let (unknown_id, led_since) = (false, led_since(history));
         let mut leases = Self {
             history,
             timeline,
-            lives,
+            logs,
             attached,
             open_deletions,
-            excuses: Matching::default(),
+            other_causes: Matching::default(),
             lists,
             latest,
-            nameless,
+            unknown_id,
             led_since,
             found,
         };
@@ -168,7 +168,7 @@ impl<'a> Leases<'a> {
         for (number, owner) in timeline.owners.iter().enumerate() {
             if let Owner::LeaseEnd(lease) = owner {
                 let revision = history.settings.first_revision + 1 + number as i64;
-                leases.lives.entry(*lease).or_default().ends.push(revision);
+                leases.logs.entry(*lease).or_default().ends.push(revision);
             }
         }
         for (key, versions) in timeline.model.histories() {
@@ -183,46 +183,46 @@ impl<'a> Leases<'a> {
     fn take(&mut self, op: &'a Op) {
         match (&op.call, &op.outcome) {
             (_, Outcome::Ok(Reply::LeaseGrant(reply))) => {
-                self.lives.entry(reply.id).or_default().grants.push((op, seconds(reply.ttl)));
+                self.logs.entry(reply.id).or_default().grants.push((op, seconds(reply.ttl)));
             }
-            (Call::LeaseGrant(request), Outcome::Unknown(_)) if request.id == 0 => self.nameless = true,
+            (Call::LeaseGrant(request), Outcome::Unknown(_)) if request.id == 0 => self.unknown_id = true,
             (Call::LeaseGrant(request), Outcome::Unknown(_)) => {
-                self.lives.entry(request.id).or_default().open_grants.push(op);
+                self.logs.entry(request.id).or_default().open_grants.push(op);
             }
             (Call::LeaseKeepAlive(request), Outcome::Ok(Reply::LeaseKeepAlive(reply))) => {
                 if reply.id != request.id {
-                    self.tell(
+                    self.report(
                         "lease/order",
                         format!("{} was answered for lease {:x}", describe(op), reply.id),
                         &[op],
                     );
                 }
-                let life = self.lives.entry(request.id).or_default();
+                let log = self.logs.entry(request.id).or_default();
                 if reply.ttl > 0 {
-                    life.renewals.push((op, seconds(reply.ttl)));
+                    log.renewals.push((op, seconds(reply.ttl)));
                 } else {
-                    life.missed.push(op);
+                    log.missed.push(op);
                 }
             }
             (Call::LeaseKeepAlive(request), Outcome::Unknown(_)) => {
-                self.lives.entry(request.id).or_default().open_renewals.push(op);
+                self.logs.entry(request.id).or_default().open_renewals.push(op);
             }
             (Call::LeaseRevoke(request), Outcome::Ok(_) | Outcome::Unknown(_)) => {
-                self.lives.entry(request.id).or_default().revocations.push(op);
+                self.logs.entry(request.id).or_default().revocations.push(op);
             }
             (Call::LeaseRevoke(request), Outcome::Refused { message, .. })
                 if *message == Refusal::LeaseNotFound.to_string() =>
             {
-                self.lives.entry(request.id).or_default().missed.push(op);
+                self.logs.entry(request.id).or_default().missed.push(op);
             }
             (Call::Put(request), Outcome::Refused { message, .. })
                 if request.lease != 0 && *message == Refusal::LeaseNotFound.to_string() =>
             {
-                self.lives.entry(request.lease).or_default().missed.push(op);
+                self.logs.entry(request.lease).or_default().missed.push(op);
             }
             (Call::Put(request), Outcome::Ok(Reply::Put(reply))) if request.lease != 0 => {
                 let revision = reply.header.as_ref().map_or(0, |header| header.revision);
-                self.lives.entry(request.lease).or_default().puts.push((revision, op));
+                self.logs.entry(request.lease).or_default().puts.push((revision, op));
             }
             _ => {}
         }
@@ -239,7 +239,7 @@ impl<'a> Leases<'a> {
         }
         match (&op.call, op.outcome.reply()) {
             (Call::LeaseTimeToLive(request), Some(_)) => {
-                self.lives.entry(request.id).or_default().questions.push(op);
+                self.logs.entry(request.id).or_default().ttl_calls.push(op);
             }
             (_, Some(Reply::LeaseLeases(_))) => self.lists.push(op),
             (_, Some(Reply::Range(_) | Reply::Put(_) | Reply::Txn(_)))
@@ -251,7 +251,7 @@ impl<'a> Leases<'a> {
         }
     }
 
-    fn tell(&mut self, rule: &'static str, text: String, ops: &[&Op]) {
+    fn report(&mut self, rule: &'static str, text: String, ops: &[&Op]) {
         if self.found.len() < LISTED_MAX {
             self.found.push(violation(rule, text, ops));
         }
@@ -267,55 +267,55 @@ impl<'a> Leases<'a> {
 
     /// Returns a grant or renewal, with its TTL, which proves that the lease should still have existed at the time
     /// `gone`. Only calls that ended before `asked`, and that no revocation may have followed, count.
-    fn alive(&self, life: &Life<'a>, asked: Micros, gone: Micros) -> Option<(&'a Op, Micros)> {
+    fn alive(&self, log: &LeaseLog<'a>, asked: Micros, gone: Micros) -> Option<(&'a Op, Micros)> {
         let revoked = |op: &Op| {
-            life.revocations.iter().any(|revoke| revoke.start <= gone && !precedes(revoke, op.start))
+            log.revocations.iter().any(|revoke| revoke.start <= gone && !precedes(revoke, op.start))
         };
-        let shown = life.grants.iter().chain(&life.renewals).copied();
+        let shown = log.grants.iter().chain(&log.renewals).copied();
         let shown =
             shown.filter(|(op, ttl)| precedes(op, asked) && self.certain(op, *ttl) > gone && !revoked(op));
         shown.max_by_key(|(op, ttl)| self.certain(op, *ttl))
     }
 
-    fn never_early(&mut self, lease: i64, life: &Life<'a>) {
-        for revision in life.ends.iter().filter(|revision| **revision <= self.timeline.sound_until) {
+    fn never_early(&mut self, lease: i64, log: &LeaseLog<'a>) {
+        for revision in log.ends.iter().filter(|revision| **revision <= self.timeline.sound_until) {
             let Some(gone) = self.timeline.seen.first(*revision) else { continue };
             // If the id is reused, a response between the expiry and its observation may belong to the next lease.
-            let again = life.grants.len() + life.open_grants.len() > 1;
+            let again = log.grants.len() + log.open_grants.len() > 1;
             let before = if again { self.not_before(*revision) } else { gone };
-            if let Some((shown, ttl)) = self.alive(life, before, gone)
-                && !self.excuses.take(self.deletions(lease, *revision, gone))
+            if let Some((shown, ttl)) = self.alive(log, before, gone)
+                && !self.other_causes.take(self.deletions(lease, *revision, gone))
             {
                 let text = format!(
                     "lease {lease:x} ended at revision {revision}, seen at {gone}, and {} at {} gave it {ttl} more",
                     describe(shown),
                     shown.start
                 );
-                self.tell("lease/early", text, &[shown]);
+                self.report("lease/early", text, &[shown]);
             }
         }
-        for op in &life.missed {
+        for op in &log.missed {
             let Some(end) = op.end else { continue };
-            if let Some((shown, ttl)) = self.alive(life, op.start, end) {
+            if let Some((shown, ttl)) = self.alive(log, op.start, end) {
                 let text = format!(
                     "{} found no lease at {end}, and {} at {} gave it {ttl} more",
                     describe(op),
                     describe(shown),
                     shown.start
                 );
-                self.tell("lease/early", text, &[shown, op]);
+                self.report("lease/early", text, &[shown, op]);
             }
         }
-        for (grant, _) in &life.grants {
+        for (grant, _) in &log.grants {
             let Some(end) = grant.end else { continue };
-            if let Some((shown, ttl)) = self.alive(life, grant.start, end) {
+            if let Some((shown, ttl)) = self.alive(log, grant.start, end) {
                 let text = format!(
                     "{} was answered, though {} at {} had given it {ttl} more",
                     describe(grant),
                     describe(shown),
                     shown.start
                 );
-                self.tell("lease/early", text, &[shown, grant]);
+                self.report("lease/early", text, &[shown, grant]);
             }
         }
     }
@@ -352,46 +352,46 @@ impl<'a> Leases<'a> {
 
     /// Returns the (from, to) intervals within which the lease certainly expired or was revoked: the deletion of its
     /// keys was seen, or a revocation succeeded.
-    fn gone(&self, lease: i64, life: &Life<'a>) -> Vec<(Micros, Micros)> {
-        let sound = life.ends.iter().filter(|revision| **revision <= self.timeline.sound_until);
+    fn gone(&self, lease: i64, log: &LeaseLog<'a>) -> Vec<(Micros, Micros)> {
+        let sound = log.ends.iter().filter(|revision| **revision <= self.timeline.sound_until);
         let seen = sound.filter_map(|revision| Some((*revision, self.timeline.seen.first(*revision)?)));
         let ends = seen.filter(|(revision, gone)| self.deletions(lease, *revision, *gone).is_empty());
         let ends = ends.map(|(revision, gone)| (self.not_before(revision), gone));
-        let revoked = life.revocations.iter().filter(|op| op.outcome.reply().is_some());
+        let revoked = log.revocations.iter().filter(|op| op.outcome.reply().is_some());
         ends.chain(revoked.filter_map(|op| Some((op.start, op.end?)))).collect()
     }
 
-    fn stays_gone(&mut self, lease: i64, life: &Life<'a>) {
-        let (spans, once) = (self.gone(lease, life), life.grants.len() + life.open_grants.len() <= 1);
+    fn stays_gone(&mut self, lease: i64, log: &LeaseLog<'a>) {
+        let (spans, once) = (self.gone(lease, log), log.grants.len() + log.open_grants.len() <= 1);
         let gone = |op: &Op| {
-            let again = |from| !once && life.grants_for(op).iter().any(|(grant, _)| !precedes(grant, from));
+            let again = |from| !once && log.grants_for(op).iter().any(|(grant, _)| !precedes(grant, from));
             spans.iter().filter(|(from, to)| *to < op.start && !again(*from)).map(|(_, to)| *to).min()
         };
-        for (op, gone) in life.renewals.iter().filter_map(|(op, _)| Some((op, gone(op)?))) {
+        for (op, gone) in log.renewals.iter().filter_map(|(op, _)| Some((op, gone(op)?))) {
             let text = format!("{} was answered with a TTL, and the lease had ended by {gone}", describe(op));
-            self.tell("lease/renewed-after-end", text, &[op]);
+            self.report("lease/renewed-after-end", text, &[op]);
         }
-        for (op, gone) in life.puts.iter().filter_map(|(_, op)| Some((op, gone(op)?))) {
+        for (op, gone) in log.puts.iter().filter_map(|(_, op)| Some((op, gone(op)?))) {
             let text = format!("{} was taken on lease {lease:x}, which had ended by {gone}", describe(op));
-            self.tell("lease/phantom", text, &[op]);
+            self.report("lease/phantom", text, &[op]);
         }
-        let never = life.grants.is_empty() && life.open_grants.is_empty() && !self.nameless;
-        if let (Some((_, op)), true) = (life.puts.first(), never) {
+        let never = log.grants.is_empty() && log.open_grants.is_empty() && !self.unknown_id;
+        if let (Some((_, op)), true) = (log.puts.first(), never) {
             let text = format!("{} was taken on lease {lease:x}, which was never granted", describe(op));
-            self.tell("lease/phantom", text, &[op]);
+            self.report("lease/phantom", text, &[op]);
         }
     }
 
     /// Checks that in the liveness phase a lease expires in time once it is no longer renewed.
-    fn ends(&mut self, lease: i64, life: &Life<'a>) {
+    fn ends(&mut self, lease: i64, log: &LeaseLog<'a>) {
         let settings = &self.history.settings;
         let Some(calm) = self.led_since else { return };
-        let Some(ttl) = life.grants.iter().chain(&life.renewals).map(|(_, ttl)| *ttl).max() else { return };
-        if !life.open_grants.is_empty() || !life.ends.is_empty() {
+        let Some(ttl) = log.grants.iter().chain(&log.renewals).map(|(_, ttl)| *ttl).max() else { return };
+        if !log.open_grants.is_empty() || !log.ends.is_empty() {
             return;
         }
-        let grants = life.grants.iter().map(|(op, _)| *op);
-        let renewals = life.renewals.iter().map(|(op, _)| *op).chain(life.open_renewals.iter().copied());
+        let grants = log.grants.iter().map(|(op, _)| *op);
+        let renewals = log.renewals.iter().map(|(op, _)| *op).chain(log.open_renewals.iter().copied());
         // A call without a response may still be in flight when its client gives up.
         let latest = |op: &Op| op.end.map_or(settings.ended, |end| end);
         let Some(last) = grants.chain(renewals).map(latest).max() else { return };
@@ -400,12 +400,12 @@ impl<'a> Leases<'a> {
         let left =
             |op: &&&Op| matches!(op.outcome.reply(), Some(Reply::LeaseTimeToLive(reply)) if reply.ttl > 0);
         let lists = |op: &&&Op| matches!(op.outcome.reply(), Some(Reply::LeaseLeases(reply)) if reply.leases.iter().any(|l| l.id == lease));
-        let asked = life.questions.iter().filter(left).chain(self.lists.iter().filter(lists)).copied();
+        let asked = log.ttl_calls.iter().filter(left).chain(self.lists.iter().filter(lists)).copied();
         let keys = self.latest.filter(|_| self.holds_keys(lease));
         if let Some(op) = asked.chain(keys).find(|op| op.start > due && !is_stale_list(self.history, op, due))
         {
             let text = format!("{} finds lease {lease:x}, which should have ended by {due}", describe(op));
-            self.tell("lease/immortal", text, &[op]);
+            self.report("lease/immortal", text, &[op]);
         }
     }
 
@@ -416,19 +416,19 @@ impl<'a> Leases<'a> {
 
     /// Checks that in the liveness phase a leader change does not restart a lease's TTL. It may add only about the time
     /// since the last lease checkpoint.
-    fn goes_on(&mut self, lease: i64, life: &Life<'a>) {
+    fn never_restarts(&mut self, lease: i64, log: &LeaseLog<'a>) {
         let settings = &self.history.settings;
         let (Some(calm), Some(interval)) = (settings.calm_from, settings.lease_checkpoint) else { return };
-        let ([(grant, ttl)], true) = (&life.grants[..], life.renewals.is_empty()) else { return };
+        let ([(grant, ttl)], true) = (&log.grants[..], log.renewals.is_empty()) else { return };
         let Some(granted) = grant.end.filter(|_| grant.start >= calm.after(settings.settle_max)) else {
             return;
         };
-        if !life.open_renewals.is_empty() || !life.open_grants.is_empty() {
+        if !log.open_renewals.is_empty() || !log.open_grants.is_empty() {
             return;
         }
         let drift = |span: Micros| span.0 / 1_000_000 * settings.clock_drift_ppm;
         let more = (interval.0 + drift(interval)) as i64 / 1_000_000 + EXTENDED_MAX + CHECKPOINT_LATE_MAX;
-        for op in &life.questions {
+        for op in &log.ttl_calls {
             let (Some(Reply::LeaseTimeToLive(reply)), Some(end)) = (op.outcome.reply(), op.end) else {
                 continue;
             };
@@ -451,42 +451,42 @@ impl<'a> Leases<'a> {
                     op.start,
                     reply.ttl
                 );
-                self.tell("lease/starts-anew", text, &[grant, op]);
+                self.report("lease/starts-anew", text, &[grant, op]);
                 return;
             }
         }
     }
 
     /// Checks the lease ids and TTLs in the responses to a lease's grants, renewals and `LeaseTimeToLive` calls.
-    fn numbers(&mut self, lease: i64, life: &Life<'a>) {
-        let Some((first, ttl)) = life.grants.first().copied() else { return };
-        for (grant, ttl) in &life.grants {
+    fn numbers(&mut self, lease: i64, log: &LeaseLog<'a>) {
+        let Some((first, ttl)) = log.grants.first().copied() else { return };
+        for (grant, ttl) in &log.grants {
             let Call::LeaseGrant(request) = &grant.call else { continue };
             if *ttl < seconds(request.ttl) || request.id != 0 && request.id != lease {
                 let text = format!("{} was answered with lease {lease:x} for {ttl}", describe(grant));
-                self.tell("lease/grant", text, &[grant]);
+                self.report("lease/grant", text, &[grant]);
             }
         }
-        let longest = life.grants.iter().map(|(_, ttl)| *ttl).max().filter(|_| life.open_grants.is_empty());
-        for (op, renewed) in &life.renewals {
-            if !life.may_have(op, *renewed) {
+        let longest = log.grants.iter().map(|(_, ttl)| *ttl).max().filter(|_| log.open_grants.is_empty());
+        for (op, renewed) in &log.renewals {
+            if !log.may_have(op, *renewed) {
                 let text =
                     format!("{} gave {renewed}, and {} had given {ttl}", describe(op), describe(first));
-                self.tell("lease/ttl", text, &[first, op]);
+                self.report("lease/ttl", text, &[first, op]);
             }
         }
-        for op in &life.questions {
+        for op in &log.ttl_calls {
             let Some(Reply::LeaseTimeToLive(reply)) = op.outcome.reply() else { continue };
             let there = reply.ttl >= 0;
             let too_long = longest.is_some_and(|longest| seconds(reply.ttl - EXTENDED_MAX) > longest);
-            if there && (!life.may_have(op, seconds(reply.granted_ttl)) || too_long) {
+            if there && (!log.may_have(op, seconds(reply.granted_ttl)) || too_long) {
                 let text = format!(
                     "{} was answered with {} of {} s, and it was granted for {ttl}",
                     describe(op),
                     reply.ttl,
                     reply.granted_ttl
                 );
-                self.tell("lease/ttl", text, &[first, op]);
+                self.report("lease/ttl", text, &[first, op]);
             }
         }
     }
@@ -528,13 +528,13 @@ fn listed(history: &History, leases: &Leases<'_>) -> Vec<Violation> {
 /// `timeline` is the history's key-value replay.
 pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let mut leases = Leases::of(history, timeline);
-    let lives = std::mem::take(&mut leases.lives);
-    for (lease, life) in &lives {
-        leases.never_early(*lease, life);
-        leases.stays_gone(*lease, life);
-        leases.ends(*lease, life);
-        leases.goes_on(*lease, life);
-        leases.numbers(*lease, life);
+    let logs = std::mem::take(&mut leases.logs);
+    for (lease, log) in &logs {
+        leases.never_early(*lease, log);
+        leases.stays_gone(*lease, log);
+        leases.ends(*lease, log);
+        leases.never_restarts(*lease, log);
+        leases.numbers(*lease, log);
     }
     let listed = listed(history, &leases);
     let mut found = leases.found;

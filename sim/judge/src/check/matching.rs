@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_earlier_effect_makes_room() {
+    fn earlier_effect_is_reassigned_to_free_a_cause() {
         let mut matching = Matching::default();
         assert!(matching.take(vec![1, 2]) && matching.take(vec![1]));
         assert!(!matching.take(vec![1, 2]) && !matching.take(Vec::new()));

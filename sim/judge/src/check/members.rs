@@ -57,7 +57,7 @@ pub fn removed(history: &History, member: u32, id: u64) -> Option<String> {
 /// Returns true if the member that served `op` may have applied nothing since its start, and so may list no members.
 /// Its first batch does not count, because a batch is written before it becomes visible. Only the simulator calls a
 /// member that early, and only the simulator records `ups`.
-fn may_know_nobody(history: &History, op: &Op) -> bool {
+fn may_list_no_members(history: &History, op: &Op) -> bool {
     let end = op.end.unwrap_or(op.start);
     history.ups.iter().rfind(|up| up.member == op.member && up.at <= end).is_some_and(|up| {
         let before = |batch: &&Applied| {
@@ -88,7 +88,7 @@ pub(super) fn check_knowing(history: &History, has_ledger: bool) -> Vec<Violatio
         };
         let said = (of(false), of(true));
         let is_right = match members {
-            [] => has_ledger || may_know_nobody(history, op),
+            [] => has_ledger || may_list_no_members(history, op),
             _ => known.is_empty() || known.contains(&said),
         };
         if !is_right {

@@ -24,7 +24,7 @@ fn incarnation(history: &History, node: u64, op: &Op) -> Option<usize> {
 /// Returns true if the header of the response to `call` is exempt from the header checks. The cluster service's headers
 /// have no revision, and a forwarded call may have another member's header. `Status` has the member's own revision,
 /// which may be behind responses that it has relayed.
-const fn partial(call: &Call) -> bool {
+const fn has_exempt_header(call: &Call) -> bool {
     matches!(
         call,
         Call::MemberAdd(_)
@@ -49,7 +49,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     let mut by_member: BTreeMap<(u64, usize), Vec<&Op>> = BTreeMap::new();
     for op in &history.ops {
         let Some(header) = op.outcome.reply().and_then(|reply| reply.header()) else { continue };
-        if partial(&op.call) {
+        if has_exempt_header(&op.call) {
             continue;
         }
         let (id, other) = *cluster.get_or_insert((header.cluster_id, op));

@@ -288,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_has_no_numbers_and_no_times() {
+    fn rule_name_omits_numbers_and_times() {
         assert_eq!(of("linear/stale at 1.200000s: call 3 [calls 3]"), "linear/stale");
         assert_eq!(of("liveness: 30 s after the last fault"), "liveness");
         assert_eq!(of("member 3 ended by itself: EIO"), "member ended by itself");
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn words_for_the_nearest_rule() {
+    fn unknown_rule_gets_the_explanation_of_its_prefix() {
         assert!(in_plain_words("linear/stale").contains("older"));
         assert!(in_plain_words("linear/new-rule").contains("one store"));
         assert!(in_plain_words("panic src/a.rs:1:1").contains("panics"));

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_may_have_happened_is_unknown() {
+    fn errors_that_may_take_effect_have_an_unknown_outcome() {
         for refusal in [
             Refusal::Timeout,
             Refusal::NoLeader,
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_did_nothing() {
+    fn definite_rejections_have_a_known_outcome() {
         for refusal in [
             Refusal::EmptyKey,
             Refusal::Compacted,

@@ -33,7 +33,7 @@ use crate::{
 /// as the users it adds.
 const NUMBER: u32 = 870;
 
-const PATIENCE: Micros = 3_000_000;
+const TIMEOUT: Micros = 3_000_000;
 
 /// The minimum and maximum number of steps that this workload runs.
 const STEPS: (u64, u64) = (12, 60);
@@ -72,7 +72,7 @@ impl<H: Host> Workload<H> for WholeApi {
         world.has(Extra::WholeApi).then_some(())?;
         let rng = Rng::of(plan.seed, "api client");
         let requests = Requests::new(rng.clone(), plan.knobs.request_bytes_max);
-        let client = Client::new(world.clone(), NUMBER, PATIENCE).as_root();
+        let client = Client::new(world.clone(), NUMBER, TIMEOUT).as_root();
         let api = Arc::new(ApiClient {
             world: world.clone(),
             client,

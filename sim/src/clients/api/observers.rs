@@ -39,7 +39,7 @@ impl<H: Host> ApiClient<H> {
     pub(super) async fn hold_an_election(&self) {
         let names = [ELECTION.into(), ELECTION.into(), turn_name(true, self.rng.below(2) as u8)];
         let observing = join_all(names.map(|name| self.observe(name)));
-        let (observed, ()) = join(observing, self.in_time(self.stand())).await;
+        let (observed, ()) = join(observing, self.with_deadline(self.run_candidates())).await;
         let ledger = self.world.ledger();
         let timeline = self.world.record(|history| timeline_with_ledger(history, &ledger));
         for Observed { name, start, responses } in observed.into_iter().flatten() {
@@ -52,7 +52,7 @@ impl<H: Host> ApiClient<H> {
 
     /// Runs `work`, and cancels it `LINGER` after the end of the fault phase, when the observed responses must be
     /// checked.
-    async fn in_time(&self, work: impl Future) {
+    async fn with_deadline(&self, work: impl Future) {
         tokio::select! {
             biased;
             _ = work => {}
@@ -62,7 +62,7 @@ impl<H: Host> ApiClient<H> {
 
     /// Simulates candidates that campaign, proclaim and resign, by putting and deleting their keys until the fault
     /// phase ends. Several calls often run concurrently.
-    async fn stand(&self) {
+    async fn run_candidates(&self) {
         let rounds = self.rng.log_between(4, 16);
         while let Some(member) = self.member() {
             let call = |_| {
@@ -97,14 +97,14 @@ impl<H: Host> ApiClient<H> {
                     match stream.next().await? {
                         Ok(Part::Reply(Reply::Leader(response))) => observed.responses.push(response),
                         Ok(part) => break stream.fail_if("api/observe", Some(format!("{part:?} came"))),
-                        Err(status) => break stream.learn_from(&status).await,
+                        Err(status) => break stream.log_in_if_needed(&status).await,
                     }
                     self.world.host.sleep(pause).await;
                 }
                 Some(())
             };
-            self.in_time(read).await;
-            self.in_time(self.world.host.sleep(self.until / 16)).await;
+            self.with_deadline(read).await;
+            self.with_deadline(self.world.host.sleep(self.until / 16)).await;
             all.push(observed);
         }
         all

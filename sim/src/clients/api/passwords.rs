@@ -14,7 +14,7 @@ use kontiki::{
     },
 };
 
-use super::{ApiClient, Incoming, NUMBER, PATIENCE};
+use super::{ApiClient, Incoming, NUMBER, TIMEOUT};
 use crate::{
     check::api::refusals::STRANGER,
     clients::client::{Client, Passwords},
@@ -45,15 +45,15 @@ impl<H: Host> ApiClient<H> {
         let member = self.member()?;
         // This also gets a token, if one is needed.
         self.client.call(member, pb::AuthUserListRequest {}).await.reply()?;
-        let noted = self.client.note_call(member, &recorded.into());
+        let noted = self.client.record_call(member, &recorded.into());
         let answer =
             self.client.within(self.client.exchange(member, sent.into(), self.client.shown().0)).await;
-        self.client.note_answer(noted, answer).reply().map(drop)
+        self.client.record_response(noted, answer).reply().map(drop)
     }
 
     async fn log_in_as(&self, name: &str, password: &str) -> Option<Outcome> {
         let request = pb::AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
-        let client = Client::new(self.world.clone(), NUMBER + 2, PATIENCE);
+        let client = Client::new(self.world.clone(), NUMBER + 2, TIMEOUT);
         Some(client.call_once(self.member()?, request.into()).await)
     }
 
@@ -97,13 +97,13 @@ impl<H: Host> ApiClient<H> {
         let sent = if self.rng.chance(700_000) { change("", hash(&last)) } else { change(&last, ignored) };
         self.change(sent, change(&last, String::new())).await?;
         self.log_in_as(HASHED, self.rng.pick::<&str>(&["plain", "ignored", ""])).await?;
-        self.trespass().await
+        self.check_forbidden().await
     }
 
     /// Sends privileged requests as a user without roles, and checks that they are denied. They are not recorded in the
     /// history, so the authorization oracle does not see them.
-    async fn trespass(&self) -> Option<()> {
-        let (client, member) = (Client::new(self.world.clone(), NUMBER + 1, PATIENCE), self.member()?);
+    async fn check_forbidden(&self) -> Option<()> {
+        let (client, member) = (Client::new(self.world.clone(), NUMBER + 1, TIMEOUT), self.member()?);
         client.become_user(Some(HASHED.to_owned()));
         client.log_in(member).await.then_some(())?;
         let alarm =

@@ -112,7 +112,7 @@ impl<H: Host> Incoming<H> {
     }
 
     /// Logs in if `status` reports a missing or outdated auth token, so that the next request can succeed.
-    pub async fn learn_from(&self, status: &Status) {
+    pub async fn log_in_if_needed(&self, status: &Status) {
         if asks_who(status.message()) {
             self.client.log_in(self.member).await;
         }
@@ -130,10 +130,10 @@ impl<H: Host> ApiClient<H> {
         if self.rng.chance(500_000) {
             (request.key, request.range_end) = (vec![0].into(), vec![0].into());
         }
-        let noted = client.note_call(member, &Call::from(request.clone()));
+        let noted = client.record_call(member, &Call::from(request.clone()));
         let Some(mut stream) = Incoming::open(client, member, Opening::RangeStream(request.clone())).await
         else {
-            client.note_answer(noted, None);
+            client.record_response(noted, None);
             return;
         };
         let answer = self.read_range(&mut stream, &request).await;
@@ -142,9 +142,9 @@ impl<H: Host> ApiClient<H> {
             stream.fail_if("api/refusal", refusals::unmet(required, status));
         }
         let failed = status.flatten().cloned();
-        client.note_answer(noted, answer.map(|answer| answer.map(Reply::from)));
+        client.record_response(noted, answer.map(|answer| answer.map(Reply::from)));
         if let Some(status) = failed {
-            stream.learn_from(&status).await;
+            stream.log_in_if_needed(&status).await;
         }
     }
 
@@ -227,7 +227,7 @@ pub(crate) async fn fetch_backup<H: Host>(
             Some(Ok(Part::Snapshot(part))) => parts.push(part),
             Some(Ok(_)) => break,
             Some(Err(status)) => {
-                stream.learn_from(&status).await;
+                stream.log_in_if_needed(&status).await;
                 return None;
             }
             None => return None,

@@ -20,7 +20,7 @@ use kontiki::{
 };
 use tokio::sync::oneshot;
 
-pub(crate) use self::notes::{Notes, Record, WrongClock};
+pub(crate) use self::notes::{BackupRecords, Record, WrongClock};
 use super::{
     probe::{Event, Probe},
     truth::Truth,
@@ -35,11 +35,11 @@ use crate::{
 };
 
 /// The minimum and maximum one-way latency of a call to a healthy object store, in microseconds.
-pub(crate) const USUAL: (Micros, Micros) = (200, 10_000);
+pub(crate) const USUAL_LATENCY: (Micros, Micros) = (200, 10_000);
 
 /// A kind of failure of the simulated object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub(crate) enum OutageKind {
     Slow,
     /// The store is unreachable: calls fail with "connection refused" and have no effect.
     Away,
@@ -58,13 +58,13 @@ pub(crate) enum Trouble {
 
 /// The failures from which each outage is drawn. Corruption on write is listed twice, because few objects are written
 /// during one outage.
-const TROUBLES: [Trouble; 8] = {
-    use Trouble::*;
+const OUTAGE_KINDS: [OutageKind; 8] = {
+    use OutageKind::*;
     [Slow, Away, Silent, Full, Flaky, Damages, Damages, Garbles]
 };
 
 struct Outage {
-    trouble: Trouble,
+    kind: OutageKind,
     during: Range<Micros>,
     /// The only member that the outage affects, or `None` if it affects all members.
     member: Option<Address>,
@@ -89,16 +89,19 @@ pub(crate) struct Bucket<H> {
     /// If set, members whose address equals this one modulo 3 run without a continuous backup.
     without: Option<Address>,
     faults: Arc<Mutex<Faults>>,
-    notes: Arc<Mutex<Notes>>,
+    notes: Arc<Mutex<BackupRecords>>,
     /// The number of the cluster that uses this handle, among the clusters that share the store. It indexes
-    /// `Notes::clusters`.
+    /// `BackupRecords::clusters`.
     pub cluster: usize,
 }
 
 impl<H: Host> Bucket<H> {
     /// Creates an empty object store without injected failures.
     pub fn new(host: H, probe: Probe, rng: Rng, options: ArchiveOptions) -> Self {
-        let notes = Arc::new(Mutex::new(Notes { clusters: vec![Record::default()], ..Notes::default() }));
+        let notes = Arc::new(Mutex::new(BackupRecords {
+            clusters: vec![Record::default()],
+            ..BackupRecords::default()
+        }));
         let (objects, faults) = Default::default();
         Self { host, probe, rng, objects, options, without: None, faults, notes, cluster: 0 }
     }
@@ -117,7 +120,7 @@ impl<H: Host> Bucket<H> {
             let from = rng.below(calm_from);
             let during = from..calm_from.min(from + rng.log_between(1_000_000, 60_000_000));
             let member = rng.chance(300_000).then(|| rng.between(1, members.into()) as Address);
-            Outage { trouble: *rng.pick(&TROUBLES), during, member }
+            Outage { kind: *rng.pick(&OUTAGE_KINDS), during, member }
         };
         let outages = (0..*rng.pick(&[0, 1, 3, 6])).map(outage).collect();
         if rng.chance(300_000) {
@@ -142,7 +145,7 @@ impl<H: Host> Bucket<H> {
 
     /// Records that `member` may legitimately lack the WAL entries up to `index`, so that the oracles tolerate the
     /// resulting gap in the backup. `None` stands for the cluster's current applied index.
-    pub fn excuse_log(&self, member: Address, index: Option<u64>) {
+    pub fn allow_log_gap(&self, member: Address, index: Option<u64>) {
         self.record(|record| {
             let lost = record.lost.entry(member).or_default();
             *lost = index.unwrap_or(record.truth.applied()).max(*lost);
@@ -150,8 +153,8 @@ impl<H: Host> Bucket<H> {
     }
 
     /// Starts an outage of the object store that affects all members of all clusters, and lasts until the time `until`.
-    pub fn begin_outage(&self, trouble: Trouble, until: Micros) {
-        lock(&self.faults).outages.push(Outage { trouble, during: self.host.now()..until, member: None });
+    pub fn begin_outage(&self, kind: OutageKind, until: Micros) {
+        lock(&self.faults).outages.push(Outage { kind, during: self.host.now()..until, member: None });
     }
 
     pub fn set_capacity(&self, bytes: Option<usize>) {
@@ -180,7 +183,7 @@ impl<H: Host> Bucket<H> {
         self.objects.objects().clear();
     }
 
-    pub fn notes(&self) -> MutexGuard<'_, Notes> {
+    pub fn notes(&self) -> MutexGuard<'_, BackupRecords> {
         lock(&self.notes)
     }
 
@@ -229,28 +232,28 @@ fn at_once<T>(call: Call<'_, T>) -> io::Result<T> {
 }
 
 impl<H: Host> Access<H> {
-    /// If an outage of the kind `trouble` currently affects this member, returns the time at which it ends.
-    fn has(&self, trouble: Trouble) -> Option<Micros> {
+    /// If an outage of the kind `kind` currently affects this member, returns the time at which it ends.
+    fn has(&self, kind: OutageKind) -> Option<Micros> {
         let now = self.bucket.host.now();
         let hits = |outage: &&Outage| outage.member.is_none_or(|member| member == self.member);
         lock(&self.bucket.faults)
             .outages
             .iter()
             .filter(hits)
-            .find(|outage| outage.trouble == trouble && outage.during.contains(&now))
+            .find(|outage| outage.kind == kind && outage.during.contains(&now))
             .map(|outage| outage.during.end)
     }
 
-    fn strikes(&self, trouble: Trouble) -> bool {
-        self.has(trouble).is_some() && self.bucket.rng.chance(300_000)
+    fn strikes(&self, kind: OutageKind) -> bool {
+        self.has(kind).is_some() && self.bucket.rng.chance(300_000)
     }
 
     /// Draws the time at which a request or response that is sent now arrives, allowing for a slow or hanging store.
     fn arrival(&self) -> Micros {
         let Bucket { host, rng, .. } = &self.bucket;
-        let usual = host.now() + rng.between(USUAL.0, USUAL.1);
-        let slow = self.has(Trouble::Slow).map(|end| end.min(usual + rng.log_between(50_000, 8_000_000)));
-        slow.into_iter().chain(self.has(Trouble::Silent)).fold(usual, Micros::max)
+        let usual = host.now() + rng.between(USUAL_LATENCY.0, USUAL_LATENCY.1);
+        let slow = self.has(OutageKind::Slow).map(|end| end.min(usual + rng.log_between(50_000, 8_000_000)));
+        slow.into_iter().chain(self.has(OutageKind::Silent)).fold(usual, Micros::max)
     }
 
     fn call<T: Send + 'static>(
@@ -269,12 +272,12 @@ impl<H: Host> Access<H> {
     }
 
     fn serve<T>(&self, act: impl FnOnce(&Self) -> io::Result<T>) -> io::Result<T> {
-        if self.has(Trouble::Away).is_some() || self.strikes(Trouble::Flaky) {
+        if self.has(OutageKind::Away).is_some() || self.strikes(OutageKind::Flaky) {
             self.bucket.probe.count("archive: call refused");
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         let done = act(self);
-        if self.strikes(Trouble::Flaky) {
+        if self.strikes(OutageKind::Flaky) {
             self.bucket.probe.count("archive: answer lost");
             return Err(io::ErrorKind::ConnectionReset.into());
         }
@@ -303,14 +306,14 @@ impl<H: Host> Access<H> {
         let bucket = &self.bucket;
         let capacity = lock(&bucket.faults).capacity;
         let overflows = capacity.is_some_and(|capacity| bucket.used_bytes() + bytes.len() > capacity);
-        if overflows || self.has(Trouble::Full).is_some() {
+        if overflows || self.has(OutageKind::Full).is_some() {
             bucket.probe.count("archive: store full");
             return Err(io::ErrorKind::StorageFull.into());
         }
         if bucket.objects.objects().contains_key(&name) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        let damaged = !bytes.is_empty() && self.strikes(Trouble::Damages);
+        let damaged = !bytes.is_empty() && self.strikes(OutageKind::Damages);
         self.change(if damaged { "wrote, damaged," } else { "wrote" }, &name);
         let mut notes = bucket.notes();
         if damaged {
@@ -327,7 +330,8 @@ impl<H: Host> Access<H> {
     }
 
     fn returned(&self, name: String, bytes: Bytes) -> Bytes {
-        if bytes.is_empty() || !self.strikes(Trouble::Garbles) || !self.bucket.notes().garbled.insert(name) {
+        if bytes.is_empty() || !self.strikes(OutageKind::Garbles) || !self.bucket.notes().garbled.insert(name)
+        {
             return bytes;
         }
         self.bucket.probe.count("archive: read garbled");

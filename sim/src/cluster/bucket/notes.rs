@@ -16,7 +16,7 @@ use crate::{
 /// What the backup oracles know about the simulated object store: who wrote which objects, and which objects were
 /// damaged.
 #[derive(Default)]
-pub(crate) struct Notes {
+pub(crate) struct BackupRecords {
     /// The record of each cluster that uses the store, indexed by [`super::Bucket::cluster`].
     pub clusters: Vec<Record>,
     /// The number of the cluster that owns each timeline: the first one to write an object other than a claim marker
@@ -38,7 +38,7 @@ pub(crate) struct Notes {
     pub violations: Vec<String>,
 }
 
-impl Notes {
+impl BackupRecords {
     /// Returns the record of the cluster that writes to `timeline`.
     pub fn owner(&self, timeline: TimelineId) -> &Record {
         &self.clusters[self.owners[&timeline]]

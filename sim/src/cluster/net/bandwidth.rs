@@ -32,7 +32,7 @@ impl Downlink {
     }
 }
 
-pub(super) struct Narrow {
+pub(super) struct BandwidthLimit {
     into: Address,
     link: Downlink,
     /// Makes Raft appends queue behind each other, because in production they share one connection.
@@ -44,7 +44,7 @@ impl<H: Host> Net<H> {
     /// production peer transport are not limited.
     pub(crate) fn limit_bandwidth(&self, into: Address, bytes_per_second: u64) {
         self.lock().narrow =
-            Some(Narrow { into, link: Downlink::new(bytes_per_second), appends: Arc::default() });
+            Some(BandwidthLimit { into, link: Downlink::new(bytes_per_second), appends: Arc::default() });
     }
 
     pub(super) fn is_narrow(&self, to: Address) -> bool {

@@ -55,7 +55,7 @@ impl<H: Host> Net<H> {
         let transfer = Transfer { from, to, number, message, body: body.unwrap_or_default().into(), lost };
         if !lost {
             let again = transfer.clone();
-            self.echo(link, move |net| _ = net.take_snapshot(&again));
+            self.echo(link, move |net| _ = net.receive_snapshot(&again));
         }
         // A duplicate stands for a snapshot that its sender believed lost and sent again.
         if !lost && self.rng.chance(link.twice) {
@@ -63,7 +63,7 @@ impl<H: Host> Net<H> {
             let at = sent + self.delay(link) + transfer.span();
             let arrive = move || {
                 if !net.lock().has_lost(from, to, sent) {
-                    net.take_snapshot(&again);
+                    net.receive_snapshot(&again);
                 }
             };
             self.arrive(sent, at, Box::new(arrive));
@@ -83,7 +83,7 @@ impl<H: Host> Net<H> {
         let act = move || {
             let Transfer { from, to, number, .. } = transfer;
             let lost = transfer.lost || net.lock().has_lost(from, to, sent);
-            let taken = !lost && net.take_snapshot(&transfer);
+            let taken = !lost && net.receive_snapshot(&transfer);
             if taken {
                 net.probe.delivered(number, to, &[])
             } else {
@@ -92,14 +92,14 @@ impl<H: Host> Net<H> {
             // The acknowledgement can be lost although the snapshot arrived.
             let back = net.link(to, from);
             let ok = taken && !back.cut && !net.rng.chance(back.loss);
-            net.tell(from, PeerEvent::SnapshotSent { to: transfer.message.to, ok });
+            net.notify(from, PeerEvent::SnapshotSent { to: transfer.message.to, ok });
         };
         self.arrive(sent, at, Box::new(act));
     }
 
     /// Writes a snapshot's body durably to the receiver's disk, and notifies the receiver. Returns `false` if the
     /// receiver is not running or the write fails.
-    fn take_snapshot(&self, transfer: &Transfer) -> bool {
+    fn receive_snapshot(&self, transfer: &Transfer) -> bool {
         let Transfer { to, message, body, .. } = transfer;
         let place = {
             let inner = self.lock();
@@ -121,7 +121,7 @@ impl<H: Host> Net<H> {
         }
         let Message { from, term, .. } = *message;
         self.moments.come(Moment::GetsSnapshot, *to);
-        self.tell(*to, PeerEvent::SnapshotReceived { from, term, snapshot: snapshot.clone(), body: path });
+        self.notify(*to, PeerEvent::SnapshotReceived { from, term, snapshot: snapshot.clone(), body: path });
         true
     }
 }

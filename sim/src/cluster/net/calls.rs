@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// How long a member waits for the response to a peer request. It equals the timeout in production.
-const ANSWER_MAX: Micros = 5_000_000;
+const RESPONSE_TIMEOUT: Micros = 5_000_000;
 
 impl<H: Host> Net<H> {
     /// Requests the cluster id and the member list from each of the peer URLs in turn, and returns the first response.
@@ -76,7 +76,7 @@ impl<H: Host> Net<H> {
             return internals::fetch_absence(&dialer, urls, cluster, id).await;
         }
         let (net, to) = (self.clone(), self.listener(urls)?);
-        let answer = self.request(from, to, ANSWER_MAX, move |served| {
+        let answer = self.request(from, to, RESPONSE_TIMEOUT, move |served| {
             let is_ours = served.cluster().0 == cluster;
             let peers = net.lock().endpoints.get(&to).map(|end| Arc::clone(&end.peers));
             Box::pin(std::future::ready(peers.map(|peers| {
@@ -94,7 +94,7 @@ impl<H: Host> Net<H> {
     }
 
     pub(super) async fn hash_kv(&self, from: Address, to: Address, at: Revision) -> Option<(u32, Revision)> {
-        self.request(from, to, ANSWER_MAX, move |served| served.hash_kv(at)).await
+        self.request(from, to, RESPONSE_TIMEOUT, move |served| served.hash_kv(at)).await
     }
 
     /// Runs `ask` on the member at `to`, with network delays in both directions. Returns `None` if no response arrives
@@ -150,7 +150,7 @@ impl<H: Host> Net<H> {
         let answer = tokio::select! {
             biased;
             answer = answered => answer.ok()?,
-            () = self.host.sleep(ANSWER_MAX) => return None,
+            () = self.host.sleep(RESPONSE_TIMEOUT) => return None,
         };
         let back = self.link(to, from);
         self.travel(self.delay(back)).await;

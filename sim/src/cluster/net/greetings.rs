@@ -16,7 +16,7 @@ impl<H: Host> Net<H> {
         let report = move || {
             let peers: Vec<Address> = net.lock().endpoints.keys().copied().collect();
             for peer in peers.into_iter().filter(|peer| net.is_refused(*peer, address)) {
-                net.tell(peer, PeerEvent::Unreachable(id));
+                net.notify(peer, PeerEvent::Unreachable(id));
             }
         };
         // The production transport detects the refusal by itself.

@@ -100,17 +100,17 @@ struct Endpoint {
 
 impl Endpoint {
     /// Puts `event` into the member's inbox, or drops it if the inbox is full.
-    fn tell(&self, event: PeerEvent) {
-        self.observer.iter().for_each(|observer| observer.comes(self.id, &event));
+    fn notify(&self, event: PeerEvent) {
+        self.observer.iter().for_each(|observer| observer.received_event(self.id, &event));
         let _ = self.inbox.try_send(event);
     }
 }
 
-type Peers = Arc<Mutex<Known>>;
+type Peers = Arc<Mutex<KnownPeers>>;
 
 /// One member's view of its peers: where they listen, and which of them were removed.
 #[derive(Default)]
-struct Known {
+struct KnownPeers {
     /// The address and port of each peer, as far as this member knows.
     places: BTreeMap<NodeId, (Address, u16)>,
     /// The members that were removed from the cluster. If one of them connects, it is rejected and learns of its removal.
@@ -183,7 +183,7 @@ struct Inner {
     /// For each address, the time until which its member had a relay target. It is `Micros::MAX` while the member still has one.
     relayed_until: BTreeMap<Address, Micros>,
     /// The bandwidth limit on one member's incoming peer traffic, if there is such a limit.
-    narrow: Option<bandwidth::Narrow>,
+    narrow: Option<bandwidth::BandwidthLimit>,
 }
 
 impl Inner {
@@ -193,7 +193,7 @@ impl Inner {
         ends.into_iter().any(|until| sent <= *until)
     }
 
-    fn as_told(&self, from: Address, to: Address, mut message: Message) -> Message {
+    fn falsify_hash(&self, from: Address, to: Address, mut message: Message) -> Message {
         let Some((apart, beyond)) = self.apart else { return message };
         if let Body::Heartbeat { state: Some(state_hash), .. }
         | Body::HeartbeatReply { state: Some(state_hash), .. } = &mut message.body
@@ -215,7 +215,7 @@ enum Held {
 }
 
 /// How often traffic with a long delay checks whether the network has healed, which makes it arrive sooner.
-const LOOK_EVERY: Micros = 500_000;
+const POLL_INTERVAL: Micros = 500_000;
 
 /// How often a member dials its peers, and so finds out whether one of them rejects it as removed.
 const DIAL_EVERY: Micros = 1_000_000;
@@ -262,7 +262,7 @@ impl<H: Host> Net<H> {
         if healed {
             inner.healed.insert((from, to), now);
         }
-        if is_cut && self.takes_along(&mut inner) {
+        if is_cut && self.drops_in_flight(&mut inner) {
             inner.lost.insert((from, to), now);
         }
         drop(inner);
@@ -273,7 +273,7 @@ impl<H: Host> Net<H> {
     }
 
     /// Decides at random whether a cut or crash now drops the traffic in flight. All those at one instant share the decision.
-    fn takes_along(&self, inner: &mut Inner) -> bool {
+    fn drops_in_flight(&self, inner: &mut Inner) -> bool {
         let now = self.host.now();
         if inner.drawn.0 != now {
             inner.drawn = (now, self.rng.chance(500_000));
@@ -315,7 +315,7 @@ impl<H: Host> Net<H> {
 
     /// Runs `act` when traffic that was sent at `sent` arrives: at the time `at`, or earlier if the network heals first.
     fn arrive(&self, sent: Micros, at: Micros, act: Box<dyn FnOnce() + Send>) {
-        let look = self.host.now() + LOOK_EVERY;
+        let look = self.host.now() + POLL_INTERVAL;
         if at <= look {
             return self.host.at(at, act);
         }
@@ -328,7 +328,7 @@ impl<H: Host> Net<H> {
         let sent = self.host.now();
         let mut at = sent + delay;
         while self.host.now() < at {
-            self.host.sleep_until(at.min(self.host.now() + LOOK_EVERY)).await;
+            self.host.sleep_until(at.min(self.host.now() + POLL_INTERVAL)).await;
             at = self.due(sent, at);
         }
     }
@@ -355,14 +355,14 @@ impl<H: Host> Net<H> {
 
     /// Ends all network faults: resets every link to `usual`, which becomes the default, and releases all withheld traffic.
     pub fn heal(&self, usual: Link) {
-        for (from, to) in self.mend(usual) {
+        for (from, to) in self.reset_links(usual) {
             self.release(from, to);
         }
         self.heal_connections();
     }
 
     /// Resets every link to `usual`, and returns the links (from, to) that still have withheld traffic.
-    fn mend(&self, usual: Link) -> Vec<(Address, Address)> {
+    fn reset_links(&self, usual: Link) -> Vec<(Address, Address)> {
         let now = self.host.now();
         let mut inner = self.lock();
         let inner = &mut *inner;
@@ -431,7 +431,7 @@ impl<H: Host> Net<H> {
             };
             for (by, (peer, _)) in known.into_iter().filter(reached) {
                 if self.turns_away(peer, id) {
-                    self.tell(address, PeerEvent::TurnedAwayBy(by));
+                    self.notify(address, PeerEvent::TurnedAwayBy(by));
                 }
             }
         }
@@ -470,7 +470,7 @@ impl<H: Host> Net<H> {
         let mut inner = self.lock();
         let endpoint = inner.endpoints.remove(&address);
         inner.relayed_until.entry(address).and_modify(|until| *until = self.host.now().min(*until));
-        let vanished = endpoint.is_some() && self.takes_along(&mut inner);
+        let vanished = endpoint.is_some() && self.drops_in_flight(&mut inner);
         if vanished {
             inner.died.insert(address, self.host.now());
         }
@@ -533,7 +533,7 @@ impl<H: Host> Net<H> {
             self.probe.lost(number);
             // The sender notices a cut link, though not always at the first message.
             if link.cut && self.rng.chance(500_000) {
-                self.tell(from, PeerEvent::Unreachable(message.to));
+                self.notify(from, PeerEvent::Unreachable(message.to));
             }
             return;
         }
@@ -563,7 +563,7 @@ impl<H: Host> Net<H> {
             self.probe.lost(number);
             // The sender may have exited, and another member may have taken its address.
             if let Some(sender) = sender.filter(|sender| sender.id == message.from) {
-                sender.tell(PeerEvent::TurnedAwayBy(message.to));
+                sender.notify(PeerEvent::TurnedAwayBy(message.to));
             }
             return;
         }
@@ -576,17 +576,17 @@ impl<H: Host> Net<H> {
             known.places.insert(message.from, (from, port()));
         }
         self.probe.delivered(number, to, bytes);
-        receiver.tell(PeerEvent::Message(inner.as_told(from, to, message)));
+        receiver.notify(PeerEvent::Message(inner.falsify_hash(from, to, message)));
     }
 
     /// Injects `message` directly into the inbox of the member at `to`, bypassing the links.
     pub fn bring(&self, to: Address, message: Message) {
-        self.tell(to, PeerEvent::Message(message));
+        self.notify(to, PeerEvent::Message(message));
     }
 
-    fn tell(&self, to: Address, event: PeerEvent) {
+    fn notify(&self, to: Address, event: PeerEvent) {
         if let Some(endpoint) = self.lock().endpoints.get(&to) {
-            endpoint.tell(event);
+            endpoint.notify(event);
         }
     }
 }

@@ -13,7 +13,7 @@ use kontiki::{
     wire,
 };
 
-use super::{Known, Net, Peers, transport::Links};
+use super::{KnownPeers, Net, Peers, transport::Links};
 use crate::{
     base::{
         lock::lock,
@@ -48,7 +48,7 @@ pub(super) enum Carrier<H: Host> {
 }
 
 impl<H: Host> SimPeers<H> {
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, KnownPeers> {
         lock(&self.peers)
     }
 
@@ -99,7 +99,7 @@ impl<H: Host> PeerNet for SimPeers<H> {
                 let bytes = wire::raft::encode_message(&message);
                 self.net.send(self.me, to, &message, bytes);
             } else if self.known().places.contains_key(&message.to) {
-                self.net.tell(self.me, PeerEvent::Unreachable(message.to));
+                self.net.notify(self.me, PeerEvent::Unreachable(message.to));
             }
         }
     }
@@ -154,7 +154,7 @@ impl<H: Host> PeerNet for SimPeers<H> {
             return links.send_snapshot(to, message, body);
         }
         let Some(address) = self.address(to) else {
-            return self.net.tell(self.me, PeerEvent::SnapshotSent { to, ok: false });
+            return self.net.notify(self.me, PeerEvent::SnapshotSent { to, ok: false });
         };
         let read = || {
             let file = self.disk.open(&body, OpenMode::Read).ok()?;

@@ -32,7 +32,7 @@ const WAIT_MAX: Micros = 3_000_000;
 
 /// The initial and the maximum interval of polling whether a disk has reached the operation at which a failure is
 /// scheduled.
-const LOOK_EVERY: (Micros, Micros) = (100, 10_000);
+const POLL_INTERVAL: (Micros, Micros) = (100, 10_000);
 
 /// The minimum and maximum time for which a member stays down after a failure injected during its recovery.
 const DOWN: (Micros, Micros) = (100, 200_000);
@@ -255,10 +255,10 @@ impl<H: Host> World<H> {
 
     /// Waits until the member's disk reaches the operation at which a failure is scheduled, or until `process` exits.
     pub(super) async fn wait_until_struck(&self, address: Address, process: Process) {
-        let mut pause = LOOK_EVERY.0;
+        let mut pause = POLL_INTERVAL.0;
         while self.process(address) == Some(process) && !self.is_struck(address) {
             self.host.sleep(pause).await;
-            pause = LOOK_EVERY.1.min(2 * pause);
+            pause = POLL_INTERVAL.1.min(2 * pause);
         }
     }
 }

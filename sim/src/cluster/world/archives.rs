@@ -30,7 +30,7 @@ impl<H: Host> World<H> {
     /// members are not checked.
     pub(crate) fn sibling(&self, knobs: ClusterSettings, seed: u64) -> Self {
         let world = self.with_same_checks(knobs, seed, None);
-        world.observer.look_away();
+        world.observer.disable_checks();
         Self { probe: self.probe.clone(), ..world }
     }
 
@@ -59,7 +59,7 @@ impl<H: Host> World<H> {
         let firsts: Vec<u64> = names.iter().filter_map(first).collect();
         let allowed = options.wals_max + (bucket.options.wal_bytes_max / options.segment_bytes) as usize;
         if options.wals_max > 0 && firsts.len() >= allowed {
-            bucket.excuse_log(address, Some(firsts[0]));
+            bucket.allow_log_gap(address, Some(firsts[0]));
         }
     }
 
@@ -73,13 +73,13 @@ impl<H: Host> World<H> {
     ) -> SimBackend {
         let Some(bucket) = bucket else { return backend };
         if slot.excused {
-            bucket.excuse_log(address, None);
+            bucket.allow_log_gap(address, None);
         }
         let (archive, replaced) = (bucket.archive(address), bucket.clone());
         backend.archiving(Archiving {
             archive,
             took: Arc::new(move |tables, batch, index| bucket.took(tables, batch, index)),
-            replaced: Arc::new(move || replaced.excuse_log(address, None)),
+            replaced: Arc::new(move || replaced.allow_log_gap(address, None)),
         })
     }
 }

@@ -63,7 +63,7 @@ impl<H: Host> World<H> {
         let knobs =
             ClusterSettings { members, tick_ms: 100, election_ticks: 10, auth: false, stops: (0, 0), ..calm };
         let world = self.with_same_checks(knobs, self.seed, Some(Extra::Transport));
-        world.observer.look_away();
+        world.observer.disable_checks();
         Self { probe: self.probe.clone(), ..world }
     }
 

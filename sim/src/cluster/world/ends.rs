@@ -13,14 +13,14 @@ use crate::{
 };
 
 /// The interval of polling whether a member's process has exited.
-const LOOKED_EVERY: Micros = 10_000;
+const POLL_INTERVAL: Micros = 10_000;
 
 /// The errors with which a joining member may legitimately fail to start: the member list has changed since it was
 /// configured, or too few members respond. Its operator then retries.
 const NOT_ADMITTED: [&str; 2] = ["error validating peerURLs", "cannot fetch cluster info"];
 
 /// How long a member may keep running after a flush of its backend has failed.
-const STOPS_WITHIN: Micros = 200_000;
+const EXIT_TIMEOUT: Micros = 200_000;
 
 /// The way in which the simulator crashes a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,13 +33,13 @@ pub enum End {
 
 impl<H: Host> World<H> {
     /// Shuts down the member at `address` gracefully, as a signal would, and kills it if it is still running after
-    /// `patience` microseconds.
-    pub async fn stop(&self, address: Address, patience: Micros) {
+    /// `timeout` microseconds.
+    pub async fn stop(&self, address: Address, timeout: Micros) {
         let asks = self.slot(address, |slot| slot.stop.take()).flatten();
         let asked = asks.is_some_and(|asks| asks.send(()).is_ok());
-        let until = self.host.now() + patience;
+        let until = self.host.now() + timeout;
         while asked && self.runs(address) && self.host.now() < until {
-            self.host.sleep(LOOKED_EVERY).await;
+            self.host.sleep(POLL_INTERVAL).await;
         }
         self.crash(address, End::Kill);
     }
@@ -71,9 +71,9 @@ impl<H: Host> World<H> {
         self.note_loss(address, &why);
         // A lagging member may still list a removed member at its replacement's URL. The replacement is then rejected,
         // as in etcd.
-        let mistaken = self.names_a_removed_one(&why, "has already been bootstrapped");
+        let mistaken = self.names_removed_member(&why, "has already been bootstrapped");
         let removed = ["has been removed from the cluster", "was removed from the cluster before"];
-        let removed = removed.iter().any(|what| self.names_a_removed_one(&why, what));
+        let removed = removed.iter().any(|what| self.names_removed_member(&why, what));
         // The member has committed entries that its leader has lost.
         let forks = ["the raft logs of the two members have diverged", "its peers: it has applied index"];
         let has_forked = self.may_fork() && forks.iter().any(|fork| why.contains(fork));
@@ -107,21 +107,21 @@ impl<H: Host> World<H> {
     }
 
     /// Returns whether the exit reason `why` contains "member ID `what`" for a member whose removal was requested.
-    fn names_a_removed_one(&self, why: &str, what: &str) -> bool {
+    fn names_removed_member(&self, why: &str, what: &str) -> bool {
         let names = |id| why.contains(&format!("member {} {what}", NodeId(id)));
         self.record(|history| check::members::asked_to_leave(history).any(names))
     }
 
     /// Fails the run unless the member exits soon after a failed flush of its backend. It must exit because the
     /// contents of its disk are then unknown.
-    pub(super) fn demand_stop(&self, address: Address) {
+    pub(super) fn expect_exit(&self, address: Address) {
         self.probe.count("flush failed");
         let (Some(process), Some(id)) = (self.process(address), self.id(address)) else { return };
         let world = self.clone();
         let outlive = async move {
             // Sleep in steps, within the member's process, so that time during which it is paused does not count.
-            for _ in 0..STOPS_WITHIN / LOOKED_EVERY {
-                world.host.sleep(LOOKED_EVERY).await;
+            for _ in 0..EXIT_TIMEOUT / POLL_INTERVAL {
+                world.host.sleep(POLL_INTERVAL).await;
             }
             let stops = world.slot(address, |slot| slot.stop.is_none()).unwrap_or(true);
             let leaves =

@@ -49,7 +49,7 @@ impl<H: Host> World<H> {
 
     /// Removes the backend size quota for all members that start from now on.
     pub fn lift_quotas(&self) {
-        self.lock().roomy = true;
+        self.lock().no_quota = true;
     }
 
     /// Returns the options with which the member at `address` was last started.
@@ -57,7 +57,7 @@ impl<H: Host> World<H> {
         self.slot(address, |slot| slot.started_with.clone()).flatten()
     }
 
-    pub(super) fn options(&self, address: Address, slot: &Slot<H>, roomy: bool) -> MemberOptions {
+    pub(super) fn options(&self, address: Address, slot: &Slot<H>, no_quota: bool) -> MemberOptions {
         let knobs = &self.knobs;
         let election_ms = knobs.tick_ms * knobs.election_ticks;
         let (cluster, existing) = (slot.cluster.clone(), slot.existing);
@@ -99,7 +99,11 @@ impl<H: Host> World<H> {
             limits: Limits {
                 request_bytes_max: knobs.request_bytes_max,
                 lease_ttl_min: knobs.lease_ttl_min,
-                quota_bytes_max: if knobs.quota_bytes == 0 || roomy { u64::MAX } else { knobs.quota_bytes },
+                quota_bytes_max: if knobs.quota_bytes == 0 || no_quota {
+                    u64::MAX
+                } else {
+                    knobs.quota_bytes
+                },
                 leaderless_max: Duration::from_millis(3 * election_ms),
                 ..Limits::default()
             },

@@ -7,14 +7,14 @@ use super::World;
 use crate::{
     base::{lock::lock, units::Address},
     check::ledger::{Ledger, is_checkpoint},
-    cluster::backend::Wrote,
+    cluster::backend::OnWrites,
     drivers::host::Host,
     history::Micros,
 };
 
 impl<H: Host> World<H> {
     /// Returns the callback that records the backend writes of `member` in the run's ledger of rows.
-    pub(super) fn on_rows(&self, member: Address) -> Wrote {
+    pub(super) fn on_rows(&self, member: Address) -> OnWrites {
         let (ledger, host, net) = (self.ledger.clone(), self.host.clone(), self.net.clone());
         Arc::new(move |indices, writes| {
             // etcd's database format has no lease checkpoints, so stop using it. In a cluster with a real etcd, members

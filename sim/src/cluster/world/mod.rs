@@ -46,7 +46,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 pub use self::ends::End;
 pub(crate) use self::{losses::Loss, planned_loss::PlannedLoss};
-use self::{peer::Peer, secrets::Remembering};
+use self::{peer::Peer, secrets::RecordingHasher};
 
 use super::{
     backend::SimBackend,
@@ -106,7 +106,7 @@ pub struct World<H: Host> {
     leaving: Arc<Semaphore>,
     seed: u64,
     extras: Arc<BTreeSet<Extra>>,
-    hasher: Arc<Remembering>,
+    hasher: Arc<RecordingHasher>,
     ledger: Arc<Mutex<check::ledger::Ledger>>,
     state: Arc<Mutex<State<H>>>,
 }
@@ -119,7 +119,7 @@ struct State<H: Host> {
     /// The revisions at which any member has begun a compaction.
     compacted: BTreeSet<i64>,
     /// Whether members that start from now on have no backend size quota.
-    roomy: bool,
+    no_quota: bool,
     may_fork: bool,
     has_had_flaw: bool,
     /// The object store of the continuous backup, if the run has one.
@@ -198,7 +198,7 @@ impl<H: Host> World<H> {
             history: History::default(),
             failures: Vec::new(),
             compacted: BTreeSet::new(),
-            roomy: false,
+            no_quota: false,
             may_fork: false,
             has_had_flaw: false,
             bucket: None,
@@ -208,7 +208,7 @@ impl<H: Host> World<H> {
         let (seen, clock) = (state.clone(), host.clone());
         let on_message = move |message: &Message| {
             if let Some(fact) = MessageFact::of(history::Micros(clock.now()), message) {
-                notes::look_at_campaign(&seen, &fact);
+                notes::check_campaign(&seen, &fact);
                 order::push_message(&mut lock(&seen).history, fact);
             }
         };
@@ -453,7 +453,7 @@ impl<H: Host> World<H> {
         let bits = self.seed ^ self.rng.bits();
         let ClusterSettings { stops: (chance, span_max), read, .. } = *self.knobs;
         let stops = Stops::new(Rng::of(bits, "stops"), chance, span_max).until(self.stops_ended.clone());
-        let roomy = self.lock().roomy;
+        let no_quota = self.lock().no_quota;
         let bucket = self.bucket();
         let started = self.slot(address, |slot| {
             if slot.process.is_some() {
@@ -469,7 +469,7 @@ impl<H: Host> World<H> {
                 read,
                 slot.pace.clone(),
             )
-            .noting(self.on_rows(address))
+            .with_write_log(self.on_rows(address))
             .with_files_on(self.has(Extra::TableFiles).then(|| slot.disk.clone()))
             .limited(self.has(Extra::SmallLimits).then_some(self.seed))
             .checked(self.integrity(), slot.health.flawed.clone());
@@ -486,7 +486,7 @@ impl<H: Host> World<H> {
                 stops,
                 ports: slot.ports.clone(),
             };
-            let options = self.options(address, slot, roomy);
+            let options = self.options(address, slot, no_quota);
             slot.started_with = Some(options.clone());
             Some((runtime, options))
         });
@@ -511,7 +511,7 @@ impl<H: Host> World<H> {
         let id = handle.header().member;
         self.note_repair(address);
         self.note_boot_after_damage(address, id);
-        self.note_founders(address, &handle);
+        self.note_initial_config(address, &handle);
         self.observe(address, &handle);
         self.net.serve(address, Arc::new(Peer(handle.clone())));
         let (serving, (stop, asked)) = (self.open_endpoint(address, &handle), oneshot::channel());

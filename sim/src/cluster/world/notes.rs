@@ -7,7 +7,7 @@ use kontiki::{server::api::MemberApi as _, state, types::NodeId, wire::etcdserve
 
 use super::{
     SimHandle, Slot, State, World, order,
-    recovery::{holds_no_promise, recover},
+    recovery::{is_provisional, recover},
 };
 use crate::{
     base::{lock::lock, units::Address},
@@ -20,7 +20,7 @@ use crate::{
 
 impl<H: Host> World<H> {
     /// At the first start of an initial member, records the Raft configuration that it took from `--initial-cluster`.
-    pub(super) fn note_founders(&self, address: Address, handle: &SimHandle<H>) {
+    pub(super) fn note_initial_config(&self, address: Address, handle: &SimHandle<H>) {
         let founds = self.slot(address, |slot| slot.incarnation == 0 && !slot.existing).unwrap_or(false);
         if founds {
             let mut voters: Vec<u64> = handle.members().iter().map(|member| member.id.0).collect();
@@ -40,7 +40,7 @@ impl<H: Host> World<H> {
                 Change::Brought(brought) => brought,
                 Change::Compacted => return world.moments.come(Moment::Compacts, address),
                 Change::Flushed => return world.moments.come(Moment::Flushes, address),
-                Change::NotFlushed => return world.demand_stop(address),
+                Change::NotFlushed => return world.expect_exit(address),
                 Change::Replaced => {
                     world.probe.count("backend replaced by a snapshot");
                     world.note_install(address, incarnation);
@@ -158,7 +158,7 @@ impl<H: Host> World<H> {
         // Scheduled disk faults are meant for the member's own start, not for this copy.
         disk.heal();
         disk.disown();
-        let had_log = is_sound && self.id(address).is_some() && !holds_no_promise(&disk);
+        let had_log = is_sound && self.id(address).is_some() && !is_provisional(&disk);
         match recover(disk, &tables, self.knobs.segment_bytes) {
             Ok(Some(mut boot)) => {
                 (boot.at, boot.incarnation, boot.forgets) = (self.time(), incarnation, forgets);
@@ -176,7 +176,7 @@ impl<H: Host> World<H> {
 
 /// If `message` is a vote request, checks that its sender has applied all membership changes that it knows are
 /// committed. Otherwise it would count votes by an outdated configuration.
-pub(super) fn look_at_campaign<H: Host>(state: &Mutex<State<H>>, message: &MessageFact) {
+pub(super) fn check_campaign<H: Host>(state: &Mutex<State<H>>, message: &MessageFact) {
     if !matches!(message.fact, Fact::Vote { .. }) {
         return;
     }

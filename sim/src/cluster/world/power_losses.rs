@@ -58,7 +58,7 @@ impl Occasion {
 
 /// Returns the index of the first entry in `left`, the log that survived a power loss, that differs from the entry
 /// written to the intact `disk` with the same index and term.
-fn altered(left: &[Entry], disk: &MemDisk, tables: &MemBackend) -> Option<u64> {
+fn first_altered_entry(left: &[Entry], disk: &MemDisk, tables: &MemBackend) -> Option<u64> {
     disk.disown();
     let written = read_as_a_start(disk, &Paths::new(DATA.as_ref(), None), tables).ok()?.entries;
     let differs = |entry: &&Entry| {
@@ -110,7 +110,9 @@ impl<H: Host> World<H> {
                          commit index {commit} and entries up to {}",
                         last.index
                     )
-                } else if let Some(index) = whole.and_then(|whole| altered(&found.entries, &whole, &tables)) {
+                } else if let Some(index) =
+                    whole.and_then(|whole| first_altered_entry(&found.entries, &whole, &tables))
+                {
                     format!("it would find an entry {index} that it has never written")
                 } else {
                     return;

@@ -38,7 +38,7 @@ pub(crate) fn allow_second_force(disk: &MemDisk) {
 
 /// Returns whether the disk is exempt from durability guarantees, because its member is an initial member that awaits
 /// admission or is repairing itself.
-pub(super) fn holds_no_promise(disk: &MemDisk) -> bool {
+pub(super) fn is_provisional(disk: &MemDisk) -> bool {
     has_bootstrap_marker(disk) || is_under_repair(disk)
 }
 
@@ -52,7 +52,7 @@ pub(super) fn has_bootstrap_marker(disk: &MemDisk) -> bool {
 /// bootstrap or a self-repair is in progress.
 pub(super) fn recover(disk: MemDisk, tables: &MemBackend, segment_bytes: u64) -> Result<Option<Boot>, Fault> {
     let paths = Paths::new(DATA.as_ref(), None);
-    if holds_no_promise(&disk) || !wal::exists(&disk, &paths.wal)? {
+    if is_provisional(&disk) || !wal::exists(&disk, &paths.wal)? {
         return Ok(None);
     }
     let applied = applied_index(tables);

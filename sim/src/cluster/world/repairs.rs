@@ -200,7 +200,7 @@ impl<H: Host> World<H> {
 
     /// Describes a problem in the member's backend that consistency checks and self-repair should have prevented or
     /// fixed: a wrong row or a missing state hash. Returns `None` if there is none.
-    pub(crate) fn unchecked(&self, address: Address, has_peers: bool) -> Option<String> {
+    pub(crate) fn unrepaired_damage(&self, address: Address, has_peers: bool) -> Option<String> {
         let (tables, flaw) =
             self.slot(address, |slot| (slot.tables.crash(usize::MAX), slot.health.flawed.get()))?;
         let has_hash =

@@ -29,7 +29,7 @@ impl TokenSigner for PlainSigner {
 /// password of each hash for the oracles, and its hashes are as long as bcrypt's. Hashes that clients send are real,
 /// and are verified with bcrypt.
 #[derive(Debug, Default)]
-pub(super) struct Remembering(pub Mutex<BTreeMap<String, String>>);
+pub(super) struct RecordingHasher(pub Mutex<BTreeMap<String, String>>);
 
 const PREFIX: &str = "$simulation$";
 
@@ -42,7 +42,7 @@ fn salt_of(hash: &[u8]) -> Option<u64> {
     u64::from_str_radix(str::from_utf8(hash).ok()?.strip_prefix(PREFIX)?.get(..16)?, 16).ok()
 }
 
-impl PasswordHasher for Remembering {
+impl PasswordHasher for RecordingHasher {
     fn hash(&self, password: &str, salt: [u8; 16]) -> String {
         let hash = quick_hash(password, u128::from_be_bytes(salt) as u64);
         lock(&self.0).insert(hash.clone(), password.to_owned());

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn nested_fields_arms_and_first_values_count() {
+    fn nested_fields_oneof_arms_and_default_enum_values_count_as_sent() {
         let target_union = Some(TargetUnion::Version(0));
         let compare = vec![pb::Compare { result: 2, target_union, ..Default::default() }];
         let expected = [
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_values_has_only_those_in_it() {
+    fn repeated_enum_field_counts_only_the_values_that_it_contains() {
         let create = pb::WatchCreateRequest { filters: vec![1, 9], ..Default::default() };
         let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let values: Vec<_> = names("Watch", &request).into_iter().filter(|name| name.contains('=')).collect();

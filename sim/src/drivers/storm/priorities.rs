@@ -17,7 +17,7 @@ pub(super) struct Priorities<T> {
     changes: u32,
     /// The demoted tasks by number, each with the step at which it was demoted. The most recently demoted has the
     /// lowest priority.
-    fallen: BTreeMap<u64, u64>,
+    demoted: BTreeMap<u64, u64>,
     steps: u64,
     last: Option<u64>,
     ready: Vec<(u64, T)>,
@@ -25,38 +25,38 @@ pub(super) struct Priorities<T> {
 
 /// Once this many tasks have been demoted, all priorities are redrawn, because a run is far longer than the programs
 /// that PCT was designed for.
-const FALLS_MAX: usize = 16;
+const DEMOTIONS_MAX: usize = 16;
 
 impl<T> Priorities<T> {
     pub fn new(rng: Rng) -> Self {
         let (salt, changes) = (rng.bits(), rng.log_between(1_000, 100_000) as u32);
-        Self { rng, salt, changes, fallen: BTreeMap::new(), steps: 0, last: None, ready: Vec::new() }
+        Self { rng, salt, changes, demoted: BTreeMap::new(), steps: 0, last: None, ready: Vec::new() }
     }
 
     /// Adds a ready task. If it is the task that has just run, it woke itself in order to yield, and is demoted below
     /// all others.
     pub fn add(&mut self, number: u64, task: T) {
         if self.last == Some(number) {
-            self.fallen.insert(number, self.steps);
+            self.demoted.insert(number, self.steps);
         }
         self.ready.push((number, task));
     }
 
     /// Removes and returns the ready task with the highest priority.
     pub fn next(&mut self) -> Option<T> {
-        let rank = |number: u64| (self.fallen.get(&number), mix(self.salt ^ number));
+        let rank = |number: u64| (self.demoted.get(&number), mix(self.salt ^ number));
         let first = (0..self.ready.len()).min_by_key(|at| rank(self.ready[*at].0));
         let Some((number, task)) = first.map(|at| self.ready.swap_remove(at)) else {
             self.last = None;
-            if self.fallen.len() >= FALLS_MAX {
-                self.fallen.clear();
+            if self.demoted.len() >= DEMOTIONS_MAX {
+                self.demoted.clear();
                 self.salt = self.rng.bits();
             }
             return None;
         };
         (self.steps, self.last) = (self.steps + 1, Some(number));
         if self.rng.chance(self.changes) {
-            self.fallen.insert(number, self.steps);
+            self.demoted.insert(number, self.steps);
         }
         Some(task)
     }

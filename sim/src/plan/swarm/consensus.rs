@@ -11,7 +11,7 @@ use crate::{
     plan::{
         ClusterSettings, Extra, Fault, Plan, Scenario, Timed, Who,
         link::Link,
-        workload::{Feature, crowd},
+        workload::{Feature, contending_clients},
     },
 };
 
@@ -47,7 +47,7 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults: bo
         faults.extend(upkeep::work(rng, &knobs, calm_from).into_iter().filter(|_| rng.chance(300_000)));
         faults.sort_by_key(|fault| fault.at);
     }
-    let clients = crowd(rng, &knobs, calm_from, Feature::Keys, STEPS_MAX);
+    let clients = contending_clients(rng, &knobs, calm_from, Feature::Keys, STEPS_MAX);
     let plan = Plan { seed, knobs, faults, clients, calm_from };
     let mut options = dense::draw(rng, if has_faults { &OPTIONS } else { &[] });
     options.extend(dense::ending(rng, has_faults && !plan.changes_members() && rng.chance(400_000)));

@@ -14,7 +14,7 @@ use crate::{
     plan::{
         ClusterSettings, Extra, Fault, Plan, Scenario, Timed, Who,
         link::Link,
-        workload::{Feature, crowd, observer},
+        workload::{Feature, contending_clients, observer},
     },
 };
 
@@ -75,7 +75,7 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, scripted: bool
         Feature::Keys | Feature::History | Feature::Watches | Feature::Auth => rng.between(100 * MS, SECOND),
     };
     let begin = knobs.first_leader_by();
-    let mut clients = crowd(rng, &knobs, begin + busy, feature, STEPS_MAX);
+    let mut clients = contending_clients(rng, &knobs, begin + busy, feature, STEPS_MAX);
     if !auth
         && matches!(feature, Feature::History | Feature::Watches | Feature::Shared)
         && rng.chance(600_000)

@@ -20,7 +20,7 @@ use crate::{
 const FAULTS_MAX: usize = 120;
 
 /// The maximum number of request bursts in a run. Bursts cost more CPU time than any fault.
-const RUSHES_MAX: usize = 24;
+const BURSTS_MAX: usize = 24;
 
 /// Kinds of faults are numbered from 0 to below this value, and drawn uniformly. A kind that should be more frequent
 /// has several numbers.
@@ -41,22 +41,22 @@ const ERRNOS: [i32; 8] = [5, 5, 28, 28, 13, 24, 30, 122];
 const SHORT: Micros = 8 * SECOND;
 
 /// The parameters from which one run's faults are drawn: which kinds occur, how far apart, and how often they coincide.
-struct Mood {
+struct FaultMix {
     kinds: Vec<u64>,
     /// The typical time between two faults.
     pause: Micros,
     /// The chance in a million that the next fault begins within one election timeout of the previous fault.
     together: u32,
     /// The chance in a million that a burst of client requests accompanies a fault.
-    rush: u32,
+    burst: u32,
     /// The chance in a million that a fault is followed by more faults on the same member.
-    cluster: u32,
+    follow_ups: u32,
     election: Micros,
     /// The length of the fault phase if it is at most `SHORT`, and otherwise `None`.
     short: Option<Micros>,
 }
 
-impl Mood {
+impl FaultMix {
     fn of(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Self {
         let election = knobs.election();
         let narrow = rng.chance(400_000);
@@ -78,8 +78,8 @@ impl Mood {
             kinds,
             pause: rng.log_between(pause.0, pause.1),
             together: *rng.pick(&[0, 0, 200_000, 500_000]),
-            rush: *rng.pick(&[0, 150_000, 500_000, 900_000]),
-            cluster: *rng.pick(&[0, 0, 150_000, 400_000]),
+            burst: *rng.pick(&[0, 150_000, 500_000, 900_000]),
+            follow_ups: *rng.pick(&[0, 0, 150_000, 400_000]),
             election,
             short,
         }
@@ -111,7 +111,7 @@ impl Mood {
 
 /// Draws the faults for a run whose fault phase ends at `calm_from`, each with its start time.
 pub fn faults(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Vec<Timed<Fault>> {
-    draw(rng, knobs, calm_from, Mood::of(rng, knobs, calm_from), RUSHES_MAX)
+    draw(rng, knobs, calm_from, FaultMix::of(rng, knobs, calm_from), BURSTS_MAX)
 }
 
 /// Draws faults of one to four kinds that repeat every one or two election timeouts until `calm_from`, with at most two
@@ -120,48 +120,48 @@ pub(super) fn concentrated(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros
     let growth = GROWTH.into_iter().filter(|_| knobs.members < 3);
     let kinds = (0..rng.between(1, 4)).map(|_| rng.below(KINDS)).chain(growth).collect();
     let pause = rng.log_between(knobs.election() / 2, 2 * knobs.election());
-    draw(rng, knobs, calm_from, Mood { kinds, pause, rush: 0, ..Mood::of(rng, knobs, calm_from) }, 2)
+    draw(rng, knobs, calm_from, FaultMix { kinds, pause, burst: 0, ..FaultMix::of(rng, knobs, calm_from) }, 2)
 }
 
 fn draw(
     rng: &Rng,
     knobs: &ClusterSettings,
     calm_from: Micros,
-    mood: Mood,
-    rushes_max: usize,
+    mix: FaultMix,
+    bursts_max: usize,
 ) -> Vec<Timed<Fault>> {
     let mut faults = Vec::new();
-    if mood.kinds.is_empty() {
+    if mix.kinds.is_empty() {
         return faults;
     }
     // Usually the cluster gets some time to start before the first fault.
     let mut at = if rng.chance(700_000) { (2 * SECOND).min(calm_from / 4) } else { 0 };
-    let mut rushes = 0;
+    let mut bursts = 0;
     while faults.len() < FAULTS_MAX {
-        at += if rng.chance(mood.together) {
-            rng.below(mood.election.min(calm_from / 4))
+        at += if rng.chance(mix.together) {
+            rng.below(mix.election.min(calm_from / 4))
         } else {
-            rng.between(mood.pause / 4, mood.pause * 2)
+            rng.between(mix.pause / 4, mix.pause * 2)
         };
         if at >= calm_from {
             break;
         }
-        let mut drawn = fault(rng, knobs, &mood, *rng.pick(&mood.kinds));
-        if let Some(first) = drawn.last().filter(|_| rng.chance(mood.cluster)) {
-            drawn.extend(cluster(rng, knobs, &mood, first));
+        let mut drawn = fault(rng, knobs, &mix, *rng.pick(&mix.kinds));
+        if let Some(first) = drawn.last().filter(|_| rng.chance(mix.follow_ups)) {
+            drawn.extend(follow_ups(rng, knobs, &mix, first));
         }
         for Timed { at: after, what } in drawn.into_iter().filter(|fault| at + fault.at < calm_from) {
             // A request burst needs no second burst to accompany it.
             let presses = matches!(what, Fault::Rush { .. });
-            let pressed = !presses && rng.chance(mood.rush);
-            if rushes == rushes_max && presses {
+            let pressed = !presses && rng.chance(mix.burst);
+            if bursts == bursts_max && presses {
                 continue;
             }
-            if rushes < rushes_max && pressed {
+            if bursts < bursts_max && pressed {
                 // The burst starts just before the fault, so that both resolve their target to the same member.
-                faults.push(Timed { at: at + after, what: rush(rng, &mood, target(&what)) });
+                faults.push(Timed { at: at + after, what: burst(rng, &mix, target(&what)) });
             }
-            rushes = rushes_max.min(rushes + usize::from(presses || pressed));
+            bursts = bursts_max.min(bursts + usize::from(presses || pressed));
             faults.push(Timed { at: at + after + 1, what });
         }
     }
@@ -188,21 +188,21 @@ pub(super) fn spread(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, faul
 
 /// Draws a fault for `who` that follows another fault or a trigger. It is mostly of one of the numbered kinds in
 /// `usual`, and occasionally of any kind.
-fn following(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, who: Who, usual: &[u64]) -> Fault {
-    let any = rng.chance(250_000).then(|| at_once(rng, knobs, mood, rng.below(KINDS)).pop()).flatten();
+fn following(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, who: Who, usual: &[u64]) -> Fault {
+    let any = rng.chance(250_000).then(|| simultaneous(rng, knobs, mix, rng.below(KINDS)).pop()).flatten();
     match any.filter(|fault| !matches!(fault, Fault::Trap { .. } | Fault::Rush { .. })) {
         Some(fault) => fault.aimed_at(who).unwrap_or(fault),
-        None => plain(rng, knobs, mood, who, *rng.pick(usual)),
+        None => simple(rng, knobs, mix, who, *rng.pick(usual)),
     }
 }
 
 /// Draws one to three faults that follow `first` on the same member. Each begins during the previous fault or shortly
 /// after its end.
-fn cluster(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, first: &Timed<Fault>) -> Vec<Timed<Fault>> {
+fn follow_ups(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, first: &Timed<Fault>) -> Vec<Timed<Fault>> {
     let (mut at, mut span) = (first.at, first.what.span());
     let next = |_| {
-        at += if rng.chance(300_000) { rng.below(span) } else { span } + rng.log_between(2, mood.election);
-        let what = following(rng, knobs, mood, Who::Struck, &FOLLOWING);
+        at += if rng.chance(300_000) { rng.below(span) } else { span } + rng.log_between(2, mix.election);
+        let what = following(rng, knobs, mix, Who::Struck, &FOLLOWING);
         span = what.span();
         Timed { at, what }
     };
@@ -215,20 +215,20 @@ fn target(fault: &Fault) -> Who {
     fault.who().unwrap_or(Who::Leader)
 }
 
-fn rush(rng: &Rng, mood: &Mood, who: Who) -> Fault {
-    let span = rng.log_between(mood.election, mood.election * 4);
-    press(rng, who, span)
+fn burst(rng: &Rng, mix: &FaultMix, who: Who) -> Fault {
+    let span = rng.log_between(mix.election, mix.election * 4);
+    burst_for(rng, who, span)
 }
 
-fn press(rng: &Rng, who: Who, span: Micros) -> Fault {
+fn burst_for(rng: &Rng, who: Who, span: Micros) -> Fault {
     let (looks, leases) = (rng.chance(500_000), rng.chance(200_000));
     Fault::Rush { who, pause: rng.log_between(span / 60, span / 8), span, looks, leases }
 }
 
 /// Draws a request burst that lasts as long as `fault`, and at least one election timeout.
-fn rush_along(rng: &Rng, mood: &Mood, fault: &Fault) -> Fault {
-    let span = fault.span().max(mood.election);
-    press(rng, target(fault), span)
+fn burst_during(rng: &Rng, mix: &FaultMix, fault: &Fault) -> Fault {
+    let span = fault.span().max(mix.election);
+    burst_for(rng, target(fault), span)
 }
 
 /// Draws the target of a fault. The leader is the most likely one.
@@ -242,48 +242,48 @@ pub(super) fn who(rng: &Rng, knobs: &ClusterSettings) -> Who {
 }
 
 /// Draws the faults of the kind with the number `kind`. Their times are relative to the start of the first one.
-fn fault(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, kind: u64) -> Vec<Timed<Fault>> {
+fn fault(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, kind: u64) -> Vec<Timed<Fault>> {
     match kind {
-        35 => asleep(rng, mood),
-        _ => at_once(rng, knobs, mood, kind).into_iter().map(|what| Timed { at: 0, what }).collect(),
+        35 => leader_outage(rng, mix),
+        _ => simultaneous(rng, knobs, mix, kind).into_iter().map(|what| Timed { at: 0, what }).collect(),
     }
 }
 
 /// Draws the faults of the kind with the number `kind`: a single fault, or several that begin at the same time.
-fn at_once(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, kind: u64) -> Vec<Fault> {
+fn simultaneous(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, kind: u64) -> Vec<Fault> {
     match kind {
-        14 | 30 | 34 => hand_over(rng, knobs, mood),
-        0..17 => vec![plain(rng, knobs, mood, who(rng, knobs), kind)],
-        17 | 18 => vec![trap(rng, knobs, mood)],
-        19 | 20 => seesaw(rng, mood),
+        14 | 30 | 34 => leader_transfer(rng, knobs, mix),
+        0..17 => vec![simple(rng, knobs, mix, who(rng, knobs), kind)],
+        17 | 18 => vec![trap(rng, knobs, mix)],
+        19 | 20 => seesaw(rng, mix),
         21 => {
             let (low, high) = (rng.log_between(MS, SECOND), rng.log_between(10 * MS, 12 * SECOND));
-            let span = mood.span(rng).max(2 * high);
+            let span = mix.span(rng).max(2 * high);
             let slow = |n| Fault::SlowDisk { who: Who::At(n), sync: (low.min(high), high), span };
             (1..=knobs.members).filter(|_| rng.chance(750_000)).map(slow).collect()
         }
-        22 => vec![damage(rng, knobs, mood)],
+        22 => vec![damage(rng, knobs, mix)],
         23 => vec![Fault::Update { who: who(rng, knobs) }; rng.between(1, 3) as usize],
-        24 => vec![rush(rng, mood, who(rng, knobs))],
+        24 => vec![burst(rng, mix, who(rng, knobs))],
         31 | 32 => {
             let fault = if kind == 31 {
-                plain(rng, knobs, mood, who(rng, knobs), 31)
+                simple(rng, knobs, mix, who(rng, knobs), 31)
             } else {
                 // Around one election timeout, so that a held message may or may not be obsolete when it arrives.
                 let who = if rng.chance(500_000) { Who::Follower } else { who(rng, knobs) };
-                hold(rng, who, rng.between(mood.election / 3, mood.election * 3 / 2))
+                hold(rng, who, rng.between(mix.election / 3, mix.election * 3 / 2))
             };
-            vec![rush_along(rng, mood, &fault), fault]
+            vec![burst_during(rng, mix, &fault), fault]
         }
-        33 => behind(rng, knobs, mood),
-        36 => vec![Fault::LoseTables { who: who(rng, knobs), down: mood.down(rng, 2 * SECOND) }],
+        33 => lagging_follower(rng, knobs, mix),
+        36 => vec![Fault::LoseTables { who: who(rng, knobs), down: mix.down(rng, 2 * SECOND) }],
         37 => {
             let (rounds, up) = (
                 rng.log_between(2, 15) as u8,
-                mood.fit(rng, rng.log_between(mood.election / 8, 3 * mood.election)),
+                mix.fit(rng, rng.log_between(mix.election / 8, 3 * mix.election)),
             );
             let fault = Fault::CrashLoop { who: who(rng, knobs), rounds, up };
-            vec![rush_along(rng, mood, &fault), fault]
+            vec![burst_during(rng, mix, &fault), fault]
         }
         // These bits of the offset make the nemesis corrupt a backend row.
         38 => vec![Fault::Rot {
@@ -291,15 +291,15 @@ fn at_once(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, kind: u64) -> Vec<Fa
             file: 0,
             offset: (4 << 16) + rng.below(1 << 16),
             mask: 1,
-            down: mood.down(rng, 2 * SECOND),
+            down: mix.down(rng, 2 * SECOND),
         }],
-        _ => change(rng, knobs, mood, kind),
+        _ => change(rng, knobs, mix, kind),
     }
 }
 
 /// Draws a fault that corrupts data on a member's disk: bit rot or a misdirected write.
-fn damage(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Fault {
-    let (who, down) = (who(rng, knobs), mood.down(rng, 2 * SECOND));
+fn damage(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix) -> Fault {
+    let (who, down) = (who(rng, knobs), mix.down(rng, 2 * SECOND));
     let (one, other) = (rng.below(1 << 20), rng.below(1 << 20));
     if rng.chance(300_000) {
         return Fault::Misdirect { who, from: one, to: other, down };
@@ -314,18 +314,18 @@ fn damage(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Fault {
 }
 
 /// The directions that a network fault can affect, as `(inbound, outbound)` pairs.
-const WAYS: [(bool, bool); 3] = [(true, true), (true, false), (false, true)];
+const DIRECTIONS: [(bool, bool); 3] = [(true, true), (true, false), (false, true)];
 
 /// Draws a single, simple fault of the kind with the number `kind`, such as a crash, a partition or a slow disk. If
 /// that kind has a target, it is `who`.
-fn plain(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, who: Who, kind: u64) -> Fault {
-    let span = mood.span(rng);
-    let down = mood.down(rng, 6 * SECOND);
+fn simple(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, who: Who, kind: u64) -> Fault {
+    let span = mix.span(rng);
+    let down = mix.down(rng, 6 * SECOND);
     // Members that join get the next addresses.
     let last = knobs.members + if rng.chance(150_000) { 2 } else { 0 };
     let any = || rng.between(1, u64::from(last)) as Address;
     let operation = || rng.log_between(1, *rng.pick(&[60, 60, 1_000]));
-    let ways = || *rng.pick(&WAYS);
+    let ways = || *rng.pick(&DIRECTIONS);
     match kind {
         0 => Fault::Crash { who, power: false, down },
         1 | 2 => Fault::Crash { who, power: true, down },
@@ -334,11 +334,7 @@ fn plain(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, who: Who, kind: u64) -
         // Some pauses outlast a lease.
         6 => Fault::Pause {
             who,
-            span: if rng.chance(400_000) {
-                mood.fit(rng, rng.log_between(SECOND, 15 * SECOND))
-            } else {
-                span
-            },
+            span: if rng.chance(400_000) { mix.fit(rng, rng.log_between(SECOND, 15 * SECOND)) } else { span },
         },
         7 => {
             let (inbound, outbound) = ways();
@@ -346,7 +342,7 @@ fn plain(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, who: Who, kind: u64) -
         }
         8 => Fault::Split { side: (1..=last).filter(|_| rng.chance(500_000)).collect(), span },
         9 => Fault::CutLink { from: any(), to: any(), span },
-        10 => Fault::Weather { link: weather(rng, knobs), span: span * 2 },
+        10 => Fault::Weather { link: bad_link(rng, knobs), span: span * 2 },
         11 => Fault::Stall { who, span },
         12 => Fault::DiskError {
             who,
@@ -367,45 +363,45 @@ fn plain(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, who: Who, kind: u64) -
         16 => hold(rng, who, span),
         _ => {
             let (inbound, outbound) = ways();
-            Fault::Lag { who, inbound, outbound, link: slow(rng, knobs, mood), span }
+            Fault::Lag { who, inbound, outbound, link: slow(rng, knobs, mix), span }
         }
     }
 }
 
 /// Draws a fault that holds back the inbound or outbound messages of `who` for `span`.
 fn hold(rng: &Rng, who: Who, span: Micros) -> Fault {
-    let (inbound, outbound) = *rng.pick(&WAYS);
+    let (inbound, outbound) = *rng.pick(&DIRECTIONS);
     let spread = if rng.chance(400_000) { 0 } else { rng.log_between(MS, span.max(MS)) };
     Fault::Hold { who, inbound, outbound, span, bulk: rng.chance(500_000), spread }
 }
 
 /// Draws an unreliable link whose latency varies by up to 1.5 election timeouts, so that messages are heavily
 /// reordered.
-fn slow(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Link {
-    let delay = (50, rng.log_between(mood.election / 16, mood.election * 3 / 2));
-    Link { delay, ..weather(rng, knobs) }
+fn slow(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix) -> Link {
+    let delay = (50, rng.log_between(mix.election / 16, mix.election * 3 / 2));
+    Link { delay, ..bad_link(rng, knobs) }
 }
 
 /// Draws a fault that repeatedly partitions the current leader from the majority, usually together with a request
 /// burst.
-fn seesaw(rng: &Rng, mood: &Mood) -> Vec<Fault> {
+fn seesaw(rng: &Rng, mix: &FaultMix) -> Vec<Fault> {
     let fault = Fault::Seesaw {
         rounds: rng.between(2, 5) as u8,
-        span: rng.log_between(mood.election, mood.election * 4),
+        span: rng.log_between(mix.election, mix.election * 4),
         back: rng.chance(500_000),
     };
     match rng.chance(600_000) {
-        true => vec![rush_along(rng, mood, &fault), fault],
+        true => vec![burst_during(rng, mix, &fault), fault],
         false => vec![fault],
     }
 }
 
 /// Draws faults that make a member, usually a follower, fall behind during a request burst. It then gets the missed
 /// entries or snapshots all at once.
-fn behind(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Vec<Fault> {
-    let span = mood.fit(rng, rng.log_between(mood.election, 8 * mood.election));
+fn lagging_follower(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix) -> Vec<Fault> {
+    let span = mix.fit(rng, rng.log_between(mix.election, 8 * mix.election));
     let who = if rng.chance(700_000) { Who::Follower } else { who(rng, knobs) };
-    let mut faults = vec![press(rng, Who::Leader, span)];
+    let mut faults = vec![burst_for(rng, Who::Leader, span)];
     faults.push(if rng.chance(500_000) {
         Fault::Hold {
             who,
@@ -413,7 +409,7 @@ fn behind(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Vec<Fault> {
             outbound: false,
             span,
             bulk: true,
-            spread: rng.log_between(MS, mood.election),
+            spread: rng.log_between(MS, mix.election),
         }
     } else {
         Fault::Isolate { who, inbound: true, outbound: rng.chance(500_000), span }
@@ -427,9 +423,9 @@ fn behind(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Vec<Fault> {
 
 /// Draws a request burst that renews a lease, and a pause, isolation or disk stall of the leader that may outlast the
 /// lease's TTL. Meanwhile the lease is renewed at other members.
-fn asleep(rng: &Rng, mood: &Mood) -> Vec<Timed<Fault>> {
+fn leader_outage(rng: &Rng, mix: &FaultMix) -> Vec<Timed<Fault>> {
     let (who, after, span) =
-        (Who::Leader, mood.fit(rng, rng.log_between(300 * MS, 3 * SECOND)), rng.between(SECOND, 9 * SECOND));
+        (Who::Leader, mix.fit(rng, rng.log_between(300 * MS, 3 * SECOND)), rng.between(SECOND, 9 * SECOND));
     let what = match rng.below(5) {
         0..3 => Fault::Pause { who, span },
         3 => Fault::Isolate { who, inbound: true, outbound: true, span },
@@ -437,13 +433,13 @@ fn asleep(rng: &Rng, mood: &Mood) -> Vec<Timed<Fault>> {
     };
     let whole = after + span + SECOND;
     let pause = rng.log_between(whole / 60, whole / 20);
-    let rush = Fault::Rush { who, pause, span: whole, looks: rng.chance(500_000), leases: true };
-    vec![Timed { at: 0, what: rush }, Timed { at: after, what }]
+    let burst = Fault::Rush { who, pause, span: whole, looks: rng.chance(500_000), leases: true };
+    vec![Timed { at: 0, what: burst }, Timed { at: after, what }]
 }
 
 /// Draws a leadership transfer, often with other faults during it. In a quarter of the cases it draws a jump of a wall
 /// clock instead.
-fn hand_over(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Vec<Fault> {
+fn leader_transfer(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix) -> Vec<Fault> {
     let who = who(rng, knobs);
     if rng.chance(250_000) {
         // From a small NTP step to a whole month.
@@ -453,23 +449,23 @@ fn hand_over(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Vec<Fault> {
     let mut faults = Vec::new();
     if rng.chance(650_000) {
         let on = *rng.pick(&[Moment::HandsOver, Moment::Campaigns, Moment::Campaigns, Moment::Leads]);
-        faults.push(struck(rng, knobs, mood, on, 0));
+        faults.push(trap_on(rng, knobs, mix, on, 0));
     }
     if rng.chance(400_000) {
         // Reorder the messages between the leader and the transferee, while clients keep sending requests.
-        faults.push(rush(rng, mood, Who::Leader));
-        let (inbound, outbound) = *rng.pick(&WAYS);
-        let link = slow(rng, knobs, mood);
-        faults.push(Fault::Lag { who: Who::Leader, inbound, outbound, link, span: mood.span(rng) });
+        faults.push(burst(rng, mix, Who::Leader));
+        let (inbound, outbound) = *rng.pick(&DIRECTIONS);
+        let link = slow(rng, knobs, mix);
+        faults.push(Fault::Lag { who: Who::Leader, inbound, outbound, link, span: mix.span(rng) });
     }
-    faults.push(plain(rng, knobs, mood, who, 14));
+    faults.push(simple(rng, knobs, mix, who, 14));
     faults
 }
 
 /// Draws one or two membership changes of the kind with the number `kind` (replace, remove or add), often with a fault
 /// that is triggered while they are in progress.
-fn change(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, kind: u64) -> Vec<Fault> {
-    let down = mood.down(rng, 6 * SECOND);
+fn change(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, kind: u64) -> Vec<Fault> {
+    let down = mix.down(rng, 6 * SECOND);
     let one = || match kind {
         25 | 26 => Fault::Replace { who: who(rng, knobs), learner: rng.chance(500_000), down },
         27 => Fault::Leave { who: who(rng, knobs), linger: rng.log_between(1, 10 * SECOND) },
@@ -488,7 +484,7 @@ fn change(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, kind: u64) -> Vec<Fau
             true => (Moment::Asked, 0),
             false => (Moment::Changes, rng.below(2 * u64::from(knobs.members) + 2)),
         };
-        faults.push(struck(rng, knobs, mood, on, skip));
+        faults.push(trap_on(rng, knobs, mix, on, skip));
     }
     if rng.chance(400_000) {
         // The leader crashes right after a change, possibly before the others know that it is committed.
@@ -500,20 +496,20 @@ fn change(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, kind: u64) -> Vec<Fau
     faults
 }
 
-fn trap(rng: &Rng, knobs: &ClusterSettings, mood: &Mood) -> Fault {
+fn trap(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix) -> Fault {
     let skip = if rng.chance(700_000) { 0 } else { rng.log_between(1, 20) };
-    struck(rng, knobs, mood, *rng.pick(&Moment::ALL), skip)
+    trap_on(rng, knobs, mix, *rng.pick(&Moment::ALL), skip)
 }
 
 /// Draws a trap: a fault that is injected shortly after an event of the kind `on`, once `skip` such events have passed.
-fn struck(rng: &Rng, knobs: &ClusterSettings, mood: &Mood, on: Moment, skip: u64) -> Fault {
+fn trap_on(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, on: Moment, skip: u64) -> Fault {
     let who = if rng.chance(600_000) { Who::Struck } else { who(rng, knobs) };
     // Mostly crashes; otherwise faults that separate a member from the others.
-    let what = Box::new(following(rng, knobs, mood, who, &[0, 1, 1, 1, 3, 6, 7, 7, 11, 16, 31]));
+    let what = Box::new(following(rng, knobs, mix, who, &[0, 1, 1, 1, 3, 6, 7, 7, 11, 16, 31]));
     Fault::Trap { on, skip, after: rng.log_between(1, 200 * MS), what }
 }
 
-fn weather(rng: &Rng, knobs: &ClusterSettings) -> Link {
+fn bad_link(rng: &Rng, knobs: &ClusterSettings) -> Link {
     let rate = |odds: u32, max: u64| if rng.chance(odds) { rng.log_between(1_000, max) as u32 } else { 0 };
     Link {
         loss: rate(500_000, 900_000),

@@ -13,7 +13,7 @@ const FAULTS_MAX: usize = 150;
 const STEPS_MAX: usize = 1_000;
 
 /// The maximum number of consecutive client steps that one mutation adds, copies or removes.
-const PIECE_MAX: u64 = 12;
+const CHUNK_MAX: u64 = 12;
 
 /// The maximum time by which a mutation moves a fault, or by which an added fault follows the start or end of another.
 const SHIFT_MAX: Micros = 500_000;
@@ -25,7 +25,7 @@ pub(crate) fn mutate(rng: &Rng, mut scenario: Scenario) -> Scenario {
             // The same plan with other delays, task orders and injected pauses.
             0 => scenario.plan.seed = rng.bits() >> 16,
             1 => {
-                let (extra, _) = *rng.pick(&Extra::shares());
+                let (extra, _) = *rng.pick(&Extra::chances());
                 if !scenario.extras.remove(&extra) {
                     scenario.extras.insert(extra);
                 }
@@ -69,8 +69,8 @@ fn change_steps(rng: &Rng, plan: &mut Plan) {
     let client = rng.below(plan.clients.len() as u64) as usize;
     let mut added = match rng.below(4) {
         0 => Vec::new(),
-        1 => piece(rng, &clients(rng, &plan.knobs, plan.calm_from, 100)),
-        _ => piece(rng, &plan.clients),
+        1 => chunk(rng, &clients(rng, &plan.knobs, plan.calm_from, 100)),
+        _ => chunk(rng, &plan.clients),
     };
     let Some(steps) = plan.clients.get_mut(client) else { return };
     if rng.chance(500_000) {
@@ -78,16 +78,16 @@ fn change_steps(rng: &Rng, plan: &mut Plan) {
     }
     let from = rng.below(steps.len() as u64 + 1) as usize;
     let removed =
-        if added.is_empty() || rng.chance(500_000) { rng.log_between(1, PIECE_MAX) as usize } else { 0 };
+        if added.is_empty() || rng.chance(500_000) { rng.log_between(1, CHUNK_MAX) as usize } else { 0 };
     steps.splice(from..steps.len().min(from + removed), added);
     steps.truncate(STEPS_MAX);
 }
 
-/// Returns a random sequence of at most `PIECE_MAX` consecutive steps from one of the `clients`.
-fn piece(rng: &Rng, clients: &[Vec<Step>]) -> Vec<Step> {
+/// Returns a random sequence of at most `CHUNK_MAX` consecutive steps from one of the `clients`.
+fn chunk(rng: &Rng, clients: &[Vec<Step>]) -> Vec<Step> {
     let steps = clients.get(rng.below(clients.len() as u64) as usize).map_or(&[][..], Vec::as_slice);
     let from = rng.below(steps.len() as u64) as usize;
-    steps.iter().skip(from).take(rng.log_between(1, PIECE_MAX) as usize).cloned().collect()
+    steps.iter().skip(from).take(rng.log_between(1, CHUNK_MAX) as usize).cloned().collect()
 }
 
 #[cfg(test)]
@@ -96,7 +96,7 @@ mod tests {
     use crate::plan::swarm::Swarm;
 
     #[test]
-    fn mutants_differ_stay_bounded_and_survive_their_file() {
+    fn mutants_differ_stay_bounded_and_round_trip_through_json() {
         let (rng, mut scenario, mut changed) = (Rng::of(1, "mutants"), Swarm::default().tiny(1), 0);
         for _ in 0..500 {
             let mutant = mutate(&rng, scenario.clone());

@@ -7,7 +7,7 @@ use crate::{
     base::rng::Rng,
     plan::{
         ClusterSettings, Extra, Fault, Plan, Scenario, Timed, Who,
-        workload::{Feature, crowd},
+        workload::{Feature, contending_clients},
     },
 };
 
@@ -46,7 +46,7 @@ pub(super) fn world(rng: &Rng, seed: u64, turn: u64, usual: ClusterSettings) -> 
         2 => (Vec::new(), &[Extra::ForceNewCluster]),
         _ => (at(written, Fault::Backup { who, pause: 0 }), &[Extra::Takeovers]),
     };
-    let clients = crowd(rng, &knobs, written, Feature::Keys, STEPS_MAX);
+    let clients = contending_clients(rng, &knobs, written, Feature::Keys, STEPS_MAX);
     let plan = Plan { seed, knobs, faults, clients, calm_from: written + 3 * SECOND };
     let always = [Extra::EveryPowerLoss, Extra::Dense, Extra::EarlyEnd, Extra::Audits];
     Scenario::new(plan, options.iter().copied().chain(always))

@@ -8,7 +8,7 @@ use crate::{
     base::{rng::Rng, units::Micros},
     plan::{
         Action, AuthStep, ClusterSettings, Extra, Plan, Scenario,
-        workload::{Feature, crowd},
+        workload::{Feature, contending_clients},
     },
 };
 
@@ -28,7 +28,7 @@ pub(super) fn world(rng: &Rng, seed: u64, mut knobs: ClusterSettings, stormy: Mi
         _ => rng.between(600_000, 2_500_000),
     };
     let calm_from = (2 * election + busy).min(stormy);
-    let clients = crowd(rng, &knobs, calm_from, feature, STEPS_MAX);
+    let clients = contending_clients(rng, &knobs, calm_from, feature, STEPS_MAX);
     let mut scenario = Scenario::drawn(Plan { seed, knobs, faults: Vec::new(), clients, calm_from });
     for (extra, share) in [(Extra::Holds, 700_000), (Extra::EarlyEnd, 950_000)] {
         scenario.extras.extend(rng.chance(share).then_some(extra));

@@ -7,10 +7,10 @@ use crate::base::rng::Rng;
 
 /// A limit on the size of Raft append messages below this many bytes counts as small: each append then carries only an
 /// entry or two.
-const APPEND_BYTES_LITTLE: usize = 1_024;
+const SMALL_APPEND_BYTES: usize = 1_024;
 
-/// The minimum number of Raft append messages allowed in flight when their size limit is below `APPEND_BYTES_LITTLE`.
-const APPENDS_MANY: usize = 32;
+/// The minimum number of Raft append messages allowed in flight when their size limit is below `SMALL_APPEND_BYTES`.
+const SMALL_INFLIGHT_MIN: usize = 32;
 
 /// Draws the server's internal limits: either all as in production, or about half of them small. Small limits cause
 /// ranges in many chunks, values that don't fit the cache, appends of one entry, and snapshots in many frames.
@@ -43,9 +43,9 @@ pub fn tuning(rng: &Rng) -> Tuning {
     small(&mut tuning.backup_piece_bytes_max, 1, 64 << 10);
     // With one entry per append and one append in flight, slow links would carry about three entries a second: too few
     // to finish.
-    if tuning.append_bytes_max < APPEND_BYTES_LITTLE {
-        tuning.inflight_max = tuning.inflight_max.max(APPENDS_MANY);
-        tuning.inflight_bytes_max = tuning.inflight_bytes_max.max(APPENDS_MANY * APPEND_BYTES_LITTLE);
+    if tuning.append_bytes_max < SMALL_APPEND_BYTES {
+        tuning.inflight_max = tuning.inflight_max.max(SMALL_INFLIGHT_MIN);
+        tuning.inflight_bytes_max = tuning.inflight_bytes_max.max(SMALL_INFLIGHT_MIN * SMALL_APPEND_BYTES);
     }
     if rng.chance(500_000) {
         tuning.apply_lag_max = rng.log_between(64, 4_096);

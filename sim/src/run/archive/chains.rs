@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gap_is_excused_only_if_each_of_its_entries_was_uploaded() {
+    fn gap_is_exempt_only_if_each_of_its_entries_was_uploaded() {
         let names = [(1, 5, 8), (2, 8, 9), (3, 10, 10), (4, 10, 12)].map(|(number, after, end)| {
             let links = format!("{after}-{0:016x}_{end}-{0:016x}", 1);
             format!(

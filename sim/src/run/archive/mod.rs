@@ -24,7 +24,7 @@ use self::{
     chains::{catalog, intact, judge_continuity, watch_removals},
     restores::restore_some,
 };
-use super::liveness::{PATIENCE, votes_and_serves};
+use super::liveness::{CHECK_TIMEOUT, live_voters};
 use crate::{
     base::units::Micros,
     check::Excuse,
@@ -38,7 +38,7 @@ use crate::{
     plan::{Extra, Plan},
 };
 
-const LOOK_EVERY: Micros = 500_000;
+const POLL_INTERVAL: Micros = 500_000;
 
 /// How long the continuous backup may take to catch up after a fault. It covers the retry of a snapshot, a wait for the
 /// other members, and a listing of the store.
@@ -60,9 +60,9 @@ pub(super) fn begin<H: Host>(world: &World<H>, plan: &Plan) {
 /// restored. Does nothing if the run has no continuous backup.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let Some(bucket) = world.bucket() else { return };
-    let voters = votes_and_serves(world);
+    let voters = live_voters(world);
     let Some(member) = voters.iter().copied().find(|member| bucket.is_used_by(*member)) else { return };
-    let client = Client::new(world.clone(), 912, PATIENCE).as_root();
+    let client = Client::new(world.clone(), 912, CHECK_TIMEOUT).as_root();
     if !catches_up(world, &bucket, &client, member, RECOVERS_WITHIN).await {
         return;
     }
@@ -73,16 +73,17 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     // An operator kills the members to lift their quota.
     let has_faults = !plan.faults.is_empty() || plan.knobs.quota_bytes > 0;
     let is_calm = !has_faults && !world.has(Extra::Holds) && world.living() == world.addresses();
-    let calm_since = if is_calm { 0 } else { world.host.now() };
+    let stable_since = if is_calm { 0 } else { world.host.now() };
     world.host.sleep(2 * lag).await;
     // The uploading member may apply the write later than the one that has acknowledged it.
-    let slack = 10 * bucket::USUAL.1 + plan.knobs.lag.1 + if leader_uploads { 0 } else { PATIENCE };
+    let slack =
+        10 * bucket::USUAL_LATENCY.1 + plan.knobs.lag.1 + if leader_uploads { 0 } else { CHECK_TIMEOUT };
     catches_up(world, &bucket, &client, member, lags * lag + slack).await;
     world.probe.count("archive: caught up");
     judge_continuity(world, &bucket);
     times::note_clocks(world);
     for timeline in &catalog(&bucket).timelines {
-        restore_some(world, plan, &bucket, timeline, calm_since);
+        restore_some(world, plan, &bucket, timeline, stable_since);
     }
 }
 
@@ -114,6 +115,6 @@ async fn catches_up<H: Host>(
             ));
             return false;
         }
-        world.until(until.min(world.host.now() + LOOK_EVERY)).await;
+        world.until(until.min(world.host.now() + POLL_INTERVAL)).await;
     }
 }

@@ -21,7 +21,7 @@ use crate::{
     cluster::{
         bucket::{Bucket, Record},
         clock::true_time,
-        truth::{self, Rest},
+        truth::{self, MetaState},
         world::{DATA, World},
     },
     drivers::host::Host,
@@ -29,29 +29,29 @@ use crate::{
 };
 
 /// Checks restores from each of the last three chains of `timeline`: to the chain's end, to a random revision, and to
-/// three random times. `calm_since` is the time from which the cluster had no faults.
+/// three random times. `stable_since` is the time from which the cluster had no faults.
 pub(super) fn restore_some<H: Host>(
     world: &World<H>,
     plan: &Plan,
     bucket: &Bucket<H>,
     timeline: &Timeline,
-    calm_since: Micros,
+    stable_since: Micros,
 ) {
     let rng = Rng::of(plan.seed, "restores");
-    let dated_since = calm_since.max(uploaded_by_lost_until(world, bucket, timeline));
+    let dated_since = stable_since.max(uploaded_by_lost_until(world, bucket, timeline));
     for chain in intact_chains(bucket, timeline).iter().rev().take(3) {
         let revision = Revision(rng.between(chain.from.revision.0 as u64, chain.to.revision.0 as u64) as i64);
         let times = [
             UnixMillis(rng.between(chain.from.time.0, chain.to.time.0)),
             true_time(rng.below(plan.calm_from)),
-            true_time(rng.between(calm_since, world.host.now())),
+            true_time(rng.between(stable_since, world.host.now())),
         ];
         for target in
             [revision, chain.to.revision].map(Target::Revision).into_iter().chain(times.map(Target::Time))
         {
             let wrong = match Restoration::of(bucket, timeline, target) {
                 Ok(restored) => restored.judge(world, bucket).err(),
-                Err(refusal) => is_owed(bucket, timeline, target, dated_since).then_some(refusal),
+                Err(refusal) => must_succeed(bucket, timeline, target, dated_since).then_some(refusal),
             };
             world.fail_if(wrong.map(|wrong| format!("archive/restore: to {target}: {wrong}")));
         }
@@ -68,24 +68,24 @@ fn uploaded_by_lost_until<H: Host>(world: &World<H>, bucket: &Bucket<H>, timelin
     last.map_or(0, |name| name.end.time.0.saturating_sub(true_time(0).0) * 1000)
 }
 
-/// Whether a restore of `timeline` to `target` has to succeed, so that a rejection is a violation. `calm_since` is the
+/// Whether a restore of `timeline` to `target` has to succeed, so that a rejection is a violation. `stable_since` is the
 /// time from which the timeline's cluster had no faults; a restore to an earlier time may be rejected.
-pub(super) fn is_owed<H: Host>(
+pub(super) fn must_succeed<H: Host>(
     bucket: &Bucket<H>,
     timeline: &Timeline,
     target: Target,
-    calm_since: Micros,
+    stable_since: Micros,
 ) -> bool {
     let has_known_clocks =
         bucket.notes().owner(timeline.id).wrong_clocks.iter().all(|clock| clock.start_is_seen);
-    let is_owed = intact_chains(bucket, timeline).iter().any(|Chain { from, to, .. }| match target {
+    let must_succeed = intact_chains(bucket, timeline).iter().any(|Chain { from, to, .. }| match target {
         Target::Revision(revision) => (from.revision..=to.revision).contains(&revision),
         Target::Time(time) => {
-            has_known_clocks && (from.time.max(true_time(calm_since))..=to.time).contains(&time)
+            has_known_clocks && (from.time.max(true_time(stable_since))..=to.time).contains(&time)
         }
         _ => to.index == timeline.end().index,
     });
-    !Excuse::RestoreRefused.applies(!is_owed)
+    !Excuse::RestoreRefused.applies(!must_succeed)
 }
 
 /// The result of a successful restore from the archive: the restored backend, with the timeline and target that it came
@@ -134,7 +134,7 @@ impl Restoration {
                 self.timeline.end()
             ));
         }
-        let rest = Rest::of(&self.tables).map_err(|fault| fault.to_string())?;
+        let rest = MetaState::of(&self.tables).map_err(|fault| fault.to_string())?;
         Excuse::RestoreInsideBatch.applies(record.truth.rest(at.index.0).is_none());
         if let Some(had) = record.truth.rest(at.index.0).filter(|had| **had != rest) {
             return Err(format!("at entry {} it has {rest:?}, and the cluster had {had:?}", at.index));

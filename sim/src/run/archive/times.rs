@@ -10,7 +10,7 @@ use crate::{
     cluster::{
         bucket::{Record, WrongClock},
         clock::{TRUE_RATE, true_time},
-        truth::Rest,
+        truth::MetaState,
         world::World,
     },
     drivers::host::Host,
@@ -64,7 +64,7 @@ pub(super) fn judge(
     record: &Record,
     time: UnixMillis,
     restored: &Restored,
-    rest: &Rest,
+    rest: &MetaState,
     drift_ppm: u64,
 ) -> Result<Option<Excuse>, String> {
     let (truth, Restored { at, caveats, .. }) = (&record.truth, restored);

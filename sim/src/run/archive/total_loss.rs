@@ -9,7 +9,7 @@ use kontiki::{
     wire::etcdserverpb as pb,
 };
 
-use super::{LOOK_EVERY, chains::intact, restores::Restoration};
+use super::{POLL_INTERVAL, chains::intact, restores::Restoration};
 use crate::{
     base::{rng::Rng, units::Micros},
     clients::client::Client,
@@ -20,7 +20,7 @@ use crate::{
     drivers::host::Host,
     history::{Op, Reply},
     plan::Plan,
-    run::liveness::PATIENCE,
+    run::liveness::CHECK_TIMEOUT,
 };
 
 /// How long a restored cluster may take to serve requests and to back up to a timeline of its own.
@@ -76,9 +76,9 @@ async fn serve_and_back_up<H: Host>(
     (revision, expected): (Revision, u32),
     old: u32,
 ) -> Option<String> {
-    let client = Client::new(new.clone(), Op::OPERATOR, PATIENCE).as_root();
+    let client = Client::new(new.clone(), Op::OPERATOR, CHECK_TIMEOUT).as_root();
     let hash = loop {
-        new.host.sleep(LOOK_EVERY).await;
+        new.host.sleep(POLL_INTERVAL).await;
         if let Some(Reply::HashKv(reply)) =
             client.call(1, pb::HashKvRequest { revision: revision.0 }).await.reply()
         {
@@ -94,14 +94,14 @@ async fn serve_and_back_up<H: Host>(
     let delete =
         pb::DeleteRangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
     while client.call(1, delete.clone()).await.reply().is_none() {
-        new.host.sleep(LOOK_EVERY).await;
+        new.host.sleep(POLL_INTERVAL).await;
     }
     let written = new.handle(1)?.header().revision;
     let has_it = |timeline: &Timeline| {
         timeline.id.number > old && timeline.chains().last().is_some_and(|chain| chain.to.revision >= written)
     };
     while !intact(bucket).iter().any(has_it) {
-        new.host.sleep(LOOK_EVERY).await;
+        new.host.sleep(POLL_INTERVAL).await;
     }
     None
 }

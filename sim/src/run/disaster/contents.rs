@@ -39,7 +39,7 @@ pub(super) fn write(n: u64) -> pb::TxnRequest {
 
 /// Describes how `found`, all key-values of a member at `revision`, differs from the result of the writes that it
 /// claims to contain. `writes` is the number of writes sent so far. Returns `None` if the data are consistent.
-pub(super) fn misfit(found: &[KeyValue], revision: i64, writes: u64) -> Option<String> {
+pub(super) fn find_mismatch(found: &[KeyValue], revision: i64, writes: u64) -> Option<String> {
     let number = |kv: &KeyValue| {
         str::from_utf8(kv.key.strip_prefix(b"k")?).ok()?.parse().ok().filter(|n| *n <= writes)
     };
@@ -85,10 +85,10 @@ mod tests {
             kv("m", 3, 2, 3, 2),
             kv("t00000003", 3, 3, 3, 1),
         ];
-        assert_eq!(misfit(&right, 3, 3), None);
+        assert_eq!(find_mismatch(&right, 3, 3), None);
         let [mut stale, mut undeleted] = [right.clone(), right.clone()];
         stale[2].value = value_of(1);
         undeleted.insert(3, kv("t00000001", 1, 2, 2, 1));
-        assert!([&stale, &undeleted, &right[1..]].iter().all(|wrong| misfit(wrong, 3, 3).is_some()));
+        assert!([&stale, &undeleted, &right[1..]].iter().all(|wrong| find_mismatch(wrong, 3, 3).is_some()));
     }
 }

@@ -17,7 +17,7 @@ use crate::{
 impl<H: Host> Disaster<'_, H> {
     pub(super) async fn force(&mut self, survivor: Address) -> Result<(), String> {
         let world = self.world.clone();
-        if Excuse::AlreadyDamaged.applies(self.hurt.contains(&survivor))
+        if Excuse::AlreadyDamaged.applies(self.damaged.contains(&survivor))
             || Excuse::NoForcedCopy.applies(world.is_unadmitted(survivor))
         {
             return Ok(());
@@ -25,7 +25,7 @@ impl<H: Host> Disaster<'_, H> {
         self.note(survivor, "Forced".into());
         let missed = self.leave_behind(survivor).await?;
         self.held.retain(|member, _| *member == survivor);
-        (self.acknowledged, self.hurt) = (Some(Keys::new()), BTreeSet::new());
+        (self.acknowledged, self.damaged) = (Some(Keys::new()), BTreeSet::new());
         (self.forced, self.is_split) = (Some(survivor), false);
         world.disk(survivor).inspect(allow_second_force);
         world.set_forced(survivor, true);
@@ -34,7 +34,7 @@ impl<H: Host> Disaster<'_, H> {
         if others.iter().any(|member| world.runs(*member)) {
             // A slow replay keeps the old members in the survivor's member list for a while.
             let replay = self.force_rng.log_between(1_000, 2 * SECOND);
-            world.pace(survivor).inspect(|pace| pace.stall_applier(world.host.now() + replay));
+            world.pace(survivor).inspect(|pace| pace.stall_apply_worker(world.host.now() + replay));
             world.host.sleep(replay + SECOND).await;
             others.iter().for_each(|member| world.crash(*member, End::Kill));
         }
@@ -60,7 +60,7 @@ impl<H: Host> Disaster<'_, H> {
         if let Some(key) = self.held.values().find_map(|held| held.intersection(&missed).next()) {
             return Err(format!("disaster/splice: member {survivor} was forced without {key:?}, and has it"));
         }
-        self.judged.probe.count("disaster: forced cluster grown");
+        self.outer.probe.count("disaster: forced cluster grown");
         Ok(())
     }
 
@@ -74,7 +74,7 @@ impl<H: Host> Disaster<'_, H> {
             all.into_iter().for_each(|member| self.world.crash(member, End::Kill));
             return Ok(Keys::new());
         }
-        self.judged.probe.count("disaster: forced beside the others");
+        self.outer.probe.count("disaster: forced beside the others");
         self.world.crash(survivor, End::Kill);
         let before = self.writes;
         self.work(SECOND).await?;

@@ -94,7 +94,7 @@ type Keys = BTreeSet<Bytes>;
 struct Disaster<'w, H: Host> {
     /// The run's top-level `World`, which has the scenario options and collects the violations. The members run in
     /// `world` instead.
-    judged: &'w World<H>,
+    outer: &'w World<H>,
     world: World<H>,
     client: Client<H>,
     rng: Rng,
@@ -108,7 +108,7 @@ struct Disaster<'w, H: Host> {
     /// For each member, the keys that it last served from its current disk. It must keep serving them.
     held: BTreeMap<Address, Keys>,
     /// The members whose data were damaged or lost, and that may need other members to recover them.
-    hurt: BTreeSet<Address>,
+    damaged: BTreeSet<Address>,
     /// The member that still has the flag `--force-new-cluster` set, if any.
     forced: Option<Address>,
     /// Whether the operator has restarted the forced member with `--force-new-cluster` still set, which removes all
@@ -121,21 +121,21 @@ struct Disaster<'w, H: Host> {
     unaware: BTreeSet<Address>,
     /// Whether a member may have voted without noticing that it had lost the end of its WAL. From then on, acknowledged
     /// writes may be lost.
-    is_forgetful: bool,
+    may_lose_writes: bool,
     /// Whether a disk was ever lost or the cluster was ever split, so that members may have different histories.
     may_have_forked: bool,
 }
 
 /// Runs a disaster on a separate simulated cluster, instead of the plan's faults and clients. Violations are recorded
-/// in `judged`.
-pub(super) async fn run<H: Host>(judged: &World<H>, plan: &Plan) {
+/// in `outer`.
+pub(super) async fn run<H: Host>(outer: &World<H>, plan: &Plan) {
     let rng = Rng::of(plan.seed, "disaster");
-    let is_any = judged.has(Extra::VariedFaults) && rng.chance(300_000);
+    let is_any = outer.has(Extra::VariedFaults) && rng.chance(300_000);
     let world =
-        judged.unobserved(if is_any { rng.between(2, 7) as u32 } else { *rng.pick(&[1, 3, 3, 3, 3, 5]) });
+        outer.unobserved(if is_any { rng.between(2, 7) as u32 } else { *rng.pick(&[1, 3, 3, 3, 3, 5]) });
     let faults: Vec<Fault> = (0..rng.between(1, 3)).map(|_| *rng.pick(&FAULTS)).collect();
     let mut disaster = Disaster {
-        judged,
+        outer,
         client: Client::new(world.clone(), Op::OPERATOR, SECOND),
         world: world.clone(),
         rng,
@@ -144,26 +144,26 @@ pub(super) async fn run<H: Host>(judged: &World<H>, plan: &Plan) {
         backup: None,
         acknowledged: Some(Keys::new()),
         held: BTreeMap::new(),
-        hurt: BTreeSet::new(),
+        damaged: BTreeSet::new(),
         forced: None,
         is_split: false,
         removed: BTreeSet::new(),
         unaware: BTreeSet::new(),
-        is_forgetful: false,
+        may_lose_writes: false,
         may_have_forked: false,
     };
     if let Err(violation) = disaster.rounds(&faults).await {
-        judged.fail(violation);
+        outer.fail(violation);
     }
     // A forced member removes the others without any request, so `disaster/removed` replaces this rule.
     let applies = |failure: &String| !failure.ends_with("stopped as removed, and nobody had removed it");
-    world.take_failures().into_iter().filter(applies).for_each(|failure| judged.fail(failure));
+    world.take_failures().into_iter().filter(applies).for_each(|failure| outer.fail(failure));
     world.end();
 }
 
 /// Returns the durable offset of the WAL `segment` before its last batch, as recorded in the member's `kontiki-wal-end`
 /// file. Returns `None` if that file is missing or damaged, or describes another segment.
-fn marked(disk: &MemDisk, segment: &Path) -> Option<u64> {
+fn durable_offset(disk: &MemDisk, segment: &Path) -> Option<u64> {
     let mark = disk.contents(&Path::new(DATA).join("member/kontiki-wal-end")).ok()?;
     let name = segment.file_name()?.to_str()?;
     let durable = |extent: &[u8]| {
@@ -190,8 +190,8 @@ impl<H: Host> Disaster<'_, H> {
             self.inject(*self.rng.pick(faults)).await?;
             self.work(self.rng.between(SECOND, 8 * SECOND)).await?;
             self.unaware.retain(|member| !self.world.take_noticed_loss(*member));
-            self.is_forgetful |= !self.unaware.is_empty();
-            self.world.allow_fork(self.is_forgetful || self.may_have_forked);
+            self.may_lose_writes |= !self.unaware.is_empty();
+            self.world.allow_fork(self.may_lose_writes || self.may_have_forked);
             self.stop_some().await;
             self.some().into_iter().for_each(|member| self.start(member));
             self.work(self.rng.log_between(SECOND, OUTAGE_MAX)).await?;
@@ -205,7 +205,7 @@ impl<H: Host> Disaster<'_, H> {
     /// Decides at random whether a fault should use an unusual variant this time. Always `false` without
     /// `Extra::VariedFaults`.
     fn varies(&self) -> bool {
-        self.judged.has(Extra::VariedFaults) && self.rng.chance(400_000)
+        self.outer.has(Extra::VariedFaults) && self.rng.chance(400_000)
     }
 
     /// Returns a random, non-empty subset of the members, which may be all of them.
@@ -221,8 +221,8 @@ impl<H: Host> Disaster<'_, H> {
     }
 
     fn note(&self, member: Address, text: String) {
-        self.judged.probe.fold(text.as_bytes());
-        self.judged.probe.event(|| Event::Fault { member, text });
+        self.outer.probe.fold(text.as_bytes());
+        self.outer.probe.event(|| Event::Fault { member, text });
     }
 
     /// Starts `member` unless it is running. If it had `--force-new-cluster`, the operator sometimes forgets to remove
@@ -233,8 +233,8 @@ impl<H: Host> Disaster<'_, H> {
         }
         if self.forced == Some(member) && self.varies() {
             self.note(member, "it restarts with --force-new-cluster".into());
-            self.judged.probe.count("disaster: restart with the flag");
-            let is_hurt = self.hurt.contains(&member);
+            self.outer.probe.count("disaster: restart with the flag");
+            let is_hurt = self.damaged.contains(&member);
             if Excuse::ForcedAgain.applies(is_hurt || self.world.addresses().len() > 1) {
                 self.is_split = true;
                 self.forget_acknowledged();
@@ -292,8 +292,8 @@ impl<H: Host> Disaster<'_, H> {
         let is_checked = options.repair && !options.check_interval.is_zero();
         for member in members {
             self.note(member, format!("{fault:?}"));
-            self.judged.probe.count("disaster: fault");
-            self.hurt.extend((fault != Fault::AppliedLogRots || !is_checked).then_some(member));
+            self.outer.probe.count("disaster: fault");
+            self.damaged.extend((fault != Fault::AppliedLogRots || !is_checked).then_some(member));
             match fault {
                 Fault::AppliedLogRots | Fault::LogRots | Fault::LogLosesItsEnd => {
                     self.damage_log(member, fault)
@@ -330,7 +330,7 @@ impl<H: Host> Disaster<'_, H> {
             self.some().into_iter().take((all - 1) / 2).filter(|_| is_whole && self.rng.chance(700_000))
         {
             self.note(member, "its disk freezes".into());
-            self.judged.probe.count("disaster: disk frozen");
+            self.outer.probe.count("disaster: disk frozen");
             self.world.pace(member).inspect(|pace| pace.stall(self.world.host.now() + 2 * PAUSE_MAX));
         }
         Ok(is_whole)
@@ -377,7 +377,7 @@ impl<H: Host> Disaster<'_, H> {
             disk.rot(&tail, at, mask).expect("the segment has that byte");
         }
         let changed = from + bytes[from..].iter().take_while(|byte| **byte == 0).count();
-        let is_marked = marked(&disk, &tail).is_some_and(|durable| (changed as u64) < durable);
+        let is_marked = durable_offset(&disk, &tail).is_some_and(|durable| (changed as u64) < durable);
         if !is_marked && (fault == Fault::LogLosesItsEnd || from as u64 >= vouched) {
             // A loss that the member has noticed so far was an earlier one.
             self.world.take_noticed_loss(member);
@@ -397,7 +397,7 @@ impl<H: Host> Disaster<'_, H> {
     /// Whether a majority of the members has undamaged data. After a split either side may have become the whole
     /// cluster, so then no member may be damaged.
     fn has_majority(&self) -> bool {
-        self.hurt.is_empty() || !self.is_split && 2 * self.hurt.len() < self.world.addresses().len()
+        self.damaged.is_empty() || !self.is_split && 2 * self.damaged.len() < self.world.addresses().len()
     }
 
     /// Starts all members, and returns whether the cluster accepts a write. It is a violation if it does not although a
@@ -417,11 +417,11 @@ impl<H: Host> Disaster<'_, H> {
                 return Ok(true);
             }
         }
-        self.judged.probe.count("disaster: cluster stopped");
-        if self.has_majority() && !self.is_forgetful {
+        self.outer.probe.count("disaster: cluster stopped");
+        if self.has_majority() && !self.may_lose_writes {
             return Err(format!(
                 "disaster/available: no write succeeds; only {:?} have lost data",
-                self.hurt
+                self.damaged
             ));
         }
         Excuse::NoQuorum.count();
@@ -457,7 +457,7 @@ impl<H: Host> Disaster<'_, H> {
         self.writes += 1;
         let key = contents::key(self.writes);
         let member = *self.rng.pick(&up);
-        let outcome = if self.judged.has(Extra::Overwrites) {
+        let outcome = if self.outer.has(Extra::Overwrites) {
             self.client.call(member, contents::write(self.writes)).await
         } else {
             self.client.call(member, pb::PutRequest { key: key.clone(), ..Default::default() }).await
@@ -487,21 +487,21 @@ impl<H: Host> Disaster<'_, H> {
             }
             let Outcome::Ok(Reply::Range(found)) = outcome else { continue };
             let kvs: Vec<_> = found.kvs.iter().filter_map(|kv| kv.decode_kv().ok()).collect();
-            if self.judged.has(Extra::Overwrites)
+            if self.outer.has(Extra::Overwrites)
                 && let Some(wrong) =
-                    contents::misfit(&kvs, found.header.unwrap_or_default().revision, self.writes)
+                    contents::find_mismatch(&kvs, found.header.unwrap_or_default().revision, self.writes)
             {
                 return Err(format!("disaster/contents: member {member} serves {wrong}"));
             }
             let keys: Keys = kvs.into_iter().map(|kv| kv.key).filter(|key| key.starts_with(b"k")).collect();
-            let is_judged = !self.is_forgetful && self.unaware.is_empty();
+            let is_judged = !self.may_lose_writes && self.unaware.is_empty();
             for (rule, due) in [("copy", self.held.get(&member)), ("durable", self.acknowledged.as_ref())] {
                 if let Some(key) = due.filter(|_| is_judged).and_then(|due| due.difference(&keys).next()) {
                     return Err(format!("disaster/{rule}: member {member} serves without {key:?}"));
                 }
             }
             if !Excuse::UnnoticedLoss.applies(!is_judged) {
-                self.judged.probe.count("disaster: read judged");
+                self.outer.probe.count("disaster: read judged");
                 Excuse::LostDisk.applies(self.acknowledged.is_none());
             }
             self.held.insert(member, keys);

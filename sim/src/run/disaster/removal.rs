@@ -20,11 +20,11 @@ impl<H: Host> Disaster<'_, H> {
     pub(super) async fn revive_removed(&mut self) -> Result<(), String> {
         let (world, all) = (self.world.clone(), self.world.addresses());
         let mut kept = self.some();
-        self.hurt.retain(|member| world.is_damaged(*member));
-        kept.retain(|member| !Excuse::AlreadyDamaged.applies(self.hurt.contains(member)));
+        self.damaged.retain(|member| world.is_damaged(*member));
+        kept.retain(|member| !Excuse::AlreadyDamaged.applies(self.damaged.contains(member)));
         // Only a majority of the initial members can bootstrap.
         kept.truncate(if self.rng.chance(800_000) { (all.len() - 1) / 2 } else { all.len() - 1 });
-        if kept.is_empty() || self.is_split || self.is_forgetful || self.read().await? != all {
+        if kept.is_empty() || self.is_split || self.may_lose_writes || self.read().await? != all {
             Excuse::NoRevival.count();
             return Ok(());
         }
@@ -34,7 +34,7 @@ impl<H: Host> Disaster<'_, H> {
         self.removed.extend(&gone);
         // Sometimes one member is down during its removal, and is started with `--force-new-cluster` afterwards.
         let forces = self.force_rng.chance(400_000)
-            && !Excuse::KeepMajority.applies(all.len() < 3 || !self.hurt.is_empty());
+            && !Excuse::KeepMajority.applies(all.len() < 3 || !self.damaged.is_empty());
         if forces {
             world.crash(gone[0], End::Kill);
         }
@@ -71,7 +71,7 @@ impl<H: Host> Disaster<'_, H> {
         }
         world.host.sleep(self.rng.between(0, 10 * SECOND)).await;
         if gone.iter().any(|member| world.handle(*member).is_some_and(|it| it.leader().borrow().is_some())) {
-            self.judged.probe.count("disaster: removed members form a cluster");
+            self.outer.probe.count("disaster: removed members form a cluster");
         }
         self.serve_without(&kept, &gone).await
     }
@@ -79,7 +79,7 @@ impl<H: Host> Disaster<'_, H> {
     fn force_removed(&self, member: Address) {
         let world = &self.world;
         self.note(member, "it was removed, and starts with --force-new-cluster".into());
-        self.judged.probe.count("disaster: removed member forced");
+        self.outer.probe.count("disaster: removed member forced");
         Excuse::UnreachedPeers.count();
         world.net.heal(world.net.usual());
         world.allow_exits(member);
@@ -95,7 +95,7 @@ impl<H: Host> Disaster<'_, H> {
         self.note(member, "it is removed".into());
         while world.handle(through).is_none_or(|handle| handle.members().iter().any(|it| it.id == id)) {
             if world.host.now() > until {
-                return match Excuse::NoQuorum.applies(!self.hurt.is_empty()) {
+                return match Excuse::NoQuorum.applies(!self.damaged.is_empty()) {
                     true => Ok(false),
                     false => Err(format!("disaster/available: member {member} can't be removed")),
                 };
@@ -111,7 +111,7 @@ impl<H: Host> Disaster<'_, H> {
     /// running. Returns a violation after `SERVES_WITHIN`.
     async fn serve_without(&mut self, kept: &[Address], gone: &[Address]) -> Result<(), String> {
         let (world, until) = (self.world.clone(), self.world.host.now() + SERVES_WITHIN);
-        let sound = kept.iter().chain(gone).filter(|member| !self.hurt.contains(member));
+        let sound = kept.iter().chain(gone).filter(|member| !self.damaged.contains(member));
         let sound: Vec<_> = sound.filter_map(|member| world.id(*member)).collect();
         loop {
             kept.iter().for_each(|member| world.start(*member));

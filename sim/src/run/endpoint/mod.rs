@@ -31,7 +31,7 @@ const CLIENT: u32 = 868;
 const CALL_TIMEOUT: Micros = 40_000_000;
 
 /// Whether the run is selected to end with an endpoint check, which depends on `Extra::Relay` and the seed.
-pub(super) fn is_in<H: Host>(world: &World<H>, plan: &Plan) -> bool {
+pub(super) fn is_enabled<H: Host>(world: &World<H>, plan: &Plan) -> bool {
     world.has(Extra::Relay) && (checks_one_server(plan) || Rng::of(plan.seed, "overload").chance(150_000))
 }
 

@@ -128,7 +128,7 @@ impl Explore {
             if !trial.verdict.is_clean() {
                 search.failed += 1;
                 search.stopped |= !self.keep_going;
-                self.tell(&scenario, &trial.verdict)?;
+                self.report_failure(&scenario, &trial.verdict)?;
             } else if trial.add_to(&mut search.corpus)
                 && let Some(folder) = &self.corpus
             {
@@ -151,7 +151,7 @@ impl Explore {
         })
     }
 
-    fn tell(&self, scenario: &Scenario, verdict: &Verdict) -> anyhow::Result<()> {
+    fn report_failure(&self, scenario: &Scenario, verdict: &Verdict) -> anyhow::Result<()> {
         let file = save(&self.out, "failed", scenario)?;
         text::failed(&file.display().to_string(), &format!("--plan {}", file.display()), verdict);
         Ok(())

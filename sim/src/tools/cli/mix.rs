@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_kind_takes_the_seeds_of_another() {
+    fn each_kind_gets_its_full_share_of_seeds() {
         for (kind, period, _) in MIX {
             let seeds = (0..4_096).filter(|seed| Worlds::of_mixed(*seed, false, |_| true).0 == kind);
             assert_eq!(seeds.count() as u64, 4_096 / period, "{kind:?}");

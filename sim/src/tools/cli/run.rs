@@ -148,14 +148,14 @@ pub fn on_own_thread(seed: u64, run: impl FnOnce() -> Verdict + Send + 'static) 
 pub fn once(driver: Driver, scenario: &Scenario) -> anyhow::Result<Verdict> {
     match driver {
         Driver::Storm => alone(driver, scenario, false),
-        Driver::Whole => elsewhere(scenario),
+        Driver::Whole => in_child_process(scenario),
     }
 }
 
 /// Runs a plan on madsim in a child process, so that the result matches `replay`. A fresh thread is not enough: tokio
 /// wakes the receivers of a `watch` channel in a random order, whose seed depends on the number of threads that the
 /// process has started.
-fn elsewhere(scenario: &Scenario) -> anyhow::Result<Verdict> {
+fn in_child_process(scenario: &Scenario) -> anyhow::Result<Verdict> {
     let own = std::env::current_exe().context("find the simulator's executable")?;
     let mut child = Command::new(own)
         .args(["one"])
@@ -266,7 +266,7 @@ impl Totals {
     }
 
     /// Returns whether the oracles gave up so many searches that the absence of violations is inconclusive.
-    fn is_blind(&self) -> bool {
+    fn is_inconclusive(&self) -> bool {
         self.undecided > UNDECIDED_ALWAYS.max(self.runs / UNDECIDED_EACH)
     }
 
@@ -390,13 +390,17 @@ impl Run {
         }
         let totals = unlock(totals);
         self.print(&totals, began.elapsed())?;
-        if totals.is_blind() {
+        if totals.is_inconclusive() {
             eprintln!(
                 "sim: the oracles gave up {} searches, so the result is inconclusive",
                 totals.undecided
             );
         }
-        Ok(if totals.failed.is_empty() && !totals.is_blind() { ExitCode::SUCCESS } else { ExitCode::from(1) })
+        Ok(if totals.failed.is_empty() && !totals.is_inconclusive() {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::from(1)
+        })
     }
 
     fn one(&self, seed: u64) -> anyhow::Result<Verdict> {
@@ -501,7 +505,7 @@ impl Replay {
         println!("knobs {}", serde_json::to_string(&scenario.plan.knobs)?);
         println!("extras {}", serde_json::to_string(&scenario.extras)?);
         for traced in &verdict.trace {
-            if text::concerns(traced, self.member, self.quiet) {
+            if text::is_shown(traced, self.member, self.quiet) {
                 println!("{}", text::line(traced));
             }
         }
@@ -519,7 +523,7 @@ impl Replay {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn two_runs_are_the_same_by_their_hashes() {
+    fn different_hashes_are_a_determinism_violation() {
         assert_eq!(super::differ(7, 7), None);
         let wrong = super::differ(7, 8).expect("they differ");
         assert_eq!(wrong, "determinism: two runs differ: 0000000000000007 and 0000000000000008");

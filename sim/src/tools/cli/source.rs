@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_stays_with_its_driver() {
+    fn replay_arguments_keep_the_driver() {
         let swarm = SwarmArguments { driver: Driver::Whole, steps: 20, ..SwarmArguments::default() };
         let source = Source { seed: Some(7), plan: None, swarm };
         assert_eq!(source.again(), "7 --driver whole --steps 20");
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_unusual_is_said_again() {
+    fn replay_arguments_omit_default_options() {
         assert_eq!(SwarmArguments::default().again(), "");
         let other = SwarmArguments { steps: 20, members: 3, fair_weather: true, ..SwarmArguments::default() };
         assert_eq!(other.again(), " --steps 20 --members 3 --fair-weather");

@@ -45,7 +45,7 @@ pub fn table(title: &str, rows: impl Iterator<Item = (String, u64)>) {
 
 /// Returns whether `replay` prints this trace event. `only` restricts the output to one member, and `quiet` omits
 /// messages between members.
-pub fn concerns(traced: &Traced, only: Option<u32>, quiet: bool) -> bool {
+pub fn is_shown(traced: &Traced, only: Option<u32>, quiet: bool) -> bool {
     match &traced.event {
         Event::Send { from, to, .. } => !quiet && only.is_none_or(|m| m == *from || m == *to),
         Event::Deliver { .. } | Event::Lose { .. } => !quiet && only.is_none(),

@@ -93,7 +93,7 @@ mod tests {
     use crate::plan::swarm::Swarm;
 
     #[test]
-    fn what_is_new_is_kept_and_what_stays_rare_is_picked() {
+    fn corpus_keeps_new_features_and_prefers_rare_ones() {
         let (mut corpus, rng) = (Corpus::default(), Rng::of(1, "picks"));
         let (common, rare) = (Swarm::default().tiny(1), Swarm::default().tiny(2));
         assert_eq!(corpus.pick(&rng), None);

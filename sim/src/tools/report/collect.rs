@@ -77,7 +77,11 @@ fn watch(log: &crate::history::WatchLog) -> Watch {
         to: log.ended.map(|end| end.0),
         asks: words::watches(log),
         resumes: log.resumes,
-        heard: log.responses.iter().map(|(at, response)| (at.0, words::hears(response))).collect(),
+        heard: log
+            .responses
+            .iter()
+            .map(|(at, response)| (at.0, words::describe_response(response)))
+            .collect(),
     }
 }
 
@@ -161,7 +165,7 @@ fn named_members(text: &str) -> Vec<u32> {
 
 /// The state that is kept while a run's trace is converted into the report's data.
 #[derive(Default)]
-struct Reading {
+struct TraceState {
     /// Maps each peer message's number in the trace to its index in `Story::messages`.
     places: BTreeMap<u64, usize>,
     kinds: BTreeMap<String, usize>,
@@ -171,10 +175,10 @@ struct Reading {
 }
 
 fn take_trace(story: &mut Story, trace: &[Traced], plan: &Plan) {
-    let mut reading = Reading {
+    let mut reading = TraceState {
         due: plan.faults.clone(),
         members: (1..=plan.knobs.members).collect(),
-        ..Reading::default()
+        ..TraceState::default()
     };
     for traced in trace {
         take_event(story, &mut reading, traced, plan.calm_from);
@@ -185,7 +189,7 @@ fn take_trace(story: &mut Story, trace: &[Traced], plan: &Plan) {
     story.members = reading.members.into_iter().collect();
 }
 
-fn take_event(story: &mut Story, reading: &mut Reading, traced: &Traced, calm_from: Micros) {
+fn take_event(story: &mut Story, reading: &mut TraceState, traced: &Traced, calm_from: Micros) {
     let at = traced.at;
     let mut mark = |member: u32, kind, term, text: &str| {
         reading.members.extend((member > 0).then_some(member));
@@ -248,7 +252,7 @@ fn ended(how: &str) -> &'static str {
 /// up in the plan.
 fn take_fault(
     story: &mut Story,
-    reading: &mut Reading,
+    reading: &mut TraceState,
     at: Micros,
     member: u32,
     text: &str,

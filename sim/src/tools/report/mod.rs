@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_template_takes_its_parts_in_order() {
+    fn template_is_filled_once_with_escaped_parts() {
         let page = fill("a < b", "{\"x\":\"</script>{{js}}\"}");
         assert!(page.contains("<title>a &lt; b</title>"));
         assert!(page.contains("\\u003c/script>{{js}}"), "data is not looked at for marks");
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_asks_for_nothing_from_outside() {
+    fn page_loads_no_external_resources() {
         for part in [HTML, CSS, JS] {
             for asked in
                 ["src=", "href=\"http", "@import", "url(h", "url(/", "url(\"", "fetch(", "XMLHttpRequest"]

@@ -96,7 +96,7 @@ pub fn watches(watch: &WatchLog) -> String {
 }
 
 /// Returns a short description of a watch response.
-pub fn hears(response: &pb::WatchResponse) -> String {
+pub fn describe_response(response: &pb::WatchResponse) -> String {
     let revision = response.header.as_ref().map_or(0, |header| header.revision);
     if response.created && !response.canceled {
         return format!("created at revision {revision}");

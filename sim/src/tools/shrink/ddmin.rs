@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_needed_stays() {
+    fn only_the_needed_items_remain() {
         let needed = [3, 41, 77];
         let mut tries = 0;
         let left = ddmin((0..100).collect(), |rest| {
@@ -47,13 +47,13 @@ mod tests {
     }
 
     #[test]
-    fn nothing_needed_nothing_left() {
+    fn all_items_are_removed_if_none_is_needed() {
         assert!(ddmin((0..100).collect(), |_| Some(true)).is_empty());
         assert!(ddmin(Vec::<u8>::new(), |_| Some(true)).is_empty());
     }
 
     #[test]
-    fn without_time_it_stops_where_it_is() {
+    fn timeout_returns_the_smallest_failing_list_so_far() {
         let mut tries = 3;
         let left = ddmin((0..64).collect(), |rest| {
             tries -= 1;

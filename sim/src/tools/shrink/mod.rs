@@ -46,22 +46,22 @@ pub struct Shrinker<'a> {
     plan: Plan,
     /// Runs a candidate plan, and returns whether it still violates the rule, or `None` if the time budget is spent.
     fails: &'a mut dyn FnMut(&Plan) -> Option<bool>,
-    tell: &'a mut dyn FnMut(Progress<'_>),
+    on_progress: &'a mut dyn FnMut(Progress<'_>),
     runs: u64,
     out_of_time: bool,
 }
 
 /// Minimizes `plan`, and returns the smallest plan found that still fails. `fails` runs a candidate, and returns `None`
-/// once the time budget is spent. `tell` receives the progress after each run.
+/// once the time budget is spent. `on_progress` receives the progress after each run.
 pub fn shrink(
     plan: Plan,
     fails: &mut dyn FnMut(&Plan) -> Option<bool>,
-    tell: &mut dyn FnMut(Progress<'_>),
+    on_progress: &mut dyn FnMut(Progress<'_>),
 ) -> Plan {
-    let mut shrinker = Shrinker { plan, fails, tell, runs: 0, out_of_time: false };
+    let mut shrinker = Shrinker { plan, fails, on_progress, runs: 0, out_of_time: false };
     loop {
         let before = shrinker.plan.clone();
-        shrinker.calm_sooner();
+        shrinker.shorten_fault_phase();
         shrinker.fewer_clients();
         shrinker.fewer_faults();
         shrinker.fewer_steps();
@@ -79,10 +79,10 @@ pub fn shrink(
 pub(crate) fn shrink_scenario(
     scenario: Scenario,
     fails: &mut dyn FnMut(&Scenario) -> Option<bool>,
-    tell: &mut dyn FnMut(Progress<'_>),
+    on_progress: &mut dyn FnMut(Progress<'_>),
 ) -> Scenario {
     let Scenario { plan, extras } = fewer_extras(scenario, fails);
-    let plan = shrink(plan, &mut |plan| fails(&Scenario::new(plan.clone(), extras.clone())), tell);
+    let plan = shrink(plan, &mut |plan| fails(&Scenario::new(plan.clone(), extras.clone())), on_progress);
     fewer_extras(Scenario { plan, extras }, fails)
 }
 
@@ -99,7 +99,7 @@ fn fewer_extras(mut scenario: Scenario, fails: &mut dyn FnMut(&Scenario) -> Opti
 impl Shrinker<'_> {
     /// Runs the candidate `plan`, and keeps it as the current plan if it still fails. Returns whether it failed, or
     /// `None` if the time budget is spent.
-    fn take(&mut self, pass: &str, plan: Plan) -> Option<bool> {
+    fn try_plan(&mut self, pass: &str, plan: Plan) -> Option<bool> {
         if self.out_of_time {
             return None;
         }
@@ -112,15 +112,15 @@ impl Shrinker<'_> {
         }
         let faults = self.plan.faults.len();
         let steps = events(&self.plan) - faults;
-        (self.tell)(Progress { pass, runs: self.runs, faults, steps });
+        (self.on_progress)(Progress { pass, runs: self.runs, faults, steps });
         verdict
     }
 
     /// Shortens the fault phase by binary search, dropping the faults and steps that would begin after its end.
-    fn calm_sooner(&mut self) {
+    fn shorten_fault_phase(&mut self) {
         let mut low = 0;
         while let Some(calm_from) = middle(low, self.plan.calm_from) {
-            match self.take("shorter fault phase", ends_at(&self.plan, calm_from)) {
+            match self.try_plan("shorter fault phase", ends_at(&self.plan, calm_from)) {
                 Some(true) => {}
                 Some(false) => low = calm_from,
                 None => return,
@@ -141,21 +141,21 @@ impl Shrinker<'_> {
                     steps.clear();
                 }
             }
-            self.take("fewer clients", fewer)
+            self.try_plan("fewer clients", fewer)
         });
         let mut plan = self.plan.clone();
         while plan.clients.last().is_some_and(Vec::is_empty) {
             plan.clients.pop();
         }
         if plan != self.plan {
-            self.take("fewer clients", plan);
+            self.try_plan("fewer clients", plan);
         }
     }
 
     fn fewer_faults(&mut self) {
         let plan = self.plan.clone();
         ddmin(plan.faults.clone(), |kept| {
-            self.take("fewer faults", Plan { faults: kept.to_vec(), ..plan.clone() })
+            self.try_plan("fewer faults", Plan { faults: kept.to_vec(), ..plan.clone() })
         });
     }
 
@@ -164,7 +164,7 @@ impl Shrinker<'_> {
         let places = plan.clients.iter().enumerate();
         let all: Vec<(usize, usize)> =
             places.flat_map(|(client, steps)| (0..steps.len()).map(move |step| (client, step))).collect();
-        ddmin(all, |kept| self.take("fewer steps", with_steps(&plan, kept)));
+        ddmin(all, |kept| self.try_plan("fewer steps", with_steps(&plan, kept)));
     }
 
     fn plain_knobs(&mut self) {
@@ -172,7 +172,7 @@ impl Shrinker<'_> {
             let mut plan = self.plan.clone();
             change(&mut plan.knobs);
             if plan != self.plan {
-                self.take(name, plan);
+                self.try_plan(name, plan);
             }
         }
     }
@@ -200,7 +200,7 @@ impl Shrinker<'_> {
             for simple in tries {
                 let mut plan = self.plan.clone();
                 *place(&mut plan) = simple;
-                match self.take("plain events", plan) {
+                match self.try_plan("plain events", plan) {
                     Some(true) => changed = true,
                     Some(false) => continue,
                     None => return,
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_matters_is_left() {
+    fn shrinking_leaves_only_the_events_that_the_bug_needs() {
         let plan = failing();
         let before = events(&plan);
         let mut told = 0;
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn without_time_what_was_found_stays() {
+    fn timeout_returns_the_smallest_failing_plan_so_far() {
         let plan = failing();
         let mut tries = 20;
         let small = shrink(
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_that_stay_begin_when_they_did() {
+    fn kept_steps_keep_their_start_times() {
         let plan = failing();
         let client = plan.clients.iter().position(|steps| steps.len() > 3).expect("a busy one");
         let fewer = with_steps(&plan, &[(client, 1), (client, 3)]);

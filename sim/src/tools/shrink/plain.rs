@@ -107,7 +107,7 @@ mod tests {
     use crate::plan::{Action, OpStep, PutStep, Step, TxnStep};
 
     #[test]
-    fn a_step_loses_one_thing_at_a_time() {
+    fn each_simpler_step_differs_in_one_place() {
         let put = PutStep {
             key: 1,
             size: 1,

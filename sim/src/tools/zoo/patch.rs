@@ -38,14 +38,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_header_is_read() {
+    fn header_fields_are_parsed() {
         let text = "Id: R01\nTier: T3\nReference: a#1\nMechanism: long\n  Tier: no\nOracle: raft\n\ndiff --git a/x b/x\n";
         let patch = Patch::parse(text).expect("it is whole");
         assert_eq!((patch.id.as_str(), patch.tier.as_str(), patch.oracle.as_str()), ("R01", "T3", "raft"));
     }
 
     #[test]
-    fn what_is_missing_is_named() {
+    fn parse_error_names_the_missing_part() {
         assert!(Patch::parse("Id: R01\ndiff --git a/x b/x\n").unwrap_err().contains("Tier"));
         assert!(Patch::parse("Id: R01\nTier: T1\nOracle: raft\n").unwrap_err().contains("diff"));
     }

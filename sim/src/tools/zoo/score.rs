@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_read_as_it_was_written() {
+    fn row_round_trips_through_its_table_line() {
         let ends = [
             End::Ran(Catch { runs: 3, cpu_seconds: 2.5, failed: Some((7, vec!["raft/quorum".into()])) }),
             End::Ran(Catch { runs: 99, cpu_seconds: 60.0, failed: None }),

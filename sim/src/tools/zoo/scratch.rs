@@ -19,7 +19,7 @@ use super::{Patch, weave};
 use crate::run::stuck;
 
 /// The maximum number of characters of a failed build's or run's standard error that an error message includes.
-const WORDS_MAX: usize = 1_500;
+const STDERR_CHARS_MAX: usize = 1_500;
 
 /// A scratch copy of the git checkout, in which bug patches are applied and built.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ pub struct Catch {
 
 /// The fields of the output of `sim run --json` that the zoo needs.
 #[derive(Deserialize)]
-struct Result_ {
+struct RunSummary {
     runs: u64,
     cpu_seconds: Cpu,
     failed: Vec<Failed>,
@@ -187,7 +187,7 @@ impl Scratch {
         if !built.status.success() {
             let words = String::from_utf8_lossy(&built.stderr);
             let from = words.find("error").unwrap_or(0);
-            let said: String = words[from..].chars().take(WORDS_MAX).collect();
+            let said: String = words[from..].chars().take(STDERR_CHARS_MAX).collect();
             bail!("it does not compile: {said}");
         }
         Ok(target.join("sim/sim"))
@@ -253,7 +253,7 @@ impl Scratch {
     /// # Errors
     /// If the simulator can't be run, or gives no result.
     pub fn fails(&self, program: &Path, seed: u64) -> anyhow::Result<bool> {
-        Ok(self.ask(program, seed, &["--seed", &seed.to_string()])?.failed.is_some())
+        Ok(self.run_json(program, seed, &["--seed", &seed.to_string()])?.failed.is_some())
     }
 
     /// Runs consecutive seeds with the simulator executable `program`, starting at `from`, until one fails or
@@ -264,12 +264,12 @@ impl Scratch {
     pub fn run(&self, program: &Path, from: u64, cpu_seconds: u64, jobs: usize) -> anyhow::Result<Catch> {
         let seeds = format!("{from}..");
         let (budget, jobs) = (cpu_seconds.to_string(), jobs.to_string());
-        self.ask(program, from, &["--seeds", &seeds, "--cpu-seconds", &budget, "--jobs", &jobs])
+        self.run_json(program, from, &["--seeds", &seeds, "--cpu-seconds", &budget, "--jobs", &jobs])
     }
 
     /// Executes `program run --json` with the further arguments `which`, and parses the result. `from` must be the
     /// first seed that those arguments select.
-    fn ask(&self, program: &Path, from: u64, which: &[&str]) -> anyhow::Result<Catch> {
+    fn run_json(&self, program: &Path, from: u64, which: &[&str]) -> anyhow::Result<Catch> {
         let began = Instant::now();
         let run = Command::new(program)
             .args(["run", "--json"])
@@ -283,11 +283,11 @@ impl Scratch {
             let failed = Some((seed, vec!["a task never yields".into()]));
             return Ok(Catch { runs: seed - from + 1, cpu_seconds: began.elapsed().as_secs_f64(), failed });
         }
-        let result: Result_ = serde_json::from_str(&said).with_context(|| {
+        let result: RunSummary = serde_json::from_str(&said).with_context(|| {
             format!(
                 "it ended with {} and said: {}",
                 run.status,
-                words.chars().take(WORDS_MAX).collect::<String>()
+                words.chars().take(STDERR_CHARS_MAX).collect::<String>()
             )
         })?;
         Ok(Catch {

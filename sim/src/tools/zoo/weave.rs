@@ -66,7 +66,7 @@ impl<'a> Parts<'a> {
 
     /// Splits the `patched` version of a file so that its functions line up with those of the original, `own`. A
     /// function whose preceding text and signature don't match the next one of `own` counts as added.
-    fn beside(own: &Self, patched: &'a str) -> Self {
+    fn aligned_with(own: &Self, patched: &'a str) -> Self {
         let all = Self::of(patched);
         let mut parts = Self { frames: Vec::new(), bodies: Vec::new(), added: BTreeMap::new() };
         for (frame, body) in all.frames.iter().zip(&all.bodies) {
@@ -94,7 +94,7 @@ fn begins_function(line: &str) -> bool {
 /// different types.
 pub fn fits(source: &str, patched: &str) -> bool {
     let own = Parts::of(source);
-    let other = Parts::beside(&own, patched);
+    let other = Parts::aligned_with(&own, patched);
     let opaque = |frame: &str| frame.rsplit("fn ").next().is_some_and(|head| head.contains("-> impl"));
     let mut bodies = own.bodies.iter().zip(&other.bodies).zip(&own.frames);
     own.frames == other.frames && bodies.all(|((own, other), frame)| own == other || !opaque(frame))
@@ -105,7 +105,7 @@ pub fn fits(source: &str, patched: &str) -> bool {
 pub fn weave(source: &str, patched: &BTreeMap<usize, String>) -> String {
     let own = Parts::of(source);
     let others: Vec<(&usize, Parts<'_>)> =
-        patched.iter().map(|(number, text)| (number, Parts::beside(&own, text))).collect();
+        patched.iter().map(|(number, text)| (number, Parts::aligned_with(&own, text))).collect();
     let mut woven = String::new();
     for (at, frame) in own.frames.iter().enumerate() {
         woven.extend(others.iter().filter_map(|(_, other)| other.added.get(&at).map(String::as_str)));
@@ -131,7 +131,7 @@ mod tests {
                           if c {\n        }\n        2\n    }\n}\nfn two() -> impl D {\n    3\n}\n";
 
     #[test]
-    fn only_bodies_fit() {
+    fn only_changes_to_function_bodies_can_share_a_build() {
         assert!(fits(SOURCE, &SOURCE.replace('2', "4")));
         assert!(!fits(SOURCE, &SOURCE.replace('1', "4")));
         assert!(!fits(SOURCE, &SOURCE.replace('3', "4")));
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_function_is_there_whichever_patch_is_on() {
+    fn added_function_is_included_unconditionally() {
         let patched = SOURCE.replace("2\n    }\n", "2\n    }\n\n    fn new() {\n        5\n    }\n");
         assert!(fits(SOURCE, &patched));
         assert_eq!(weave(SOURCE, &BTreeMap::from([(0, patched.clone())])), patched);

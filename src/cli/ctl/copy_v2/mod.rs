@@ -77,7 +77,7 @@ impl Fate {
 }
 
 pub async fn copy_v2(mut context: Context) -> Outcome {
-    let (settings, printer) = globals::settle(&mut context.flags, &[]).await?;
+    let (settings, printer) = globals::resolve(&mut context.flags, &[]).await?;
     let flags = &context.flags;
     if !matches!(printer.format(), Format::Simple | Format::Json) {
         return Err(Failure::new(Exit::BadFeature, Unsupported::format(flags.text("write-out")).0));
@@ -87,7 +87,7 @@ pub async fn copy_v2(mut context: Context) -> Outcome {
     let paths = if flags.args.is_empty() { vec!["/".to_owned()] } else { flags.args.clone() };
     let source = Source::read(&v2, &paths).await.map_err(|text| Failure::new(Exit::Error, text))?;
     if source.lacks_hidden_keys {
-        tell!(
+        diag!(
             "Warning: hidden keys, whose names begin with _, were not listed: etcd never lists them, and Kontiki only \
              for root. To copy some, pass their paths."
         );
@@ -152,8 +152,8 @@ impl Copier {
         while let Some((name, copied)) = copies.next().await {
             let fate = match copied {
                 Ok(fate) => fate,
-                Err(error) if is_about_the_key(&error) => {
-                    tell!("refused {name}: {error}");
+                Err(error) if is_key_specific(&error) => {
+                    diag!("refused {name}: {error}");
                     Fate::Refused
                 }
                 Err(error) => {
@@ -165,7 +165,7 @@ impl Copier {
             };
             *counts.entry(fate).or_default() += 1;
             match fate {
-                Fate::Conflicting => tell!("conflicting {name}"),
+                Fate::Conflicting => diag!("conflicting {name}"),
                 Fate::Created | Fate::Overwritten if lists_keys => {
                     emit(format!("{} {name}\n", fate.name()).into())?
                 }
@@ -283,6 +283,6 @@ impl Copier {
 }
 
 /// Returns whether `error` affects only one key (too large, or permission denied), so that copying can continue.
-fn is_about_the_key(error: &CallError) -> bool {
+fn is_key_specific(error: &CallError) -> bool {
     error.is_too_large() || error.says(Refusal::PermissionDenied)
 }

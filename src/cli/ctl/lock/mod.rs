@@ -52,7 +52,7 @@ const GRACE_MAX: Duration = Duration::from_secs(2);
 
 /// This process as a waiter for, or holder of, a lock or election. It owns the lease to which its key in the queue is
 /// attached.
-struct Place<'s> {
+struct Participant<'s> {
     session: &'s Session,
     lease: i64,
     ttl: Duration,
@@ -61,7 +61,7 @@ struct Place<'s> {
     interrupts: [Signal; 2],
 }
 
-impl<'s> Place<'s> {
+impl<'s> Participant<'s> {
     async fn new(session: &'s Session, ttl: i64) -> Result<Self, Failure> {
         let ttl = if ttl <= 0 { TTL_DEFAULT } else { ttl };
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
@@ -80,12 +80,12 @@ impl<'s> Place<'s> {
 
     /// Runs `work` while renewing the lease. Fails if the lease may have expired, and returns `None` after SIGINT or
     /// SIGTERM.
-    async fn during<T>(
+    async fn while_renewing<T>(
         &mut self,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<Option<T>, Failure> {
         let Self { session, lease, ttl, until, interrupts: [interrupt, terminate] } = self;
-        let lost = expiry(&session.client, *lease, *ttl, until, Duration::ZERO);
+        let lost = renew_until_lost(&session.client, *lease, *ttl, until, Duration::ZERO);
         tokio::select! {
             biased;
             lost = lost => Err(lost),
@@ -99,7 +99,7 @@ impl<'s> Place<'s> {
     /// key, and the Range response that contains it.
     async fn acquire(&mut self, name: &str, value: String) -> Result<(KeyValue, pb::RangeResponse), Failure> {
         let acquiring = queue::acquire(&self.session.client, name, self.lease, words::bytes(&value));
-        let acquired = self.during(async { Ok(acquiring.await?) }).await?;
+        let acquired = self.while_renewing(async { Ok(acquiring.await?) }).await?;
         acquired.ok_or_else(|| Failure::new(Exit::Error, "context canceled"))
     }
 
@@ -108,7 +108,9 @@ impl<'s> Place<'s> {
     async fn hold(&mut self, name: &str, value: String) -> Outcome {
         let (session, (held, response)) = (self.session, self.acquire(name, value).await?);
         session.print(&Reply::Get { response, value_only: false })?;
-        self.during::<()>(async { Err(deletion(&session.client, &held).await) }).await.map(drop)
+        self.while_renewing::<()>(async { Err(wait_for_deletion(&session.client, &held).await) })
+            .await
+            .map(drop)
     }
 
     /// Acquires the lock `name` and holds it while `program` runs, terminating the program if the lock is lost.
@@ -128,12 +130,12 @@ impl<'s> Place<'s> {
         let grace = GRACE_MAX.min(self.ttl / 10);
         let lost = tokio::select! {
             biased;
-            lost = expiry(&client, self.lease, self.ttl, &self.until, grace) => lost,
+            lost = renew_until_lost(&client, self.lease, self.ttl, &self.until, grace) => lost,
             ended = child.wait() => return outcome_of(&ended, program),
-            lost = deletion(&client, &held) => lost,
+            lost = wait_for_deletion(&client, &held) => lost,
         };
         terminate::terminate(child, grace).await;
-        tell!("lock lost: terminated the command, because another client may acquire the lock");
+        diag!("lock lost: terminated the command, because another client may acquire the lock");
         Err(lost)
     }
 
@@ -152,7 +154,7 @@ impl<'s> Place<'s> {
 
 /// Keeps renewing `lease`, and stores in `until` the earliest time at which it can expire. Returns a failure once the
 /// cluster reports the lease as expired, or no renewal has succeeded by `margin` before that time.
-async fn expiry(
+async fn renew_until_lost(
     client: &Client,
     lease: i64,
     ttl: Duration,
@@ -170,7 +172,7 @@ async fn expiry(
 }
 
 /// Waits until the lock holder's key `held` has been deleted, and returns the failure to report.
-async fn deletion(client: &Client, held: &KeyValue) -> Failure {
+async fn wait_for_deletion(client: &Client, held: &KeyValue) -> Failure {
     // A rejected read does not show that the key is gone, so retry.
     while queue::deleted(client, held).await.is_err() {
         tokio::time::sleep(lease::REOPEN_PAUSE).await;
@@ -188,25 +190,25 @@ pub async fn lock(context: Context) -> Outcome {
     };
     let (name, command, ttl) = (name.clone(), command.to_vec(), context.flags.int("ttl"));
     let session = context.connect().await?;
-    let mut place = Place::new(&session, ttl).await?;
+    let mut participant = Participant::new(&session, ttl).await?;
     let outcome = match command.as_slice() {
-        [] => place.hold(&name, String::new()).await,
-        [program, arguments @ ..] => place.run(&name, program, arguments).await,
+        [] => participant.hold(&name, String::new()).await,
+        [program, arguments @ ..] => participant.run(&name, program, arguments).await,
     };
-    place.leave().await;
+    participant.leave().await;
     outcome
 }
 
 fn outcome_of(ended: &io::Result<ExitStatus>, program: &str) -> Outcome {
     match ended {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(Failure::of_program(status.code().unwrap_or(255), end_text(ended, program))),
-        Err(_) => Err(Failure::new(Exit::Error, end_text(ended, program))),
+        Ok(status) => Err(Failure::of_program(status.code().unwrap_or(255), exit_text(ended, program))),
+        Err(_) => Err(Failure::new(Exit::Error, exit_text(ended, program))),
     }
 }
 
 /// Formats the exit status of `program`, or the error that kept it from starting, as Go's `os/exec` does.
-pub fn end_text(ended: &io::Result<ExitStatus>, program: &str) -> String {
+pub fn exit_text(ended: &io::Result<ExitStatus>, program: &str) -> String {
     let status = match ended {
         Ok(status) => status,
         Err(error) => return exec_text(program, error),
@@ -242,14 +244,14 @@ pub async fn elect(context: Context) -> Outcome {
     };
     let session = context.connect().await?;
     let Some(proposal) = proposal else { return observe(&session, name).await };
-    let mut place = Place::new(&session, TTL_DEFAULT).await?;
-    let outcome = place.hold(&name, proposal).await;
-    place.leave().await;
+    let mut participant = Participant::new(&session, TTL_DEFAULT).await?;
+    let outcome = participant.hold(&name, proposal).await;
+    participant.leave().await;
     outcome
 }
 
 /// Opens an Observe stream of an election's leaders, retrying indefinitely while the endpoints are unavailable.
-async fn observed(
+async fn open_observe_stream(
     session: &Session,
     request: &election::LeaderRequest,
 ) -> Result<Streaming<election::LeaderResponse>, Failure> {
@@ -303,7 +305,7 @@ async fn observe(session: &Session, name: String) -> Outcome {
         // A member closes its streams when it stops. A reopened stream starts with the current leader, which may
         // already have been printed.
         loop {
-            let mut stream = observed(session, &request).await?;
+            let mut stream = open_observe_stream(session, &request).await?;
             while let Some(leader) = next_leader(session, &mut stream, &mut was_refused).await? {
                 if shown != leader.kv {
                     shown.clone_from(&leader.kv);
@@ -328,10 +330,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_programs_end_is_told_as_go_does() {
-        let text = |status| end_text(&Ok(ExitStatus::from_raw(status)), "sh");
+    fn exit_status_is_formatted_as_in_go() {
+        let text = |status| exit_text(&Ok(ExitStatus::from_raw(status)), "sh");
         assert_eq!((text(3 << 8).as_str(), text(9).as_str()), ("exit status 3", "signal: killed"));
         let denied = Err(io::Error::from_raw_os_error(13));
-        assert_eq!(end_text(&denied, "./x"), "fork/exec ./x: permission denied");
+        assert_eq!(exit_text(&denied, "./x"), "fork/exec ./x: permission denied");
     }
 }

@@ -56,7 +56,7 @@ pub async fn top(mut context: Context) -> Outcome {
         Ok(limit) => limit,
         Err(_) => return Err(Failure::args("--limit must not be negative")),
     };
-    let (settings, printer) = globals::settle(&mut context.flags, &[]).await?;
+    let (settings, printer) = globals::resolve(&mut context.flags, &[]).await?;
     let (flags, format) = (&context.flags, printer.format());
     if !matches!(format, Format::Simple | Format::Table | Format::Json) {
         return Err(Failure::new(Exit::BadFeature, Unsupported::format(flags.text("write-out")).0));

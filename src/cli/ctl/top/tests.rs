@@ -123,7 +123,7 @@ fn names(lines: &[String]) -> Vec<&str> {
 }
 
 #[test]
-fn the_text_has_all_tables() {
+fn plain_text_output_has_all_tables() {
     let expected = r#"
 1,503 req/s (0 failing), 2.5 kB/s in, 3.0 MB/s out; watches: 2 (1 lagging); means of 10s, from 10.0.0.1:2379
 
@@ -165,14 +165,14 @@ unreachable    -       -      -          -      -           app
 }
 
 #[test]
-fn a_limit_keeps_the_largest_rows_and_says_so() {
+fn row_limit_keeps_the_largest_rows_and_shows_the_count() {
     let text = plain(&sample("app"), 3, usize::MAX, false);
     assert!(text.contains("SIZE BY PREFIX (3 of 5)") && text.contains("/registry/pods/"), "{text}");
     assert!(!text.contains("/registry/events/"), "{text}");
 }
 
 #[test]
-fn the_summary_fits_the_usual_terminal() {
+fn summary_fits_an_80_by_24_terminal() {
     let lines = frame(&mut Screen::new(sample("app"), false), 80, 24).join("\n");
     for part in
         ["WARNING: app is unreachable.", "leader", "/registry/pods/", "app@10.0.0.7", "commit 90%", "1m15s"]
@@ -202,7 +202,7 @@ fn frames_fit_any_terminal_and_have_no_control_characters() {
 }
 
 #[test]
-fn keys_sort_and_scroll_below_a_fixed_header() {
+fn key_presses_sort_and_scroll_below_a_fixed_header() {
     let mut screen = Screen::new(sample("app"), false);
     press(&mut screen, "2");
     let by_total = ["PREFIX", "keys)", "/registry/", "/registry/pods/", "/registry/events/", "app\\xff"];
@@ -224,7 +224,7 @@ fn keys_sort_and_scroll_below_a_fixed_header() {
 }
 
 #[test]
-fn missing_sizes_leave_the_rest() {
+fn sample_without_sizes_still_shows_the_other_tables() {
     let sample = Sample { sizes: Err("no sizes: too slow".into()), ..sample("app") };
     let text = plain(&sample, 10, usize::MAX, true);
     assert!(text.contains("Error: no sizes: too slow") && text.contains(r"\x2f\x72\x65"), "{text}");
@@ -269,7 +269,7 @@ fn the_guide_names_each_field_of_the_json() {
 }
 
 #[test]
-fn figures_are_short() {
+fn durations_rates_and_keys_are_formatted_compactly() {
     let times = [0.0, 0.000_25, 0.012, 0.999_9, 59.7, 200.0, 18_420.0, 183_600.0].map(text::seconds);
     assert_eq!(times, ["0s", "250µs", "12ms", "1.0s", "1m00s", "3m20s", "5h07m", "2d03h"]);
     assert_eq!([0.0, 0.01, 2.54, 9.99, 1_234_567.0].map(text::rate), ["0", "<0.1", "2.5", "10", "1,234,567"]);

@@ -66,7 +66,7 @@ impl<'a> Trial<'a> {
             () = self.promoted() => {}
             report = self.measure() => return report,
         }
-        tell!("Somebody has promoted the learner to a voter; removing it. It runs until that is done.");
+        diag!("Somebody has promoted the learner to a voter; removing it. It runs until that is done.");
         Err(Failure::error(
             "the learner was promoted: pause what manages the cluster's members, and try again",
         ))
@@ -86,10 +86,10 @@ impl<'a> Trial<'a> {
         self.catch_up().await?;
         self.catch_up().await?;
         let join_seconds = began.elapsed().as_secs_f64();
-        tell!("The learner has caught up. Measuring for {}.", go::format_duration(self.options.duration));
+        diag!("The learner has caught up. Measuring for {}.", go::format_duration(self.options.duration));
 
         let (before, began, first) = (self.scrape().await, Instant::now(), self.learner.applied());
-        let meter = progress::meter_with(|samples| samples.for_each(|sample| tell!("{sample}")));
+        let meter = progress::meter_with(|samples| samples.for_each(|sample| diag!("{sample}")));
         let step = meter.step("measuring", self.options.duration.as_secs());
         let mut lags = Vec::new();
         while lags.is_empty() || began.elapsed() < self.options.duration {
@@ -112,7 +112,7 @@ impl<'a> Trial<'a> {
         drop(step);
         let hashes = hashes
             .inspect_err(|failure| {
-                failure.text.iter().for_each(|text| tell!("Failed to compare the hashes: {text}"))
+                failure.text.iter().for_each(|text| diag!("Failed to compare the hashes: {text}"))
             })
             .ok();
         let elections = self.learner.status().term.0.saturating_sub(term);
@@ -159,7 +159,7 @@ impl<'a> Trial<'a> {
             if reported.elapsed() > LINE_PERIOD {
                 reported = Instant::now();
                 let (applied, url) = (self.learner.applied(), &self.options.peer_url);
-                tell!(
+                diag!(
                     "The learner is at index {applied} of {committed}. The leader's log says whether its snapshot reaches {url}."
                 );
             }

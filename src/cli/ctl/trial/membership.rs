@@ -40,7 +40,7 @@ pub async fn add(session: &Session, voters: &[Voter], url: &Url) -> Result<(u64,
                 let id = response.member.map_or(0, |member| member.id);
                 return Ok((id, initial_cluster(id, &response.members)));
             }
-            Err(error) if is_too_early(&error) && began.elapsed() < ADD_TIMEOUT => sleep(RETRY_PAUSE).await,
+            Err(error) if is_retryable(&error) && began.elapsed() < ADD_TIMEOUT => sleep(RETRY_PAUSE).await,
             Err(error) => break error,
         }
     };
@@ -62,12 +62,12 @@ pub async fn add(session: &Session, voters: &[Voter], url: &Url) -> Result<(u64,
 /// Returns whether a MemberAdd request that failed with `error` may succeed a little later. Either the peers have not
 /// been connected for long enough, or the generated id (a hash of the URL and the current second) is that of a removed
 /// member, which etcd reports as "not found".
-fn is_too_early(error: &CallError) -> bool {
+fn is_retryable(error: &CallError) -> bool {
     error.says(Refusal::Unhealthy) || error.says(Refusal::MemberNotFound)
 }
 
 fn may_have_applied(error: &CallError) -> bool {
-    !is_too_early(error)
+    !is_retryable(error)
         && !matches!(
             error.code(),
             Code::FailedPrecondition | Code::InvalidArgument | Code::Unauthenticated | Code::PermissionDenied
@@ -99,7 +99,7 @@ pub async fn remove(session: &Session, voters: &[Voter], id: u64) -> Outcome {
             }
         }
     }
-    tell!("Removed learner {id:x}.");
+    diag!("Removed learner {id:x}.");
     Ok(())
 }
 

@@ -52,7 +52,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub async fn trial(Context { mut flags }: Context) -> Outcome {
     let options = Options::of(&flags)?;
-    let (settings, printer) = globals::settle(&mut flags, &[]).await?;
+    let (settings, printer) = globals::resolve(&mut flags, &[]).await?;
     if !matches!(printer.format(), Format::Simple | Format::Table | Format::Json) {
         return Err(Failure::new(Exit::BadFeature, "trial has the output formats simple, table and json"));
     }
@@ -73,7 +73,7 @@ pub async fn trial(Context { mut flags }: Context) -> Outcome {
     let prepare = async {
         let scratch = Scratch::for_trial(&options.dir)?;
         let plan = plan::make(&session, &options, scratch.path()).await?;
-        tell!("{}", plan.text(&options));
+        diag!("{}", plan.text(&options));
         confirm(&flags).await.map(|()| (scratch, plan))
     };
     let (scratch, plan) = tokio::select! {
@@ -82,19 +82,19 @@ pub async fn trial(Context { mut flags }: Context) -> Outcome {
         prepared = prepare => prepared?,
     };
     if flags.on("dry-run") {
-        tell!("Dry run: nothing was changed.");
+        diag!("Dry run: nothing was changed.");
         return Ok(());
     }
     // From here on, a signal interrupts only the wait for the child, so the cleanup always runs.
     let (id, initial_cluster) = membership::add(&session, &plan.voters, &options.peer_url).await?;
-    tell!("Added learner {id:x}, with its data in {}.", scratch.path().display());
+    diag!("Added learner {id:x}, with its data in {}.", scratch.path().display());
     let (dir, parent) = (scratch.path().into(), std::process::id());
     let job = Job { id, initial_cluster, voters: plan.voters, dir, parent, orphaned: false };
     let outcome = supervise(&session, &job, typed_password(&flags, &session), interrupted).await;
     drop(scratch);
     let removed = membership::remove(&session, &job.voters, id).await;
     if let (Err(_), Err(Failure { text: Some(text), .. })) = (&removed, &outcome) {
-        tell!("Error: {text}");
+        diag!("Error: {text}");
     }
     removed.and(outcome)
 }

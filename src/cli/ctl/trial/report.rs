@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_that_restarted_or_has_no_metrics_gets_no_figure() {
+    fn cpu_use_is_omitted_after_a_restart_or_without_metrics() {
         let page = |start, cpu| {
             format!(
                 "process_start_time_seconds {start}\nprocess_cpu_seconds_total {cpu}\nprocess_resident_memory_bytes 2e+07\n"

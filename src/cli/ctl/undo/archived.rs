@@ -70,7 +70,7 @@ impl Archived {
         };
         let is_own = own.is_ok_and(|own| own.id == chosen.id);
         if !is_own {
-            tell!(
+            diag!(
                 "Warning: timeline {} of {name} may be from another cluster, or from before a restore: this cluster may \
                  never have had its values.",
                 chosen.id
@@ -95,7 +95,7 @@ impl Archived {
                 );
                 return Err(Failure::new(Exit::Error, text));
             }
-            tell!("Warning: {caveat}.");
+            diag!("Warning: {caveat}.");
         }
         // A diverged member may have recorded revisions that differ from the cluster's. Replaying the log gives the
         // right one.
@@ -146,7 +146,7 @@ impl Archived {
         let mut found: Option<Deletions> = None;
         for chain in self.timeline.chains().into_iter().filter(|chain| chain.to.revision >= since) {
             if let Some(gap) = chain.gap {
-                tell!(
+                diag!(
                     "Warning: {} lacks the entries {} to {}, and any deletions in them.",
                     self.name,
                     gap.first,

@@ -117,7 +117,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn batches_shrink_to_any_limits_after_few_refusals(
+        fn batches_adapt_to_server_limits_after_few_rejections(
             values in prop::collection::vec(0..3000usize, 0..400), ops_max in 1..200usize, bytes_max in 100..50_000usize,
         ) {
             let mut queue: VecDeque<_> = values.iter().copied().map(write).collect();

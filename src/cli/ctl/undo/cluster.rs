@@ -173,7 +173,7 @@ pub struct Leases {
 impl Leases {
     /// Queries the cluster for each of `leases` that is not cached yet, and records whether it still exists.
     pub async fn learn(&mut self, cluster: &Cluster, leases: BTreeSet<LeaseId>) -> Result<(), CallError> {
-        self.make_room();
+        self.clear_if_full();
         let unknown = leases.into_iter().filter(|lease| !self.lost.contains_key(lease));
         let ask = async |lease| cluster.is_alive(lease).await.map(|alive| (lease, !alive));
         let learnt: Vec<_> = stream::iter(unknown).map(ask).buffered(LEASES_IN_FLIGHT).try_collect().await?;
@@ -182,7 +182,7 @@ impl Leases {
     }
 
     pub fn mark_lost(&mut self, lease: LeaseId) {
-        self.make_room();
+        self.clear_if_full();
         self.lost.insert(lease, true);
     }
 
@@ -190,7 +190,7 @@ impl Leases {
         self.lost.get(&lease) == Some(&true)
     }
 
-    fn make_room(&mut self) {
+    fn clear_if_full(&mut self) {
         if self.lost.len() >= LEASES_MAX {
             self.lost.clear();
         }

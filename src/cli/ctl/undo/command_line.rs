@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_has_no_secrets_and_confirms_nothing() {
+    fn suggested_command_omits_passwords_and_the_yes_flag() {
         let line = ["--prefix", "/a/", "--user=root:secret", "--endpoints=a:1,b:2", "--yes", "--since=3"];
         assert_eq!(
             next("etcdctl", &line),
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_stay_text() {
+    fn keys_are_quoted_for_the_shell() {
         assert_eq!(next("etcdctl", &["", "$(it's)"]), r"etcdctl undo '' '$(it'\''s)' --rev=4");
         assert_eq!(next("etcdctl", &["--", "-\x1b'\n"]), r"etcdctl undo --rev=4 -- $'-\x1b\'\n'");
     }

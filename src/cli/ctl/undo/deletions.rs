@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_deletion_outlasts_any_number_of_small_ones() {
+    fn large_deletion_stays_listed_after_many_small_ones() {
         let mut deletions = Deletions::new(Revision(1)..=Revision(1000));
         [b"a", b"b", b"c"].into_iter().for_each(|key| deletions.add(Revision(7), key));
         (8..=1000).for_each(|revision| deletions.add(Revision(revision), b"lock"));

@@ -23,7 +23,7 @@ use crate::{
 const PROGRESS_PERIOD: Duration = Duration::from_millis(100);
 /// How long the search waits for the next watch response, unless the command timeout is longer. The watch filters out
 /// puts, so it can be silent for a long time.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait after the last event before trusting a progress notification from an old etcd release, which may
 /// send the notification ahead of pending events.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
@@ -97,7 +97,7 @@ async fn watch(
         let request = cluster.client.stream_request(&picked, requests).await;
         WatchClient::new(picked.channel).max_decoding_message_size(usize::MAX).watch(request).await
     };
-    let silence = SILENCE_MAX.max(cluster.timeout);
+    let silence = IDLE_TIMEOUT.max(cluster.timeout);
     let mut responses = timeout(silence, open).await.map_err(|_| CallError::Deadline)??.into_inner();
     let mut last_event = Instant::now();
     while let Ok(response) = timeout(silence, responses.message()).await {
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_old_releases_of_etcd_are_waited_for() {
+    fn only_old_etcd_releases_report_progress_early() {
         assert!(["3.3.27", "3.4.30", "3.5.1"].into_iter().all(reports_progress_early));
         assert!(!["3.4.31", "3.5.13", "3.6.0-rc.1", "3.7.4", ""].into_iter().any(reports_progress_early));
     }

@@ -62,7 +62,7 @@ impl Listing<'_> {
             if search.deletions.count == 0 {
                 return Err(Failure::new(Exit::Error, text));
             }
-            tell!("Warning: {text}.");
+            diag!("Warning: {text}.");
         }
         self.list(&search.deletions, "the cluster's history", search.compacted)?;
         let Some(compacted) = search.compacted else { return self.before(since) };

@@ -60,7 +60,7 @@ pub async fn undo(mut context: Context) -> Outcome {
     check_mode(flags)?;
     let time = flags.given("time").then(|| time::parse("time", flags.text("time"))).transpose()?;
     let line = CommandLine::new(&std::env::args_os().next().map(words::text).unwrap_or_default(), flags);
-    let (mut settings, printer) = globals::settle(&mut context.flags, &[]).await?;
+    let (mut settings, printer) = globals::resolve(&mut context.flags, &[]).await?;
     let flags = &context.flags;
     if !matches!(printer.format(), Format::Simple | Format::Json) {
         return Err(Failure::new(Exit::BadFeature, Unsupported::format(flags.text("write-out")).0));
@@ -242,7 +242,7 @@ impl Undo<'_> {
             return Err(refusal(&obstacles));
         }
         if let Some(error) = &preflight.unlisted {
-            tell!(
+            diag!(
                 "Warning: the plan is not checked against quotas by prefix, which only root can list ({error})."
             );
         }
@@ -260,11 +260,11 @@ impl Undo<'_> {
         let (mut then, mut now) = (Page::default(), Page::default());
         let (mut totals, mut spool, mut leases) = (Totals::default(), Spool::default(), Leases::default());
         let bar = progress("{human_pos} keys compared").with_finish(ProgressFinish::AndClear);
-        while then.is_used_up() || now.is_used_up() {
-            if then.is_used_up() {
+        while then.needs_refill() || now.needs_refill() {
+            if then.needs_refill() {
                 then = source.next(self.cluster).await?;
             }
-            if now.is_used_up() {
+            if now.needs_refill() {
                 now = pages.next(self.cluster).await.map_err(unread)?;
             }
             let pairs = plan::join(&mut then, &mut now);

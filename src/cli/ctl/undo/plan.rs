@@ -17,7 +17,7 @@ pub struct Page {
 
 impl Page {
     /// Returns whether this page is empty and another one follows, so that the caller must read the next page.
-    pub fn is_used_up(&self) -> bool {
+    pub fn needs_refill(&self) -> bool {
         self.keys.is_empty() && !self.last
     }
 }
@@ -62,7 +62,7 @@ impl Pair {
 /// either page needs to be refilled, or when both ranges have ended.
 pub fn join(then: &mut Page, now: &mut Page) -> Vec<Pair> {
     let mut pairs = Vec::new();
-    while !then.is_used_up() && !now.is_used_up() {
+    while !then.needs_refill() && !now.needs_refill() {
         let keys = [&*then, &*now].map(|page| page.keys.front().map(|kv| &kv.key));
         let least = keys.into_iter().flatten().min().cloned();
         let take = |page: &mut Page| page.keys.pop_front_if(|kv| Some(&kv.key) == least.as_ref());
@@ -138,7 +138,7 @@ impl Write {
 
     /// Returns whether this write can still be applied, because the key's current state `now` has the mod revision that
     /// the plan saw. `None` means that the key does not exist.
-    pub fn is_due(&self, now: Option<&KeyValue>) -> bool {
+    pub fn is_applicable(&self, now: Option<&KeyValue>) -> bool {
         now.map_or(Revision(0), |now| now.modified) == self.seen
     }
 
@@ -248,9 +248,9 @@ mod tests {
     fn plan(policy: Policy, then: &Keys, now: &Keys, page_keys: [usize; 2]) -> Vec<Step> {
         let mut unread = [then.values().cloned(), now.values().cloned()];
         let (mut pages, mut steps) = ([Page::default(), Page::default()], Vec::new());
-        while pages.iter().any(Page::is_used_up) {
+        while pages.iter().any(Page::needs_refill) {
             for ((page, unread), size) in pages.iter_mut().zip(&mut unread).zip(page_keys) {
-                if page.is_used_up() {
+                if page.needs_refill() {
                     *page = Page { keys: unread.take(size).collect(), last: unread.len() == 0 };
                 }
             }
@@ -265,12 +265,12 @@ mod tests {
 
     fn apply(writes: &[Write], keys: &mut Keys) {
         for write in writes {
-            assert!(write.is_due(keys.get(&write.key)) && !write.is_done(keys.get(&write.key)));
+            assert!(write.is_applicable(keys.get(&write.key)) && !write.is_done(keys.get(&write.key)));
             match &write.value {
                 Some(value) => keys.insert(write.key.clone(), kv(write.key[0], value[0], write.lease, 9)),
                 None => keys.remove(&write.key),
             };
-            assert!(write.is_done(keys.get(&write.key)) && !write.is_due(keys.get(&write.key)));
+            assert!(write.is_done(keys.get(&write.key)) && !write.is_applicable(keys.get(&write.key)));
         }
     }
 
@@ -290,7 +290,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_plan_does_what_is_allowed_and_a_second_one_does_the_rest(
+        fn plan_obeys_the_policy_and_resumes_after_an_interruption(
             then in any_keys(3, 2), now in any_keys(2, 5), page_keys in [1..5usize, 1..5usize],
             overwrite: bool, delete_new: bool, detach: bool, interrupted_after in 0..12usize,
         ) {

@@ -96,7 +96,7 @@ impl Report {
     /// JSON.
     pub fn say(&self, text: &str) -> Outcome {
         if self.json {
-            tell!("{}", text.trim());
+            diag!("{}", text.trim());
             return Ok(());
         }
         emit(format!("{text}\n").into())

@@ -49,7 +49,7 @@ impl Backup {
             && !members.is_empty()
             && !list.members.iter().any(|member| members.contains(&NodeId(member.id)))
         {
-            tell!(
+            diag!(
                 "Warning: {} has none of this cluster's members. It is from another cluster, or from before a restore.",
                 stored.name
             );
@@ -74,17 +74,17 @@ fn open_snapshot(path: &str) -> Result<Stored, Fault> {
             "{name} does not match its checksum: it is damaged, use another one"
         )));
     }
-    let database = Database::open_saying(file, &name, &format!("{name} can't be read: "))?;
+    let database = Database::open_with_prefix(file, &name, &format!("{name} can't be read: "))?;
     interchange::check_version(&database, &name)?;
     if checksum == Checksum::Missing {
-        tell!("Warning: {name} has no checksum, so damage to its values would go unnoticed.");
+        diag!("Warning: {name} has no checksum, so damage to its values would go unnoticed.");
     }
     Stored::new(database, name)
 }
 
 /// Reads the keys that a range had at the past revision page by page, from the cluster's history or from a backup.
 pub struct Source {
-    pages: Past,
+    pages: PageReader,
     revision: Revision,
     /// The kind of source, as the JSON output names it: `history`, `snapshot` or `archive`.
     pub kind: &'static str,
@@ -95,7 +95,7 @@ pub struct Source {
     _scratch: Option<Scratch>,
 }
 
-enum Past {
+enum PageReader {
     History(Pages),
     Stored(StoredPages),
 }
@@ -114,7 +114,7 @@ impl Source {
         let of = |stored: Stored, kind, _scratch| {
             let name = stored.name.clone();
             Self {
-                pages: Past::Stored(StoredPages::new(stored, range, revision)),
+                pages: PageReader::Stored(StoredPages::new(stored, range, revision)),
                 revision,
                 kind,
                 name,
@@ -125,7 +125,7 @@ impl Source {
             Some(Backup::Snapshot(stored)) if stored.revisions.contains(&revision) => {
                 return Ok(of(stored, "snapshot", None));
             }
-            Some(Backup::Snapshot(stored)) => Some(lacks(&stored, revision)),
+            Some(Backup::Snapshot(stored)) => Some(explain_missing(&stored, revision)),
             Some(Backup::Archive(archived)) if !(kept && archived.is_own) => {
                 match archived.restore(revision).await? {
                     Ok((stored, scratch)) => return Ok(of(stored, "archive", Some(scratch))),
@@ -141,21 +141,21 @@ impl Source {
             (format!("the cluster's history of revision {revision} is compacted"), USE_A_BACKUP)
         };
         match lacking {
-            Some((fact, _)) if kept => tell!("Warning: {fact}. The cluster's history is used instead."),
+            Some((fact, _)) if kept => diag!("Warning: {fact}. The cluster's history is used instead."),
             Some((fact, remedy)) => {
                 return Err(Failure::new(Exit::Error, format!("{fact}, and {why}: {remedy}")));
             }
             None if kept => {}
             None => return Err(Failure::new(Exit::Error, format!("{why}: {remedy}"))),
         }
-        let pages = Past::History(Pages::new(range, revision));
+        let pages = PageReader::History(Pages::new(range, revision));
         Ok(Self { pages, revision, kind: "history", name: "the cluster's history".into(), _scratch: None })
     }
 
     pub async fn next(&mut self, cluster: &Cluster) -> Result<Page, Failure> {
         match &mut self.pages {
-            Past::Stored(pages) => Ok(pages.next()?),
-            Past::History(pages) => pages.next(cluster).await.map_err(|error| {
+            PageReader::Stored(pages) => Ok(pages.next()?),
+            PageReader::History(pages) => pages.next(cluster).await.map_err(|error| {
                 if !error.says(Refusal::Compacted) {
                     return unread(error);
                 }
@@ -170,7 +170,7 @@ impl Source {
 }
 
 /// Returns an explanation of why the snapshot `stored` does not contain `revision`, and the remedy to suggest.
-fn lacks(stored: &Stored, revision: Revision) -> (String, String) {
+fn explain_missing(stored: &Stored, revision: Revision) -> (String, String) {
     let (name, (oldest, newest)) = (&stored.name, stored.revisions.clone().into_inner());
     if revision > newest {
         let remedy = format!(

@@ -168,7 +168,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_number_of_passes_finds_the_keys_of_the_revision(
+        fn keys_of_a_revision_are_found_with_any_index_size(
             changes in prop::collection::vec((0..20u8, prop::option::weighted(0.7, any::<u8>())), 1..60),
             asked: prop::sample::Index, index_keys in 0..25usize,
         ) {

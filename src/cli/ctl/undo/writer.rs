@@ -31,7 +31,7 @@ use crate::{
 const DENIED_MAX: u32 = 100;
 /// How many times in a row a transaction's comparison may fail although a re-read finds no conflict, as happens when a
 /// key is repeatedly created and deleted. After that, the batch is split, or its only key is reported as a conflict.
-const SWAPS_MAX: u32 = 3;
+const COMPARE_ATTEMPTS_MAX: u32 = 3;
 
 pub struct Writer<'a> {
     cluster: &'a Cluster,
@@ -44,7 +44,7 @@ pub struct Writer<'a> {
     /// A stack of the sub-batches of the current batch that have yet to be sent. The last element is sent next.
     parts: Vec<Vec<Write>>,
     denied: u32,
-    swaps: u32,
+    failed_compares: u32,
     pub written: Written,
 }
 
@@ -67,7 +67,7 @@ impl<'a> Writer<'a> {
             leases,
             parts,
             denied: 0,
-            swaps: 0,
+            failed_compares: 0,
             written,
         }
     }
@@ -105,7 +105,7 @@ impl<'a> Writer<'a> {
             Ok(response) if response.succeeded => {
                 batch.iter().for_each(|write| self.written.add(write));
                 self.written.revision = response.header.map(|header| header.revision);
-                (self.denied, self.swaps) = (0, 0);
+                (self.denied, self.failed_compares) = (0, 0);
                 Ok(())
             }
             Ok(_) => self.drop_conflicts(batch).await,
@@ -142,7 +142,7 @@ impl<'a> Writer<'a> {
         let (mut due, before) = (Vec::new(), batch.len());
         for (write, response) in batch.into_iter().zip(&read.responses) {
             let now = key_in(response)?;
-            if write.is_due(now.as_ref()) {
+            if write.is_applicable(now.as_ref()) {
                 due.push(write);
             } else if write.is_done(now.as_ref()) {
                 // Already written, by an attempt whose response was lost or by another run.
@@ -151,9 +151,9 @@ impl<'a> Writer<'a> {
                 self.miss(&write, Missed::Conflict, CHANGED)?;
             }
         }
-        self.swaps = if due.len() < before { 0 } else { self.swaps + 1 };
-        if self.swaps >= SWAPS_MAX {
-            self.swaps = 0;
+        self.failed_compares = if due.len() < before { 0 } else { self.failed_compares + 1 };
+        if self.failed_compares >= COMPARE_ATTEMPTS_MAX {
+            self.failed_compares = 0;
             return self.split(due, Missed::Conflict, CHANGED);
         }
         self.parts.push(due);

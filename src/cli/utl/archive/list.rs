@@ -24,7 +24,7 @@ pub fn list(flags: &Flags) -> Outcome {
             return show(report::print(format, &OBJECTS, Count::Many, &rows));
         }
         for timeline in timelines.iter().filter(|timeline| timeline.snapshots.is_empty()) {
-            tell!("Warning: timeline {} has no snapshot, so nothing can be restored from it.", timeline.id);
+            diag!("Warning: timeline {} has no snapshot, so nothing can be restored from it.", timeline.id);
         }
         let rows: Vec<_> = timelines.into_iter().flat_map(spans).collect();
         show(report::print(format, &SPANS, Count::Many, &rows))
@@ -68,7 +68,7 @@ fn spans(timeline: &Timeline) -> Vec<[Cell; 11]> {
             Cell::of(timeline.end().time),
         ]);
         if let Some(gap) = chain.gap {
-            tell!(
+            diag!(
                 "Warning: timeline {} lacks the entries {} to {}, after {}.",
                 timeline.id,
                 gap.first,

@@ -58,7 +58,7 @@ pub fn restore(flags: &Flags) -> Outcome {
     block_on(async {
         let archive = Opened::open(&flags.args[0]).await?;
         let (timeline, scratch, (tables, Restored { at, caveats, .. })) =
-            restore_meant(flags, &archive, target, &product).await?;
+            restore_with_fallback(flags, &archive, target, &product).await?;
         if flags.given("revision") && at.revision.0 != flags.int("revision") {
             let text = format!(
                 "entry {} of timeline {} has revision {}, unlike --revision",
@@ -67,17 +67,17 @@ pub fn restore(flags: &Flags) -> Outcome {
             return Err(Failure::new(Exit::Error, text));
         }
         if let Some(mixture) = mixture(&caveats).filter(|_| !flags.given("index")) {
-            let again = same_moment(timeline.id, at, 0);
+            let again = flags_to_repeat(timeline.id, at, 0);
             let text = format!(
                 "{mixture}. Restore an earlier moment, or check this one with `utl log` and give {again}"
             );
             return Err(Failure::new(Exit::Error, text));
         }
-        caveats.iter().for_each(|caveat| tell!("Warning: {caveat}."));
-        warn_of_doubts(&archive.catalog, timeline, target, at);
+        caveats.iter().for_each(|caveat| diag!("Warning: {caveat}."));
+        warn_if_suspicious(&archive.catalog, timeline, target, at);
         warn_of_alarms(&tables).map_err(failure)?;
         let bump = bump(flags, &archive.catalog, at.revision, &product);
-        let again = same_moment(timeline.id, at, bump);
+        let again = flags_to_repeat(timeline.id, at, bump);
         match product {
             Product::Member(member) if !flags.on("dry-run") => {
                 let (member, parent) = (NewMember { bump, ..member }, timeline.branch(at, bump, now()));
@@ -94,7 +94,7 @@ pub fn restore(flags: &Flags) -> Outcome {
                 .map_err(failure)?;
                 drop(step);
                 if member.founders.members().count() > 1 {
-                    tell!("All members must hold the same. Restore the others with {again}");
+                    diag!("All members must hold the same. Restore the others with {again}");
                 }
             }
             Product::File(output) if !flags.on("dry-run") => {
@@ -109,7 +109,7 @@ pub fn restore(flags: &Flags) -> Outcome {
             Product::Nothing => {}
         }
         if flags.on("dry-run") {
-            tell!("Dry run: nothing was created. Restore this moment with {again}");
+            diag!("Dry run: nothing was created. Restore this moment with {again}");
         }
         let row =
             [Cell::of(timeline.id), Cell::number(at.revision.0), Cell::of(at.time), Cell::number(at.index.0)];
@@ -119,7 +119,7 @@ pub fn restore(flags: &Flags) -> Outcome {
 
 /// Restores `target` from the selected timeline into a new scratch directory. If that timeline is damaged and its
 /// parent contains the same revision, it restores from the parent instead.
-async fn restore_meant<'a>(
+async fn restore_with_fallback<'a>(
     flags: &Flags,
     archive: &'a Opened,
     target: Target,
@@ -133,7 +133,7 @@ async fn restore_meant<'a>(
             archive.catalog.fallback(timeline, target),
         ) {
             (Err(Failure { exit: Exit::Error, text: Some(why), .. }), Some(fallback)) => {
-                tell!("Warning: {why}. Taking that revision from the parent.");
+                diag!("Warning: {why}. Taking that revision from the parent.");
                 (timeline, target) = fallback;
             }
             (restored, _) => return Ok((timeline, scratch, restored?)),
@@ -143,18 +143,18 @@ async fn restore_meant<'a>(
 
 /// Warns if the restored point `at` may not be the intended one: the archive ended long ago, its timestamps are in the
 /// future, or another copy of the cluster branched off before `at`.
-fn warn_of_doubts(catalog: &Catalog, timeline: &Timeline, target: Target, at: Point) {
+fn warn_if_suspicious(catalog: &Catalog, timeline: &Timeline, target: Target, at: Point) {
     let seen = timeline.end().time;
     if target == Target::End && now().0 > seen.0 + STALE_AFTER_MS {
-        tell!("Warning: the archive has last seen this cluster at {seen}; any later writes are missing.");
+        diag!("Warning: the archive has last seen this cluster at {seen}; any later writes are missing.");
     } else if matches!(target, Target::Time(_)) && seen.0 > now().0 + SKEW_MS {
-        tell!(
+        diag!(
             "Warning: the archive ends in the future, at {seen}: its times or this machine's clock are wrong."
         );
     }
-    for (other, branch) in catalog.all().filter_map(|other| Some((other.id, other.left_a_copy()?))) {
+    for (other, branch) in catalog.all().filter_map(|other| Some((other.id, other.branch_from_copy()?))) {
         if branch.timeline == timeline.id && branch.at.index < at.index {
-            tell!(
+            diag!(
                 "Warning: two copies of this cluster have gone on after {}. The other one is in timeline {other}, and \
                  may be the original.",
                 branch.at
@@ -183,13 +183,14 @@ fn bump(flags: &Flags, catalog: &Catalog, restored: Revision, product: &Product)
     if let Product::Member(NewMember { founders, .. }) = product
         && flags.on("auto-bump")
         && founders.members().count() > 1
-        && let Some(twin) = catalog.all().filter(|one| one.id.cluster == founders.initial_cluster_id()).last()
-        && let Some(parent) = twin.parent().filter(|parent| parent.at.revision == restored)
+        && let Some(earlier) =
+            catalog.all().filter(|one| one.id.cluster == founders.initial_cluster_id()).last()
+        && let Some(parent) = earlier.parent().filter(|parent| parent.at.revision == restored)
     {
-        tell!(
+        diag!(
             "Warning: these members were restored to this revision before, and have begun timeline {}. To join them, \
              this one needs their --bump-revision {} --mark-compacted instead of --auto-bump.",
-            twin.id,
+            earlier.id,
             parent.bump
         );
     }
@@ -199,7 +200,7 @@ fn bump(flags: &Flags, catalog: &Catalog, restored: Revision, product: &Product)
             Product::File(_) => format!("give `snapshot restore` --bump-revision {safe} --mark-compacted"),
             Product::Member(_) | Product::Nothing => "restore with --auto-bump".into(),
         };
-        tell!(
+        diag!(
             "Warning: the new cluster begins at revision {begins}, but the archive has seen revision {seen}. Clients \
              that remember a later revision would miss changes; to avoid that, {advice}."
         );
@@ -209,7 +210,7 @@ fn bump(flags: &Flags, catalog: &Catalog, restored: Revision, product: &Product)
 
 /// Returns the command-line flags that restore exactly the same data again. They include `--index`, because leases and
 /// users can change without a new revision.
-fn same_moment(timeline: TimelineId, at: Point, bump: u64) -> String {
+fn flags_to_repeat(timeline: TimelineId, at: Point, bump: u64) -> String {
     let bump = if bump > 0 { format!(" --bump-revision {bump} --mark-compacted") } else { String::new() };
     format!("--timeline {timeline} --revision {} --index {}{bump}", at.revision, at.index)
 }
@@ -256,7 +257,7 @@ fn product(flags: &Flags) -> Result<Product, Failure> {
         _ => {}
     }
     if flags.on("skip-hash-check") {
-        tell!("Warning: --skip-hash-check has no effect: all objects of an archive are checked.");
+        diag!("Warning: --skip-hash-check has no effect: all objects of an archive are checked.");
     }
     if output.is_empty() {
         return new_member(flags).map(Product::Member);
@@ -279,7 +280,7 @@ fn product(flags: &Flags) -> Result<Product, Failure> {
             format!("{output} exists already, or names a directory: specify a new file"),
         ));
     }
-    let place = OsDisk.place_of_new_file(Path::new(output));
+    let place = OsDisk.path_for_new_file(Path::new(output));
     place.map(Product::File).map_err(|error| failure(Fault::io(format!("write {output}"), error)))
 }
 

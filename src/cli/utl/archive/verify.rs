@@ -43,7 +43,7 @@ pub fn verify(flags: &Flags) -> Outcome {
             let (timeline, _) = archive.meant(flags.text("timeline"), Target::End)?;
             age = Some(check_age(timeline, flags.duration("max-age")));
         } else if timelines.len() > 1 {
-            tell!("A restore of the archive's end needs --timeline, as {}.", archive.names());
+            diag!("A restore of the archive's end needs --timeline, as {}.", archive.names());
         }
         let (mut rows, mut bad) = (Vec::new(), 0);
         for timeline in timelines {
@@ -82,7 +82,7 @@ fn warn_of_omissions(timeline: &Timeline) {
     if let Some((delta, snapshot)) = timeline.deltas.first().zip(timeline.snapshots.first())
         && delta.end.revision < snapshot.at.revision
     {
-        tell!(
+        diag!(
             "Warning: timeline {} has changes from {} on, but no snapshot before {}. Unless the retention is removing \
              them, a snapshot was deleted or never finished.",
             timeline.id,
@@ -91,7 +91,7 @@ fn warn_of_omissions(timeline: &Timeline) {
         );
     }
     if timeline.about.has_v2_keys {
-        tell!("Warning: timeline {}: {}.", timeline.id, Caveat::V2Keys);
+        diag!("Warning: timeline {}: {}.", timeline.id, Caveat::V2Keys);
     }
 }
 
@@ -115,7 +115,7 @@ async fn read(
     };
     let mut damaged = match with_files.await {
         Err(Failure { exit: Exit::Io, text: Some(why), .. }) if !needs_files => {
-            tell!(
+            diag!(
                 "Warning: only the checksums of the snapshots are checked: {why}. Give --temp-dir to open them, too."
             );
             archive::verify(store, timeline, &report).await.map_err(failure)?

@@ -53,7 +53,7 @@ pub async fn log(flags: &Flags, format: Format, filter: &Filter) -> Outcome {
         ));
     }
     if let Some(parent) = timeline.parent() {
-        tell!("The changes up to {} are in --timeline {}.", parent.at, parent.timeline);
+        diag!("The changes up to {} are in --timeline {}.", parent.at, parent.timeline);
     }
     let unprinted = Mutex::new(None);
     let print = |Step { entry, at, earliest, writes }: Step<'_>| {
@@ -64,7 +64,7 @@ pub async fn log(flags: &Flags, format: Format, filter: &Filter) -> Outcome {
         described.keys = writes.iter().filter_map(changed_key).collect();
         let known =
             Outcomes { committed: true, revision: Some(at.revision), times: Some((earliest, at.time)) };
-        if filter.takes(entry, &described)
+        if filter.selects(entry, &described)
             && let Err(failure) = emit(line(format, entry, &described, known).into())
         {
             *lock(&unprinted) = Some(failure);
@@ -85,7 +85,7 @@ pub async fn log(flags: &Flags, format: Format, filter: &Filter) -> Outcome {
             .await;
         replayed.map_err(|failure| lock(&unprinted).take().unwrap_or(failure))?;
         if let Some(gap) = chain.gap {
-            tell!("Warning: the archive lacks the entries {} to {}.", gap.first, gap.last);
+            diag!("Warning: the archive lacks the entries {} to {}.", gap.first, gap.last);
         }
     }
     Ok(())

@@ -185,7 +185,7 @@ impl Filter {
         Ok(Self { from: Index(from), to, kinds, prefix })
     }
 
-    pub fn takes(&self, entry: &Entry, described: &Description) -> bool {
+    pub fn selects(&self, entry: &Entry, described: &Description) -> bool {
         (self.from..=self.to).contains(&entry.index)
             && (self.kinds.is_empty() || self.kinds.iter().any(|kind| kind == described.kind))
             && (self.prefix.is_empty() || described.keys.iter().any(|range| touches(range, &self.prefix)))
@@ -246,7 +246,7 @@ mod tests {
     };
 
     #[test]
-    fn commands_are_told_without_values() {
+    fn commands_are_described_without_values() {
         let put =
             PutRequest { key: "a".into(), value: "secret".into(), lease: LeaseId(16), ..Default::default() };
         let range = KeyRange::from_wire("b".into(), "c".into());
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_touch_what_they_have_keys_of() {
+    fn range_matches_a_prefix_if_it_has_a_key_with_it() {
         let range = |from: &str, to: &str| KeyRange::from_wire(from.to_owned().into(), to.to_owned().into());
         for (from, to, expect) in [
             ("b/1", "", true),

@@ -22,7 +22,7 @@ use crate::{
 
 /// The candidates for the store's revision after one log entry, as bit sets. Bit `n` stands for the revision
 /// `highest - n`.
-struct Guesses {
+struct Candidates {
     highest: Revision,
     /// A bit set of the candidate revisions at which the entry may have changed nothing.
     idle: u64,
@@ -30,7 +30,7 @@ struct Guesses {
     wrote: u64,
 }
 
-impl Guesses {
+impl Candidates {
     /// Returns the bit set of revisions that the store may have had before the entry. The top bit of `wrote` must be
     /// clear, or it would be shifted out.
     fn before(&self) -> u64 {
@@ -41,7 +41,7 @@ impl Guesses {
 /// Returns the store's revision after each of `entries`, or `None` where it can't be inferred with certainty. The last
 /// of `entries` must be the last entry that `machine` has applied.
 pub fn infer<T: Tables>(machine: &Machine<T>, entries: &[Entry]) -> Result<Vec<Option<Revision>>, Fault> {
-    let mut past = Past::new(machine);
+    let mut earlier = EarlierState::new(machine);
     let (mut highest, mut possible, mut all) = (machine.store().revision(), 1u64, Vec::new());
     for entry in entries.iter().rev() {
         let request = match &entry.payload {
@@ -51,32 +51,32 @@ pub fn infer<T: Tables>(machine: &Machine<T>, entries: &[Entry]) -> Result<Vec<O
             },
             Payload::Empty | Payload::Change(_) => None,
         };
-        let mut guesses = Guesses { highest, idle: possible, wrote: 0 };
+        let mut candidates = Candidates { highest, idle: possible, wrote: 0 };
         if let Some(request) = &request {
             for bit in (0..u64::BITS).filter(|bit| possible >> bit & 1 == 1) {
                 let revision = Revision(highest.0 - i64::from(bit));
-                guesses.idle ^= u64::from(past.must_write(request, revision)?) << bit;
-                guesses.wrote |= u64::from(past.may_have_made(&request.command, revision)?) << bit;
+                candidates.idle ^= u64::from(earlier.must_write(request, revision)?) << bit;
+                candidates.wrote |= u64::from(earlier.may_have_made(&request.command, revision)?) << bit;
             }
-            past.cross(&request.command);
+            earlier.step_back(&request.command);
         }
-        if guesses.wrote.leading_zeros() == 0 {
+        if candidates.wrote.leading_zeros() == 0 {
             // The candidates no longer fit in 64 bits.
             break;
         }
-        let before = guesses.before();
+        let before = candidates.before();
         if before == 0 {
             return Err(Fault::corrupt(format!("WAL entry {} does not match the backend", entry.index)));
         }
         (highest, possible) =
             (Revision(highest.0 - i64::from(before.trailing_zeros())), before >> before.trailing_zeros());
-        all.push(guesses);
+        all.push(candidates);
     }
     let mut revisions = vec![None; entries.len() - all.len()];
-    for guesses in all.iter().rev() {
-        let before = possible << guesses.before().trailing_zeros();
-        possible = (guesses.idle & before) | (guesses.wrote & before >> 1);
-        let revision = Revision(guesses.highest.0 - i64::from(possible.trailing_zeros()));
+    for candidates in all.iter().rev() {
+        let before = possible << candidates.before().trailing_zeros();
+        possible = (candidates.idle & before) | (candidates.wrote & before >> 1);
+        let revision = Revision(candidates.highest.0 - i64::from(possible.trailing_zeros()));
         revisions.push(possible.is_power_of_two().then_some(revision));
     }
     Ok(revisions)
@@ -84,7 +84,7 @@ pub fn infer<T: Tables>(machine: &Machine<T>, entries: &[Entry]) -> Result<Vec<O
 
 /// What is known about the state machine at the point in the log that the backward walk has reached: its alarms,
 /// permissions and leases.
-struct Past<'m, T: Tables> {
+struct EarlierState<'m, T: Tables> {
     machine: &'m Machine<T>,
     /// Whether it is certain that no NOSPACE or CORRUPT alarm was active at this point in the log.
     no_alarm: bool,
@@ -94,7 +94,7 @@ struct Past<'m, T: Tables> {
     leases: BTreeSet<LeaseId>,
 }
 
-impl<'m, T: Tables> Past<'m, T> {
+impl<'m, T: Tables> EarlierState<'m, T> {
     fn new(machine: &'m Machine<T>) -> Self {
         let no_alarm =
             ![AlarmKind::NoSpace, AlarmKind::Corrupt].into_iter().any(|kind| machine.alarms().any(kind));
@@ -108,7 +108,7 @@ impl<'m, T: Tables> Past<'m, T> {
 
     /// Moves the backward walk to just before `command`, and forgets any certainty about the state that the command may
     /// have changed.
-    fn cross(&mut self, command: &Command) {
+    fn step_back(&mut self, command: &Command) {
         match command {
             Command::Alarm { action: AlarmAction::Deactivate, .. } => self.no_alarm = false,
             Command::Auth(Action::Disable) => self.same_permissions = false,
@@ -165,7 +165,7 @@ impl<'m, T: Tables> Past<'m, T> {
             let writes = match op {
                 Op::Put(_) => true,
                 Op::Delete(delete) => matches!(self.first_key(&delete.range, revision)?, Some(Some(_))),
-                Op::Txn(txn) => match self.hold(&txn.compare, revision)? {
+                Op::Txn(txn) => match self.compares_hold(&txn.compare, revision)? {
                     Some(true) => self.writes(&txn.success, revision)?,
                     Some(false) => self.writes(&txn.failure, revision)?,
                     None => self.writes(&txn.success, revision)? && self.writes(&txn.failure, revision)?,
@@ -181,7 +181,7 @@ impl<'m, T: Tables> Past<'m, T> {
 
     /// Returns whether all of a transaction's `compares` were true at `revision`, or `None` if that can't be
     /// determined.
-    fn hold(&self, compares: &[Compare], revision: Revision) -> Result<Option<bool>, Fault> {
+    fn compares_hold(&self, compares: &[Compare], revision: Revision) -> Result<Option<bool>, Fault> {
         for compare in compares {
             let single = compare.range.end == RangeEnd::Single;
             let Some(kv) = self.first_key(&compare.range, revision)?.filter(|_| single) else {

@@ -13,7 +13,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use super::{source::etcds_database, stopped::Stopped};
+use super::{source::etcd_database, stopped::Stopped};
 use crate::{
     error::Fault,
     interchange::bbolt::Database,
@@ -40,8 +40,8 @@ impl Backend {
         if paths.backend.is_dir() {
             return Ok(Self { tables: Stopped::open_unlocked(paths)?.flushed(), probe: None });
         }
-        let probe = Some(etcds_database(paths)?);
-        Ok(Self { tables: Overlay::new(etcds_database(paths)?), probe })
+        let probe = Some(etcd_database(paths)?);
+        Ok(Self { tables: Overlay::new(etcd_database(paths)?), probe })
     }
 }
 

@@ -90,7 +90,7 @@ fn log(entries: &[Entry], start: usize) -> Recovered {
 }
 
 #[test]
-fn entries_that_look_alike_are_told_apart() {
+fn identical_entries_get_their_own_revisions() {
     let commands = [
         Command::Put(put(0, 0, 0)),
         Command::Put(put(0, 0, 0)),

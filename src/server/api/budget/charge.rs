@@ -4,8 +4,8 @@
 use std::{fmt, sync::Arc};
 
 use super::{
+    deferred::{DeferredValues, Source},
     pool::Permit,
-    remainder::{Remainder, Source},
     shares::{Budget, UNCOUNTED_BYTES_MAX},
 };
 use crate::{
@@ -29,7 +29,7 @@ pub struct Charge {
     pub(crate) held_elsewhere: usize,
     /// The deferred values, in response order: key-values that did not fit in memory, and are read while the response
     /// is sent.
-    pub(crate) remainders: Vec<Remainder>,
+    pub(crate) deferred: Vec<DeferredValues>,
     /// For a watch response, the backend view from which to read the key-values that the response contains only as
     /// placeholders.
     pub(crate) placeholders: Option<Arc<dyn Source>>,
@@ -43,7 +43,7 @@ impl fmt::Debug for Charge {
 
 impl Budget {
     /// Creates an empty memory reservation for a response to `connection`. The caller must send or read any deferred
-    /// values that end up in its `remainders`.
+    /// values that end up in its `deferred`.
     pub fn open(self: &Arc<Self>, connection: Connection) -> Charge {
         Charge::new(Some(self.clone()), connection)
     }
@@ -57,7 +57,7 @@ impl Charge {
             kept: Mutex::default(),
             plan: None,
             held_elsewhere: 0,
-            remainders: Vec::new(),
+            deferred: Vec::new(),
 
             placeholders: None,
         }
@@ -156,14 +156,14 @@ impl Charge {
     /// Returns whether the unsent message pins more than its own bytes: deferred values, a backend view, or memory
     /// whose permit is owned elsewhere.
     pub(crate) fn holds_more(&self) -> bool {
-        !self.remainders.is_empty() || self.placeholders.is_some() || self.held_elsewhere > 0
+        !self.deferred.is_empty() || self.placeholders.is_some() || self.held_elsewhere > 0
     }
 
     /// Pairs `message` with this reservation. A reservation that holds nothing of the budget is dropped, and becomes
     /// `None`.
     pub(in crate::server::api) fn attach<T>(self, message: T) -> Charged<T> {
         let holds =
-            self.bytes() > UNCOUNTED_BYTES_MAX.get() || self.plan.is_some() || !self.remainders.is_empty();
+            self.bytes() > UNCOUNTED_BYTES_MAX.get() || self.plan.is_some() || !self.deferred.is_empty();
         (message, holds.then(|| Box::new(self)))
     }
 }

@@ -11,16 +11,16 @@
 //! proceed one chunk at a time.
 
 mod charge;
+mod deferred;
 mod interned;
 mod pace;
 mod pool;
 mod queue;
-mod remainder;
 mod shares;
 
 pub use charge::Charge;
 pub(crate) use charge::Charged;
+pub(crate) use deferred::{DeferredValues, Source};
 pub(crate) use pace::{Pace, StallTimer};
 pub(crate) use pool::{Permit, Pool};
-pub(crate) use remainder::{Remainder, Source};
 pub(crate) use shares::{Budget, LARGE_VALUE_BYTES, Scheduler, UNCOUNTED_BYTES_MAX};

@@ -12,9 +12,9 @@ use crate::server::api::asker::Connection;
 const PROGRESS_BYTES_MIN: u64 = 16 << 10;
 
 /// How long, in milliseconds, a client that holds a whole memory pool may block others without making progress. Each
-/// halving of its share of the pool adds `LIGHTER_MS`.
+/// halving of its share of the pool adds `STALL_STEP_MS`.
 const STALL_MS: u64 = 2_000;
-const LIGHTER_MS: u64 = 250;
+const STALL_STEP_MS: u64 = 250;
 
 /// How long, in milliseconds, a client that makes only slow progress may keep other clients waiting for memory.
 const SLOW_MS: u64 = 30_000;
@@ -50,7 +50,7 @@ impl Pace {
     }
 
     /// Awaits the server-side `work`, without counting that time as a stall by the client.
-    pub async fn excused<T>(&self, work: impl Future<Output = T>) -> T {
+    pub async fn server_work<T>(&self, work: impl Future<Output = T>) -> T {
         self.is_busy.store(true, Relaxed);
         let result = work.await;
         self.is_busy.store(false, Relaxed);
@@ -124,10 +124,10 @@ impl StallTimer {
 
     /// Returns whether a client that holds `held` bytes of a pool's `capacity` has blocked other clients for too long.
     /// Clients that hold more time out sooner, since evicting them may spare the rest.
-    pub fn is_over(&self, held: usize, capacity: usize) -> bool {
+    pub fn has_timed_out(&self, held: usize, capacity: usize) -> bool {
         self.slow.millis >= SLOW_MS
             || self.connection.millis
-                >= STALL_MS + LIGHTER_MS * u64::from((capacity / held.max(1)).max(1).ilog2())
+                >= STALL_MS + STALL_STEP_MS * u64::from((capacity / held.max(1)).max(1).ilog2())
     }
 }
 
@@ -143,12 +143,12 @@ mod tests {
             pace.advance(stream * 1000);
             pace.connection.transferred().fetch_add(connection * 1000, Relaxed);
             timer.tick(&pace, 1000);
-            timer.is_over(1, 1)
+            timer.has_timed_out(1, 1)
         })
     }
 
     #[test]
-    fn a_slow_stream_on_a_full_link_is_no_stall() {
+    fn slow_stream_on_a_busy_connection_is_not_evicted() {
         let seconds = [(0, 0), (0, 1000), (50, 50), (2, 1000), (1000, 0)]
             .map(|(stream, all)| evicted_after(stream, all));
         assert_eq!(seconds, [Some(2), Some(30), Some(30), None, None]);

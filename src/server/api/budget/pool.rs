@@ -118,7 +118,7 @@ impl Pool {
     pub fn take_allowance(&self, connection: &Connection, bytes: usize) -> Option<Permit> {
         let allowance = &connection.holding(self.resource).allowance;
         let taken =
-            (bytes <= self.resource.allowed_at_once()).then(|| allowance.try_acquire_many(bytes as u32));
+            (bytes <= self.resource.request_allowance()).then(|| allowance.try_acquire_many(bytes as u32));
         Some(self.allowed(connection, taken?.ok()?))
     }
 
@@ -151,7 +151,7 @@ impl Pool {
         tokio::select! {
             biased;
             permit = self.wait_in_turn(user, connection, bytes) => permit,
-            Ok(taken) = allowance, if bytes <= self.resource.allowed_at_once() => self.allowed(connection, taken),
+            Ok(taken) = allowance, if bytes <= self.resource.request_allowance() => self.allowed(connection, taken),
         }
     }
 
@@ -297,7 +297,7 @@ mod tests {
     const MB: usize = 1_000_000;
 
     #[test]
-    fn a_light_client_passes_a_heavy_one_and_nothing_leaks() {
+    fn light_client_overtakes_heavy_one_and_no_bytes_leak() {
         let (pool, heavy, light) =
             (Pool::new(Resource::Plans, 2 * MB), Connection::default(), Connection::default());
         let mut oversized = pool.try_acquire(&heavy, 9 * MB).expect("the pool is empty");
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_at_its_cap_waits_for_itself_and_delays_no_other() {
+    fn connection_at_its_cap_waits_without_blocking_others() {
         let (pool, frozen) = (Pool::shared_by(4, Resource::Buffers, 8 * MB), Connection::default());
         let mut held: Vec<_> = std::iter::from_fn(|| pool.try_acquire(&frozen, MB)).collect();
         let mut next = Box::pin(pool.acquire("", &frozen, MB / 2));
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn an_allowance_needs_no_other_client() {
+    fn connection_allowance_is_usable_while_the_pool_is_full() {
         let (pool, client) = (Pool::new(Resource::Buffers, MB), Connection::default());
         let _all = pool.force(&Connection::default(), MB);
         let first = pool.try_acquire(&client, ALLOWANCE_BYTES).expect("it is its own");

@@ -23,7 +23,7 @@ struct User<F, T> {
     /// The virtual clock that orders this user's flows among themselves.
     now: u64,
     /// The largest number of this user's flows that have been waiting at the same time.
-    crowd: usize,
+    flows_max: usize,
     /// This user's waiting entries, in serving order. Never empty: a user without entries is removed.
     entries: BTreeMap<Ticket, Entry<F, T>>,
     /// For each of this user's flows: the virtual finish time of its last entry, and its number of waiting entries.
@@ -51,14 +51,14 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
 
     pub fn push(&mut self, user: &str, flow: F, cost: usize, item: T) -> Ticket {
         let new =
-            User { start: self.now, now: 0, crowd: 1, entries: BTreeMap::new(), flows: BTreeMap::new() };
+            User { start: self.now, now: 0, flows_max: 1, entries: BTreeMap::new(), flows: BTreeMap::new() };
         let user = self.users.entry(user.to_owned()).or_insert(new);
         let (tag, count) = user.flows.entry(flow).or_insert((user.now, 0));
         (*tag, *count) = (*tag + cost as u64, *count + 1);
         self.serial += 1;
         let ticket = (*tag, self.serial);
         user.entries.insert(ticket, Entry { flow, cost, item });
-        user.crowd = user.crowd.max(user.flows.len());
+        user.flows_max = user.flows_max.max(user.flows.len());
         ticket
     }
 
@@ -73,7 +73,7 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         let (name, user, ticket, cost) = next.filter(|(.., cost)| fits(*cost))?;
         self.now = self.now.max(user.start + cost as u64);
         user.start = self.now;
-        user.now = (user.now + cost.div_ceil(user.crowd) as u64).clamp(ticket.0 - cost as u64, ticket.0);
+        user.now = (user.now + cost.div_ceil(user.flows_max) as u64).clamp(ticket.0 - cost as u64, ticket.0);
         let name = name.clone();
         Some((cost, self.remove(&name, ticket)?))
     }
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_newcomer_passes_a_crowd_but_many_starve_nobody() {
+    fn small_entries_overtake_large_ones_without_starving_them() {
         let mut queue = FairQueue::new();
         (0..10).for_each(|flow| _ = queue.push("", flow, 1_000, ()));
         (0..5).for_each(|_| _ = queue.pop_if(|_| true));

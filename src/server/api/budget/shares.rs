@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn renewals_pass_a_flood_in_small_batches() {
+    fn renewals_proceed_in_small_batches_when_their_pool_is_full() {
         use futures_util::FutureExt as _;
 
         let (budget, heavy, light) =
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn it_takes_two_clients_to_hold_all_uploads_and_one_request_of_a_third_passes() {
+    fn third_client_gets_one_upload_after_two_fill_the_pool() {
         let budget = Budget::new(96 << 20, Arc::new(NoTime));
         let held = <[Connection; 3]>::default()
             .map(|client| Vec::from_iter(std::iter::from_fn(|| budget.try_upload(&client, 1 << 20))));

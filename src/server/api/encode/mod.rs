@@ -1,8 +1,8 @@
 //! Encodes the bodies of gRPC responses for the adapters in `call`, and sends large messages in chunks. It replaces
 //! tonic's encoder, which would encode each message whole into a buffer that the stream then keeps.
 
+mod chunks;
 mod parts;
-mod pieces;
 
 use std::{
     pin::Pin,
@@ -19,11 +19,11 @@ use hyper::{
 };
 use tonic::{Status, body::Body};
 
+pub(crate) use self::chunks::CHUNK_BYTES;
 pub(crate) use self::parts::{Split, unread_bytes};
-pub(crate) use self::pieces::PIECE_BYTES;
-use self::{parts::Parts, pieces::Pieces};
+use self::{chunks::Chunks, parts::Parts};
 use super::{
-    budget::{Charge, Charged, Pace, Permit, Remainder},
+    budget::{Charge, Charged, DeferredValues, Pace, Permit},
     client::Client,
 };
 use crate::wire::grpc::{COMPRESSION, PREFIX_BYTES};
@@ -41,7 +41,8 @@ pub(crate) struct Encoder {
 impl Encoder {
     /// Builds an HTTP response that carries one message, followed by the gRPC status OK.
     pub fn unary<A: Split>(self, (message, charge): Charged<A>) -> http::Response<Body> {
-        let unread: usize = charge.iter().flat_map(|charge| &charge.remainders).map(Remainder::unread).sum();
+        let unread: usize =
+            charge.iter().flat_map(|charge| &charge.deferred).map(DeferredValues::unread).sum();
         let bytes = message.encoded_len();
         self.client.usage().sent += (PREFIX_BYTES + bytes + unread) as u64;
         if bytes > SMALL_BYTES || self.compresses || charge.is_some() {
@@ -112,7 +113,7 @@ struct Encoding<S> {
     messages: Option<S>,
     /// The unsent chunks of the current large message. The next message is not polled until these are sent, so that its
     /// producer sees the client's backpressure.
-    large: Option<Pieces>,
+    large: Option<Chunks>,
     /// The final gRPC status to send in the trailers, or `None` once it has been sent.
     status: Option<Result<(), Status>>,
     pace: Option<Arc<Pace>>,
@@ -155,8 +156,8 @@ impl<A: Split, S: Stream<Item = Result<Charged<A>, Status>> + Unpin> Encoding<S>
             return Ok(charge);
         }
         let mut charge = charge.map_or_else(|| client.charge(), |charge| *charge);
-        let parts = Parts::of(message, std::mem::take(&mut charge.remainders));
-        self.large = Some(pieces::framed(parts, &client.services().budget, charge, *compresses)?);
+        let parts = Parts::of(message, std::mem::take(&mut charge.deferred));
+        self.large = Some(chunks::framed(parts, &client.services().budget, charge, *compresses)?);
         Ok(None)
     }
 

@@ -1,5 +1,5 @@
 //! Splits a large response message into parts that can be protobuf-encoded a chunk at a time. Key-values are not copied
-//! until their chunk is encoded. `pieces` sends the result as the client reads it.
+//! until their chunk is encoded. `chunks` sends the result as the client reads it.
 
 use std::{collections::VecDeque, vec};
 
@@ -11,8 +11,8 @@ use prost::{
 
 use crate::{
     error::Refusal,
-    mvcc::Places,
-    server::api::budget::{Remainder, Source},
+    mvcc::RowLocators,
+    server::api::budget::{DeferredValues, Source},
     watch::PLACEHOLDERS_BYTES,
     wire::{
         RawKeyValue,
@@ -31,7 +31,7 @@ enum Part {
     Encoded(Bytes),
     KeyValues(u8, vec::IntoIter<RawKeyValue>),
     Events(vec::IntoIter<Event>),
-    Unread(u8, Remainder),
+    Unread(u8, DeferredValues),
     /// Watch events, some of which hold a placeholder for a previous key-value that must still be read from the
     /// backend.
     Placeholders(vec::IntoIter<Event>),
@@ -44,15 +44,15 @@ pub(crate) struct Parts {
     pub(super) bytes: usize,
     /// Used while the message is being split: the deferred values of the operations not yet visited. `operations`
     /// counts those already visited.
-    remainders: VecDeque<Remainder>,
+    deferred: VecDeque<DeferredValues>,
     operations: usize,
 }
 
 impl Parts {
-    pub(super) fn of(message: impl Split, remainders: Vec<Remainder>) -> Self {
-        let mut parts = Self { remainders: remainders.into(), ..Self::default() };
+    pub(super) fn of(message: impl Split, deferred: Vec<DeferredValues>) -> Self {
+        let mut parts = Self { deferred: deferred.into(), ..Self::default() };
         message.split(&mut parts);
-        assert!(parts.remainders.is_empty(), "a response has no operation for its unread key-values");
+        assert!(parts.deferred.is_empty(), "a response has no operation for its unread key-values");
         parts
     }
 
@@ -71,7 +71,7 @@ impl Parts {
 
     /// If the next part consists of deferred values, removes it and returns its protobuf field number and the values to
     /// read.
-    pub(super) fn take_unread(&mut self) -> Option<(u8, Remainder)> {
+    pub(super) fn take_unread(&mut self) -> Option<(u8, DeferredValues)> {
         let Part::Unread(number, remainder) =
             self.parts.pop_front_if(|part| matches!(part, Part::Unread(..)))?
         else {
@@ -94,11 +94,14 @@ impl Parts {
         if rest.len() == 0 {
             self.parts.pop_front();
         }
-        let places =
-            Places::of_placeholders(events.iter().filter_map(|event| Some(&event.prev_kv.as_ref()?.0[..])));
+        let places = RowLocators::of_placeholders(
+            events.iter().filter_map(|event| Some(&event.prev_kv.as_ref()?.0[..])),
+        );
         let (_, fields) = source.read(places, 1, usize::MAX).await?;
-        for (event, kv) in
-            events.iter_mut().filter(|event| unread_bytes(event).is_some()).zip(Places::key_values(&fields))
+        for (event, kv) in events
+            .iter_mut()
+            .filter(|event| unread_bytes(event).is_some())
+            .zip(RowLocators::key_values(&fields))
         {
             event.prev_kv = Some(RawKeyValue(kv.0));
         }
@@ -157,7 +160,7 @@ impl Parts {
             message::encoded_len_repeated(number.into(), &kvs),
             Part::KeyValues(number, kvs.into_iter()),
         );
-        if let Some(remainder) = self.remainders.pop_front_if(|next| next.slot == self.operations) {
+        if let Some(remainder) = self.deferred.pop_front_if(|next| next.slot == self.operations) {
             self.push(remainder.unread(), Part::Unread(number, remainder));
         }
         self.operations += 1;
@@ -281,7 +284,7 @@ impl Split for pb::WatchResponse {
 
 /// Returns the encoded length of a watch event's previous key-value, if the event holds only a placeholder for it.
 pub(crate) fn unread_bytes(event: &Event) -> Option<usize> {
-    Places::stands_for(&event.prev_kv.as_ref()?.0)
+    RowLocators::placeholder_len(&event.prev_kv.as_ref()?.0)
 }
 
 impl Split for Event {
@@ -314,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pieces_are_the_message() {
+    fn chunked_encoding_matches_whole_message_encoding() {
         let kvs: Vec<_> =
             [3, 0, 127, 128, 900].map(|bytes| RawKeyValue(vec![bytes as u8; bytes].into())).into();
         let (header, kv) =

@@ -31,19 +31,19 @@ pub struct Logged {
     by_id: Mutex<BTreeMap<u64, Arc<Trace>>>,
     /// The start and end times of the most recent slow apply batches, newest first, in microseconds of the member's
     /// clock.
-    long_runs: Mutex<VecDeque<Range<u64>>>,
+    slow_batches: Mutex<VecDeque<Range<u64>>>,
 }
 
 /// An apply batch that takes fewer microseconds than this is reported under the request stage `commit`, not `apply`.
-const LONG_RUN_MICROS: u64 = 5_000;
-const LONG_RUNS_MAX: usize = 8;
+const SLOW_BATCH_MICROS: u64 = 5_000;
+const SLOW_BATCHES_MAX: usize = 8;
 
 impl Logged {
     /// Records the start and end time, in microseconds, of applying a batch of entries. Only slow batches are kept.
     pub(crate) fn ran(&self, micros: Range<u64>) {
-        if micros.end >= micros.start + LONG_RUN_MICROS {
-            let mut runs = lock(&self.long_runs);
-            runs.truncate(LONG_RUNS_MAX - 1);
+        if micros.end >= micros.start + SLOW_BATCH_MICROS {
+            let mut runs = lock(&self.slow_batches);
+            runs.truncate(SLOW_BATCHES_MAX - 1);
             runs.push_front(micros);
         }
     }
@@ -51,11 +51,11 @@ impl Logged {
     /// Returns how much of a request's `wait`, an interval in microseconds, overlapped with slow apply batches: the
     /// request's own batch, or earlier ones.
     pub(crate) fn apply_time(&self, wait: Range<u64>) -> Duration {
-        if wait.end < wait.start + LONG_RUN_MICROS {
+        if wait.end < wait.start + SLOW_BATCH_MICROS {
             return Duration::ZERO;
         }
         let overlap = |run: &Range<u64>| run.end.min(wait.end).saturating_sub(run.start.max(wait.start));
-        Duration::from_micros(lock(&self.long_runs).iter().map(overlap).sum())
+        Duration::from_micros(lock(&self.slow_batches).iter().map(overlap).sum())
     }
 
     /// Registers `trace` to receive the commit and apply times of the request `id`, until the returned guard is

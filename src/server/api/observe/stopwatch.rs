@@ -13,7 +13,7 @@ use tonic::{Code, Status, body::Body};
 use tracing::Level;
 
 use super::{
-    accounts::{Slow, Tab},
+    accounts::{Slow, UsageRecorder},
     request_log::log_stats,
     request_summary,
     stage::Stage,
@@ -36,42 +36,46 @@ pub(in crate::server::api) struct Stopwatch {
 impl Stopwatch {
     /// Stops timing the request, now that its handler has finished. For a large or streamed `response`, wraps the body
     /// instead, so that timing stops once the body has been sent.
-    pub fn responded(&self, tab: &Tab, now: Instant, code: Code, response: Option<&mut Body>) {
-        let context = tab.client.context();
-        match response.filter(|_| code == Code::Ok && self.has_long_response(tab)) {
+    pub fn responded(&self, recorder: &UsageRecorder, now: Instant, code: Code, response: Option<&mut Body>) {
+        let context = recorder.client.context();
+        match response.filter(|_| code == Code::Ok && self.has_long_response(recorder)) {
             Some(body) => {
-                tab.client.usage().awaits(Stage::Answer);
+                recorder.client.usage().awaits(Stage::Answer);
                 // A copy, so that the request's buffer is freed.
                 let first_bytes = Bytes::copy_from_slice(&context.first_bytes());
-                let long =
-                    LongResponse { stopwatch: self.clone(), tab: tab.clone(), first_bytes, code: None };
+                let long = LongResponse {
+                    stopwatch: self.clone(),
+                    recorder: recorder.clone(),
+                    first_bytes,
+                    code: None,
+                };
                 *body = long.wrap(std::mem::take(body));
             }
-            None => self.stop(tab, now, code, || context.first_bytes()),
+            None => self.stop(recorder, now, code, || context.first_bytes()),
         }
     }
 
     /// Returns whether timing should include sending the response, because the response is large or streamed, and its
     /// key-values may be read only as it is sent.
-    fn has_long_response(&self, tab: &Tab) -> bool {
+    fn has_long_response(&self, recorder: &UsageRecorder) -> bool {
         let is_stream = || Method::find(self.uri.path()).is_some_and(|method| method.streaming != "unary");
-        let usage = tab.client.usage();
+        let usage = recorder.client.usage();
         self.expected != Duration::MAX
             && usage.subject.is_some()
             && (usage.sent > LONG_RESPONSE_BYTES || usage.sent == 0 && is_stream())
     }
 
-    fn stop(&self, tab: &Tab, now: Instant, code: Code, first_bytes: impl FnOnce() -> Bytes) {
+    fn stop(&self, recorder: &UsageRecorder, now: Instant, code: Code, first_bytes: impl FnOnce() -> Bytes) {
         let took = now - self.started;
         if took <= self.expected && !tracing::enabled!(Level::DEBUG) {
             return;
         }
         let (path, first_bytes) = (self.uri.path(), first_bytes());
-        log_stats(path, tab.client.context(), &first_bytes, took, self.expected, code);
+        log_stats(path, recorder.client.context(), &first_bytes, took, self.expected, code);
         if took > self.expected {
             let (service, method) = split_path(path);
             let content = request_summary::content(service, method, &first_bytes).unwrap_or_default();
-            tab.was_slow(Slow::new(method, &content, code));
+            recorder.was_slow(Slow::new(method, &content, code));
         }
     }
 }
@@ -80,7 +84,7 @@ impl Stopwatch {
 /// aborted.
 struct LongResponse {
     stopwatch: Stopwatch,
-    tab: Tab,
+    recorder: UsageRecorder,
     first_bytes: Bytes,
     /// The final gRPC status code of the response, or `None` while it is still being sent.
     code: Option<Code>,
@@ -88,7 +92,7 @@ struct LongResponse {
 
 impl Tap for LongResponse {
     fn poll_frame(&mut self, poll: impl FnOnce() -> Polled) -> Polled {
-        let client = &self.tab.client;
+        let client = &self.recorder.client;
         client.usage().begin(Stage::Read, client.member().micros());
         let frame = ready!(poll());
         client.usage().begin(Stage::Answer, client.member().micros());
@@ -105,7 +109,7 @@ impl Tap for LongResponse {
 
 impl Drop for LongResponse {
     fn drop(&mut self) {
-        let (now, code) = (self.tab.client.services().now(), self.code.unwrap_or(Code::Cancelled));
-        self.stopwatch.stop(&self.tab, now, code, || self.first_bytes.clone());
+        let (now, code) = (self.recorder.client.services().now(), self.code.unwrap_or(Code::Cancelled));
+        self.stopwatch.stop(&self.recorder, now, code, || self.first_bytes.clone());
     }
 }

@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_counts_for_what_its_keys_have_in_common() {
+    fn range_is_attributed_to_the_common_prefix_of_its_keys() {
         for (start, end, shared) in [
             ("/a/b", "", "/a/b"),
             ("/a/", "/a0", "/a/"),
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stages_add_up_and_end_with_the_one_that_was_awaited() {
+    fn stage_times_add_up_and_the_awaited_stage_gets_the_rest() {
         let at = |millis: u64| millis * 1000;
         let told = |passed: &[(Stage, u64)], awaited| {
             let mut usage = RequestUsage::new(0, None);

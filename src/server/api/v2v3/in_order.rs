@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_ascend_while_the_clock_stands_or_goes_back() {
+    fn names_ascend_even_if_the_clock_stops_or_goes_back() {
         let in_order = InOrder::new(NodeId(0xab));
         let names = [2, 2, 1, 3].map(|seconds| in_order.name(Timestamp(0).after_seconds(seconds)));
         assert_eq!(names[0], "1970-01-01 00:00:02.000000000 +0000 UTC ab");

@@ -69,7 +69,7 @@ impl<M: LocalMember + V2Api> V2OverV3<M> {
             .read(|| Need::of_range(&request), |user| self.member.range(&request, user, &mut charge))
             .await?;
         let mut nodes = self.layout.nodes(&found.kvs)?;
-        while let Some(remainder) = charge.remainders.first_mut().filter(|rest| !rest.chunks.is_empty()) {
+        while let Some(remainder) = charge.deferred.first_mut().filter(|rest| !rest.chunks.is_empty()) {
             nodes.extend(self.layout.nodes(&remainder.read_chunk().await?)?);
         }
         Ok((nodes, found.revision))

@@ -86,7 +86,7 @@ impl Mark {
 /// The result of comparing an archived entry with this member's log, to determine which cluster's history the entry
 /// belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Whose {
+pub(super) enum Provenance {
     /// The archived entry is in this member's log, and the member is not known to lack any entry after it.
     Own,
     /// The archived entry differs from this member's log, so it belongs to another cluster's history.
@@ -282,16 +282,16 @@ impl Backlog {
     ///
     /// # Errors
     /// If the entry has to be read from the WAL to decide, returns the mark of the batch that contains it.
-    pub fn whose(&self, link: Link) -> Result<Whose, Mark> {
+    pub fn provenance(&self, link: Link) -> Result<Provenance, Mark> {
         if link.index > self.applied {
-            return Ok(Whose::Ahead);
+            return Ok(Provenance::Ahead);
         }
-        let Some(run) = self.run_of(link.index) else { return Ok(Whose::Foreign) };
+        let Some(run) = self.run_of(link.index) else { return Ok(Provenance::Foreign) };
         let known = run.link.into_iter().chain(self.looked_up).find(|own| own.index == link.index).map(Some);
         match known.or_else(|| self.cached(link.index, link.index).map(|entries| Link::of(&entries[0]))) {
-            Some(own) if own != Some(link) => Ok(Whose::Foreign),
-            _ if link.index < self.lost => Ok(Whose::Unknown),
-            Some(_) => Ok(Whose::Own),
+            Some(own) if own != Some(link) => Ok(Provenance::Foreign),
+            _ if link.index < self.lost => Ok(Provenance::Unknown),
+            Some(_) => Ok(Provenance::Own),
             None => Err(run),
         }
     }
@@ -317,7 +317,7 @@ impl Backlog {
     }
 
     /// Records that the WAL lacks entries that are needed to continue the archive from `index`.
-    pub fn lose(&mut self, index: Index) {
+    pub fn mark_lost(&mut self, index: Index) {
         self.lost = self.lost.max(index.next());
     }
 
@@ -340,7 +340,7 @@ impl Backlog {
     }
 
     /// Records that the entries after `index`, up to the mark at `until`, contain no requests and so need no upload.
-    pub fn dismiss(&mut self, index: Index, until: Index) {
+    pub fn skip_upload(&mut self, index: Index, until: Index) {
         let idle = self.first_after(index)..self.first_after(until);
         self.marks.range_mut(idle).for_each(|mark| (mark.stamp.changed, mark.bytes) = (false, 0));
     }
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn an_installed_snapshot_says_nothing_about_clocks() {
+    fn installed_snapshot_yields_no_clock_skew() {
         let mut backlog = start(3, Vec::new(), 1 << 20);
         backlog.install(Index(9), Instant(0));
         push(&mut backlog, 10, true);
@@ -425,14 +425,17 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_own_only_with_its_request_id() {
+    fn archived_entry_is_own_only_if_its_request_id_matches() {
         let mut backlog = start(3, Vec::new(), 1 << 20);
         push(&mut backlog, 6, true);
         let restored = Link::of(&request(5, 99)).unwrap();
-        let whose = [link(3), link(5), restored, link(7)].map(|link| backlog.whose(link).ok());
-        assert_eq!(whose, [None, Some(Whose::Own), Some(Whose::Foreign), Some(Whose::Ahead)]);
-        backlog.lose(Index(3));
-        assert_eq!((backlog.whose(link(3)), delta(&backlog, 3)), (Ok(Whose::Unknown), None));
+        let provenance = [link(3), link(5), restored, link(7)].map(|link| backlog.provenance(link).ok());
+        assert_eq!(
+            provenance,
+            [None, Some(Provenance::Own), Some(Provenance::Foreign), Some(Provenance::Ahead)]
+        );
+        backlog.mark_lost(Index(3));
+        assert_eq!((backlog.provenance(link(3)), delta(&backlog, 3)), (Ok(Provenance::Unknown), None));
         drop(backlog.release(Index(6)));
         assert_eq!((backlog.head(), delta(&backlog, 6)), (Some((link(6), Revision(6))), Some(vec![])));
     }
@@ -450,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_without_an_effect_wait_until_they_are_many() {
+    fn entries_without_an_effect_are_uploaded_only_once_they_pile_up() {
         let mut backlog = start(0, Vec::new(), 16_000);
         backlog.archived(Index(0));
         push(&mut backlog, 2, false);
@@ -478,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_a_start_applies_again_keep_their_times() {
+    fn entries_reapplied_after_a_restart_keep_their_times() {
         let mut backlog = start(0, Vec::new(), 1 << 20);
         [2, 4, 6].into_iter().for_each(|last| push(&mut backlog, last, true));
         let mut backlog = start(3, backlog.take_for_saving(), 1 << 20);

@@ -110,7 +110,7 @@ impl Cursor {
     }
 
     /// Replaces the known snapshots with those in `listing`, a complete listing of the timeline's snapshot directory.
-    pub fn take_snapshots(&mut self, listing: &[Listed]) {
+    pub fn set_snapshots(&mut self, listing: &[Listed]) {
         let objects = || listing.iter().filter_map(|listed| Object::parse(&listed.name, listed.bytes));
         let before = self.base();
         self.snapshots.clear();
@@ -143,13 +143,13 @@ impl Cursor {
     }
 
     /// Records the next delta that a listing has returned, and how far the listing has reached.
-    pub fn take_listed(&mut self, name: DeltaName) {
+    pub fn add_listed(&mut self, name: DeltaName) {
         self.listed = name.number;
-        self.take_delta(name);
+        self.add_delta(name);
     }
 
     /// Updates the cursor with a delta that was listed in the store or written by this member.
-    pub fn take_delta(&mut self, name: DeltaName) {
+    pub fn add_delta(&mut self, name: DeltaName) {
         self.recent.drain(..self.recent.len().saturating_sub(RECENT_MAX - 1));
         self.recent.push(name);
         if Some(name.number) > self.number {
@@ -225,7 +225,7 @@ mod tests {
             listing.extend(verified.then(|| Listed { name: name.verified_marker(), bytes: 0 }));
         }
         let mut cursor = Cursor::new(ID);
-        cursor.take_snapshots(&listing);
+        cursor.set_snapshots(&listing);
         cursor
     }
 
@@ -240,14 +240,14 @@ mod tests {
             |cursor: &Cursor, second: u64| cursor.snapshot_due(UnixMillis(second * 1000), 10 * SECOND, 0);
         assert_eq!(due(&cursor(&[(5, 0, false)]), 0), Some(Reason::Missing));
         let mut cursor = cursor(&[(5, 0, true)]);
-        cursor.take_delta(delta(2, 5));
+        cursor.add_delta(delta(2, 5));
         assert_eq!(due(&cursor, 1000), None, "nothing has changed");
-        cursor.take_delta(delta(5, 8));
-        cursor.take_delta(delta(5, 8));
+        cursor.add_delta(delta(5, 8));
+        cursor.add_delta(delta(5, 8));
         assert_eq!((due(&cursor, 9), due(&cursor, 10)), (None, Some(Reason::Old)));
-        cursor.take_delta(delta(7, 9));
+        cursor.add_delta(delta(7, 9));
         assert_eq!(due(&cursor, 0), Some(Reason::Outgrown));
-        cursor.take_delta(delta(10, 12));
+        cursor.add_delta(delta(10, 12));
         assert_eq!(due(&cursor, 0), Some(Reason::Missing));
     }
 }

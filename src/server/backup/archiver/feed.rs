@@ -44,7 +44,7 @@ pub(crate) struct Feed {
     pub(super) wake: Notify,
     /// Wakes the task that saves the backlog's marks (revisions and times) and the clock steps to disk.
     pub(super) save: Notify,
-    known: Mutex<Known>,
+    summary: Mutex<BackupSummary>,
     /// The number of operations on the archive store that have succeeded. A shutdown watches it to detect progress.
     pub(super) calls: Count,
     pub uploaded_bytes: Count,
@@ -56,7 +56,7 @@ pub(crate) struct Feed {
 /// The status of the continuous backup, as this member's archiver last saw it. The metrics and the backup's age are
 /// derived from it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct BackupSummary {
     /// Since when this member has not seen a snapshot and deltas that lead to the newest delta. `None` while the
     /// archive is restorable.
     pub unrestorable_since: Option<Instant>,
@@ -77,7 +77,7 @@ pub(crate) struct Known {
     pub wanted: Index,
 }
 
-impl Known {
+impl BackupSummary {
     pub fn snapshot_at(&self) -> UnixMillis {
         self.snapshot.map_or(UnixMillis(0), |snapshot| snapshot.at.time)
     }
@@ -108,7 +108,7 @@ impl<C: Clock> BackupHooks<C> for Feed {
         // entries.
         if let Some(cut_off) = cut_off {
             let oldest = self.pending_since().map_or(cut_off, |pending| pending.min(cut_off));
-            self.known().late = (oldest, since);
+            self.summary().late = (oldest, since);
         }
         let mut backlog = self.backlog();
         let before = backlog.pending();
@@ -168,7 +168,11 @@ impl Feed {
             timing: Mutex::new(Timing::new(member, start, last.index, steps)),
             wake: Notify::new(),
             save: Notify::new(),
-            known: Mutex::new(Known { unrestorable_since: Some(now), age_at_start, ..Known::default() }),
+            summary: Mutex::new(BackupSummary {
+                unrestorable_since: Some(now),
+                age_at_start,
+                ..BackupSummary::default()
+            }),
             calls: Count::default(),
             uploaded_bytes: Count::default(),
             failures: Count::default(),
@@ -192,7 +196,7 @@ impl Feed {
     /// `None` if no change is waiting.
     pub(super) fn pending_since(&self) -> Option<Instant> {
         let applied = self.backlog().pending()?.since;
-        let (from, until) = self.known().late;
+        let (from, until) = self.summary().late;
         Some(if applied <= until { applied.min(from) } else { applied })
     }
 
@@ -202,16 +206,16 @@ impl Feed {
     pub fn age(&self, now: Instant) -> u64 {
         let pending = self.pending_since();
         let cut_off = self.timing().cut_off_since(now);
-        let known = *self.known();
-        let since = [pending, cut_off, known.unrestorable_since].into_iter().flatten().min();
-        since.map_or(0, |since| now.since(since) + known.age_at_start)
+        let summary = *self.summary();
+        let since = [pending, cut_off, summary.unrestorable_since].into_iter().flatten().min();
+        since.map_or(0, |since| now.since(since) + summary.age_at_start)
     }
 
     /// Asks the archiver for a full snapshot that includes all requests applied so far. Returns the index of the last
     /// such request.
     pub fn request_snapshot(&self) -> Index {
         let index = self.backlog().head().unwrap_or_default().0.index;
-        self.known().wanted = index;
+        self.summary().wanted = index;
         self.wake.notify_one();
         index
     }
@@ -229,8 +233,8 @@ impl Feed {
         self.backlog().cached_bytes()
     }
 
-    pub fn known(&self) -> MutexGuard<'_, Known> {
-        lock(&self.known)
+    pub fn summary(&self) -> MutexGuard<'_, BackupSummary> {
+        lock(&self.summary)
     }
 
     pub(super) fn backlog(&self) -> MutexGuard<'_, Backlog> {

@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 use super::{cursor::NUMBER_SLACK, remote::Remote, retention::Expiry};
 use crate::{
     archive::{
-        Fact, Listed, Object, Overlap, PAGE_MAX, PIECE_BYTES, SnapshotCheck, SnapshotName, Timeline, Upload,
+        CHUNK_BYTES, Fact, Listed, Object, Overlap, PAGE_MAX, SnapshotCheck, SnapshotName, Timeline, Upload,
     },
     error::Fault,
     interchange::{Plan, Sweep},
@@ -25,7 +25,7 @@ const DELETES_MAX: usize = 16;
 
 /// The number of bytes that a store is assumed to have in flight for one upload. It sizes the timeout for writing a
 /// chunk or finishing the upload, either of which may wait for all those bytes.
-const IN_FLIGHT_BYTES: u64 = 8 * PIECE_BYTES;
+const IN_FLIGHT_BYTES: u64 = 8 * CHUNK_BYTES;
 
 /// A long-running job of the archiver, which runs concurrently with the uploads of deltas.
 pub(super) enum Job<V> {
@@ -52,7 +52,7 @@ pub(super) struct Recheck {
 }
 
 /// The result of a finished archiver job.
-pub(super) enum Done {
+pub(super) enum JobResult {
     Snapshot(Result<(), Fault>),
     Expiry(Result<(), Fault>),
     /// The snapshot at which the rechecked chain begins, and the result. The error is [`Fault::Corrupt`] if the chain
@@ -71,18 +71,18 @@ pub(super) struct Jobs<R: Runtime> {
     pub member: CheckedMember<R>,
     pub remote: Remote<R::Clock>,
     /// The maximum number of bytes of a snapshot that are read from the backend and uploaded in one step.
-    pub piece_bytes_max: usize,
+    pub chunk_bytes_max: usize,
 }
 
 impl<R: Runtime> Jobs<R> {
-    pub async fn run<V: OneMoment + 'static>(&self, job: Job<V>) -> Done {
+    pub async fn run<V: OneMoment + 'static>(&self, job: Job<V>) -> JobResult {
         match job {
             Job::Snapshot(name, view, compacted) => {
-                Done::Snapshot(self.snapshot(name, view, compacted).await)
+                JobResult::Snapshot(self.snapshot(name, view, compacted).await)
             }
-            Job::Verify(name) => Done::Snapshot(self.verify(name).await),
-            Job::Expire(expiry) => Done::Expiry(self.expire(expiry).await),
-            Job::Recheck(recheck) => Done::Recheck(recheck.base, self.recheck(recheck).await),
+            Job::Verify(name) => JobResult::Snapshot(self.verify(name).await),
+            Job::Expire(expiry) => JobResult::Expiry(self.expire(expiry).await),
+            Job::Recheck(recheck) => JobResult::Recheck(recheck.base, self.recheck(recheck).await),
         }
     }
 
@@ -164,20 +164,20 @@ impl<R: Runtime> Jobs<R> {
         view: V,
         upload: &mut dyn Upload,
     ) -> Result<u64, Fault> {
-        let (remote, bytes_max) = (&self.remote, self.piece_bytes_max);
+        let (remote, bytes_max) = (&self.remote, self.chunk_bytes_max);
         let plan = remote.blocking(move || Plan::new(view)).await??;
         let (mut reading, mut bytes) = (Some((Sweep::new(Arc::new(plan)), Sha256::new())), 0);
         while let Some((mut sweep, mut hash)) = reading {
             let step = move || {
-                let Some(piece) = sweep.next_piece(bytes_max)? else {
+                let Some(chunk) = sweep.next_piece(bytes_max)? else {
                     return Ok((None, Bytes::from(hash.finalize())));
                 };
-                hash.update(&piece);
-                Ok::<_, Fault>((Some((sweep, hash)), piece))
+                hash.update(&chunk);
+                Ok::<_, Fault>((Some((sweep, hash)), chunk))
             };
-            let (rest, piece) = remote.blocking(step).await??;
-            let length = piece.len() as u64;
-            remote.call("write", name, IN_FLIGHT_BYTES, upload.write(piece)).await?;
+            let (rest, chunk) = remote.blocking(step).await??;
+            let length = chunk.len() as u64;
+            remote.call("write", name, IN_FLIGHT_BYTES, upload.write(chunk)).await?;
             remote.feed.uploaded_bytes.add(length);
             (reading, bytes) = (rest, bytes + length);
         }
@@ -211,12 +211,12 @@ impl<R: Runtime> Jobs<R> {
         let bytes = listed.iter().find(|listed| listed.name == name).map(|listed| listed.bytes);
         let bytes = bytes.ok_or_else(|| Fault::corrupt(format!("{name} is missing from the store")))?;
         let mut check = SnapshotCheck::new(bytes);
-        for start in (0..bytes).step_by(PIECE_BYTES as usize) {
-            let range = start..bytes.min(start + PIECE_BYTES);
-            let piece =
-                remote.call("read", &name, PIECE_BYTES, remote.store().get_range(&name, range)).await?;
+        for start in (0..bytes).step_by(CHUNK_BYTES as usize) {
+            let range = start..bytes.min(start + CHUNK_BYTES);
+            let chunk =
+                remote.call("read", &name, CHUNK_BYTES, remote.store().get_range(&name, range)).await?;
             let step = move || {
-                check.push(&piece);
+                check.push(&chunk);
                 check
             };
             check = remote.blocking(step).await?;

@@ -51,7 +51,7 @@ pub(super) async fn watch_clock(feed: &Feed, clock: &impl Clock) {
 
 /// Saves the backlog's marks (revisions and times) to disk while the backup is behind, and removes their file when it
 /// has caught up. Also saves the clock steps when they change. Never returns.
-pub(super) async fn keep_marks<R: Runtime>(handle: &Handle<R>, remote: &Remote<R::Clock>) {
+pub(super) async fn persist_marks<R: Runtime>(handle: &Handle<R>, remote: &Remote<R::Clock>) {
     let (feed, lag, mut has_file) = (&remote.feed, remote.schedule.lag(), true);
     let mut saved_steps = feed.timing().steps.clone();
     loop {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::{
-    backlog::{Mark, Whose},
+    backlog::{Mark, Provenance},
     feed::UNSAVED_BYTES_MAX,
     remote::Remote,
 };
@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// The number of bytes that the archiver reads from the WAL at a time. Appends to the WAL wait during each read.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// The allowance, in bytes, for entries whose marks (revisions and times) were lost in a crash. Such entries must all
 /// go into one delta, because only the revision after the last of them is known.
@@ -49,9 +49,9 @@ impl<R: Runtime> Log<R> {
         let bytes_max = UNMARKED_BYTES_MAX + runs.iter().map(|run| run.bytes).sum::<usize>();
         let mut lookup = std::mem::take(&mut self.lookup).then(Wanted { first, last, bytes_max });
         let entries = loop {
-            let piece = self.handle.read_log(first, lookup.next, PIECE_BYTES).await;
-            let piece = piece.ok_or_else(|| Fault::Refused(Refusal::Stopped.to_string()))??;
-            match self.remote.blocking(move || (lookup.take(&piece), lookup)).await? {
+            let chunk = self.handle.read_log(first, lookup.next, CHUNK_BYTES).await;
+            let chunk = chunk.ok_or_else(|| Fault::Refused(Refusal::Stopped.to_string()))??;
+            match self.remote.blocking(move || (lookup.take(&chunk), lookup)).await? {
                 (Ok(None), rest) => lookup = rest,
                 (Ok(Some(entries)), rest) => {
                     self.lookup = rest;
@@ -69,7 +69,7 @@ impl<R: Runtime> Log<R> {
     /// Determines whether the archived entry `link` belongs to this member's history, reading the WAL if necessary. An
     /// entry that is still ahead of the member after a linearizable read is from another cluster, because it was listed
     /// before that read.
-    pub async fn whose(&mut self, link: Link) -> Result<Whose, Fault> {
+    pub async fn provenance(&mut self, link: Link) -> Result<Provenance, Fault> {
         let feed = self.remote.feed.clone();
         let is_ahead = link.index > feed.backlog().applied();
         // A sole member needs no linearizable read, and could not make one during its shutdown.
@@ -77,23 +77,23 @@ impl<R: Runtime> Log<R> {
         let has_all =
             is_alone && feed.timing().has_led() && self.handle.last_index() <= feed.backlog().applied();
         if is_ahead && !has_all && self.handle.catch_up().await.is_err() {
-            return Ok(Whose::Ahead);
+            return Ok(Provenance::Ahead);
         }
-        let run = match feed.backlog().whose(link) {
-            Ok(Whose::Ahead) => return Ok(Whose::Foreign),
-            Ok(whose) => return Ok(whose),
+        let run = match feed.backlog().provenance(link) {
+            Ok(Provenance::Ahead) => return Ok(Provenance::Foreign),
+            Ok(provenance) => return Ok(provenance),
             Err(run) => run,
         };
         match self.read(link.index, &[run]).await {
             Ok(entries) if entries.first().and_then(Link::of) == Some(link) => {
                 feed.backlog().found(link);
-                Ok(Whose::Own)
+                Ok(Provenance::Own)
             }
-            Ok(_) => Ok(Whose::Foreign),
+            Ok(_) => Ok(Provenance::Foreign),
             Err(Fault::Corrupt(why)) => {
                 tracing::info!(index = %link.index, why, "the WAL does not reach back to an entry of the backup");
-                feed.backlog().lose(link.index);
-                Ok(Whose::Unknown)
+                feed.backlog().mark_lost(link.index);
+                Ok(Provenance::Unknown)
             }
             Err(fault) => Err(fault),
         }

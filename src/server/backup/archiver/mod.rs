@@ -90,7 +90,7 @@ async fn run<R: Runtime>(
         let beside = join3(
             local::confirm(&handle, feed),
             local::watch_clock(feed, &remote.clock),
-            local::keep_marks(&handle, &remote),
+            local::persist_marks(&handle, &remote),
         );
         // The archiver also exits if its member is dropped without a clean stop, because the data directory may be
         // about to move.
@@ -121,11 +121,11 @@ async fn run<R: Runtime>(
     if is_orderly {
         local::save_marks(&handle, &remote).await;
     }
-    let known = *feed.known();
-    if is_pending || known.unrestorable_since.is_some() {
+    let summary = *feed.summary();
+    if is_pending || summary.unrestorable_since.is_some() {
         tracing::warn!(
             revision = %handle.state().store().revision(),
-            backup_revision = %known.revision,
+            backup_revision = %summary.revision,
             "stopping while the backup lacks changes; keep the data directory until another member or the next start has uploaded them"
         );
     }

@@ -42,12 +42,12 @@ impl<C: Clock> Remote<C> {
     /// Awaits a store operation, with a timeout that allows for transferring `bytes`. `verb` and `name` describe the
     /// operation in the error.
     pub async fn call<T>(&self, verb: &str, name: &str, bytes: u64, call: Call<'_, T>) -> Result<T, Fault> {
-        let patience = self.schedule.patience(bytes);
+        let timeout = self.schedule.timeout(bytes);
         let done = tokio::select! {
             biased;
             done = call => done,
-            () = self.clock.sleep(patience) => {
-                Err(io::Error::new(io::ErrorKind::TimedOut, format!("no response within {patience:?}")))
+            () = self.clock.sleep(timeout) => {
+                Err(io::Error::new(io::ErrorKind::TimedOut, format!("no response within {timeout:?}")))
             }
         };
         self.feed.calls.add(done.is_ok().into());

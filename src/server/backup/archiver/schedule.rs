@@ -33,7 +33,7 @@ const REREAD_SURVEYS_MAX: u64 = 360;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     Leader,
-    StandIn,
+    Substitute,
     /// A follower that uploads only if the members ahead of it fail to. The value is the number of followers whose turn
     /// comes first.
     Standby(u64),
@@ -64,7 +64,7 @@ impl Schedule {
     fn delay(self, role: Role) -> u64 {
         match role {
             Role::Leader => self.lag * 2 / 5,
-            Role::StandIn => self.lag / 2,
+            Role::Substitute => self.lag / 2,
             Role::Standby(rank) => self.lag * 4 / 5 + rank * self.lag / 2,
         }
     }
@@ -73,8 +73,8 @@ impl Schedule {
     /// at the earliest, because the other members could not upload before the store came back.
     pub fn upload_at(self, role: Role, pending: Pending, recovered: Instant) -> Instant {
         match role {
-            Role::Leader | Role::StandIn if pending.large => pending.since,
-            Role::Leader | Role::StandIn => pending.since.after(self.delay(role)),
+            Role::Leader | Role::Substitute if pending.large => pending.since,
+            Role::Leader | Role::Substitute => pending.since.after(self.delay(role)),
             Role::Standby(_) => pending.since.max(recovered).after(self.delay(role)),
         }
     }
@@ -89,13 +89,15 @@ impl Schedule {
         since.after(turns + if role.uploads() { 0 } else { self.delay(role) })
     }
 
-    /// Returns when to start a full snapshot that became due at `since`. `is_there` means that another member wrote the
+    /// Returns when to start a full snapshot that became due at `since`. `writer_connected` means that another member wrote the
     /// newest delta and is still connected; a standby then waits much longer, because that member may be taking the
     /// snapshot.
-    pub fn job_at(self, role: Role, since: Instant, is_there: bool) -> Instant {
+    pub fn job_at(self, role: Role, since: Instant, writer_connected: bool) -> Instant {
         match role {
-            Role::Leader | Role::StandIn => since,
-            Role::Standby(_) if is_there => since.after(OTHERS_JOB_LAGS * self.lag + self.delay(role)),
+            Role::Leader | Role::Substitute => since,
+            Role::Standby(_) if writer_connected => {
+                since.after(OTHERS_JOB_LAGS * self.lag + self.delay(role))
+            }
             Role::Standby(_) => since.after(self.delay(role)),
         }
     }
@@ -137,7 +139,7 @@ impl Schedule {
 
     /// Returns the timeout for a store operation that transfers `bytes`. An operation that runs faster than 128 KiB per
     /// second does not time out.
-    pub fn patience(self, bytes: u64) -> Duration {
+    pub fn timeout(self, bytes: u64) -> Duration {
         Duration::from_millis(4 * self.lag.max(500) + bytes / 128)
     }
 }
@@ -146,10 +148,10 @@ impl Schedule {
 mod tests {
     use super::*;
 
-    const ROLES: [Role; 4] = [Role::Leader, Role::StandIn, Role::Standby(0), Role::Standby(1)];
+    const ROLES: [Role; 4] = [Role::Leader, Role::Substitute, Role::Standby(0), Role::Standby(1)];
 
     #[test]
-    fn the_leader_goes_first_and_the_followers_one_by_one() {
+    fn leader_uploads_first_and_then_the_followers_in_turn() {
         let schedule = Schedule::new(Duration::from_secs(5));
         let at = |large, recovered| {
             ROLES.map(|role| {

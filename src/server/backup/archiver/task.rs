@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::{
     cursor::Cursor,
     feed::Feed,
-    jobs::{Done, Job, Jobs},
+    jobs::{Job, JobResult, Jobs},
     remote::Remote,
     retention::Retention,
     schedule::{Role, Schedule},
@@ -50,7 +50,7 @@ pub(super) async fn run<R: Runtime>(
     let jobs = Jobs {
         member: handle.clone(),
         remote: Remote::new(handle.runtime(), feed.clone(), "archiver-jobs"),
-        piece_bytes_max: handle.settings().tuning.backup_piece_bytes_max,
+        chunk_bytes_max: handle.settings().tuning.backup_piece_bytes_max,
     };
     let ((start_job, mut started), (end_job, ended)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
     let work = async move {
@@ -98,7 +98,7 @@ struct Backoff {
 struct State {
     /// Whether this follower has taken over the uploads from the leader. It is cleared when another member uploads or
     /// the leader changes.
-    stands_in: bool,
+    is_substitute: bool,
     /// The timeline's newest delta, as of the previous round or this member's last upload.
     tail: Option<DeltaName>,
     survey_at: Instant,
@@ -157,12 +157,12 @@ struct Uploader<R: Runtime> {
 }
 
 impl<R: Runtime> Uploader<R> {
-    async fn run(mut self, mut ended: mpsc::UnboundedReceiver<Done>, mut finish: oneshot::Receiver<()>) {
+    async fn run(mut self, mut ended: mpsc::UnboundedReceiver<JobResult>, mut finish: oneshot::Receiver<()>) {
         let (feed, clock) = (self.feed.clone(), self.remote.clock.clone());
         let mut leader = self.handle.leaders();
         loop {
-            feed.known().uploads = self.role().uploads();
-            let wanted = feed.known().wanted;
+            feed.summary().uploads = self.role().uploads();
+            let wanted = feed.summary().wanted;
             if std::mem::replace(&mut self.state.wanted, wanted) != wanted {
                 (self.state.survey_at, self.state.snapshots) = (clock.now(), Backoff::default());
             }
@@ -172,7 +172,7 @@ impl<R: Runtime> Uploader<R> {
                 _ = &mut finish => break,
                 Some(done) = ended.recv() => self.job_ended(done),
                 Ok(()) = leader.changed() => {
-                    self.state.stands_in = false;
+                    self.state.is_substitute = false;
                     // A new leader takes over the uploads that its predecessor left undone.
                     if self.role().uploads() {
                         self.state.survey_at = clock.now();
@@ -204,7 +204,7 @@ impl<R: Runtime> Uploader<R> {
         let before = |id: &NodeId| *id < handle.id() && Some(*id) != leader;
         match leader {
             Some(leader) if leader == handle.id() => Role::Leader,
-            _ if self.state.stands_in => Role::StandIn,
+            _ if self.state.is_substitute => Role::Substitute,
             _ => Role::Standby(handle.view().roster.members().map(|m| m.id).filter(before).count() as u64),
         }
     }
@@ -231,24 +231,24 @@ impl<R: Runtime> Uploader<R> {
     /// chain. Returns `false` if the member has no timeline to continue yet, so that the caller backs off.
     async fn round(&mut self) -> Result<bool, Fault> {
         let (began, survey) = (self.now(), self.now() >= self.state.survey_at);
-        let found = self.timelines.look(survey).await;
+        let found = self.timelines.find_own(survey).await;
         if !matches!(found, Ok(Found::Own(_))) {
-            self.feed.known().unrestorable_since.get_or_insert(began);
+            self.feed.summary().unrestorable_since.get_or_insert(began);
         }
         if survey {
             self.state.survey_at = self.schedule.survey_after(self.now());
         }
         match found? {
-            Found::Own(cursor) => self.go_on(cursor, survey).await.map(|()| true),
+            Found::Own(cursor) => self.continue_timeline(cursor, survey).await.map(|()| true),
             Found::Undecided => {
                 self.state.survey_at = self.now();
                 Ok(false)
             }
             Found::Nothing { next, in_doubt } => {
                 let was_own = self.timelines.own() == Some(next.id);
-                self.feed.known().owned.take_if(|_| !was_own);
+                self.feed.summary().owned.take_if(|_| !was_own);
                 if was_own && next.is_empty() {
-                    self.feed.known().revision = Revision(0);
+                    self.feed.summary().revision = Revision(0);
                     self.report_gap("this member's timeline is not in the store: it was removed, a mount is missing, or --backup-url has changed");
                 }
                 self.start_expiry(&next, survey);
@@ -257,7 +257,7 @@ impl<R: Runtime> Uploader<R> {
         }
     }
 
-    async fn go_on(&mut self, mut cursor: Cursor, survey: bool) -> Result<(), Fault> {
+    async fn continue_timeline(&mut self, mut cursor: Cursor, survey: bool) -> Result<(), Fault> {
         self.state.announced = None;
         if !survey && !cursor.is_restorable() && self.state.chain == Chain::Whole {
             // Survey before reporting a gap: a newer snapshot may have made the missing objects unnecessary.
@@ -265,11 +265,11 @@ impl<R: Runtime> Uploader<R> {
             return Ok(());
         }
         self.check_revisions(&mut cursor);
-        self.note(&cursor);
+        self.update_status(&cursor);
         self.start_expiry(&cursor, survey);
         // If no delta has followed the tail since the last round, its writer may have crashed before reading it back.
         let rests = std::mem::replace(&mut self.state.tail, cursor.tail) == cursor.tail;
-        self.state.stands_in &= cursor.tail.is_some_and(|tail| tail.writer == self.handle.id());
+        self.state.is_substitute &= cursor.tail.is_some_and(|tail| tail.writer == self.handle.id());
         // If another member is working through a burst of writes, a second uploader would not help.
         let is_catching_up = !rests && self.feed.backlog().pending().is_some_and(|pending| pending.large);
         if self.state.failing || is_catching_up {
@@ -284,7 +284,7 @@ impl<R: Runtime> Uploader<R> {
         self.record_clocks(&mut cursor).await?;
         if rests || due || self.role().uploads() {
             self.timelines.check_tail(&mut cursor).await?;
-            self.note(&cursor);
+            self.update_status(&cursor);
         }
         if due {
             self.upload_all(&mut cursor).await?;
@@ -301,15 +301,15 @@ impl<R: Runtime> Uploader<R> {
 
     /// Runs the archiver's final round at shutdown. Uploads the remaining changes, and waits for a running snapshot job
     /// if they can't be restored without that snapshot.
-    async fn last_round(&mut self, mut ended: mpsc::UnboundedReceiver<Done>) -> Result<(), Fault> {
+    async fn last_round(&mut self, mut ended: mpsc::UnboundedReceiver<JobResult>) -> Result<(), Fault> {
         let (mut next, in_doubt) = loop {
-            let mut cursor = match self.timelines.look(true).await? {
+            let mut cursor = match self.timelines.find_own(true).await? {
                 Found::Own(cursor) => cursor,
                 Found::Undecided if self.timelines.leave_if_overtaken().await? => continue,
                 Found::Undecided => return Ok(()),
                 Found::Nothing { next, in_doubt } => break (next, in_doubt),
             };
-            self.note(&cursor);
+            self.update_status(&cursor);
             if self.feed.backlog().pending().is_some() {
                 self.upload_all(&mut cursor).await?;
             }
@@ -320,7 +320,7 @@ impl<R: Runtime> Uploader<R> {
             }
             ended.recv().await.into_iter().for_each(|done| self.job_ended(done));
         };
-        self.feed.known().unrestorable_since.get_or_insert(self.now());
+        self.feed.summary().unrestorable_since.get_or_insert(self.now());
         // It is too late for a snapshot. But claiming an empty timeline keeps a restore from mistaking an older one for
         // this cluster's.
         let head = self.feed.backlog().head().filter(|_| !in_doubt && next.id.number > 1);
@@ -358,7 +358,7 @@ impl<R: Runtime> Uploader<R> {
                     && age > 2 * self.feed.archive.options.lag_max
                     && may_warn(&mut self.state.lag_warn_at, now)
                 {
-                    let snapshot_missing = self.feed.known().unrestorable_since.is_some();
+                    let snapshot_missing = self.feed.summary().unrestorable_since.is_some();
                     tracing::warn!(backup_age = ?age, snapshot_missing, "continuous backup is behind");
                 }
             }
@@ -367,7 +367,7 @@ impl<R: Runtime> Uploader<R> {
 
     /// Updates the backlog and the backup's status from `cursor`, this member's own timeline. Releases the archived
     /// entries, and reports a gap if the newest chain has broken.
-    fn note(&mut self, cursor: &Cursor) {
+    fn update_status(&mut self, cursor: &Cursor) {
         let Some(tail) = cursor.tail else { return };
         self.compare_clocks(cursor);
         let (now, history) = (self.now(), self.timelines.history());
@@ -379,33 +379,33 @@ impl<R: Runtime> Uploader<R> {
         let released = backlog.release(cursor.settled());
         drop(backlog);
         drop(released);
-        let mut known = self.feed.known();
-        if self.state.chain == Chain::Whole && known.owned.is_none_or(|owned| owned.timeline != cursor.id) {
+        let mut summary = self.feed.summary();
+        if self.state.chain == Chain::Whole && summary.owned.is_none_or(|owned| owned.timeline != cursor.id) {
             self.state.chain = Chain::Unseen;
         }
-        known.snapshot = cursor.base();
-        known.owned = Some(Ownership { timeline: cursor.id, history, link: tail.link() });
+        summary.snapshot = cursor.base();
+        summary.owned = Some(Ownership { timeline: cursor.id, history, link: tail.link() });
         if !cursor.is_restorable() {
-            known.unrestorable_since = known.unrestorable_since.into_iter().chain([missing_since]).min();
+            summary.unrestorable_since = summary.unrestorable_since.into_iter().chain([missing_since]).min();
             // The damage may be old, and known to the process that ran before the restart.
-            let may_be_old = known.revision == Revision(0) || cursor.damaged == cursor.base();
-            if let Some(base) = cursor.base().filter(|_| may_be_old && known.age_at_start == 0) {
-                known.age_at_start = self.time().0.saturating_sub(base.at.time.0);
+            let may_be_old = summary.revision == Revision(0) || cursor.damaged == cursor.base();
+            if let Some(base) = cursor.base().filter(|_| may_be_old && summary.age_at_start == 0) {
+                summary.age_at_start = self.time().0.saturating_sub(base.at.time.0);
             }
-            drop(known);
+            drop(summary);
             if self.state.chain == Chain::Whole {
                 self.report_gap("objects of its newest chain are missing or damaged");
             }
             return;
         }
-        (known.unrestorable_since, known.revision) = (None, tail.end.revision);
+        (summary.unrestorable_since, summary.revision) = (None, tail.end.revision);
         if has_advanced {
-            known.age_at_start = 0;
+            summary.age_at_start = 0;
         }
-        drop(known);
+        drop(summary);
         self.state.chain = Chain::Whole;
         let complete_at = UnixMillis(self.time().0.saturating_sub(self.feed.age(now)));
-        self.feed.known().complete_at = complete_at;
+        self.feed.summary().complete_at = complete_at;
     }
 
     /// Logs a gap in the backup and counts it in the metrics. Further gaps are not reported until the archive has been

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{backlog::Whose, cursor::Cursor, log::Log, memo, remote::Remote};
+use super::{backlog::Provenance, cursor::Cursor, log::Log, memo, remote::Remote};
 use crate::{
     archive::{Fact, Link, Listed, Object, Overlap, Parent, SnapshotName, TIMELINES, TimelineId},
     error::Fault,
@@ -91,19 +91,19 @@ impl<R: Runtime> Timelines<R> {
 
     /// Returns the history id of this member's cluster, or `None` if the member has not learned it yet.
     pub fn history(&self) -> Option<HistoryId> {
-        self.handle.past_of(self.handle.id()).history
+        self.handle.record_of(self.handle.id()).history
     }
 
     /// Lists the newest deltas of each candidate timeline, and determines which timeline this member can continue. If
     /// `survey` is true, it also lists the timelines themselves, and their snapshots and metadata.
-    pub async fn look(&mut self, survey: bool) -> Result<Found, Fault> {
+    pub async fn find_own(&mut self, survey: bool) -> Result<Found, Fault> {
         if survey {
             self.list_timelines().await?;
         }
         let (mut in_doubt, mut resumable) = (false, None);
         for mut cursor in self.candidates.clone() {
             self.list(&mut cursor, survey).await?;
-            self.keep(&cursor);
+            self.remember(&cursor);
             let was_own = self.own == Some(cursor.id);
             let Some(tail) = cursor.tail else {
                 let is_newest = cursor.id.number == self.number && cursor.is_empty();
@@ -113,22 +113,22 @@ impl<R: Runtime> Timelines<R> {
                 continue;
             };
             let revision = self.handle.state().store().revision();
-            match self.judge(&cursor, tail.link()).await? {
-                Whose::Own => {
+            match self.classify(&cursor, tail.link()).await? {
+                Provenance::Own => {
                     self.adopt(&cursor).await;
                     return Ok(Found::Own(cursor));
                 }
-                Whose::Ahead => {
+                Provenance::Ahead => {
                     if was_own {
                         self.remote.feed.backlog().archived(tail.end.index);
                     }
                     return Ok(Found::Undecided);
                 }
-                Whose::Unknown => {
+                Provenance::Unknown => {
                     in_doubt = true;
                     resumable = resumable.or((was_own && tail.end.revision <= revision).then_some(cursor));
                 }
-                Whose::Foreign => self.leave(cursor.id),
+                Provenance::Foreign => self.leave(cursor.id),
             }
         }
         let id = TimelineId { number: self.number.saturating_add(1), cluster: self.handle.cluster() };
@@ -143,7 +143,7 @@ impl<R: Runtime> Timelines<R> {
         }
         self.number = id.number;
         self.unlisted.insert(id);
-        self.keep(&next);
+        self.remember(&next);
         Ok(Found::Undecided)
     }
 
@@ -179,14 +179,14 @@ impl<R: Runtime> Timelines<R> {
     }
 
     /// Stores `cursor` as the current state of its timeline among the candidates.
-    pub fn keep(&mut self, cursor: &Cursor) {
+    pub fn remember(&mut self, cursor: &Cursor) {
         self.candidates.retain(|other| other.id != cursor.id);
         self.candidates.push(cursor.clone());
         self.candidates.sort_by_key(|cursor| std::cmp::Reverse(cursor.id));
     }
 
     /// Records that the chain beginning at the snapshot `base` is damaged, which makes a new full snapshot due.
-    pub fn distrust(&mut self, base: SnapshotName) {
+    pub fn mark_damaged(&mut self, base: SnapshotName) {
         self.candidates.iter_mut().for_each(|cursor| cursor.damaged = Some(base));
     }
 
@@ -205,7 +205,7 @@ impl<R: Runtime> Timelines<R> {
     pub async fn record(&mut self, cursor: &mut Cursor, fact: Fact) -> Result<(), Fault> {
         self.remote.put(&fact.name_in(cursor.id), format!("{fact}\n").into()).await?;
         cursor.about.add(fact);
-        self.keep(cursor);
+        self.remember(cursor);
         Ok(())
     }
 
@@ -225,10 +225,10 @@ impl<R: Runtime> Timelines<R> {
             cursor.about = self.remote.about(cursor.id).await?;
         }
         for claim in cursor.about.claims.clone() {
-            match self.log.whose(claim).await? {
-                Whose::Own => {}
-                Whose::Ahead => return Ok(false),
-                Whose::Foreign | Whose::Unknown => {
+            match self.log.provenance(claim).await? {
+                Provenance::Own => {}
+                Provenance::Ahead => return Ok(false),
+                Provenance::Foreign | Provenance::Unknown => {
                     self.contested.insert(cursor.id);
                     return Ok(false);
                 }
@@ -270,10 +270,10 @@ impl<R: Runtime> Timelines<R> {
         });
         let (mut rest, mut shared) = (&deltas[..], None);
         while let (before, [name, after @ ..]) = rest.split_at(rest.len() / 2) {
-            (rest, shared) = match self.log.whose(name.link()).await? {
-                Whose::Own => (after, Some(name.end)),
-                Whose::Unknown => (after, shared),
-                Whose::Foreign | Whose::Ahead => (before, shared),
+            (rest, shared) = match self.log.provenance(name.link()).await? {
+                Provenance::Own => (after, Some(name.end)),
+                Provenance::Unknown => (after, shared),
+                Provenance::Foreign | Provenance::Ahead => (before, shared),
             };
         }
         Ok(shared.map(|at| Parent { timeline, at, bump: 0, since: at.time, history }))
@@ -282,7 +282,7 @@ impl<R: Runtime> Timelines<R> {
     /// Makes the timeline of `cursor` this member's own, and saves its name in the data directory.
     pub async fn adopt(&mut self, cursor: &Cursor) {
         let id = cursor.id;
-        self.keep(cursor);
+        self.remember(cursor);
         self.candidates.retain(|other| other.id >= id);
         if self.own.replace(id) == Some(id) {
             return;
@@ -318,13 +318,13 @@ impl<R: Runtime> Timelines<R> {
         loop {
             if snapshots {
                 cursor.about = self.remote.about(cursor.id).await?;
-                cursor.take_snapshots(&self.remote.list_all(&cursor.id.snapshots_dir()).await?);
+                cursor.set_snapshots(&self.remote.list_all(&cursor.id.snapshots_dir()).await?);
             }
             let (dir, after, mut expected) = (cursor.id.deltas_dir(), cursor.begin_listing(), cursor.tail);
             let take = |listed: Listed| {
                 if let Some(Object::Delta(name)) = Object::parse(&listed.name, listed.bytes) {
                     expected.take_if(|tail| *tail == name);
-                    cursor.take_listed(name);
+                    cursor.add_listed(name);
                 }
                 true
             };
@@ -341,25 +341,25 @@ impl<R: Runtime> Timelines<R> {
     /// log decides, or the history ids if the log does not reach back. A cluster started with `--force-new-cluster`
     /// always leaves its old timeline, because the members that it removed may continue it. A timeline that two
     /// clusters have written to belongs to neither.
-    async fn judge(&mut self, cursor: &Cursor, tail: Link) -> Result<Whose, Fault> {
+    async fn classify(&mut self, cursor: &Cursor, tail: Link) -> Result<Provenance, Fault> {
         let identities = cursor.about.history.zip(self.history());
         if identities
             .is_some_and(|(its, own)| its.origin == own.origin && its != own && its.forks <= own.forks)
         {
-            return Ok(Whose::Foreign);
+            return Ok(Provenance::Foreign);
         }
-        let whose = self.log.whose(tail).await?;
-        let is_foreign = match whose {
-            Whose::Foreign => true,
-            Whose::Unknown => identities.is_some_and(|(its, own)| its.origin != own.origin),
-            Whose::Own | Whose::Ahead => {
+        let provenance = self.log.provenance(tail).await?;
+        let is_foreign = match provenance {
+            Provenance::Foreign => true,
+            Provenance::Unknown => identities.is_some_and(|(its, own)| its.origin != own.origin),
+            Provenance::Own | Provenance::Ahead => {
                 // A member that can't catch up, as during its shutdown, can still compare its last entry with the
                 // deltas.
                 let head = self.remote.feed.backlog().head().map(|(link, _)| link);
                 self.remote.find_fork(Overlap::among(&cursor.recent, head), &mut self.cleared).await.is_some()
             }
         };
-        Ok(if is_foreign { Whose::Foreign } else { whose })
+        Ok(if is_foreign { Provenance::Foreign } else { provenance })
     }
 
     /// Reads back the timeline's newest delta, unless it was already checked. If the delta is damaged, removes it from
@@ -382,7 +382,7 @@ impl<R: Runtime> Timelines<R> {
             Err(_) => cursor.damaged = cursor.base(),
         }
         cursor.checked = Some(tail);
-        self.keep(cursor);
+        self.remember(cursor);
         Ok(())
     }
 }

@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_leader_that_keeps_up_dates_its_entries_exactly() {
+    fn only_an_up_to_date_leader_has_exact_commit_times() {
         let at = |now, ahead: u64| Reading { now: Instant(now), time: UnixMillis(50_000 + now + ahead) };
         let mut timing = Timing::new(NodeId(1), at(0, 0), Index(1), VecDeque::new());
         assert_eq!(timing.earliest(at(5, 0), [Term(2); 2]).0, 0);

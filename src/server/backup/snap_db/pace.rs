@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::storage::snapshot_body::ROOM_MIN;
+use crate::storage::snapshot_body::FREE_BYTES_MIN;
 
 const MIB: u64 = 1 << 20;
 
@@ -23,7 +23,7 @@ const SMALL_BYTES: u64 = 256 * MIB;
 
 /// The inputs to the decision whether to refresh, keep or discard the backup at `member/snap/db`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Facts {
+pub(super) struct PaceInputs {
     pub store_bytes: u64,
     /// The size of the existing backup in bytes, or `None` if `member/snap/db` is not a backup of this member.
     pub backup_bytes: Option<u64>,
@@ -50,7 +50,7 @@ pub(super) enum Step {
     FreeSpace,
 }
 
-impl Facts {
+impl PaceInputs {
     pub fn step(&self) -> Step {
         let mut wait = Duration::from_millis(self.bytes() * 1000 / BYTES_PER_SECOND);
         if self.backup_bytes.is_none() {
@@ -79,7 +79,7 @@ impl Facts {
     /// received snapshot, and up to 1 GiB for the continuous backup. That last part is smaller for a tiny store, whose
     /// backup makes no difference to it.
     pub fn reserve_bytes(&self) -> u64 {
-        ROOM_MIN + 2 * self.store_bytes + (64 * self.store_bytes).min(1024 * MIB)
+        FREE_BYTES_MIN + 2 * self.store_bytes + (64 * self.store_bytes).min(1024 * MIB)
     }
 
     /// Returns the free disk space, in bytes, that is required to begin a backup. Half-empty pages can make the file
@@ -100,18 +100,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backup_waits_for_its_budget_and_yields_its_space() {
+    fn backup_is_paced_by_its_cost_and_discarded_if_space_is_low() {
         let seconds = Duration::from_secs;
-        let due = Facts {
+        let due = PaceInputs {
             store_bytes: 1024 * MIB,
             backup_bytes: Some(1024 * MIB),
             free_bytes: 6000 * MIB,
             age: seconds(4096),
-            ..Facts::default()
+            ..PaceInputs::default()
         };
-        let early = Facts { age: seconds(4095), ..due };
-        let large = Facts { store_bytes: 8192 * MIB, backup_bytes: None, free_bytes: 40_000 * MIB, ..due };
-        let tiny = Facts {
+        let early = PaceInputs { age: seconds(4095), ..due };
+        let large =
+            PaceInputs { store_bytes: 8192 * MIB, backup_bytes: None, free_bytes: 40_000 * MIB, ..due };
+        let tiny = PaceInputs {
             store_bytes: 9000,
             backup_bytes: Some(30_000),
             free_bytes: 130 * MIB,
@@ -122,19 +123,19 @@ mod tests {
             (due, Step::Write),
             (early, Step::Keep),
             (tiny, Step::Write),
-            (Facts { is_current: true, ..due }, Step::Keep),
-            (Facts { cpu: seconds(41), ..due }, Step::Keep),
-            (Facts { is_last: true, ..due }, Step::Discard),
-            (Facts { is_last: true, is_current: true, ..due }, Step::Keep),
-            (Facts { is_last: true, cpu: seconds(1), ..tiny }, Step::Write),
-            (Facts { backup_bytes: Some(500 * MIB), ..early }, Step::Discard),
-            (Facts { backup_bytes: None, age: seconds(599), ..due }, Step::Discard),
-            (Facts { backup_bytes: None, age: seconds(600), ..due }, Step::Write),
-            (Facts { age: seconds(4799), ..large }, Step::Discard),
-            (Facts { age: seconds(4800), ..large }, Step::Write),
-            (Facts { free_bytes: 4000 * MIB, ..early }, Step::Keep),
-            (Facts { free_bytes: 4000 * MIB, ..due }, Step::FreeSpace),
-            (Facts { free_bytes: 3000 * MIB, is_current: true, ..due }, Step::FreeSpace),
+            (PaceInputs { is_current: true, ..due }, Step::Keep),
+            (PaceInputs { cpu: seconds(41), ..due }, Step::Keep),
+            (PaceInputs { is_last: true, ..due }, Step::Discard),
+            (PaceInputs { is_last: true, is_current: true, ..due }, Step::Keep),
+            (PaceInputs { is_last: true, cpu: seconds(1), ..tiny }, Step::Write),
+            (PaceInputs { backup_bytes: Some(500 * MIB), ..early }, Step::Discard),
+            (PaceInputs { backup_bytes: None, age: seconds(599), ..due }, Step::Discard),
+            (PaceInputs { backup_bytes: None, age: seconds(600), ..due }, Step::Write),
+            (PaceInputs { age: seconds(4799), ..large }, Step::Discard),
+            (PaceInputs { age: seconds(4800), ..large }, Step::Write),
+            (PaceInputs { free_bytes: 4000 * MIB, ..early }, Step::Keep),
+            (PaceInputs { free_bytes: 4000 * MIB, ..due }, Step::FreeSpace),
+            (PaceInputs { free_bytes: 3000 * MIB, is_current: true, ..due }, Step::FreeSpace),
         ] {
             assert_eq!(facts.step(), step, "{facts:?}");
         }

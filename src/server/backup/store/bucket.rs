@@ -19,7 +19,7 @@ use object_store::{
 use super::{
     client::Client,
     error::StoreError,
-    executor::{Executor, in_time},
+    executor::{Executor, with_timeout},
     foreign,
 };
 use crate::archive::{ArchiveStore, Call, Listed, PAGE_MAX, Upload};
@@ -82,8 +82,14 @@ impl ArchiveStore for Bucket {
     fn upload<'a>(&'a self, name: &'a str) -> Call<'a, Box<dyn Upload>> {
         let executor = Arc::clone(&self.executor);
         self.at(name, |requests, path| async move {
-            Ok(Box::new(PartsUpload { requests, executor, path, pieces: Vec::new(), bytes: 0, begun: None })
-                as _)
+            Ok(Box::new(PartsUpload {
+                requests,
+                executor,
+                path,
+                chunks: Vec::new(),
+                bytes: 0,
+                multipart: None,
+            }) as _)
         })
     }
 
@@ -122,7 +128,7 @@ impl Requests {
         bytes: usize,
         request: impl Future<Output = object_store::Result<T>>,
     ) -> io::Result<T> {
-        in_time(bytes, request).await?.map_err(|error| self.client.error(&error))
+        with_timeout(bytes, request).await?.map_err(|error| self.client.error(&error))
     }
 
     async fn list(&self, dir: &Path, after: &str, limit: usize) -> io::Result<Vec<Listed>> {
@@ -152,10 +158,10 @@ impl Requests {
 
     async fn get(&self, path: &Path, range: Option<Range<u64>>) -> io::Result<Bytes> {
         let options = GetOptions { range: range.map(Into::into), ..GetOptions::default() };
-        let mut pieces = self.send(0, self.client.store.get_opts(path, options)).await?.into_stream();
+        let mut chunks = self.send(0, self.client.store.get_opts(path, options)).await?.into_stream();
         let mut bytes = BytesMut::new();
-        while let Some(piece) = self.send(0, pieces.try_next()).await? {
-            bytes.extend_from_slice(&piece);
+        while let Some(chunk) = self.send(0, chunks.try_next()).await? {
+            bytes.extend_from_slice(&chunk);
         }
         Ok(bytes.freeze())
     }
@@ -219,42 +225,43 @@ struct PartsUpload {
     executor: Arc<Executor>,
     path: Path,
     /// The buffered chunks that will form the next part of the upload. `bytes` is their total length.
-    pieces: Vec<Bytes>,
+    chunks: Vec<Bytes>,
     bytes: usize,
     /// The multipart upload that was started in the store. `None` until the first part is full, and while a request is
     /// using it.
-    begun: Option<Begun>,
+    multipart: Option<Multipart>,
 }
 
 impl PartsUpload {
     /// Sends the buffered data as the next part of the upload. If `last` is true, also completes the object.
     async fn send_part(&mut self, last: bool) -> io::Result<()> {
-        let (part, bytes): (PutPayload, _) = (self.pieces.drain(..).collect(), self.bytes);
-        let (requests, path, begun) = (Arc::clone(&self.requests), self.path.clone(), self.begun.take());
+        let (part, bytes): (PutPayload, _) = (self.chunks.drain(..).collect(), self.bytes);
+        let (requests, path, multipart) =
+            (Arc::clone(&self.requests), self.path.clone(), self.multipart.take());
         let executor = Arc::clone(&self.executor);
         let (is_multipart, with_checksum) =
-            (begun.is_some() || !last, requests.checksum_in_parts.load(Relaxed));
+            (multipart.is_some() || !last, requests.checksum_in_parts.load(Relaxed));
         let send = async move {
-            let mut begun = match begun {
-                Some(begun) => begun,
+            let mut multipart = match multipart {
+                Some(multipart) => multipart,
                 None if last => return requests.put_new(&path, part).await.map(|()| None),
                 None => {
                     let parts = requests.send(0, requests.writer(with_checksum).put_multipart(&path)).await?;
-                    Begun { parts: Some(parts), executor }
+                    Multipart { parts: Some(parts), executor }
                 }
             };
-            let parts = begun.parts.as_mut().expect("the upload has ended");
+            let parts = multipart.parts.as_mut().expect("the upload has ended");
             if bytes > 0 {
                 requests.send(bytes, parts.put_part(part)).await?;
             }
             if last {
                 // Allow extra time, because a store may join the parts before it responds.
                 requests.send(4 * PART_BYTES, parts.complete()).await?;
-                begun.parts = None;
+                multipart.parts = None;
             }
-            Ok(Some(begun))
+            Ok(Some(multipart))
         };
-        self.begun = self.executor.run(Box::pin(send)).await.inspect_err(|error| {
+        self.multipart = self.executor.run(Box::pin(send)).await.inspect_err(|error| {
             // The earlier parts are gone, so only the member's next upload can try the opposite checksum setting.
             if is_multipart && self.requests.may_be_checksum(error) {
                 self.requests.checksum_in_parts.store(!with_checksum, Relaxed);
@@ -265,19 +272,19 @@ impl PartsUpload {
     }
 
     /// Fails if an earlier write of this upload failed or was cancelled, which has lost the data of a part.
-    fn check_whole(&self) -> io::Result<()> {
+    fn check_not_failed(&self) -> io::Result<()> {
         if self.bytes == PART_BYTES { Err(io::Error::other("the upload has failed before")) } else { Ok(()) }
     }
 }
 
 impl Upload for PartsUpload {
-    fn write(&mut self, mut piece: Bytes) -> Call<'_, ()> {
+    fn write(&mut self, mut chunk: Bytes) -> Call<'_, ()> {
         Box::pin(async move {
-            self.check_whole()?;
-            while !piece.is_empty() {
-                let taken = piece.split_to(piece.len().min(PART_BYTES - self.bytes));
+            self.check_not_failed()?;
+            while !chunk.is_empty() {
+                let taken = chunk.split_to(chunk.len().min(PART_BYTES - self.bytes));
                 self.bytes += taken.len();
-                self.pieces.push(taken);
+                self.chunks.push(taken);
                 if self.bytes == PART_BYTES {
                     self.send_part(false).await?;
                 }
@@ -288,13 +295,14 @@ impl Upload for PartsUpload {
 
     fn finish(mut self: Box<Self>) -> Call<'static, ()> {
         Box::pin(async move {
-            self.check_whole()?;
+            self.check_not_failed()?;
             self.send_part(true).await
         })
     }
 
     fn abort(mut self: Box<Self>) -> Call<'static, ()> {
-        let (parts, requests) = (self.begun.as_mut().and_then(|begun| begun.parts.take()), self.requests);
+        let (parts, requests) =
+            (self.multipart.as_mut().and_then(|multipart| multipart.parts.take()), self.requests);
         self.executor.run(Box::pin(async move {
             let Some(mut parts) = parts else { return Ok(()) };
             requests.send(0, parts.abort()).await
@@ -304,17 +312,17 @@ impl Upload for PartsUpload {
 
 /// A multipart upload that has been started in the store. Dropping it aborts the upload, because stores charge for
 /// unfinished parts.
-struct Begun {
+struct Multipart {
     /// The `object_store` handle of the multipart upload; `None` once the upload is completed or aborted.
     parts: Option<Box<dyn MultipartUpload>>,
     executor: Arc<Executor>,
 }
 
-impl Drop for Begun {
+impl Drop for Multipart {
     fn drop(&mut self) {
         if let Some(mut parts) = self.parts.take() {
             // If this fails, the parts stay until a lifecycle rule of the bucket removes them.
-            self.executor.runtime().spawn(async move { drop(in_time(0, parts.abort()).await) });
+            self.executor.runtime().spawn(async move { drop(with_timeout(0, parts.abort()).await) });
         }
     }
 }

@@ -63,12 +63,12 @@ impl Executor {
     ) -> Call<'static, T> {
         let blocking = Arc::clone(&self.blocking);
         self.run(Box::pin(async move {
-            let permit = in_time(0, blocking.acquire_owned()).await?;
+            let permit = with_timeout(0, blocking.acquire_owned()).await?;
             let work = move || {
                 let _permit = permit;
                 work()
             };
-            in_time(bytes, tokio::task::spawn_blocking(work)).await??
+            with_timeout(bytes, tokio::task::spawn_blocking(work)).await??
         }))
     }
 }
@@ -83,7 +83,7 @@ impl Drop for Executor {
 
 /// Awaits `request` with a timeout that grows with `bytes`, the size of its payload. Fails with `TimedOut` when the
 /// timeout expires.
-pub(super) async fn in_time<T>(bytes: usize, request: impl Future<Output = T>) -> io::Result<T> {
+pub(super) async fn with_timeout<T>(bytes: usize, request: impl Future<Output = T>) -> io::Result<T> {
     let limit = RESPONSE_MAX + Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64);
     tokio::time::timeout(limit, request).await.map_err(|_| {
         let text = format!("the store did not respond within {}", go::format_duration(limit));

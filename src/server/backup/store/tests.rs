@@ -117,7 +117,7 @@ async fn behaves_as_the_store_in_memory(store: &dyn ArchiveStore) {
 }
 
 #[tokio::test]
-async fn a_directory_is_a_store_that_is_private_and_leaves_nothing_behind() {
+async fn directory_store_matches_the_model_is_private_and_cleans_up() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().join("new/archive");
     let store = Directory::new(&root, Vec::new(), Executor::start().unwrap());
@@ -140,14 +140,14 @@ async fn a_directory_is_a_store_that_is_private_and_leaves_nothing_behind() {
 }
 
 #[tokio::test]
-async fn a_bucket_is_a_store() {
+async fn bucket_store_matches_the_in_memory_model() {
     let mut client = s3("http://127.0.0.1:1", &[]).unwrap();
     client.store = Arc::new(object_store::memory::InMemory::new());
     behaves_as_the_store_in_memory(&bucket(client)).await;
 }
 
 #[tokio::test]
-async fn a_store_without_conditions_is_asked_whether_the_object_exists() {
+async fn put_new_uses_head_if_conditional_writes_are_unsupported() {
     let (url, mut requests) = mock(|request| match *request.method() {
         Method::HEAD => (404, ""),
         _ if request.headers().contains_key("if-none-match") => (501, ""),
@@ -222,7 +222,7 @@ async fn errors_of_each_service_have_the_cause_and_no_secret() {
 }
 
 #[test]
-fn a_variable_that_cannot_be_used_is_named() {
+fn invalid_environment_variable_is_named_in_the_error() {
     for (name, value, why) in [
         ("AWS_ENDPOINT_URL_S3", "localhost:9000", "must be a URL"),
         ("AWS_ENDPOINT_URL_S3", "http://me:hidden@localhost", "must be a URL"),
@@ -278,7 +278,7 @@ async fn writes_have_a_checksum_unless_the_server_rejects_it() {
 
 #[cfg(feature = "cli")]
 #[tokio::test]
-async fn a_command_waits_only_for_errors_that_may_pass() {
+async fn command_retries_only_transient_errors() {
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
     use super::retry::{Health, Retrying};
@@ -416,7 +416,7 @@ async fn a_lost_mount_fails_until_it_is_back() {
 }
 
 #[test]
-fn credentials_without_effect_are_named() {
+fn unused_credentials_are_named_in_a_warning() {
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join(".aws/config");
     fs::create_dir(home.path().join(".aws")).unwrap();

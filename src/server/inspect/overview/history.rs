@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_seconds_count_wherever_in_a_period_a_member_starts() {
+    fn first_period_is_sampled_whenever_the_member_starts() {
         for start in 0..5 {
             let mut history = History::new(at(start));
             history.push(at(5));
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn times_rise_also_if_the_clock_is_set_back() {
+    fn sample_times_increase_even_if_the_clock_is_set_back() {
         let mut history = History::new(at(0));
         (1..=10).for_each(|n| history.push(at(5 * n)));
         history.push(Totals { unix_millis: 15_000, ..at(55) });

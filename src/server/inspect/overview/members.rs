@@ -35,7 +35,7 @@ impl Contact {
     /// Creates the `Contact` for a member from its responses. `version` comes from its `/version` endpoint, and `etcd`
     /// is the version on its last peer link if that link came from etcd. A `/version` response without a connected link
     /// does not make the member reachable, because it may come from another cluster.
-    pub(super) fn of_answers(
+    pub(super) fn of_responses(
         report: Result<MemberReport, NoResponse>,
         version: Option<String>,
         etcd: Option<String>,
@@ -209,9 +209,9 @@ mod tests {
     }
 
     #[test]
-    fn a_member_without_a_report_needs_a_link_and_an_answer() {
+    fn member_without_report_is_reachable_only_with_link_and_version() {
         let reachable = |version: Option<&str>, is_connected| {
-            Contact::of_answers(Err("why".to_owned().into()), version.map(Into::into), None, is_connected)
+            Contact::of_responses(Err("why".to_owned().into()), version.map(Into::into), None, is_connected)
                 .reachable
         };
         assert!(reachable(Some("3.6.0"), true));
@@ -219,13 +219,13 @@ mod tests {
         assert!(!reachable(None, true), "it hangs");
         let version = |is_unsupported| {
             let error = NoResponse { why: "why".into(), is_unsupported };
-            Contact::of_answers(Err(error), Some("3.5.9".into()), None, true).etcd_version
+            Contact::of_responses(Err(error), Some("3.5.9".into()), None, true).etcd_version
         };
         assert_eq!([version(true), version(false)], ["3.5.9", ""]);
     }
 
     #[test]
-    fn the_backup_is_that_of_the_member_that_knows_best() {
+    fn backup_state_comes_from_freshest_member_with_a_leader() {
         let member = |leader_id, age_seconds, failures| {
             let backup = Some(BackupState { age_seconds, failures, ..Default::default() });
             MemberState {

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Invariants:
-//! - `Get` needs no quorum, and waits for no member longer than [`ANSWER_MAX`];
+//! - `Get` needs no quorum, and waits for no member longer than [`PEER_TIMEOUT`];
 //! - a caller who is not root gets only what `/metrics` and `/debug/vars` show to anybody, and causes no requests to
 //!   other members.
 //!
@@ -26,7 +26,7 @@ use tonic::{Request, Response, Status};
 
 use self::members::Contact;
 pub(super) use self::report::Reporter;
-use super::{Inspection, Inspector, gather::ANSWER_MAX};
+use super::{Inspection, Inspector, gather::PEER_TIMEOUT};
 use crate::{
     error::Refusal,
     membership::Member,
@@ -46,17 +46,17 @@ use crate::{
 
 /// The kind of inspection request that fetches another member's [`MemberReport`]. The request body is an
 /// [`OverviewRequest`].
-pub(super) const QUESTION: &str = "overview";
+pub(super) const REQUEST_KIND: &str = "overview";
 
 /// The timeout for authorizing an overview request, after which the caller gets the restricted response. Validating a
 /// token that this member does not know yet waits for the Raft log, which may never advance.
-const TOKEN_CHECK_MAX: Duration = Duration::from_millis(400);
+const TOKEN_CHECK_TIMEOUT: Duration = Duration::from_millis(400);
 
 #[tonic::async_trait]
 impl<R: Runtime> Overview for Inspection<R> {
     async fn get(&self, request: Request<OverviewRequest>) -> Result<Response<OverviewResponse>, Status> {
         self.admit()?;
-        let restricted = timeout(TOKEN_CHECK_MAX, self.require_root()).await != Ok(Ok(()));
+        let restricted = timeout(TOKEN_CHECK_TIMEOUT, self.require_root()).await != Ok(Ok(()));
         let (handle, request) = (&self.member, request.into_inner());
         let view = handle.view();
         let contacts = view.roster.members().map(async |member| {
@@ -114,15 +114,15 @@ impl<R: Runtime> Inspector<R> {
     async fn contact(&self, member: &Member, request: OverviewRequest) -> Contact {
         let peers = self.member.links();
         let (report, versions) = tokio::join!(
-            self.ask::<MemberReport>(member, QUESTION, &request, ANSWER_MAX),
-            timeout(ANSWER_MAX, peer::version_of(&self.peer_tls, &member.peer_urls, ANSWER_MAX)),
+            self.call_peer::<MemberReport>(member, REQUEST_KIND, &request, PEER_TIMEOUT),
+            timeout(PEER_TIMEOUT, peer::version_of(&self.peer_tls, &member.peer_urls, PEER_TIMEOUT)),
         );
         let version = versions.ok().and_then(Result::ok).map(|versions| versions.server);
         let etcd = peers
             .capabilities(member.id)
             .etcd_version
             .map(|[major, minor, patch]| format!("{major}.{minor}.{patch}"));
-        Contact::of_answers(report, version, etcd, peers.active_since(member.id).is_some())
+        Contact::of_responses(report, version, etcd, peers.active_since(member.id).is_some())
     }
 
     /// Transfers leadership to `target`, and waits until `target` leads. A follower forwards the request to the leader

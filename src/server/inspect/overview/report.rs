@@ -22,7 +22,7 @@ use crate::{
 
 /// The timeout for fetching the followers' replication progress from the Raft node. After it, the member's report omits
 /// the progress.
-const PROGRESS_MAX: Duration = Duration::from_millis(250);
+const PROGRESS_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The continuous backup counts as late when its age exceeds this multiple of `--backup-max-lag`. Followers check the
 /// archive only once in that time.
@@ -117,7 +117,9 @@ impl<R: Runtime> Inspector<R> {
     /// not the leader or its Raft node does not respond in time.
     async fn progress(&self) -> Vec<LogProgress> {
         let asked = self.member.ask(|waiter| Request::Progress { waiter });
-        let Ok(Ok(Answer::Progress(matched))) = timeout(PROGRESS_MAX, asked).await else { return Vec::new() };
+        let Ok(Ok(Answer::Progress(matched))) = timeout(PROGRESS_TIMEOUT, asked).await else {
+            return Vec::new();
+        };
         matched
             .into_iter()
             .map(|(id, index)| LogProgress { member_id: id.0, matched_index: index.0 })
@@ -144,13 +146,13 @@ impl<R: Runtime> Inspector<R> {
         let handle = &self.member;
         let (feed, lag_max) =
             (self.reporter.backup.as_ref()?, handle.settings().archive.as_ref()?.options.lag_max);
-        let known = *feed.known();
+        let summary = *feed.summary();
         Some(BackupState {
             age_seconds: feed.age(handle.runtime().clock().now()) / 1000,
             due_seconds: lag_max.saturating_mul(BACKUP_LAGS_MAX).as_secs().max(1),
-            complete_at: (known.complete_at.0 / 1000) as i64,
-            snapshot_at: (known.snapshot_at().0 / 1000) as i64,
-            revision: known.revision.0,
+            complete_at: (summary.complete_at.0 / 1000) as i64,
+            snapshot_at: (summary.snapshot_at().0 / 1000) as i64,
+            revision: summary.revision.0,
             failures,
         })
     }

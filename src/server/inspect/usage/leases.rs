@@ -15,7 +15,7 @@ use crate::{
     runtime::Runtime,
     server::{
         api::{LocalMember as _, convert},
-        inspect::gather::ANSWER_MAX,
+        inspect::gather::PEER_TIMEOUT,
     },
     types::LeaseId,
     wire::kontikipb::{
@@ -23,19 +23,21 @@ use crate::{
     },
 };
 
-pub(super) const QUESTION: &str = "holders";
+pub(super) const REQUEST_KIND: &str = "holders";
 
 const PAGE_MAX: usize = 200;
 const KEYS_MAX: usize = 5;
 
 /// The maximum number of concurrent requests to the leader for the remaining TTL of a lease.
-const ASKED_MAX: usize = 16;
+const TTL_REQUESTS_MAX: usize = 16;
 
 impl<R: Runtime> Inspector<R> {
     pub(super) async fn lease_page(&self, request: LeasesRequest) -> Result<LeasesResponse, Refusal> {
         let limit = if request.limit == 0 { PAGE_MAX } else { PAGE_MAX.min(request.limit as usize) };
-        let mut page =
-            self.member.look(move |machine| page(machine.leases(), request.from_id, limit)).await?;
+        let mut page = self
+            .member
+            .inspect_machine(move |machine| page(machine.leases(), request.from_id, limit))
+            .await?;
         let ids: Vec<i64> = page.leases.iter().map(|lease| lease.id).collect();
         let ((mut holders, absent), remaining) = tokio::join!(self.holders(ids.clone()), self.remaining(ids));
         for lease in &mut page.leases {
@@ -49,14 +51,16 @@ impl<R: Runtime> Inspector<R> {
     }
 
     /// Returns the remaining TTL in seconds of each lease in `ids`, by lease id. A lease is omitted if the leader does
-    /// not report its TTL within `ANSWER_MAX`.
+    /// not report its TTL within `PEER_TIMEOUT`.
     async fn remaining(&self, ids: Vec<i64>) -> BTreeMap<i64, i64> {
         let ask = |id| async move {
             let info = self.member.lease_info(LeaseId(id), false).await.ok()?;
             Some((id, info.map_or(0, |info| info.ttl.max(0))))
         };
-        let answers =
-            stream::iter(ids).map(ask).buffer_unordered(ASKED_MAX).take_until(self.member.sleep(ANSWER_MAX));
+        let answers = stream::iter(ids)
+            .map(ask)
+            .buffer_unordered(TTL_REQUESTS_MAX)
+            .take_until(self.member.sleep(PEER_TIMEOUT));
         answers.filter_map(std::future::ready).collect().await
     }
 
@@ -64,7 +68,7 @@ impl<R: Runtime> Inspector<R> {
     /// recently saw use it. Returns the holders by lease id, and the members that failed to respond.
     pub(super) async fn holders(&self, leases: Vec<i64>) -> (BTreeMap<i64, LeaseHolder>, Vec<Absent>) {
         let request = HoldersRequest { leases };
-        let (parts, absent) = self.gather::<HoldersResponse>(QUESTION, &request, |_| true).await;
+        let (parts, absent) = self.gather::<HoldersResponse>(REQUEST_KIND, &request, |_| true).await;
         let mut holders = BTreeMap::<i64, LeaseHolder>::new();
         for mut holder in parts.into_iter().chain([self.own_holders(&request)]).flat_map(|part| part.holders)
         {

@@ -16,7 +16,7 @@ use crate::{
     wire::kontikipb::{self as pb, CallerLoad, LoadResponse, PrefixLoad, Rates},
 };
 
-pub(super) const QUESTION: &str = "load";
+pub(super) const REQUEST_KIND: &str = "load";
 
 const PREFIXES_MAX: usize = 500;
 const CALLERS_MAX: usize = 100;

@@ -137,7 +137,7 @@ impl<R: Runtime> Inspector<R> {
             Some((name, queue)) => read(&store, name, queue).map(|lock| locks.extend(lock)).err().map(Err),
             None => Some(Ok(std::mem::take(&mut locks))),
         };
-        let mut locks = self.member.checked(handle.readers().pieces.run(connection.into(), step).await?)?;
+        let mut locks = self.member.checked(handle.readers().chunked.run(connection.into(), step).await?)?;
         let leases = locks.iter().flat_map(|lock| &lock.queue).map(|contender| contender.lease);
         let (holders, absent) = self.holders(leases.collect()).await;
         let (timeline, now) = (self.usage.timeline(), Instant::now());

@@ -69,7 +69,7 @@ impl UsageState {
         let state =
             Arc::new(Self { accounts, sizes: Surveys::default(), locks: Surveys::default(), timeline });
         let weak = Arc::downgrade(&state);
-        member.runtime().spawn(note_revisions(member.downgrade(), weak.clone()));
+        member.runtime().spawn(record_revisions(member.downgrade(), weak.clone()));
         member.runtime().spawn(metrics::feed(member, weak, metrics, prefixes));
         state
     }
@@ -79,11 +79,11 @@ impl UsageState {
     }
 }
 
-async fn note_revisions<R: Runtime>(member: WeakHandle<R>, state: Weak<UsageState>) {
+async fn record_revisions<R: Runtime>(member: WeakHandle<R>, state: Weak<UsageState>) {
     loop {
         tokio::time::sleep(TICK).await;
         let (Some(handle), Some(state)) = (member.upgrade(), state.upgrade()) else { return };
-        state.timeline().note(handle.state().store().revision(), Instant::now());
+        state.timeline().record(handle.state().store().revision(), Instant::now());
     }
 }
 
@@ -92,11 +92,11 @@ fn caller(caller: &Caller) -> pb::Caller {
 }
 
 impl<R: Runtime> Inspector<R> {
-    pub(super) async fn answer_usage(&self, question: &str, body: Bytes) -> Option<Vec<u8>> {
+    pub(super) async fn serve_usage(&self, question: &str, body: Bytes) -> Option<Vec<u8>> {
         Some(match question {
-            load::QUESTION => self.own_load().encode_to_vec(),
-            watches::QUESTION => self.own_watches().await.ok()?.encode_to_vec(),
-            leases::QUESTION => self.own_holders(&Message::decode(body).ok()?).encode_to_vec(),
+            load::REQUEST_KIND => self.own_load().encode_to_vec(),
+            watches::REQUEST_KIND => self.own_watches().await.ok()?.encode_to_vec(),
+            leases::REQUEST_KIND => self.own_holders(&Message::decode(body).ok()?).encode_to_vec(),
             _ => return None,
         })
     }
@@ -138,7 +138,7 @@ impl<R: Runtime> Usage for Inspection<R> {
     async fn load(&self, request: Request<pb::LoadRequest>) -> Result<Response<pb::LoadResponse>, Status> {
         self.require_root().await?;
         let own = async { Ok(self.own_load()) };
-        let (parts, absent) = self.parts(load::QUESTION, request.get_ref().scope, own).await?;
+        let (parts, absent) = self.parts(load::REQUEST_KIND, request.get_ref().scope, own).await?;
         Ok(Response::new(pb::LoadResponse {
             header: convert::now(self.member.header()),
             absent,
@@ -152,7 +152,7 @@ impl<R: Runtime> Usage for Inspection<R> {
     ) -> Result<Response<pb::WatchesResponse>, Status> {
         self.require_root().await?;
         let (parts, absent) =
-            self.parts(watches::QUESTION, request.get_ref().scope, self.own_watches()).await?;
+            self.parts(watches::REQUEST_KIND, request.get_ref().scope, self.own_watches()).await?;
         Ok(Response::new(pb::WatchesResponse {
             header: convert::now(self.member.header()),
             absent,

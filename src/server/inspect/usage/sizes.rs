@@ -101,7 +101,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
         #[test]
-        fn the_listed_are_the_largest_of_all_prefixes(
+        fn listed_prefixes_are_exactly_the_largest(
             keys in prop::collection::btree_map("[ab/:]{1,14}", 1..30_u64, 0..900),
             prefix in "[a/]{0,2}",
         ) {

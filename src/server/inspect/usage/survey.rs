@@ -25,7 +25,7 @@ const PAUSE_FACTOR: u32 = 20;
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// The maximum number of key prefixes for which a scan result is cached.
-const KEPT_MAX: usize = 8;
+const CACHED_MAX: usize = 8;
 
 /// A computation over all keys under a prefix, fed by one scan of the key index.
 pub(super) trait Survey: Send + 'static {
@@ -95,7 +95,7 @@ impl<S: Survey> Surveys<S> {
                 Some((walk, survey, more, start.elapsed()))
             };
             let (walk, survey, more, step) =
-                handle.readers().pieces.run(connection.clone().into(), step).await?;
+                handle.readers().chunked.run(connection.clone().into(), step).await?;
             took += step;
             if !more {
                 break survey;
@@ -108,7 +108,7 @@ impl<S: Survey> Surveys<S> {
         let found =
             Found { result: survey.finish(), prefix: prefix.to_vec(), state, ended: Instant::now(), took };
         kept.retain(|other| other.prefix != found.prefix);
-        kept.truncate(KEPT_MAX - 1);
+        kept.truncate(CACHED_MAX - 1);
         kept.push_front(Arc::new(found));
         Ok(Arc::clone(&kept[0]))
     }

@@ -22,7 +22,7 @@ impl Timeline {
         Self(vec![(revision, now)])
     }
 
-    pub fn note(&mut self, revision: Revision, now: Instant) {
+    pub fn record(&mut self, revision: Revision, now: Instant) {
         if self.0.last().is_some_and(|(last, _)| *last >= revision) {
             return;
         }
@@ -66,12 +66,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ages_stay_close_over_a_week() {
+    fn revision_ages_stay_accurate_over_a_week() {
         const WEEK: u64 = 7 * 24 * 3600;
         let start = Instant::now();
         let (at, mut timeline) =
             (|seconds| start + Duration::from_secs(seconds), Timeline::new(Revision(0), start));
-        (1..=WEEK).for_each(|second| timeline.note(Revision(second as i64), at(second)));
+        (1..=WEEK).for_each(|second| timeline.record(Revision(second as i64), at(second)));
         assert!(timeline.0.len() <= SAMPLES_MAX);
         for age in [0, 1, 60, 3600, 86_400, WEEK - 1] {
             let told = timeline.age(Revision((WEEK - age) as i64), at(WEEK)).as_secs();

@@ -13,7 +13,7 @@ use crate::{
     wire::kontikipb::{WatchInfo, WatchesResponse},
 };
 
-pub(super) const QUESTION: &str = "watches";
+pub(super) const REQUEST_KIND: &str = "watches";
 
 const WATCHES_MAX: usize = 500;
 
@@ -25,7 +25,7 @@ impl<R: Runtime> Inspector<R> {
         let (handle, now) = (&self.member, Instant::now());
         let overdue = self.usage.timeline().older_than(OVERDUE, now);
         let Lags { revision, watches, count, lagging } =
-            handle.look_at_hub(move |hub| hub.lags(overdue, WATCHES_MAX)).await?;
+            handle.inspect_hub(move |hub| hub.lags(overdue, WATCHES_MAX)).await?;
         let timeline = self.usage.timeline();
         let watches = watches.into_iter().map(|lag| {
             let stream = self.usage.accounts.stream(lag.stream);

@@ -12,11 +12,11 @@ use super::{
 use crate::{
     error::{Advice, Fault},
     membership::{Member, Roster, have_quorum_without},
-    node::{HistoryId, Past, Relation},
+    node::{HistoryId, MemberRecord, Relation},
     raft::Snapshot,
     runtime::{Clock, Entropy, Runtime},
     server::{
-        integrity::calls::{Call, Cursor, QUICK, Request, Response},
+        integrity::calls::{CALL_TIMEOUT, Call, Cursor, Request, Response},
         member::{StopReason, fetch_clusters, sorted},
         settings::MemberOptions,
     },
@@ -26,11 +26,11 @@ use crate::{
 };
 
 /// The timeout for one request for backend rows to the member that supplies the snapshot.
-const ROWS_MAX: Duration = Duration::from_secs(60);
+const ROWS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long to wait, in milliseconds, for the member that supplies the snapshot to finish its consistency check. That
 /// check reads the data without a rate limit.
-const OFFER_MAX_MS: u64 = 3_600_000;
+const OFFER_TIMEOUT_MS: u64 = 3_600_000;
 
 /// The initial and the maximum pause between two polls of a peer for its snapshot offer.
 const POLL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
@@ -38,7 +38,7 @@ const POLL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_mi
 /// The number of times that an idempotent request is sent to a peer before the repair gives up on that peer.
 const TRIES_MAX: u32 = 3;
 
-/// A snapshot that was downloaded for a repair. Its data is durable in the file [`files::arriving`].
+/// A snapshot that was downloaded for a repair. Its data is durable in the file [`files::download_path`].
 pub(super) struct Fetched {
     pub identity: Identity,
     pub source: NodeId,
@@ -62,7 +62,7 @@ pub(super) enum Failure {
     /// be lagging.
     Unlisted,
     /// The other voters are too few to form a majority without this member, so a repair is impossible.
-    Hopeless,
+    NoQuorum,
     Never(StopReason),
 }
 
@@ -80,11 +80,11 @@ pub(super) async fn snapshot<R: Runtime>(
     let disk = runtime.disk();
     disk.create_dir_all(&paths.snap).map_err(|error| local(&paths.snap, error))?;
     // A file left by an earlier attempt may be what fills the disk.
-    let discard = || drop(disk.remove_file(&files::arriving(paths)));
+    let discard = || drop(disk.remove_file(&files::download_path(paths)));
     discard();
-    snapshot_body::check_room(&disk, &paths.snap).map_err(Failure::Local)?;
+    snapshot_body::check_free_space(&disk, &paths.snap).map_err(Failure::Local)?;
     let (mut refusals, mut is_wasted) = (Vec::new(), false);
-    let commit_max = Duration::from_millis(options.request_timeout_ms()) + QUICK;
+    let commit_max = Duration::from_millis(options.request_timeout_ms()) + CALL_TIMEOUT;
     for member in others {
         let source = Source { runtime, identity, member: &member };
         let fetch = async {
@@ -112,9 +112,9 @@ async fn find_members<R: Runtime>(
     let contacts: BTreeSet<_> =
         damage.contacts.iter().chain(flagged.map(|(_, urls)| urls)).map(|urls| sorted(urls)).collect();
     if contacts.is_empty() {
-        return Err(Failure::Hopeless);
+        return Err(Failure::NoQuorum);
     }
-    let heard = fetch_clusters(runtime, contacts, QUICK).await;
+    let heard = fetch_clusters(runtime, contacts, CALL_TIMEOUT).await;
     let silence = || Failure::Later("no member of its cluster responds".into());
     let (identity, is_certain) = damage
         .identity()
@@ -124,12 +124,12 @@ async fn find_members<R: Runtime>(
     let lists: Vec<_> = heard.values().filter(|(cluster, _)| *cluster == identity.cluster).collect();
     let members =
         || lists.iter().flat_map(|(_, members)| members).filter(|member| member.id != identity.node);
-    let is_hopeless = |list: &[Member]| {
+    let lacks_quorum = |list: &[Member]| {
         list.iter().any(|member| member.id == identity.node)
             && !have_quorum_without(identity.node, list.iter())
     };
-    if !lists.is_empty() && lists.iter().all(|(_, list)| is_hopeless(list)) {
-        return Err(Failure::Hopeless);
+    if !lists.is_empty() && lists.iter().all(|(_, list)| lacks_quorum(list)) {
+        return Err(Failure::NoQuorum);
     }
     let mut others: Vec<Member> = Vec::new();
     for member in members() {
@@ -171,7 +171,7 @@ impl<R: Runtime> Source<'_, R> {
         let (last, roster) = (snapshot.meta.last, Roster::from_snapshot(&snapshot.data).map_err(later)?);
         let published = roster.member(self.identity.node).is_none_or(Member::has_published);
         // The check entry is newer than any entry that this member has applied, so it is not counted.
-        let present = Past { history, applied: last.index.0.saturating_sub(1), published };
+        let present = MemberRecord { history, applied: last.index.0.saturating_sub(1), published };
         match damage.past.relation_to(&present) {
             Relation::Continues => {}
             Relation::BeforeFork => return Err(later("it has the history from before --force-new-cluster")),
@@ -196,10 +196,10 @@ impl<R: Runtime> Source<'_, R> {
 
     async fn offer(&self) -> Result<(Term, Option<HistoryId>, Snapshot), Failure> {
         let (clock, mut pause) = (self.runtime.clock(), POLL.0);
-        let until = clock.now().after(OFFER_MAX_MS);
+        let until = clock.now().after(OFFER_TIMEOUT_MS);
         while clock.now() < until {
             if let (Response::Offer { term, history }, file) =
-                self.call(Call::Offer, QUICK, TRIES_MAX).await?
+                self.call(Call::Offer, CALL_TIMEOUT, TRIES_MAX).await?
             {
                 return Ok((Term(term), history, snapshot_file::decode_snapshot(file).map_err(later)?));
             }
@@ -211,11 +211,11 @@ impl<R: Runtime> Source<'_, R> {
 
     /// Downloads the backend rows of the snapshot at `index` into a snapshot file, which is durable on return.
     async fn download(&self, paths: &Paths, index: Index) -> Result<(), Failure> {
-        let (disk, path) = (self.runtime.disk(), files::arriving(paths));
+        let (disk, path) = (self.runtime.disk(), files::download_path(paths));
         let mut body = FramesWriter::create(&disk, &path, state::SNAPSHOT_MAGIC).map_err(Failure::Local)?;
         let (mut cursor, mut found) = (Some(Cursor::default()), None);
         while let Some(from) = cursor {
-            let answer = self.call(Call::Rows { index: index.0, from }, ROWS_MAX, TRIES_MAX).await?;
+            let answer = self.call(Call::Rows { index: index.0, from }, ROWS_TIMEOUT, TRIES_MAX).await?;
             let (Response::Rows { checksum, next }, rows) = answer else {
                 return Err(later("it sent no rows"));
             };
@@ -223,7 +223,7 @@ impl<R: Runtime> Source<'_, R> {
                 return Err(later("its rows were damaged on the way"));
             }
             found = state::index_in(&state::decode_rows(rows.clone()).map_err(later)?).or(found);
-            snapshot_body::check_room(&disk, &paths.snap).map_err(Failure::Local)?;
+            snapshot_body::check_free_space(&disk, &paths.snap).map_err(Failure::Local)?;
             if !rows.is_empty() {
                 body.frame(|out| out.put_slice(&rows)).map_err(Failure::Local)?;
             }

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     error::{Advice, Fault},
     membership::Member,
-    node::{Condition, Past, RepairEvent},
+    node::{Condition, MemberRecord, RepairEvent},
     server::member::StopReason,
     storage::{
         Disk, OpenMode, Paths, SnapDb, StagedFile, placement, read_all, remove_durably, wal::Identity,
@@ -46,7 +46,7 @@ pub(super) struct Damage {
     pub contacts: Vec<Vec<String>>,
     /// The member's history id and applied index before the damage. A repair snapshot must continue this history.
     #[serde(flatten)]
-    pub past: Past,
+    pub past: MemberRecord,
     /// Whether the process that found the damage was started with `--force-new-cluster`. If so, the flag has already
     /// taken effect, and the next start ignores it.
     #[serde(default)]
@@ -98,7 +98,7 @@ pub(super) fn unmark(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
 
 /// Copies the member-local files back from `evidence`, the directory of the damaged files. They describe the continuous
 /// backup and the managed member list, which a snapshot does not contain.
-pub(super) fn keep_notes(disk: &impl Disk, paths: &Paths, evidence: &Path) {
+pub(super) fn copy_back_local_files(disk: &impl Disk, paths: &Paths, evidence: &Path) {
     for name in ["kontiki-timeline", "kontiki-parent", "kontiki-archive-mount", "kontiki-listed"] {
         // A member can run without these files.
         let _ = placement::copy_file(
@@ -129,7 +129,7 @@ pub(super) fn remove_old_backup(disk: &impl Disk, evidence: &Path) {
 }
 
 /// Returns the path of the temporary file into which a repair downloads the snapshot's data.
-pub(super) fn arriving(paths: &Paths) -> PathBuf {
+pub(super) fn download_path(paths: &Paths) -> PathBuf {
     paths.snap.join("tmp-repair")
 }
 
@@ -137,7 +137,7 @@ pub(super) fn arriving(paths: &Paths) -> PathBuf {
 /// installs it.
 pub(super) fn keep_body(disk: &impl Disk, paths: &Paths, index: Index) -> Result<(), Fault> {
     let kept =
-        disk.rename(&arriving(paths), &paths.received(index)).and_then(|()| disk.sync_dir(&paths.snap));
+        disk.rename(&download_path(paths), &paths.received(index)).and_then(|()| disk.sync_dir(&paths.snap));
     kept.map_err(failed("save", &paths.received(index)))
 }
 
@@ -146,7 +146,7 @@ impl Damage {
         condition: Condition,
         cause: &str,
         identity: Option<Identity>,
-        past: Past,
+        past: MemberRecord,
         members: impl Iterator<Item = &'m Member>,
     ) -> Self {
         let others = members.filter(|member| identity.is_none_or(|own| own.node != member.id));
@@ -270,7 +270,7 @@ mod tests {
     const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 
     #[test]
-    fn a_marker_of_6af470c_counts_as_lost_entries() {
+    fn marker_from_release_0_3_is_read_as_lost_entries() {
         let (disk, paths) = (MemDisk::new(), Paths::new(Path::new("/data"), None));
         let old = r#"{"cause":"c","ids":[1,2],"contacts":[],"applied":7,"can_run":true,"evidence":null,"moved":false}"#;
         disk.put(&marker(&paths), old.as_bytes()).expect("no fault");
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn wherever_the_power_goes_the_damaged_files_are_kept_whole() {
+    fn damaged_files_survive_power_loss_at_any_step_of_moving_them() {
         let paths = Paths::new(Path::new("/data"), Some(Path::new("/wal")));
         for (step, survives) in (0..60).flat_map(|step| [(step, 0), (step, 1)]) {
             let disk = MemDisk::new();

@@ -4,10 +4,10 @@
 use super::files::Damage;
 use crate::{
     membership::{Member, have_quorum_without},
-    node::{Condition, Past},
+    node::{Condition, MemberRecord},
     runtime::Runtime,
     server::{
-        member::{Foreseen, history_file::Known, stored},
+        member::{UnappliedMembership, history_file::Known, stored},
         settings::MemberOptions,
     },
     storage::{Disk as _, Paths, wal},
@@ -34,7 +34,7 @@ pub(super) fn of_directory<R: Runtime>(
         && !log.open_end
         && log.last_index() > Index(0);
     let entries: Vec<_> = log.entries.into_values().collect();
-    let members = Foreseen::of(&roster, applied, Index(u64::MAX), &entries, usize::MAX).members;
+    let members = UnappliedMembership::of(&roster, applied, Index(u64::MAX), &entries, usize::MAX).members;
     let identity = wal::identity(&disk, &paths.wal);
     let is_listed = |me: NodeId| members.iter().any(|member| member.id == me);
     // The local member list is reliable only if no log entry can be missing. Otherwise the peers supply the list.
@@ -47,7 +47,8 @@ pub(super) fn of_directory<R: Runtime>(
     let may_be_other =
         |member: &&Member| identity.is_some() || members.len() > 1 && member.name != options.name;
     let published = identity.and_then(|own| roster.member(own.node)).is_some_and(Member::has_published);
-    let past = Past { history: Known::read(&disk, paths, applied).id(), applied: applied.0, published };
+    let past =
+        MemberRecord { history: Known::read(&disk, paths, applied).id(), applied: applied.0, published };
     let mut damage =
         Damage::new(Condition::Unreadable, cause, identity, past, members.iter().filter(may_be_other));
     damage.contacts.extend(

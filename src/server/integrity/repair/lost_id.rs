@@ -3,14 +3,14 @@
 
 use crate::{
     membership::{Member, majority},
-    server::member::{Heard, lists, sorted},
+    server::member::{PeerResponses, lists, sorted},
     storage::wal::Identity,
 };
 
 /// Finds the member with `name` and `peer_urls` in the peers' member lists. Returns its identity, and whether a
 /// majority of the voters list it. A minority is not proof: those peers may all lag, and list a removed predecessor
 /// with the same URLs.
-pub(super) fn find(name: &str, peer_urls: &[String], heard: &Heard) -> Option<(Identity, bool)> {
+pub(super) fn find(name: &str, peer_urls: &[String], heard: &PeerResponses) -> Option<(Identity, bool)> {
     let is_me = |member: &&Member| {
         // A member that has just joined is listed without a name.
         (member.name == name || member.name.is_empty()) && sorted(&member.peer_urls) == sorted(peer_urls)
@@ -40,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_majority_settles_the_id() {
+    fn lost_id_is_certain_only_if_a_majority_lists_it() {
         assert_eq!(found(&[5, 15, 15, 15]), Some((15, true)));
         assert_eq!(found(&[15, 15, 15, 5]), Some((15, true)));
         assert_eq!(found(&[5, 5]), Some((5, false)));

@@ -42,7 +42,7 @@ mod stop;
 use std::time::Duration;
 
 pub(crate) use self::files::{is_marked, marker};
-pub(super) use self::stop::{can_repair, withdraw};
+pub(super) use self::stop::{can_repair, self_fence};
 use self::{
     fetch::{Failure, Fetched},
     files::Damage,
@@ -197,7 +197,7 @@ async fn repair<R: Runtime>(
                 Err(Failure::Wasted(why)) => (why, Some((NO_SNAPSHOT, long_pause))),
                 Err(Failure::Local(fault)) => (fault.to_string(), Some((NO_DISK, long_pause))),
                 Err(Failure::Unlisted) => ("its id is lost".into(), Some((UNLISTED, PAUSE_MS.1))),
-                Err(Failure::Hopeless) => ("the other voters are not a majority".into(), None),
+                Err(Failure::NoQuorum) => ("the other voters are not a majority".into(), None),
                 Err(Failure::Never(reason)) => return Err(reason),
             }
         };
@@ -239,7 +239,7 @@ fn replace<R: Runtime>(
     let (index, now) = (snapshot.meta.last.index, runtime.clock().unix_millis() / 1000);
     let evidence = damage.move_aside(&disk, paths)?;
     files::keep_snap_db(&disk, paths, &evidence);
-    files::keep_notes(&disk, paths, &evidence);
+    files::copy_back_local_files(&disk, paths, &evidence);
     history_file::store(&disk, paths, *history)?;
     files::keep_body(&disk, paths, index)?;
     snapshot_file::write_snapshot(&disk, &paths.snap, snapshot)?;

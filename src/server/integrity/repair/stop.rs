@@ -27,7 +27,7 @@ pub(crate) fn can_repair<R: Runtime>(handle: &Handle<R>) -> bool {
 
 /// Records that the member is in the damage state `found`, and writes the repair marker if the next start needs it.
 /// Returns the reason with which the caller must stop the member.
-pub(crate) fn withdraw<R: Runtime>(
+pub(crate) fn self_fence<R: Runtime>(
     handle: &Handle<R>,
     integrity: &Integrity<R>,
     found: Condition,
@@ -36,7 +36,7 @@ pub(crate) fn withdraw<R: Runtime>(
 ) -> StopReason {
     let (identity, members) =
         (Identity { node: handle.id(), cluster: handle.cluster() }, handle.members_known());
-    let (past, can_repair) = (handle.past_of(handle.id()), can_repair(handle));
+    let (past, can_repair) = (handle.record_of(handle.id()), can_repair(handle));
     // The lock keeps a less severe condition from overwriting the marker.
     let mut findings = integrity.findings();
     let condition = findings.step(RepairEvent::Found(found));

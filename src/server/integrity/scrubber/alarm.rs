@@ -10,7 +10,7 @@ use crate::{
     server::{
         api::LocalMember as _,
         integrity::{
-            calls::{Call, QUICK},
+            calls::{CALL_TIMEOUT, Call},
             checked::CheckedMember,
             repair::can_repair,
         },
@@ -43,7 +43,7 @@ pub(in super::super) async fn act_on_state_hashes<R: Runtime>(handle: CheckedMem
         for (member, index) in outvoted {
             if member != handle.id() {
                 // A failed call is harmless: the node reports the mismatch again while it lasts.
-                let _ = handle.call(member, Call::Outvoted { index: index.0 }, QUICK).await;
+                let _ = handle.call(member, Call::Outvoted { index: index.0 }, CALL_TIMEOUT).await;
             } else if index >= integrity.findings().opened_at {
                 // Equal digests would not prove that a state hash mismatch is gone.
                 handle.outvoted(&format!("state hash at index {index}"), Until::Repair).await;
@@ -57,8 +57,8 @@ impl<R: Runtime> CheckedMember<R> {
         let Compared { verdict, what, differing, .. } = compared;
         match verdict {
             Verdict::Agreed => {
-                self.withdraw_own_alarm().await;
-                self.accuse_those_without_checks(differing, what).await;
+                self.disarm_own_alarm().await;
+                self.raise_alarms_for_older_peers(differing, what).await;
             }
             Verdict::Outvoted => self.outvoted(what, Until::Agreed).await,
             Verdict::Split => {
@@ -100,7 +100,7 @@ impl<R: Runtime> CheckedMember<R> {
 
     /// Raises a CORRUPT alarm for this member, and logs `why`. Returns whether the alarm is active.
     pub(super) async fn raise_own_alarm(&self, why: &str, until: Until) -> bool {
-        if self.is_accused() {
+        if self.has_corrupt_alarm() {
             return true;
         }
         tracing::error!("raising a CORRUPT alarm: {why}");
@@ -112,8 +112,8 @@ impl<R: Runtime> CheckedMember<R> {
 
     /// Disarms the CORRUPT alarm for this member if the member raised it itself, or has since been repaired. Alarms
     /// that others raised stay active.
-    async fn withdraw_own_alarm(&self) {
-        if self.is_accused()
+    async fn disarm_own_alarm(&self) {
+        if self.has_corrupt_alarm()
             && self.condition().is_source()
             && self.integrity.ledger().owns_alarm
             && self.set_alarm(AlarmAction::Deactivate, self.id()).await
@@ -126,7 +126,7 @@ impl<R: Runtime> CheckedMember<R> {
 
     /// Raises CORRUPT for each member in `differing` that does not check its own data, because it runs etcd or an
     /// earlier release. As in etcd, only the leader does this.
-    async fn accuse_those_without_checks(&self, differing: &[NodeId], what: &str) {
+    async fn raise_alarms_for_older_peers(&self, differing: &[NodeId], what: &str) {
         for &member in differing.iter().filter(|id| !self.links().capabilities(**id).answers_calls) {
             if self.leads() && !self.view().alarms.contains(&corrupt(member)) {
                 let advice = Advice::REPLACE_AND_DISARM;

@@ -14,10 +14,10 @@ use crate::{
     server::{
         api::LocalMember as _,
         integrity::{
-            calls::{Call, QUICK, Response},
+            calls::{CALL_TIMEOUT, Call, Response},
             checked::CheckedMember,
         },
-        member::hooks::Moment,
+        member::hooks::CheckView,
     },
     state::{self, Check},
     types::{Index, NodeId},
@@ -66,7 +66,7 @@ impl Compared {
 /// returned future waits for the remaining members.
 pub(super) async fn digests<R: Runtime>(
     handle: &CheckedMember<R>,
-    moment: &Moment<R>,
+    moment: &CheckView<R>,
     index: Index,
     own: u64,
 ) -> (Compared, impl Future<Output = ()>) {
@@ -99,7 +99,7 @@ async fn digest_of<R: Runtime>(handle: &CheckedMember<R>, member: NodeId, index:
     let began = clock.now();
     loop {
         handle.links().active_since(member)?;
-        let patience = match handle.call(member, Call::Digest { index: index.0 }, QUICK).await {
+        let patience = match handle.call(member, Call::Digest { index: index.0 }, CALL_TIMEOUT).await {
             Ok(Response::Pending) => pending_ms,
             Ok(Response::Behind) | Err(_) => BEHIND_MS.get(),
             Ok(response) => return Some(response),

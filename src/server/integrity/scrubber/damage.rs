@@ -14,11 +14,11 @@ use crate::{
     server::{
         api::LocalMember as _,
         integrity::{
-            calls::{Call, QUICK, Response},
+            calls::{CALL_TIMEOUT, Call, Response},
             checked::CheckedMember,
         },
     },
-    storage::{Disk as _, snapshot_body::ROOM_MIN},
+    storage::{Disk as _, snapshot_body::FREE_BYTES_MIN},
     types::{Index, Instant, NodeId},
 };
 
@@ -29,7 +29,7 @@ const NO_SOURCE: &str =
 const LOG_EVERY_MS: u64 = 60_000;
 
 /// A running member's progress in handling damage that was found in its WAL or backend.
-pub(super) struct Treatment {
+pub(super) struct DamageHandler {
     started: Instant,
     /// The first log index after the damaged WAL segments. It is reset to `None` once a checkpoint has reached that
     /// index and the segments are set aside.
@@ -42,7 +42,7 @@ pub(super) struct Treatment {
     logged: Option<Remedy>,
 }
 
-impl Treatment {
+impl DamageHandler {
     pub fn new(started: Instant) -> Self {
         Self {
             started,
@@ -67,7 +67,7 @@ impl Treatment {
         match (condition, self.sound_from) {
             (Condition::Sound | Condition::LogDamaged, Some(index)) => self.checkpoint(handle, index).await,
             (Condition::Sound, None) => self.has_raised_alarm = false,
-            (Condition::Damaged, _) => self.withdraw(handle, &cause).await,
+            (Condition::Damaged, _) => self.self_fence(handle, &cause).await,
             (_, _) => {}
         }
     }
@@ -95,7 +95,7 @@ impl Treatment {
 
     /// Stops the damaged member for a repair, once the other voters keep a quorum without it and the repair can
     /// succeed. Otherwise logs why it waits, or raises CORRUPT.
-    async fn withdraw<R: Runtime>(&mut self, handle: &CheckedMember<R>, cause: &str) {
+    async fn self_fence<R: Runtime>(&mut self, handle: &CheckedMember<R>, cause: &str) {
         let remedy = remedy(handle).await;
         let why = match remedy {
             Remedy::Withdraw => match self.check_ready(handle) {
@@ -133,7 +133,7 @@ impl Treatment {
         let free = handle.runtime().disk().room(&handle.paths().snap);
         let free = free.map_err(|error| Fault::io("check free disk space", error))?;
         // A repair needs space for the snapshot, and for the backend that is built from it.
-        let needed = ROOM_MIN + 2 * handle.db_size();
+        let needed = FREE_BYTES_MIN + 2 * handle.db_size();
         if free < needed {
             let data = handle.paths().data.display();
             Err(Fault::Refused(format!(
@@ -155,7 +155,7 @@ pub(super) async fn health_of<R: Runtime>(handle: &CheckedMember<R>, id: NodeId)
     match handle.links().active_since(id) {
         None => (id, PeerHealth::Unreachable),
         Some(_) if !handle.links().capabilities(id).answers_calls => (id, PeerHealth::Connected),
-        Some(_) => match handle.call(id, Call::Health, QUICK).await {
+        Some(_) => match handle.call(id, Call::Health, CALL_TIMEOUT).await {
             Ok(Response::Done) => (id, PeerHealth::Source),
             Ok(Response::Damaged) => (id, PeerHealth::Damaged),
             Ok(_) | Err(_) => (id, PeerHealth::Lagging),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use super::{LOOK_EVERY, alarm::corrupt, damage::health_of};
+use super::{POLL_EVERY, alarm::corrupt, damage::health_of};
 use crate::{
     node::{Answer, Condition, PeerHealth, Request},
     runtime::{Clock, Runtime},
@@ -25,7 +25,7 @@ pub(in super::super) async fn avoid_leading_while_damaged<R: Runtime>(handle: Ch
     let clock = handle.runtime().clock();
     loop {
         handle.integrity.damaged.notified().await;
-        let (mut pause, mut transfer_at) = (LOOK_EVERY, clock.now());
+        let (mut pause, mut transfer_at) = (POLL_EVERY, clock.now());
         while handle.condition() == Condition::Damaged {
             if let Some(leader) = handle.known_leader().filter(|leader| *leader != handle.id()) {
                 // This call makes the leader disregard this member's `--leader-priority`.
@@ -39,7 +39,7 @@ pub(in super::super) async fn avoid_leading_while_damaged<R: Runtime>(handle: Ch
                 transfer_at = clock.now().after(pause.as_millis() as u64);
                 pause = (2 * pause).min(PAUSE_MAX);
             }
-            clock.sleep(LOOK_EVERY).await;
+            clock.sleep(POLL_EVERY).await;
         }
     }
 }
@@ -49,7 +49,7 @@ pub(in super::super) async fn avoid_leading_while_damaged<R: Runtime>(handle: Ch
 async fn transferee<R: Runtime>(handle: &CheckedMember<R>) -> Option<NodeId> {
     let (view, committed) = (handle.view(), handle.committed());
     // Under load, a voter outside the fastest quorum is always a few entries behind.
-    handle.runtime().clock().sleep(LOOK_EVERY).await;
+    handle.runtime().clock().sleep(POLL_EVERY).await;
     let Ok(Answer::Progress(matched)) = handle.ask(|waiter| Request::Progress { waiter }).await else {
         return None;
     };

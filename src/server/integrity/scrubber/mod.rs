@@ -32,21 +32,21 @@ pub(crate) use self::hash_kv::before_serving;
 pub(super) use self::{
     alarm::act_on_state_hashes, hash_kv::after_compactions, leadership::avoid_leading_while_damaged,
 };
-use self::{damage::Treatment, pass::Pass};
+use self::{damage::DamageHandler, pass::Pass};
 use super::{checked::CheckedMember, findings::Offer};
 use crate::{
     knob::Knob,
     membership::Member,
     node::Verdict,
     runtime::{Clock, PeerNet, Runtime},
-    server::member::hooks::Moment,
+    server::member::hooks::CheckView,
     state::Check,
     storage::Backend as _,
     types::Instant,
 };
 
 /// How often the scrubber polls for work that is due.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// The minimum pause between consistency checks, in milliseconds, if `--corrupt-check-time` is not set. The pause is
 /// also at least `PAUSE_FACTOR` times the duration of the last check.
@@ -59,7 +59,7 @@ const RETRY_MS: u64 = 2_000;
 
 /// The delay, in milliseconds, between the start of a member that has data and its first consistency check. That check
 /// waits up to `LEADER_MS` for a leader.
-const FIRST_MS: u64 = 500;
+const FIRST_CHECK_MS: u64 = 500;
 const LEADER_MS: Knob<u64> = Knob::new("scrubber.leader_ms", 10_000, 2_000..=10_000);
 
 /// How long a peer under repair may send no request, in milliseconds, before the snapshot offered to it is dropped.
@@ -78,7 +78,7 @@ struct Scrubber<R: Runtime> {
     retries: u32,
     splits: u32,
     /// Whether a CORRUPT alarm named this member at the scrubber's last poll.
-    accused: bool,
+    has_alarm: bool,
 }
 
 /// Runs the scrubber loop until the member stops. If `is_new`, the member has no data to check yet, and skips the early
@@ -90,19 +90,19 @@ pub(super) async fn run<R: Runtime>(handle: CheckedMember<R>, is_new: bool) {
         handle: handle.clone(),
         started: now,
         ended: now,
-        pause_ms: FIRST_MS,
+        pause_ms: FIRST_CHECK_MS,
         proposed: now,
         retries: 0,
         splits: 0,
-        accused: false,
+        has_alarm: false,
     };
     if is_new {
         scrubber.pause_ms = scrubber.usual_pause(0);
     }
-    let mut treatment = Treatment::new(now);
+    let mut damage_handler = DamageHandler::new(now);
     loop {
         let left = Duration::from_millis(scrubber.ended.after(scrubber.pause_ms).since(clock.now()));
-        let wait = if left.is_zero() { LOOK_EVERY / 10 } else { left.min(LOOK_EVERY) };
+        let wait = if left.is_zero() { POLL_EVERY / 10 } else { left.min(POLL_EVERY) };
         tokio::select! { biased; () = integrity.wake.notified() => {}, () = clock.sleep(wait) => {} }
         if let Some(moment) = scrubber.next_moment().await {
             let index = moment.check.map_or(*integrity.newest.borrow(), |(index, _)| index);
@@ -110,7 +110,7 @@ pub(super) async fn run<R: Runtime>(handle: CheckedMember<R>, is_new: bool) {
             let superseded = async { drop(newest.wait_for(|newest| *newest > index).await) };
             tokio::select! { biased; () = superseded => {}, () = scrubber.check(moment) => {} }
         }
-        treatment.advance(&scrubber.handle).await;
+        damage_handler.advance(&scrubber.handle).await;
         let now = clock.now();
         let idle = |_: &_, (_, asked): &mut (Offer<R>, Instant)| now.since(*asked) > OFFER_IDLE_MS.get();
         let expired: Vec<_> = integrity.findings().offers.extract_if(.., idle).collect();
@@ -132,7 +132,7 @@ impl<R: Runtime> Scrubber<R> {
 
     /// Returns the backend view to check, or `None` if no check is due. This is the view at a consistency check entry,
     /// which this member may first propose, or else the current view for a local check.
-    async fn next_moment(&mut self) -> Option<Moment<R>> {
+    async fn next_moment(&mut self) -> Option<CheckView<R>> {
         let handle = self.handle.clone();
         let due = || handle.integrity.findings().due.take();
         let others = self.handle.others();
@@ -150,9 +150,10 @@ impl<R: Runtime> Scrubber<R> {
         if !is_overdue && let Some(moment) = due() {
             return Some(moment);
         }
-        let newly_accused = !std::mem::replace(&mut self.accused, handle.is_accused()) && self.accused;
+        let is_new_alarm =
+            !std::mem::replace(&mut self.has_alarm, handle.has_corrupt_alarm()) && self.has_alarm;
         let pause = if restarts_hash { self.pause_ms.min(RETRY_MS) } else { self.pause_ms };
-        if !newly_accused && !is_overdue && self.now() < self.ended.after(pause) {
+        if !is_new_alarm && !is_overdue && self.now() < self.ended.after(pause) {
             return None;
         }
         if !is_ready && self.now() < self.started.after(LEADER_MS.get()) {
@@ -167,13 +168,13 @@ impl<R: Runtime> Scrubber<R> {
         due().or_else(|| {
             let state = handle.state();
             let view = handle.or_stop(state.tables().snapshot())?;
-            Some(Moment { view: Arc::new(view), state, check: None })
+            Some(CheckView { view: Arc::new(view), state, check: None })
         })
     }
 
     /// Runs one consistency check: reads the backend view in `moment` and the WAL, compares the digest with the other
     /// members, and acts on the result.
-    async fn check(&mut self, moment: Moment<R>) {
+    async fn check(&mut self, moment: CheckView<R>) {
         let (handle, began) = (self.handle.clone(), self.now());
         let mut pass = Pass::new(&handle, moment.check.is_some_and(|(_, check)| check.urgent));
         let digest = pass.read_tables(&moment).await;
@@ -195,7 +196,7 @@ impl<R: Runtime> Scrubber<R> {
 
     /// Compares this member's data with its peers' and acts on the verdict. It uses digests, or `HashKV` if some peers
     /// compute no digest. Returns `None` if there is no peer to compare with.
-    async fn compare(&mut self, moment: &Moment<R>, digest: Option<u64>) -> Option<Verdict> {
+    async fn compare(&mut self, moment: &CheckView<R>, digest: Option<u64>) -> Option<Verdict> {
         let handle = self.handle.clone();
         let index = moment.check.map(|(index, _)| index);
         let (mut compared, stragglers) = match (index, digest) {
@@ -242,7 +243,7 @@ impl<R: Runtime> Scrubber<R> {
         let handle = &self.handle;
         let is_wanted = |(offer, _): &(Offer<R>, Instant)| matches!(offer, Offer::Wanted(_));
         handle.leads() && !handle.settings().integrity.check_interval.is_zero()
-            || self.accused
+            || self.has_alarm
             || handle.integrity.findings().offers.values().any(is_wanted)
     }
 }

@@ -8,7 +8,7 @@ use crate::{
     mvcc::{self, FINISHED, SCHEDULED},
     node::RepairEvent,
     runtime::{Clock, Runtime},
-    server::{api::Asker, integrity::checked::CheckedMember, member::hooks::Moment},
+    server::{api::Asker, integrity::checked::CheckedMember, member::hooks::CheckView},
     state::Digest,
     storage::{Backend as _, device, wal::Scrub},
     types::Revision,
@@ -34,7 +34,7 @@ impl<'m, R: Runtime> Pass<'m, R> {
 
     /// Reads all backend rows in the view of `moment`, and returns their digest. Returns `None` if a read fails, or a
     /// newer compaction makes the digest incomparable.
-    pub async fn read_tables(&mut self, moment: &Moment<R>) -> Option<u64> {
+    pub async fn read_tables(&mut self, moment: &CheckView<R>) -> Option<u64> {
         let (view, state) = (moment.view.clone(), moment.state.clone());
         let begin = move || {
             let [scheduled, finished] =
@@ -95,8 +95,8 @@ impl<'m, R: Runtime> Pass<'m, R> {
         let mut scrub = Scrub::default();
         loop {
             let piece = self.handle.reread_log(scrub.next, STEP_BYTES).await?;
-            let piece = self.noting(piece)?;
-            if self.noting(scrub.take(&piece))? {
+            let piece = self.record_damage(piece)?;
+            if self.record_damage(scrub.take(&piece))? {
                 return Some(());
             }
             self.pace(piece.bytes.len()).await;
@@ -112,12 +112,12 @@ impl<'m, R: Runtime> Pass<'m, R> {
         let mut work = Some(work);
         let done = self.handle.integrity.pool.run(Asker::default(), move || work.take().map(|work| work()));
         let done = done.await.ok()?;
-        self.noting(done.inspect_err(|fault| self.handle.integrity.note_failed_read(fault)))
+        self.record_damage(done.inspect_err(|fault| self.handle.integrity.note_failed_read(fault)))
     }
 
     /// Returns the value of `result`, or records its error as damage if that is corruption. Other errors, such as a
     /// lack of file descriptors, say nothing about the data and are only logged.
-    fn noting<T>(&mut self, result: Result<T, Fault>) -> Option<T> {
+    fn record_damage<T>(&mut self, result: Result<T, Fault>) -> Option<T> {
         match result {
             Ok(value) => return Some(value),
             Err(Fault::Corrupt(text)) => _ = self.damage.get_or_insert(text),

@@ -17,7 +17,7 @@ use crate::{
             checked::CheckedMember,
             findings::Offer,
         },
-        member::hooks::{BackendView, Moment},
+        member::hooks::{BackendView, CheckView},
     },
     state::{self, Check, Rows},
     storage::{snapshot_body, snapshot_file},
@@ -32,12 +32,12 @@ const ROWS_BYTES_MIN: Knob<usize> = Knob::new("serve.rows_bytes_min", 16 << 10, 
 const DAMAGED: &str = "its data is damaged";
 
 /// A response to a peer's request together with its binary payload, or the reason for rejecting the request.
-type Answered = Result<(Response, Bytes), String>;
+type CallResult = Result<(Response, Bytes), String>;
 
 /// A repair snapshot that is offered to a peer: its log index, and the view of the backend at that index.
 type Offered<R> = (Index, Arc<BackendView<R>>);
 
-fn bare(response: Response) -> Answered {
+fn bare(response: Response) -> CallResult {
     Ok((response, Bytes::new()))
 }
 
@@ -52,7 +52,7 @@ impl<R: Runtime> CheckedMember<R> {
         response.encode(&rest)
     }
 
-    async fn answer_call(&self, Request { cluster, from, to, call }: Request) -> Answered {
+    async fn answer_call(&self, Request { cluster, from, to, call }: Request) -> CallResult {
         let from = NodeId(from);
         let (view, integrity) = (self.view(), &self.integrity);
         if cluster != self.cluster().0 || to != self.id().0 {
@@ -80,7 +80,7 @@ impl<R: Runtime> CheckedMember<R> {
             Call::BeginRepair => Err(DAMAGED.into()),
             Call::History => {
                 self.catch_up().await.map_err(|refusal| refusal.to_string())?;
-                let present = self.past_of(from);
+                let present = self.record_of(from);
                 let is_removed = self.view().roster.is_removed(from);
                 bare(if is_removed { Response::Removed } else { Response::History(present) })
             }
@@ -96,7 +96,7 @@ impl<R: Runtime> CheckedMember<R> {
 
     /// Starts the repair of `member` by committing a consistency check entry without that member's help. The `repair`
     /// module explains why a snapshot at that entry is safe for the member to install.
-    async fn begin_repair(&self, member: NodeId) -> Answered {
+    async fn begin_repair(&self, member: NodeId) -> CallResult {
         let integrity = &self.integrity;
         if self.links().active_since(member).is_some() {
             return Err(format!("it is still connected to a process that runs as member {member}"));
@@ -112,7 +112,7 @@ impl<R: Runtime> CheckedMember<R> {
 
     /// Resolves the pending repair offers that wait for the consistency check at `index` or an earlier one. They get
     /// the view in `moment` if `verdict` is agreement, and are rejected otherwise.
-    pub(super) fn settle_offers(&self, index: Index, moment: &Moment<R>, verdict: Option<Verdict>) {
+    pub(super) fn settle_offers(&self, index: Index, moment: &CheckView<R>, verdict: Option<Verdict>) {
         for (offer, _) in self.integrity.findings().offers.values_mut() {
             if matches!(offer, Offer::Wanted(after) if *after <= index) {
                 *offer = match verdict {
@@ -141,15 +141,15 @@ impl<R: Runtime> CheckedMember<R> {
         }
     }
 
-    fn offer(&self, member: NodeId) -> Answered {
+    fn offer(&self, member: NodeId) -> CallResult {
         let Some((index, view)) = self.offered(member)? else { return bare(Response::Pending) };
         let snapshot = snapshot_body::describe(&*view).map_err(|fault| fault.to_string())?;
         tracing::info!(%member, %index, "sending a snapshot to a member that repairs itself");
-        let (term, history) = (self.term().0, self.past_of(member).history);
+        let (term, history) = (self.term().0, self.record_of(member).history);
         Ok((Response::Offer { term, history }, snapshot_file::encode_snapshot(&snapshot)))
     }
 
-    async fn rows(&self, member: NodeId, index: Index, cursor: Cursor) -> Answered {
+    async fn rows(&self, member: NodeId, index: Index, cursor: Cursor) -> CallResult {
         let offered = self.offered(member)?.filter(|(offered, _)| *offered == index);
         let (_, view) = offered.ok_or("it no longer has that snapshot")?;
         let bytes_max = (4 * self.settings().tuning.snapshot_frame_bytes_max).max(ROWS_BYTES_MIN.get());

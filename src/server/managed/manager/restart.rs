@@ -16,7 +16,7 @@ use crate::{
     server::{
         integrity::repair,
         managed::request::Request,
-        member::{Foreseen, stored},
+        member::{UnappliedMembership, stored},
     },
     storage::{BackendState, wal},
     types::{Index, NodeId},
@@ -95,8 +95,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         let last = stored::newest_entry(&log, backend.as_ref());
         let needs_repair = repair::is_marked(&disk, paths);
         let entries: Vec<_> = log.entries.into_values().collect();
-        let up_to = |commit| Foreseen::of(&roster, applied, commit, &entries, usize::MAX);
-        let Foreseen { members, removed, .. } = up_to(log.commit);
+        let up_to = |commit| UnappliedMembership::of(&roster, applied, commit, &entries, usize::MAX);
+        let UnappliedMembership { members, removed, .. } = up_to(log.commit);
         let logged = up_to(Index(u64::MAX)).members.iter().map(|member| member.id).collect();
         (Survivor { id, cluster, members, removed, last: (last.term, last.index), needs_repair }, logged)
     }

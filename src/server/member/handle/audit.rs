@@ -11,7 +11,7 @@ use crate::{
     server::member::{
         context::Handle,
         jobs::ApplyJob,
-        watch_worker::{HubJob, Look},
+        watch_worker::{HubJob, Inspect},
     },
     state::{AlarmKind, Machine},
     table::Tables,
@@ -35,7 +35,7 @@ impl<R: Runtime> Handle<R> {
         }
         let revision = machine.store().revision();
         // Sending fails while the member stops.
-        drop(self.shared.hub.send(HubJob::Look(Look(Box::new(move |hub| hub.audit(revision))))));
+        drop(self.shared.hub.send(HubJob::Inspect(Inspect(Box::new(move |hub| hub.audit(revision))))));
         Ok(())
     }
 
@@ -53,14 +53,14 @@ impl<R: Runtime> Handle<R> {
         let shared = &self.shared;
         Some(vec![
             ("requests in the node", self.audit_node().await.ok()??),
-            ("bytes of watch events", self.look_at_hub(Hub::held_bytes).await.ok()?),
-            ("bytes of events for the watch hub", shared.audience.backlog()),
+            ("bytes of watch events", self.inspect_hub(Hub::held_bytes).await.ok()?),
+            ("bytes of events for the watch hub", shared.watch_activity.backlog()),
             ("bytes of the write window", shared.window.held_bytes()),
             ("quota reservations", shared.quota_writes.reservations()),
             ("v2 watchers", shared.v2.stats().watchers as usize),
             ("bytes of v2 events", shared.v2.queued_bytes()),
             ("deferred reads", shared.deferred.expected()),
-            ("queued reads", shared.readers.pieces.queued() + shared.readers.wholes.queued()),
+            ("queued reads", shared.readers.chunked.queued() + shared.readers.uninterruptible.queued()),
             ("pinned revisions", shared.state().store().pinned_revisions()),
         ])
     }

@@ -18,14 +18,14 @@ use crate::{
             jobs::{LogJob, MaintenanceJob, Waiter},
             stats::Stats,
             stop_reason::StopReason,
-            watch_worker::{HubJob, Look},
+            watch_worker::{HubJob, Inspect},
         },
         settings::Settings,
     },
     state::State,
     storage::{
         Paths,
-        wal::{Piece, Place},
+        wal::{WalChunk, WalPosition},
     },
     sync::lock,
     types::{ClusterId, Index, NodeId, Revision, Term},
@@ -139,8 +139,8 @@ impl<R: Runtime> Handle<R> {
     }
 
     /// Whether a CORRUPT alarm names this member.
-    pub(crate) fn is_accused(&self) -> bool {
-        self.shared.is_accused()
+    pub(crate) fn has_corrupt_alarm(&self) -> bool {
+        self.shared.has_corrupt_alarm()
     }
 
     pub(crate) fn condition(&self) -> Condition {
@@ -186,20 +186,24 @@ impl<R: Runtime> Handle<R> {
     }
 
     /// Runs `look` with the watch hub on the watch worker, and returns its result.
-    pub(crate) async fn look_at_hub<T: Send + 'static>(
+    pub(crate) async fn inspect_hub<T: Send + 'static>(
         &self,
         look: impl FnOnce(&Hub) -> T + Send + 'static,
     ) -> Result<T, Refusal> {
         let (sender, receiver) = oneshot::channel();
-        let look = Look(Box::new(move |hub| drop(sender.send(look(hub)))));
-        self.shared.hub.send(HubJob::Look(look)).map_err(|_| Refusal::Stopped)?;
+        let look = Inspect(Box::new(move |hub| drop(sender.send(look(hub)))));
+        self.shared.hub.send(HubJob::Inspect(look)).map_err(|_| Refusal::Stopped)?;
         receiver.await.map_err(|_| Refusal::Stopped)
     }
 
     /// Rereads at most `bytes_max` durable bytes of the WAL from the storage device, for the scrubber. Returns `None`
     /// if the member is stopping.
-    pub(crate) async fn reread_log(&self, from: Place, bytes_max: usize) -> Option<Result<Piece, Fault>> {
-        self.ask_log(|reply| LogJob::Reread(from, bytes_max, reply)).await.ok()
+    pub(crate) async fn reread_log(
+        &self,
+        from: WalPosition,
+        bytes_max: usize,
+    ) -> Option<Result<WalChunk, Fault>> {
+        self.send_log_job(|reply| LogJob::Reread(from, bytes_max, reply)).await.ok()
     }
 
     /// Reads at most `bytes_max` bytes of the WAL, starting at position `from`, for a caller that looks for the entries
@@ -207,10 +211,10 @@ impl<R: Runtime> Handle<R> {
     pub(crate) async fn read_log(
         &self,
         first: Index,
-        from: Place,
+        from: WalPosition,
         bytes_max: usize,
-    ) -> Option<Result<Piece, Fault>> {
-        self.ask_log(|reply| LogJob::ReadFor(first, from, bytes_max, reply)).await.ok()
+    ) -> Option<Result<WalChunk, Fault>> {
+        self.send_log_job(|reply| LogJob::ReadFor(first, from, bytes_max, reply)).await.ok()
     }
 
     /// Returns a guard that keeps the WAL locked and readable, even after the member has stopped.
@@ -220,18 +224,18 @@ impl<R: Runtime> Handle<R> {
 
     /// Starts a new WAL segment, and returns its first log index. Returns `None` if the member is stopping.
     pub(crate) async fn cut_log(&self) -> Option<Index> {
-        self.ask_log(LogJob::Cut).await.ok()
+        self.send_log_job(LogJob::Cut).await.ok()
     }
 
     /// Starts a checkpoint, after which the damaged WAL segments before `index` are set aside as `*.wal.broken`. The
     /// receiver completes when that is done.
     pub(crate) fn set_log_aside(&self, index: Index) -> oneshot::Receiver<()> {
-        let done = self.ask_log(|reply| LogJob::SetAside(index, reply));
+        let done = self.send_log_job(|reply| LogJob::SetAside(index, reply));
         drop(self.shared.maintenance.send(MaintenanceJob::Checkpoint));
         done
     }
 
-    fn ask_log<T>(&self, job: impl FnOnce(oneshot::Sender<T>) -> LogJob) -> oneshot::Receiver<T> {
+    fn send_log_job<T>(&self, job: impl FnOnce(oneshot::Sender<T>) -> LogJob) -> oneshot::Receiver<T> {
         let (reply, response) = oneshot::channel();
         self.shared.log.upgrade().inspect(|log| drop(log.send(job(reply))));
         response

@@ -30,7 +30,7 @@ impl<R: Runtime> Handle<R> {
         }
         // A lease with 0 seconds has expired, and is about to be revoked.
         let is_final = |answer: &_, _| !matches!(answer, Ok(PeerAnswer::Renewed(Some(0))));
-        let asked = ids.iter().map(|&id| self.ask_leader(Question::RenewLease(id), None, is_final));
+        let asked = ids.iter().map(|&id| self.request_from_leader(Question::RenewLease(id), None, is_final));
         let answers = self.within_timeout(try_join_all(asked)).await?;
         let seconds = answers.into_iter().map(|answer| match answer {
             PeerAnswer::Renewed(ttl) => Ok(ttl.unwrap_or(0)),
@@ -63,7 +63,7 @@ impl<R: Runtime> Handle<R> {
         }
         let at_leader = || async {
             match self
-                .within_timeout(self.ask_leader(Question::LeaseInfo(id, false), None, |_, _| true))
+                .within_timeout(self.request_from_leader(Question::LeaseInfo(id, false), None, |_, _| true))
                 .await?
             {
                 PeerAnswer::Lease(info) => Ok(info),
@@ -111,11 +111,12 @@ impl<R: Runtime> Handle<R> {
         while clock.now().since(started) < settings.request_timeout_ms() {
             let begun = self.shared.facts.applied();
             let Some(ttl) = read_ttl().await? else { return Ok(None) };
-            let count =
-                self.look(move |machine| machine.leases().get(id).map_or(0, |lease| lease.key_count()));
+            let count = self.inspect_machine(move |machine| {
+                machine.leases().get(id).map_or(0, |lease| lease.key_count())
+            });
             let is_long = keys && count.await? > KEYS_AT_ONCE_MAX.get();
             let _turn = if is_long { Some(self.shared.readers.leased_keys.lock().await) } else { None };
-            let info = self.look(move |machine| {
+            let info = self.inspect_machine(move |machine| {
                 let lease = machine.leases().get(id).filter(|_| !machine.is_granted_after(id, begun))?;
                 let keys = if keys { lease.keys().cloned().collect() } else { Vec::new() };
                 Some(LeaseInfo { ttl, granted: lease.ttl.max(ttl_min), keys })

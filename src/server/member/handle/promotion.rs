@@ -59,7 +59,7 @@ impl<R: Runtime> Handle<R> {
     async fn promote_at_leader(&self, id: NodeId, token: Option<&str>) -> Result<Vec<Member>, Refusal> {
         let was_voter = self.shared.facts.view().roster.member(id).is_some_and(|member| !member.learner);
         let mut was_repeated = false;
-        let asked = self.ask_leader(Question::Promote(id), token, |answer, is_repeated| {
+        let asked = self.request_from_leader(Question::Promote(id), token, |answer, is_repeated| {
             was_repeated = is_repeated && !was_voter;
             !was_repeated
                 || matches!(

@@ -12,7 +12,7 @@ use crate::{
 
 /// The timeout for fetching the member list from the peers after this member's own removal. It is short because a
 /// removed member stops after a second.
-const RESPONSE_MAX: Duration = Duration::from_millis(500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl<R: Runtime> Handle<R> {
     /// Proposes `change`, which removes this member, and returns the members that are left.
@@ -32,7 +32,7 @@ impl<R: Runtime> Handle<R> {
         let (shared, view) = (&self.shared, self.shared.facts.view());
         let aware = shared.facts.removed_by.get().into_iter().flatten();
         let urls: Vec<_> = aware.filter_map(|id| Some(view.roster.member(*id)?.peer_urls.clone())).collect();
-        let mut lists = bootstrap::ask(&shared.runtime, urls, RESPONSE_MAX).await.into_values();
+        let mut lists = bootstrap::ask(&shared.runtime, urls, RESPONSE_TIMEOUT).await.into_values();
         let found = lists.find(|(cluster, _)| *cluster == shared.cluster);
         found.map(|(_, members)| members).ok_or(Refusal::Stopped)
     }

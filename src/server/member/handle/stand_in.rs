@@ -26,7 +26,7 @@ impl<R: Runtime> Handle<R> {
     }
 
     /// Waits until this member has a relay target, and then asks that peer which user a simple token belongs to.
-    pub(super) async fn token_at_stand_in(&self, token: &str) -> Option<Who> {
+    pub(super) async fn token_at_relay_target(&self, token: &str) -> Option<Who> {
         let mut stand_ins = self.shared.facts.stand_in.subscribe();
         let stand_in = stand_ins.wait_for(Option::is_some).await.ok()?.as_ref()?.1.upgrade()?;
         stand_in.probe(Some(token)).await?.user?.at(self.auth_revision())

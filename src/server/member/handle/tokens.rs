@@ -41,7 +41,7 @@ impl<R: Runtime> Handle<R> {
         tokio::select! {
             biased;
             confirmed = self.read_barrier() => confirmed.map(|()| self.look_up_token(token)),
-            Some(who) = self.token_at_stand_in(token) => Ok(Some(who)),
+            Some(who) = self.token_at_relay_target(token) => Ok(Some(who)),
         }
     }
 
@@ -57,7 +57,7 @@ impl<R: Runtime> Handle<R> {
 
     /// Converts a newly issued simple token to the form of etcd 3.5.3 and later, if any member runs such a version.
     /// Otherwise returns it unchanged, because earlier versions of etcd and Kontiki 0.1.0 accept only that form.
-    pub(super) fn in_form_of_peers(&self, token: String) -> String {
+    pub(super) fn token_for_peers(&self, token: String) -> String {
         let view = self.shared.facts.view();
         let mut versions =
             view.roster.members().filter_map(|peer| self.shared.peers.capabilities(peer.id).etcd_version);

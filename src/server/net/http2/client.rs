@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn without_pongs_a_connection_lasts_as_long_as_a_response_advances() {
+    async fn connection_survives_missing_pongs_while_response_data_arrives() {
         const SETTINGS_AND_OK: &[u8] = b"\0\0\0\x04\0\0\0\0\0\0\0\x01\x01\x04\0\0\0\x01\x88";
         const DATA: &[u8] = b"\0\0\x01\0\0\0\0\0\x01x";
         const END_OF_REQUEST: &[u8] = b"\0\0\0\0\x01\0\0\0\x01";

@@ -50,7 +50,7 @@ use crate::{
 /// The maximum number of streams on a connection that the client has reset before the server accepted them. A busy
 /// client that cancels all its requests in flight is not an attacker, yet h2's default of 20 would close its connection
 /// along with all its watches.
-pub(crate) const GIVEN_UP_MAX: usize = 4096;
+pub(crate) const PENDING_RESETS_MAX: usize = 4096;
 
 /// The maximum number of bytes of one response that h2 buffers until the socket accepts them.
 const SEND_BUFFER_BYTES: usize = 128 << 10;
@@ -179,7 +179,7 @@ fn builder(options: &Options) -> h2::server::Builder {
     let mut builder = h2::server::Builder::new();
     builder
         .max_concurrent_streams(options.streams_max)
-        .max_pending_accept_reset_streams(GIVEN_UP_MAX)
+        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         // No limit: h2 would count every late frame of a rejected request, over the connection's lifetime.
         .max_local_error_reset_streams(None)
         .initial_window_size(options.stream_bytes)

@@ -23,7 +23,7 @@ use crate::sync::{Mutex, MutexGuard, lock};
 
 /// Returns the request body for the handler. If the body has not fully arrived, also returns a future that the caller
 /// must poll to feed it.
-pub(super) fn receive(mut stream: RecvStream, context: &mut Context<'_>) -> (Body, Option<Filling>) {
+pub(super) fn receive(mut stream: RecvStream, context: &mut Context<'_>) -> (Body, Option<BodyFeeder>) {
     let mut inbox = Inbox::default();
     if let Poll::Ready(Some(Ok(first))) = stream.poll_data(context) {
         // Some clients end the body with an empty frame.
@@ -37,8 +37,8 @@ pub(super) fn receive(mut stream: RecvStream, context: &mut Context<'_>) -> (Bod
         inbox.add(&second);
     }
     let inbox = Shared(Arc::new(Mutex::new(inbox)));
-    let reading = Reading { inbox: inbox.clone(), window: stream.flow_control().clone() };
-    (Body::new(reading), Some(Filling { inbox, stream }))
+    let reading = BufferedBody { inbox: inbox.clone(), window: stream.flow_control().clone() };
+    (Body::new(reading), Some(BodyFeeder { inbox, stream }))
 }
 
 /// Reopens the stream's receive window by `bytes`. Errors are ignored, because they only occur for a closed stream.
@@ -82,12 +82,12 @@ fn wake(waker: &mut Option<Waker>) {
 }
 
 /// A future that moves a request's data from h2 into its `Inbox`, until the stream ends or the handler drops the body.
-pub(super) struct Filling {
+pub(super) struct BodyFeeder {
     inbox: Shared,
     stream: RecvStream,
 }
 
-impl Future for Filling {
+impl Future for BodyFeeder {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
@@ -111,7 +111,7 @@ impl Future for Filling {
     }
 }
 
-impl Drop for Filling {
+impl Drop for BodyFeeder {
     fn drop(&mut self) {
         let mut inbox = self.inbox.lock();
         inbox.end.get_or_insert(Err(Reason::CANCEL));
@@ -120,12 +120,12 @@ impl Drop for Filling {
 }
 
 /// The request body given to a handler. It reads from the `Inbox` and reopens the receive window for each chunk read.
-struct Reading {
+struct BufferedBody {
     inbox: Shared,
     window: FlowControl,
 }
 
-impl hyper::body::Body for Reading {
+impl hyper::body::Body for BufferedBody {
     type Data = Bytes;
     type Error = h2::Error;
 
@@ -152,7 +152,7 @@ impl hyper::body::Body for Reading {
     }
 }
 
-impl Drop for Reading {
+impl Drop for BufferedBody {
     fn drop(&mut self) {
         let mut inbox = self.inbox.lock();
         release(&mut self.window, inbox.chunks.drain(..).map(|chunk| chunk.len()).sum());

@@ -160,14 +160,14 @@ pub(super) async fn send_body<B: Body<Data = Bytes> + Unpin>(
         }
         if unchecked >= UNCHECKED_BYTES_MAX {
             unchecked = 0;
-            room(&mut stream).await?;
+            wait_for_capacity(&mut stream).await?;
         }
     }
 }
 
 /// Waits until the receiver's flow-control window covers all data queued on `stream` and at least one more byte.
 /// Returns `None` if the stream was reset.
-async fn room(stream: &mut SendStream<Bytes>) -> Option<()> {
+async fn wait_for_capacity(stream: &mut SendStream<Bytes>) -> Option<()> {
     stream.reserve_capacity(1);
     while stream.capacity() == 0 {
         poll_fn(|context| stream.poll_capacity(context)).await?.ok()?;

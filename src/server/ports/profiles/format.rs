@@ -14,13 +14,13 @@ use super::messages::{File, Function, Label, Line, Location, Sample, ValueType};
 pub(super) struct Profile {
     file: File,
     texts: BTreeMap<String, i64>,
-    places: BTreeMap<Place, u64>,
+    frames: BTreeMap<Frame, u64>,
     functions: BTreeMap<(String, String), u64>,
 }
 
 /// One stack frame, as a list of (function name, file, line). It has several entries if code was inlined: each function
 /// but the last was inlined into the next.
-pub(super) type Place = Vec<(String, String, i64)>;
+pub(super) type Frame = Vec<(String, String, i64)>;
 
 impl Profile {
     /// Creates an empty profile. `values` gives the (type, unit) of each value that a sample will have, such as
@@ -29,7 +29,7 @@ impl Profile {
         let mut profile = Self {
             file: File::default(),
             texts: BTreeMap::new(),
-            places: BTreeMap::new(),
+            frames: BTreeMap::new(),
             functions: BTreeMap::new(),
         };
         // The format requires the first entry of the string table to be empty.
@@ -40,7 +40,7 @@ impl Profile {
 
     /// Records when sampling began (`start`, since the Unix epoch), how long it lasted, and how many nanoseconds each
     /// sample represents (`period`).
-    pub fn took(&mut self, start: Duration, duration: Duration, period: i64) {
+    pub fn set_timing(&mut self, start: Duration, duration: Duration, period: i64) {
         self.file.time_nanos = start.as_nanos() as i64;
         self.file.duration_nanos = duration.as_nanos() as i64;
         self.file.period_type = self.file.sample_type.last().cloned();
@@ -50,11 +50,11 @@ impl Profile {
     /// Adds a sample with its stack frames (innermost first), its values, and an optional (key, text) label.
     pub fn add(
         &mut self,
-        places: impl IntoIterator<Item = Place>,
+        frames: impl IntoIterator<Item = Frame>,
         values: &[i64],
         label: Option<(&str, &str)>,
     ) {
-        let location_id = places.into_iter().map(|place| self.place(place)).collect();
+        let location_id = frames.into_iter().map(|frame| self.frame(frame)).collect();
         let label = label.map(|(key, text)| Label { key: self.text(key), str: self.text(text) });
         let sample = Sample { location_id, value: values.to_vec(), label: label.into_iter().collect() };
         self.file.sample.push(sample);
@@ -81,18 +81,18 @@ impl Profile {
         index
     }
 
-    fn place(&mut self, place: Place) -> u64 {
-        if let Some(id) = self.places.get(&place) {
+    fn frame(&mut self, frame: Frame) -> u64 {
+        if let Some(id) = self.frames.get(&frame) {
             return *id;
         }
-        let id = self.places.len() as u64 + 1;
+        let id = self.frames.len() as u64 + 1;
         let line = |(name, file, line): &(String, String, i64)| Line {
             function_id: self.function(name, file),
             line: *line,
         };
-        let line = place.iter().map(line).collect();
+        let line = frame.iter().map(line).collect();
         self.file.location.push(Location { id, line });
-        self.places.insert(place, id);
+        self.frames.insert(frame, id);
         id
     }
 
@@ -116,15 +116,15 @@ mod tests {
 
     use super::*;
 
-    fn place(name: &str, line: i64) -> Place {
+    fn frame(name: &str, line: i64) -> Frame {
         vec![(name.into(), "a.rs".into(), line)]
     }
 
     #[test]
-    fn what_recurs_is_written_once() {
+    fn repeated_functions_and_frames_are_written_once() {
         let mut profile = Profile::new(&[("samples", "count")]);
-        profile.add([place("b", 7), place("a", 1)], &[3], Some(("thread", "applier")));
-        profile.add([place("b", 9), place("a", 1)], &[4], None);
+        profile.add([frame("b", 7), frame("a", 1)], &[3], Some(("thread", "applier")));
+        profile.add([frame("b", 9), frame("a", 1)], &[4], None);
         let mut bytes = Vec::new();
         flate2::read::GzDecoder::new(&profile.compressed()[..]).read_to_end(&mut bytes).expect("it is gzip");
         let file = File::decode(&bytes[..]).expect("it is a profile");

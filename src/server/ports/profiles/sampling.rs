@@ -14,13 +14,13 @@ use hyper::{
 use pprof::{ProfilerGuard, ProfilerGuardBuilder};
 
 use super::{
-    format::{Place, Profile},
+    format::{Frame, Profile},
     refuse,
 };
 use crate::server::{net::answers::answer, ports::query::query_values};
 
 /// The number of stack samples per second of CPU time. Go's profiler uses the same rate.
-const SAMPLES_A_SECOND: i32 = 100;
+const SAMPLES_PER_SECOND: i32 = 100;
 
 /// The default duration of a CPU profile in seconds, as in Go. The query parameter `seconds` overrides it.
 const SECONDS: u64 = 30;
@@ -29,7 +29,8 @@ const SECONDS: u64 = 30;
 /// the client disconnects.
 pub(super) async fn cpu(query: Option<&str>) -> Response<Body> {
     // The profiler's signal handler must not interrupt the unwinder, which it uses itself.
-    let profiler = ProfilerGuardBuilder::default().frequency(SAMPLES_A_SECOND).blocklist(&["libgcc", "vdso"]);
+    let profiler =
+        ProfilerGuardBuilder::default().frequency(SAMPLES_PER_SECOND).blocklist(&["libgcc", "vdso"]);
     // The profiler's first start loads symbol names, which is slow.
     let Ok(Ok(profiler)) = tokio::task::spawn_blocking(|| profiler.build()).await else {
         // A process has only one profiling timer.
@@ -49,10 +50,10 @@ fn samples(profiler: &ProfilerGuard<'_>) -> Option<Profile> {
     // The symbol cache uses a lot of memory.
     backtrace::clear_symbol_cache();
     let report = report?;
-    let period = 1_000_000_000 / i64::from(SAMPLES_A_SECOND);
+    let period = 1_000_000_000 / i64::from(SAMPLES_PER_SECOND);
     let mut profile = Profile::new(&[("samples", "count"), ("cpu", "nanoseconds")]);
     let start = report.timing.start_time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    profile.took(start, report.timing.duration, period);
+    profile.set_timing(start, report.timing.duration, period);
     for (stack, count) in &report.data {
         let count = *count as i64;
         let frames = stack.frames.iter().map(|symbols| {
@@ -67,8 +68,8 @@ fn samples(profiler: &ProfilerGuard<'_>) -> Option<Profile> {
 
 /// Returns whether a stack frame belongs to the profiler itself. Such frames top each stack, because the profiler is
 /// running when it takes a sample.
-fn is_profiler(place: &Place) -> bool {
-    place.iter().all(|(_, file, _)| ["/pprof-", "/backtrace-"].iter().any(|crates| file.contains(crates)))
+fn is_profiler(frame: &Frame) -> bool {
+    frame.iter().all(|(_, file, _)| ["/pprof-", "/backtrace-"].iter().any(|crates| file.contains(crates)))
 }
 
 /// Responds with the `threadcreate` profile, which shows each thread of this process as a one-frame stack named after

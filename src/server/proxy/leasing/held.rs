@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_not_read_for_longest_goes_first() {
+    fn least_recently_read_key_is_evicted_first() {
         let limits = Limits::default();
         let large = Bytes::from(vec![0; limits.held_bytes_max / 4]);
         for (count, value) in [(limits.held_keys_max, None), (4, kv(large))] {

@@ -47,14 +47,14 @@ pub(super) struct Leasing {
     prefix: Namespace,
     held: Mutex<Held>,
     /// Wakes the session task when a response suggests that the session's lease has expired or been revoked.
-    doubt: Notify,
+    lease_suspect: Notify,
 }
 
 impl Leasing {
     pub(super) fn new(remote: Remote, leases: LeaseProxy, prefix: &str) -> Arc<Self> {
         let prefix = Namespace::new(prefix);
         let held = Mutex::new(Held::new(remote.runtime.limits));
-        Arc::new(Self { remote, leases, prefix, held, doubt: Notify::new() })
+        Arc::new(Self { remote, leases, prefix, held, lease_suspect: Notify::new() })
     }
 
     fn runtime(&self) -> &Runtime {
@@ -150,7 +150,7 @@ impl Leasing {
         let found = acquired.await;
         self.held().abandon(&ticket);
         if found.as_ref().is_err_and(|status| status.code() == Code::NotFound) {
-            self.doubt.notify_one();
+            self.lease_suspect.notify_one();
         }
         found
     }

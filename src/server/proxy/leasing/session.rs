@@ -118,7 +118,7 @@ impl Leasing {
         let (mut until, mut pause) = (session.deadline, period);
         loop {
             // Renew when the pause ends, or earlier if the lease is suspected to be gone.
-            self.runtime().timeout(pause, self.doubt.notified()).await;
+            self.runtime().timeout(pause, self.lease_suspect.notified()).await;
             let sent = self.runtime().now();
             let left = Duration::from_millis(until.since(sent));
             pause = match self.runtime().timeout(left, self.leases.renew(&caller, session.lease.0)).await {
@@ -159,7 +159,7 @@ impl Leasing {
                         create.start_revision = create.start_revision.max(revision(response.header) + 1);
                     }
                     for event in response.events {
-                        let Some(revision) = self.notice(session, event) else {
+                        let Some(revision) = self.apply_event(session, event) else {
                             return "an event is invalid";
                         };
                         create.start_revision = revision + 1;
@@ -172,7 +172,7 @@ impl Leasing {
 
     /// Applies a watch event for a leasing key, a deletion or a revocation request, to the cache. Returns the event's
     /// revision, or `None` if the event is malformed.
-    fn notice(self: &Arc<Self>, session: &Session, event: Event) -> Option<i64> {
+    fn apply_event(self: &Arc<Self>, session: &Session, event: Event) -> Option<i64> {
         let mut kv = event.kv.as_ref()?.decode_kv().ok()?;
         self.remote.namespace.leave_key(&mut kv.key);
         self.prefix.leave_key(&mut kv.key);

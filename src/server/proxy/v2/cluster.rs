@@ -22,7 +22,7 @@ use crate::{
 const FILE: &str = "cluster";
 
 /// The timeout for fetching the member list from one peer URL, as in etcd.
-const LIST_MAX: Duration = Duration::from_secs(10);
+const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The JSON content of the v2 proxy's `cluster` file, in etcd's format.
 #[derive(Serialize, Deserialize)]
@@ -78,7 +78,7 @@ impl Cluster {
         let requests = self
             .peer_urls
             .iter()
-            .map(|url| peer::cluster_members(&self.tls, slice::from_ref(url), LIST_MAX).boxed());
+            .map(|url| peer::cluster_members(&self.tls, slice::from_ref(url), LIST_TIMEOUT).boxed());
         let listed = select_ok(requests).await.map(|(view, _)| view.members);
         let members = listed
             .inspect_err(|error| {

@@ -50,7 +50,7 @@ impl Client {
 
     /// Closes the client's watch stream with `status`, for example because the client has fallen too far behind or its
     /// watches cannot continue.
-    pub(super) fn cut(&self, status: Status) {
+    pub(super) fn close_with(&self, status: Status) {
         if let Some(end) = lock(&self.end).take() {
             let _ = end.send(status);
         }
@@ -61,18 +61,18 @@ impl Client {
     pub(super) fn send(&self, response: WatchResponse) {
         let is_open = lock(&self.end).is_some();
         if is_open && self.out.try_send(response).is_err() {
-            self.cut(Status::cancelled("watch client is too slow to receive events"));
+            self.close_with(Status::cancelled("watch client is too slow to receive events"));
         }
     }
 }
 
 /// The header and events of one complete upstream watch response. A progress notification has no events.
-pub(super) struct News {
+pub(super) struct EventBatch {
     pub(super) header: ResponseHeader,
     pub(super) events: Vec<Change>,
 }
 
-impl News {
+impl EventBatch {
     /// Returns the first revision that this response does not cover. It is derived from the last event if there is one,
     /// because not every member sets the header to that event's revision.
     fn next(&self) -> i64 {
@@ -104,23 +104,23 @@ impl Watcher {
         !self.create.filters.contains(&(filter as i32))
     }
 
-    /// Sends this watch the events in `news` that it has not received and does not filter out, or a progress
+    /// Sends this watch the events in `batch` that it has not received and does not filter out, or a progress
     /// notification if it asked for those.
-    fn hear(&mut self, news: &News) {
+    fn deliver(&mut self, batch: &EventBatch) {
         let WatchCreateRequest { watch_id, progress_notify, prev_kv, fragment, .. } = self.create;
         // Clients would mistake a notification with the id -1 for the progress of all their watches.
         let notifies = progress_notify && watch_id != NO_WATCH;
-        if notifies && news.events.is_empty() && news.header.revision >= self.complete() {
-            self.send(WatchResponse { header: Some(news.header), ..WatchResponse::default() });
+        if notifies && batch.events.is_empty() && batch.header.revision >= self.complete() {
+            self.send(WatchResponse { header: Some(batch.header), ..WatchResponse::default() });
         }
         let wanted =
-            news.events.iter().filter(|(revision, event)| *revision >= self.next && self.wants(event));
+            batch.events.iter().filter(|(revision, event)| *revision >= self.next && self.wants(event));
         let mut events: Vec<Change> = wanted.cloned().collect();
         if !prev_kv {
             events.iter_mut().for_each(|(_, event)| event.prev_kv = None);
         }
-        split::responses(news.header, events, fragment).into_iter().for_each(|response| self.send(response));
-        self.next = self.next.max(news.next());
+        split::responses(batch.header, events, fragment).into_iter().for_each(|response| self.send(response));
+        self.next = self.next.max(batch.next());
     }
 
     pub(super) fn send(&self, response: WatchResponse) {
@@ -210,12 +210,12 @@ impl Broadcasts {
         self.all.values_mut().find_map(|one| Some((one.watchers.get_mut(&name)?, one.upstream.is_some())))
     }
 
-    /// Delivers `news` to all client watches of the broadcast `number`, then merges the broadcasts that have caught up.
+    /// Delivers `batch` to all client watches of the broadcast `number`, then merges the broadcasts that have caught up.
     /// Returns the number of recipients beyond the first, for the coalescing metric.
-    pub(super) fn publish(&mut self, number: u64, news: &News) -> usize {
+    pub(super) fn publish(&mut self, number: u64, batch: &EventBatch) -> usize {
         let Some(broadcast) = self.all.get_mut(&number) else { return 0 };
-        broadcast.watchers.values_mut().for_each(|watcher| watcher.hear(news));
-        broadcast.next = broadcast.next.max(news.next());
+        broadcast.watchers.values_mut().for_each(|watcher| watcher.deliver(batch));
+        broadcast.next = broadcast.next.max(batch.next());
         let copies = broadcast.watchers.len().saturating_sub(1);
         // Merge the caught-up broadcasts into the least advanced one, which will receive every event that the others
         // still need.

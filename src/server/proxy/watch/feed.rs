@@ -23,7 +23,7 @@ use tonic::{Code, Status};
 
 use super::{
     super::namespace::Namespace,
-    broadcast::{Broadcast, Broadcasts, Client, NO_WATCH, News, UpstreamWatch, Watcher},
+    broadcast::{Broadcast, Broadcasts, Client, EventBatch, NO_WATCH, UpstreamWatch, Watcher},
 };
 use crate::{
     error::Refusal,
@@ -260,7 +260,7 @@ impl Feed {
     pub(super) fn failed(&self, status: &Status) {
         // `OutOfRange` is tonic's code for a response above `--max-recv-bytes`.
         if status.message() == Refusal::NoLeader.to_string() || status.code() == Code::OutOfRange {
-            self.clients.values().for_each(|stream| stream.client.cut(status.clone()));
+            self.clients.values().for_each(|stream| stream.client.close_with(status.clone()));
         } else if status.code() == Code::ResourceExhausted && status.message().contains("larger than max") {
             // gRPC's text for a request above the member's limit, which would break each new stream, too.
             let sizes = self.pending.iter().filter_map(|pending| match pending {
@@ -270,7 +270,7 @@ impl Feed {
                 _ => None,
             });
             if let Some(stream) = sizes.max().and_then(|(_, client)| self.clients.get(client)) {
-                stream.client.cut(status.clone());
+                stream.client.close_with(status.clone());
             }
         }
     }
@@ -330,8 +330,8 @@ impl Feed {
             // A member sends nothing between the fragments of a response.
             self.fragments.append(&mut response.events);
             if !response.fragment {
-                let news = self.news(header)?;
-                return Ok(self.change(&range, |broadcasts| broadcasts.publish(number, &news)));
+                let batch = self.batch(header)?;
+                return Ok(self.change(&range, |broadcasts| broadcasts.publish(number, &batch)));
             }
         }
         Ok(0)
@@ -339,7 +339,7 @@ impl Feed {
 
     /// Assembles the buffered fragments into one complete response, and strips the namespace prefix from its keys. If
     /// etcd may have truncated the response, lowers the header's revision to that of the last event.
-    fn news(&mut self, mut header: ResponseHeader) -> Result<News, Status> {
+    fn batch(&mut self, mut header: ResponseHeader) -> Result<EventBatch, Status> {
         let mut events = Vec::with_capacity(self.fragments.len());
         for mut event in std::mem::take(&mut self.fragments) {
             self.namespace.leave_event(&mut event);
@@ -352,7 +352,7 @@ impl Feed {
         {
             header.revision = *last;
         }
-        Ok(News { header, events })
+        Ok(EventBatch { header, events })
     }
 
     /// Completes a client's query, given the member's `response` to the create request that was sent for it.
@@ -432,7 +432,7 @@ impl Feed {
             if stale.iter().any(|refusal| last.cancel_reason.contains(&refusal.to_string())) {
                 // The token is no longer valid. Breaking the clients' streams makes them log in again and resume.
                 let status = Status::unavailable(&last.cancel_reason);
-                broadcast.watchers.values().for_each(|watcher| watcher.client.cut(status.clone()));
+                broadcast.watchers.values().for_each(|watcher| watcher.client.close_with(status.clone()));
             }
             broadcast.upstream = None;
             broadcast.end(last);

@@ -229,7 +229,7 @@ impl Session {
         tokio::select! {
             biased;
             () = self.client.out.closed() => {}
-            status = self.serve(requests) => self.client.cut(status),
+            status = self.serve(requests) => self.client.close_with(status),
         }
     }
 

@@ -103,7 +103,7 @@ fn watches_share_a_broadcast_that_has_not_passed_them() {
 }
 
 #[test]
-fn nobody_waits_for_the_past_of_others_or_hears_twice() {
+fn catch_up_neither_delays_other_watches_nor_repeats_events() {
     let mut rig = Rig::new();
     rig.watch(2, 10, 8);
     rig.created(11, 8);
@@ -117,7 +117,7 @@ fn nobody_waits_for_the_past_of_others_or_hears_twice() {
 }
 
 #[test]
-fn a_compaction_ends_only_the_watches_that_need_what_is_gone() {
+fn compaction_cancels_only_watches_that_need_compacted_revisions() {
     let mut rig = Rig::new();
     rig.watch(0, 10, 4);
     rig.watch(0, 11, 8);
@@ -174,7 +174,7 @@ fn a_stream_that_breaks_between_fragments_repeats_their_revision() {
 }
 
 #[test]
-fn etcds_batches_are_split_between_revisions_and_no_header_is_ahead() {
+fn etcd_batches_are_split_at_revisions_with_matching_headers() {
     let mut rig = Rig::new();
     rig.watch(0, 10, 0);
     rig.publish(10, 1..=1_000, 2_000);

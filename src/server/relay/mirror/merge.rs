@@ -35,7 +35,7 @@ struct Watch {
     /// it.
     bookmarks: u64,
     /// The watch id, at the relay target, of the most recent mirrored watch for this watch.
-    twin: Option<i64>,
+    mirror_id: Option<i64>,
 }
 
 /// The stream-wide progress notifications (bookmarks) seen on a watch stream: how many, and the latest revision.
@@ -54,7 +54,7 @@ impl Watch {
 }
 
 /// The state of an open mirror: the stream at the relay target, and its mirrored watches.
-struct Twins {
+struct MirrorState {
     requests: UnboundedSender<pb::WatchRequest>,
     /// Maps the id of each live mirrored watch at the relay target to the id of the client's watch.
     watches: BTreeMap<i64, i64>,
@@ -72,13 +72,13 @@ struct Twins {
     are_authorized: bool,
 }
 
-impl Twins {
+impl MirrorState {
     fn send(&self, request: RequestUnion) {
         // If the mirror has closed, its response stream reports that.
         let _ = self.requests.send(pb::WatchRequest { request_union: Some(request) });
     }
 
-    fn ask_progress(&mut self) {
+    fn request_progress(&mut self) {
         if self.awaits_progress.is_none() {
             self.awaits_progress = Some(0);
             self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
@@ -115,11 +115,11 @@ pub(super) struct Merge {
     in_fragments: bool,
     fragment_bytes_max: usize,
     progress: Progress,
-    /// Sends a progress request to the local watch stream. `has_asked` is set while such a request is outstanding.
-    ask: UnboundedSender<()>,
-    has_asked: bool,
-    twins: Option<Twins>,
-    last_twin: i64,
+    /// Sends a progress request to the local watch stream. `progress_requested` is set while such a request is outstanding.
+    progress_sender: UnboundedSender<()>,
+    progress_requested: bool,
+    mirror: Option<MirrorState>,
+    last_mirror_id: i64,
 }
 
 pub(super) fn progress_request() -> pb::WatchRequest {
@@ -135,7 +135,7 @@ fn is_bookmark(response: &pb::WatchResponse) -> bool {
 }
 
 impl Merge {
-    pub fn new(ask: UnboundedSender<()>, fragment_bytes_max: usize) -> Self {
+    pub fn new(progress_sender: UnboundedSender<()>, fragment_bytes_max: usize) -> Self {
         Self {
             watches: BTreeMap::new(),
             revoked: BTreeSet::new(),
@@ -146,30 +146,30 @@ impl Merge {
             in_fragments: false,
             fragment_bytes_max,
             progress: Progress::NotAsked,
-            ask,
-            has_asked: false,
-            twins: None,
-            last_twin: 0,
+            progress_sender,
+            progress_requested: false,
+            mirror: None,
+            last_mirror_id: 0,
         }
     }
 
     /// Returns whether every watch on the stream has a mirrored watch at the relay target.
     pub fn is_covered(&self) -> bool {
-        self.twins.as_ref().is_some_and(|twins| twins.watches.len() == self.watches.len())
+        self.mirror.as_ref().is_some_and(|mirror| mirror.watches.len() == self.watches.len())
     }
 
     /// Returns two flags: whether the merge can accept a response from the mirror now, and whether it needs ticks even
     /// without a relay target, because it owes the client a progress notification.
     pub fn wants(&self) -> (bool, bool) {
-        (self.twins.is_some() && !self.in_fragments, self.progress == Progress::Owed)
+        (self.mirror.is_some() && !self.in_fragments, self.progress == Progress::Owed)
     }
 
     /// Starts a mirror, and returns the channel of watch requests to send to the relay target; the next tick fills it.
     /// Returns `None` if a mirror is already open, or there are no watches.
     pub fn open(&mut self, are_authorized: bool) -> Option<UnboundedReceiver<pb::WatchRequest>> {
-        (self.twins.is_none() && !self.watches.is_empty()).then(|| {
+        (self.mirror.is_none() && !self.watches.is_empty()).then(|| {
             let (requests, receiver) = mpsc::unbounded_channel();
-            self.twins = Some(Twins {
+            self.mirror = Some(MirrorState {
                 requests,
                 watches: BTreeMap::new(),
                 creating: VecDeque::new(),
@@ -183,27 +183,27 @@ impl Merge {
     }
 
     pub fn close(&mut self) {
-        self.twins = None;
+        self.mirror = None;
     }
 
     /// Runs the periodic work: creates any missing mirrored watches at the relay target, and requests progress
     /// notifications.
     pub fn tick(&mut self) {
         if !self.is_covered() && self.progress == Progress::Owed {
-            self.ask_local();
+            self.request_local_progress();
         }
-        if !self.is_covered() && self.twins.is_some() {
-            self.watches.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.add_twin(id));
+        if !self.is_covered() && self.mirror.is_some() {
+            self.watches.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.mirror_watch(id));
         }
-        if let Some(twins) = &mut self.twins {
-            twins.ask_progress();
-            twins.awaits_progress = twins.awaits_progress.map(|ticks| ticks + 1);
+        if let Some(mirror) = &mut self.mirror {
+            mirror.request_progress();
+            mirror.awaits_progress = mirror.awaits_progress.map(|ticks| ticks + 1);
         }
     }
 
     pub fn is_mirror_behind(&self) -> bool {
-        self.twins.as_ref().is_some_and(|twins| {
-            twins.awaits_progress >= Some(BEHIND_TICKS) && twins.last_start <= twins.revision + 1
+        self.mirror.as_ref().is_some_and(|mirror| {
+            mirror.awaits_progress >= Some(BEHIND_TICKS) && mirror.last_start <= mirror.revision + 1
         })
     }
 
@@ -214,16 +214,16 @@ impl Merge {
     }
 
     /// Sends a progress request to the local watch stream, unless one is already outstanding.
-    pub fn ask_local(&mut self) {
-        if self.begins_to_ask() {
-            let _ = self.ask.send(());
+    pub fn request_local_progress(&mut self) {
+        if self.begin_progress_request() {
+            let _ = self.progress_sender.send(());
         }
     }
 
     /// Marks a progress request to the local watch stream as outstanding. Returns `true` if the caller must send that
     /// request, and `false` if one was outstanding already.
-    pub fn begins_to_ask(&mut self) -> bool {
-        self.progress != Progress::Passed && !std::mem::replace(&mut self.has_asked, true)
+    pub fn begin_progress_request(&mut self) -> bool {
+        self.progress != Progress::Passed && !std::mem::replace(&mut self.progress_requested, true)
     }
 
     /// Records a watch request from the client. Returns whether it should be passed on to the local watch stream.
@@ -231,13 +231,18 @@ impl Merge {
         match &request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
                 let (fragment, next) = (create.fragment, create.start_revision);
-                let watch =
-                    Watch { create: create.encode_to_vec().into(), fragment, next, bookmarks: 0, twin: None };
+                let watch = Watch {
+                    create: create.encode_to_vec().into(),
+                    fragment,
+                    next,
+                    bookmarks: 0,
+                    mirror_id: None,
+                };
                 self.creating.push_back((watch, self.mirrored));
             }
-            Some(RequestUnion::ProgressRequest(_)) if self.is_covered() || self.has_asked => {
+            Some(RequestUnion::ProgressRequest(_)) if self.is_covered() || self.progress_requested => {
                 self.progress = Progress::Owed;
-                self.twins.iter_mut().for_each(Twins::ask_progress);
+                self.mirror.iter_mut().for_each(MirrorState::request_progress);
                 return false;
             }
             Some(RequestUnion::ProgressRequest(_)) => self.progress = Progress::Passed,
@@ -258,7 +263,7 @@ impl Merge {
         } else if response.canceled {
             self.canceled(&response)?;
         } else if is_bookmark(&response) {
-            let is_own = std::mem::take(&mut self.has_asked);
+            let is_own = std::mem::take(&mut self.progress_requested);
             return Ok(self.bookmark(response, is_own));
         } else {
             return Ok(self.unsent(response));
@@ -270,31 +275,32 @@ impl Merge {
     /// one, or several fragments.
     pub fn mirrored(&mut self, mut response: pb::WatchResponse) -> Vec<pb::WatchResponse> {
         let (is_covered, revision) = (self.is_covered(), revision_of(&response));
-        let Some(twins) = &mut self.twins else { return Vec::new() };
-        twins.revision = twins.revision.max(revision);
+        let Some(mirror) = &mut self.mirror else { return Vec::new() };
+        mirror.revision = mirror.revision.max(revision);
         if response.created || response.canceled {
-            twins.awaits_progress = twins.awaits_progress.and(Some(0));
-            let twin = if response.created { twins.creating.pop_front() } else { Some(response.watch_id) };
-            if let Some(watch_id) = twin.filter(|_| response.canceled)
-                && let Some(id) = twins.watches.remove(&watch_id)
+            mirror.awaits_progress = mirror.awaits_progress.and(Some(0));
+            let mirror_id =
+                if response.created { mirror.creating.pop_front() } else { Some(response.watch_id) };
+            if let Some(watch_id) = mirror_id.filter(|_| response.canceled)
+                && let Some(id) = mirror.watches.remove(&watch_id)
             {
-                twins.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
+                mirror.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
                 // A revocation is final, as on any member: a later mirrored watch would get the events that follow it.
-                if twins.are_authorized && response.cancel_reason == REVOKED {
+                if mirror.are_authorized && response.cancel_reason == REVOKED {
                     self.watches.remove(&id);
                     self.revoked.insert(id);
                     return vec![pb::WatchResponse { watch_id: id, created: false, ..response }];
                 }
             }
         } else if is_bookmark(&response) {
-            twins.awaits_progress = None;
-            if is_covered && twins.creating.is_empty() {
+            mirror.awaits_progress = None;
+            if is_covered && mirror.creating.is_empty() {
                 self.mirrored = self.mirrored.max(revision);
                 // The client must not get a second progress response when the local stream sends one too.
-                self.has_asked |= self.progress == Progress::Passed;
+                self.progress_requested |= self.progress == Progress::Passed;
                 return self.bookmark(response, true).into_iter().collect();
             }
-        } else if let Some(id) = twins.watches.get(&response.watch_id) {
+        } else if let Some(id) = mirror.watches.get(&response.watch_id) {
             (response.watch_id, self.mirrored) = (*id, self.mirrored.max(revision));
             let limit = if self.watches[id].fragment { self.fragment_bytes_max } else { usize::MAX };
             let unsent = self.unsent(response).filter(|response| !is_bookmark(response));
@@ -312,15 +318,15 @@ impl Merge {
             watch.next = header.revision + 1;
         }
         self.watches.insert(response.watch_id, Watch { bookmarks: self.bookmarks.count, ..watch });
-        self.add_twin(response.watch_id);
+        self.mirror_watch(response.watch_id);
     }
 
     fn canceled(&mut self, response: &pb::WatchResponse) -> Result<(), Refusal> {
         let Some(watch) = self.watches.remove(&response.watch_id) else { return Ok(()) };
-        if let Some((twins, watch_id)) = self.twins.as_mut().zip(watch.twin)
-            && twins.watches.remove(&watch_id).is_some()
+        if let Some((mirror, watch_id)) = self.mirror.as_mut().zip(watch.mirror_id)
+            && mirror.watches.remove(&watch_id).is_some()
         {
-            twins.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
+            mirror.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
         }
         // This member lacks only revisions that the client has already received, so the client can resume on a new
         // stream.
@@ -329,19 +335,20 @@ impl Merge {
         if is_past { Err(Refusal::Timeout) } else { Ok(()) }
     }
 
-    fn add_twin(&mut self, id: i64) {
-        let Some((twins, watch)) = self.twins.as_mut().zip(self.watches.get_mut(&id)) else { return };
-        if watch.twin.is_some_and(|twin| twins.watches.contains_key(&twin)) {
+    fn mirror_watch(&mut self, id: i64) {
+        let Some((mirror, watch)) = self.mirror.as_mut().zip(self.watches.get_mut(&id)) else { return };
+        if watch.mirror_id.is_some_and(|mirror_id| mirror.watches.contains_key(&mirror_id)) {
             return;
         }
-        self.last_twin += 1;
-        let (watch_id, start_revision) = (*watch.twin.insert(self.last_twin), watch.next(self.bookmarks));
+        self.last_mirror_id += 1;
+        let (watch_id, start_revision) =
+            (*watch.mirror_id.insert(self.last_mirror_id), watch.next(self.bookmarks));
         let create = pb::WatchCreateRequest::decode(&*watch.create).expect("it was encoded here");
-        twins.last_start = twins.last_start.max(start_revision);
-        twins.watches.insert(watch_id, id);
-        twins.creating.push_back(watch_id);
+        mirror.last_start = mirror.last_start.max(start_revision);
+        mirror.watches.insert(watch_id, id);
+        mirror.creating.push_back(watch_id);
         // Disable fragmentation: the mirror may close at any time, so each response must arrive whole.
-        twins.send(RequestUnion::CreateRequest(pb::WatchCreateRequest {
+        mirror.send(RequestUnion::CreateRequest(pb::WatchCreateRequest {
             watch_id,
             start_revision,
             fragment: false,

@@ -75,13 +75,15 @@ pub(super) fn serve(
     floor: Arc<Floor>,
 ) -> Responding {
     call::watches(call, move |client, watcher, requests| async move {
-        let (ask, mut asked) = mpsc::unbounded_channel();
-        let merge = Arc::new(Mutex::new(Merge::new(ask, client.member().limits().message_bytes_max())));
+        let (progress_sender, mut asked) = mpsc::unbounded_channel();
+        let merge =
+            Arc::new(Mutex::new(Merge::new(progress_sender, client.member().limits().message_bytes_max())));
         let covering = merge.clone();
-        let passed = passed(requests, client.clone(), conditions.clone(), floor, merge.clone());
+        let local_requests =
+            local_requests(requests, client.clone(), conditions.clone(), floor, merge.clone());
         let own = stream::poll_fn(move |context| asked.poll_recv(context)).map(|()| Ok(progress_request()));
         let (requests, covered) =
-            (stream::select(passed, own).boxed(), Box::new(move || lock(&covering).is_covered()));
+            (stream::select(local_requests, own).boxed(), Box::new(move || lock(&covering).is_covered()));
         let local = watch_with(client.clone(), watcher.clone(), requests, Some(covered)).await?;
         Ok(Mirror { client, watcher, path: method.path, conditions, merge }.responses(local))
     })
@@ -142,7 +144,7 @@ impl Mirror {
                     }
                     Step::Target(next) => {
                         (target, mirror) = (next, self.close());
-                        lock(&self.merge).ask_local();
+                        lock(&self.merge).request_local_progress();
                         tick = member.sleep(PROGRESS_WAIT);
                     }
                     // The client or the link can't keep up with the events, and Raft may need that link.
@@ -180,7 +182,7 @@ impl Mirror {
         // that name.
         if let Some(user) = user {
             request.extensions_mut().insert(CommonName(user.as_str().into()));
-            request.extensions_mut().insert(headers::Extra {
+            request.extensions_mut().insert(headers::RelayFields {
                 password: Some(PasswordDigest::of(users, user)),
                 ..Default::default()
             });
@@ -201,7 +203,7 @@ impl Mirror {
 
 /// Filters the client's watch requests on their way to the local stream, and records them in `merge`. A create request
 /// is held back until it is safe to serve, given what this member has relayed.
-fn passed(
+fn local_requests(
     requests: Messages<pb::WatchRequest>,
     client: Client,
     mut conditions: Conditions,
@@ -218,10 +220,10 @@ fn passed(
             {
                 // Request progress first: none is reported while a watch starts at a revision that this member has not
                 // reached.
-                if lock(&merge).begins_to_ask() {
+                if lock(&merge).begin_progress_request() {
                     yield progress_request();
                 }
-                let checks_users = condition.delay >= Delay::Stuck || !floor.is_reached();
+                let checks_users = condition.delay >= Delay::Blocked || !floor.is_reached();
                 let probed = if create.start_revision == 0 || checks_users { target.probe(None).await } else { None };
                 // Stale users and roles must not authorize a watch. A client that can log in opens a new stream, which
                 // is relayed.
@@ -229,7 +231,7 @@ fn passed(
                     if condition.relays_logins {
                         Err(Refusal::Timeout)?;
                     }
-                    let recovered = conditions.wait_for(|condition| condition.delay < Delay::Stuck).await.map(drop);
+                    let recovered = conditions.wait_for(|condition| condition.delay < Delay::Blocked).await.map(drop);
                     recovered.map_err(|_| Refusal::Stopped)?;
                 } else {
                     // The relay target has the same users and roles, and its revision determines where the watch

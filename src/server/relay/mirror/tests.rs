@@ -34,9 +34,9 @@ fn events(from: i64, to: i64) -> Vec<Event> {
     (from..=to).flat_map(|main| [event(main, 0), event(main, 1)]).collect()
 }
 
-struct Past;
+struct FixedHistory;
 
-impl History for Past {
+impl History for FixedHistory {
     fn compacted(&self) -> Revision {
         Revision(-1)
     }
@@ -72,7 +72,7 @@ impl Side {
     }
 
     fn response(&mut self) -> Option<pb::WatchResponse> {
-        let frames = self.0.poll(&Past).expect("no fault");
+        let frames = self.0.poll(&FixedHistory).expect("no fault");
         self.0.drained(self.1, frames.len());
         self.2.extend(frames.into_iter().map(|(_, frame)| kv::watch_response(frame, Default::default())));
         self.2.pop_front()
@@ -85,7 +85,7 @@ struct Client {
     /// For each watch id: the revision of the last event received, and the revisions of the events still expected.
     watches: BTreeMap<i64, (i64, VecDeque<i64>)>,
     in_fragments_of: Option<i64>,
-    has_asked: bool,
+    progress_requested: bool,
     waits: bool,
 }
 
@@ -102,7 +102,7 @@ impl Client {
         } else if response.canceled {
             assert!(self.watches.remove(&id).is_some() || response.cancel_reason.is_empty(), "revoked twice");
         } else if response.events.is_empty() {
-            assert!(id == -1 && self.has_asked, "progress that was not asked for");
+            assert!(id == -1 && self.progress_requested, "progress that was not asked for");
             assert!(
                 self.watches
                     .values()
@@ -118,7 +118,7 @@ impl Client {
     }
 }
 
-struct World {
+struct Model {
     merge: Merge,
     local: (Side, UnboundedReceiver<()>),
     mirror: Option<(Side, UnboundedReceiver<pb::WatchRequest>)>,
@@ -143,11 +143,11 @@ enum Step {
     Revoke(bool, usize),
 }
 
-impl World {
+impl Model {
     fn new() -> Self {
-        let (ask, asked) = unbounded_channel();
+        let (progress_sender, asked) = unbounded_channel();
         Self {
-            merge: Merge::new(ask, 1),
+            merge: Merge::new(progress_sender, 1),
             local: (Side::at(1), asked),
             mirror: None,
             client: Client::default(),
@@ -177,7 +177,7 @@ impl World {
                 self.request(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }))
             }
             Step::Progress => {
-                (self.client.has_asked, self.client.waits) = (true, true);
+                (self.client.progress_requested, self.client.waits) = (true, true);
                 self.request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
             }
             Step::Open(at) => {
@@ -186,11 +186,11 @@ impl World {
             }
             Step::Close => {
                 self.merge.close();
-                self.merge.ask_local();
+                self.merge.request_local_progress();
             }
             Step::Now(revision) => self.merge.set_now(revision),
-            Step::Revoke(is_stand_in, key) => {
-                let mirror = self.mirror.as_mut().filter(|_| is_stand_in);
+            Step::Revoke(at_relay_target, key) => {
+                let mirror = self.mirror.as_mut().filter(|_| at_relay_target);
                 let Side(hub, stream, _) = mirror.map_or(&mut self.local.0, |(side, _)| side);
                 hub.revoke(*stream, |range| !range.contains(KEYS[key].as_bytes()));
             }
@@ -225,7 +225,7 @@ fn step() -> impl Strategy<Value = Step> {
         3 => (1..LAST).prop_map(Step::Open),
         1 => Just(Step::Close),
         1 => (1..LAST).prop_map(Step::Now),
-        1 => (any::<bool>(), 1..KEYS.len()).prop_map(|(is_stand_in, key)| Step::Revoke(is_stand_in, key)),
+        1 => (any::<bool>(), 1..KEYS.len()).prop_map(|(at_relay_target, key)| Step::Revoke(at_relay_target, key)),
         4 => Just(Step::Tick),
         15 => (0..2_i64).prop_map(Step::Local),
         15 => (0..2_i64).prop_map(Step::Mirror),
@@ -234,7 +234,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 #[test]
 fn a_mirror_without_progress_is_behind() {
-    let mut world = World::new();
+    let mut world = Model::new();
     [Step::Create(0, 0, false), Step::Local(0), Step::Open(1)].into_iter().for_each(|step| world.step(step));
     [Step::Tick, Step::Mirror(0), Step::Mirror(0)].repeat(9).into_iter().for_each(|step| world.step(step));
     assert!(!world.merge.is_mirror_behind());
@@ -247,7 +247,7 @@ fn a_mirror_without_progress_is_behind() {
 proptest! {
     #[test]
     fn the_client_gets_each_event_once_from_either_member(steps in vec(step(), 1..200), recovers: bool) {
-        let mut world = World::new();
+        let mut world = Model::new();
         let end = match recovers {
             true => [Step::Close, Step::Tick, Step::Local(9), Step::Local(9)],
             false => [Step::Open(LAST), Step::Tick, Step::Local(0), Step::Mirror(9)],
@@ -258,9 +258,9 @@ proptest! {
 }
 
 #[test]
-fn a_mirror_without_progress_is_behind_unless_a_watch_starts_in_its_future() {
+fn mirror_without_progress_is_behind_unless_a_watch_starts_later() {
     for (start, is_behind) in [(0, true), (LAST, false)] {
-        let mut world = World::new();
+        let mut world = Model::new();
         for step in
             [Step::Create(0, start, false), Step::Local(0), Step::Open(5), Step::Tick, Step::Mirror(0)]
         {
@@ -275,7 +275,7 @@ fn a_mirror_without_progress_is_behind_unless_a_watch_starts_in_its_future() {
 }
 
 #[test]
-fn a_request_for_progress_gets_one_response_even_if_both_members_give_one() {
+fn progress_request_gets_one_response_even_if_both_members_respond() {
     let mut merge = Merge::new(unbounded_channel().0, usize::MAX);
     let header = Some(pb::ResponseHeader { revision: 5, ..Default::default() });
     let response = |watch_id, created| pb::WatchResponse { header, watch_id, created, ..Default::default() };

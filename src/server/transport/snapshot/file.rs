@@ -46,7 +46,7 @@ const MESSAGE_BYTES_MAX: usize = 64 << 20;
 const CHUNKS_MAX: Knob<usize> = Knob::new("file.chunks_max", 8, 1..=2);
 /// The base timeout for the receiver's response to a snapshot, which it sends after syncing the whole file. The sender
 /// adds one second for each MiB of the snapshot.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl<E: Environment> Transport<E> {
     /// Sends the snapshot `message` and the file `body` to the peer `to`, and waits until the peer has confirmed that
@@ -68,7 +68,7 @@ impl<E: Environment> Transport<E> {
         let url = peer.url();
         let sending = async {
             let mut connection = self.connect(&url).await?;
-            peer.note_headers(&self.ask_headers(&mut connection).await?);
+            peer.note_headers(&self.probe_headers(&mut connection).await?);
             if kontikis && !peer.capabilities().runs_kontiki {
                 return Err(io::Error::other(
                     "the peer now runs etcd; the next snapshot will be sent in etcd's format",
@@ -79,7 +79,7 @@ impl<E: Environment> Transport<E> {
                 headers::request(Method::POST, "/raft/snapshot", headers, kind, Body::Chunks(body.boxed()));
             // This limit is for the whole exchange. If the receiver stops reading, the connection's write timeout ends
             // it earlier.
-            let limit = ANSWER_TIMEOUT + Duration::from_secs(size >> 20);
+            let limit = RESPONSE_TIMEOUT + Duration::from_secs(size >> 20);
             let response = within(&self.env, limit, connection.send(request)).await??;
             let status = response.status();
             let text = self.body_text(response.into_body()).await;
@@ -99,7 +99,7 @@ impl<E: Environment> Transport<E> {
 
     /// Fetches the peer's response headers on `connection`, to learn whether it runs Kontiki or etcd. Both respond with
     /// 404 to a stream request without a name, but only Kontiki adds its own header.
-    async fn ask_headers(&self, connection: &mut E::Connection) -> io::Result<HeaderMap> {
+    async fn probe_headers(&self, connection: &mut E::Connection) -> io::Result<HeaderMap> {
         let headers = self.own_headers();
         let request = headers::request(Method::GET, "/raft/stream/", headers, None, Body::default());
         let (head, body) = self.request(connection, request).await?.into_parts();
@@ -126,7 +126,7 @@ impl<E: Environment> Transport<E> {
             if let Some(message) = take_message(&mut buffer).map_err(failed)? {
                 break message;
             }
-            let more = self.next_piece(&mut body).await.map_err(broken)?;
+            let more = self.next_chunk(&mut body).await.map_err(broken)?;
             buffer.extend_from_slice(&more.ok_or_else(|| broken("unexpected EOF".into()))?);
         };
         let Message { from, to, term, body: RaftBody::Snapshot(snapshot) } = message else {
@@ -139,7 +139,7 @@ impl<E: Environment> Transport<E> {
             return Err((StatusCode::FORBIDDEN, "removed member".into()));
         }
         while buffer.len() < SNAPSHOT_MAGIC.len()
-            && let Some(more) = self.next_piece(&mut body).await.map_err(broken)?
+            && let Some(more) = self.next_chunk(&mut body).await.map_err(broken)?
         {
             buffer.extend_from_slice(&more);
         }
@@ -162,7 +162,7 @@ impl<E: Environment> Transport<E> {
 
     /// Returns the next chunk of an HTTP body, or `None` at its regular end. Fails if the body is cut off, or if
     /// nothing arrives within the link timeout.
-    pub(super) async fn next_piece(&self, body: &mut Body) -> Result<Option<Bytes>, String> {
+    pub(super) async fn next_chunk(&self, body: &mut Body) -> Result<Option<Bytes>, String> {
         let piece = within(&self.env, self.local.link_timeout, body.next()).await;
         let piece = piece.map_err(|_| "timed out reading from the sender".to_owned())?;
         piece.transpose().map_err(|error| error.to_string())
@@ -180,7 +180,7 @@ impl<E: Environment> Transport<E> {
                 if pieces.send(bytes).await.is_err() {
                     break;
                 }
-                piece = self.next_piece(&mut body).await?;
+                piece = self.next_chunk(&mut body).await?;
             }
             drop(pieces);
             // The file may get its final name only now that it is complete.
@@ -205,7 +205,7 @@ impl<E: Environment> Transport<E> {
         let number = self.staged.fetch_add(1, Ordering::Relaxed);
         let mut file = StagedFile::create(disk.clone(), dir, &name, number)?;
         while let Some(piece) = queue.recv().await {
-            snapshot_body::check_room(&disk, dir).map_err(io::Error::other)?;
+            snapshot_body::check_free_space(&disk, dir).map_err(io::Error::other)?;
             file.write(&piece)?;
         }
         whole.await.map_err(|_| io::ErrorKind::UnexpectedEof)?;

@@ -50,10 +50,10 @@ impl Permit {
         }
         let user = records.user(self.user.as_deref().unwrap_or_default(), Read::Local).await?;
         let user = user.filter(|user| self.password.as_ref().is_none_or(|hash| *hash == user.password));
-        self.is_for(user.map_or(Sender::Guest, Sender::User), records).await
+        self.is_granted_to(user.map_or(Sender::Guest, Sender::User), records).await
     }
 
-    async fn is_for(&self, sender: Sender, records: Records<'_>) -> Result<bool, Failure> {
+    async fn is_granted_to(&self, sender: Sender, records: Records<'_>) -> Result<bool, Failure> {
         let (names, recursive) = match sender {
             Sender::User(user) => (user.roles.unwrap_or_default(), self.recursive),
             // As in etcd, a guest's permission for a directory covers recursive requests for it.
@@ -95,7 +95,7 @@ impl<R: Runtime> Api<R> {
             permit.user = Some(user.user.clone());
             permit.password = (!call.header(header::AUTHORIZATION).is_empty()).then(|| user.password.clone());
         }
-        let permitted = permit.is_for(sender, self.records()).await?;
+        let permitted = permit.is_granted_to(sender, self.records()).await?;
         permitted.then_some(permit).ok_or_else(|| Failure::coded(ErrorCode::UNAUTHORIZED, INSUFFICIENT))
     }
 

@@ -15,7 +15,7 @@ use crate::{
 
 /// The minimum free disk space, in bytes, for keeping extra WAL segments whose entries the continuous backup has not
 /// archived yet.
-const KEEPING_ROOM_MIN: u64 = 1 << 30;
+const RETAIN_FREE_BYTES_MIN: u64 = 1 << 30;
 
 /// A list of WAL segments that can be deleted, oldest first. Deleting one can take 100 ms, so the list is separate from
 /// the open WAL and can be processed on another thread.
@@ -87,7 +87,8 @@ impl<D: Disk> Wal<D> {
         let first_held = self.held.first().map_or(self.name.seq, |(name, _)| name.seq);
         let surplus = names.len().saturating_sub(self.options.wals_max);
         let needless = names.iter().rposition(|name| name.index <= first).unwrap_or(0);
-        let has_room = bytes_max > 0 && self.disk.room(&self.dir).is_ok_and(|room| room >= KEEPING_ROOM_MIN);
+        let has_room =
+            bytes_max > 0 && self.disk.room(&self.dir).is_ok_and(|room| room >= RETAIN_FREE_BYTES_MIN);
         let extra = if has_room { bytes_max / self.options.segment_bytes.max(1) } else { 0 };
         let surplus = surplus.min(needless).max(surplus.saturating_sub(extra as usize));
         let names = names.into_iter().take(surplus).take_while(|name| name.seq < first_held).collect();

@@ -170,7 +170,7 @@ impl<'a> Judge<'a> {
         }
     }
 
-    fn tell(&mut self, rule: &'static str, text: String, op: &Op) {
+    fn report(&mut self, rule: &'static str, text: String, op: &Op) {
         if self.found.len() < LISTED_MAX {
             self.found.push(violation(rule, text, &[op]));
         }
@@ -184,7 +184,7 @@ impl<'a> Judge<'a> {
 
     /// Returns every token that `op` may have carried: the client's last earlier token, and any received at the very
     /// instant that the call started.
-    fn may_come_with(&self, op: &'a Op) -> impl Iterator<Item = Token<'a>> + use<'_, 'a> {
+    fn tokens_of(&self, op: &'a Op) -> impl Iterator<Item = Token<'a>> + use<'_, 'a> {
         let user = op.user.as_deref();
         let all = user.and_then(|user| self.tokens.get(&(op.client, user))).into_iter().flatten().copied();
         let now = all.filter(|token| token.op.end == Some(op.start));
@@ -248,7 +248,7 @@ impl<'a> Judge<'a> {
     /// Returns the keys that were certainly attached to `lease` when `op` was authorized: attached from the time
     /// `since` until the call ended or, for a `LeaseRevoke`, until the lease was revoked. Empty if the replay is
     /// uncertain for that period.
-    fn kept(&self, lease: i64, op: &Op, since: Micros) -> Vec<&'a Bytes> {
+    fn leased_keys(&self, lease: i64, op: &Op, since: Micros) -> Vec<&'a Bytes> {
         let from = self.timeline.seen.floor(since.min(op.start));
         let to = self.newest(op.end.unwrap_or(op.start));
         if from > self.timeline.sound_until || to > self.timeline.sound_until {
@@ -282,9 +282,11 @@ impl<'a> Judge<'a> {
         }
         for need in needs {
             let spans: Vec<Need> = match need {
-                Need::WriteLeased(lease) => {
-                    self.kept(*lease, op, from).into_iter().map(|key| Need::Write(Span::one(key))).collect()
-                }
+                Need::WriteLeased(lease) => self
+                    .leased_keys(*lease, op, from)
+                    .into_iter()
+                    .map(|key| Need::Write(Span::one(key)))
+                    .collect(),
                 Need::ReadLeased(_) => match op.outcome.reply() {
                     Some(Reply::LeaseTimeToLive(reply)) => {
                         reply.keys.iter().map(|key| Need::Read(Span::one(key))).collect()
@@ -359,7 +361,7 @@ impl<'a> Judge<'a> {
 
     /// Returns true if the member that served `op` had certainly applied the entry that issued `token` before the call
     /// started.
-    fn has_come(&self, token: Token<'_>, op: &Op) -> bool {
+    fn has_applied(&self, token: Token<'_>, op: &Op) -> bool {
         let (Some(index), Some(nodes)) = (token.index, self.nodes.get(&op.member)) else { return false };
         if nodes.len() != 1 {
             return false;
@@ -386,7 +388,7 @@ impl<'a> Judge<'a> {
                 if let Some(need) = self.not_permitted(op, by, &needs) {
                     let who = op.user.as_deref().unwrap_or("nobody");
                     let text = format!("{} was answered, and {who} was not permitted {need}", describe(op));
-                    self.tell("authz/permitted", text, op);
+                    self.report("authz/permitted", text, op);
                 }
             }
             Outcome::Refused { message, .. } => self.denial(op, by, &needs, message),
@@ -401,40 +403,39 @@ impl<'a> Judge<'a> {
         let end = op.end.unwrap_or(op.start);
         if is(Refusal::PermissionDenied) && !self.may_be_denied(op, by, needs) {
             let text = format!("{} was denied, and {who} was permitted all of it all the time", describe(op));
-            self.tell("authz/denied", text, op);
+            self.report("authz/denied", text, op);
         }
-        if is(Refusal::UserEmpty) && !is_about_names(&op.call) {
+        if is(Refusal::UserEmpty) && !adds_unnamed_user(&op.call) {
             let wrong = match (op.user.is_some(), token) {
                 (false, _) => !self.facts.may_be_on(Micros(0), end),
                 // Wrong if the member had applied the token's entry, and auth has been enabled ever since.
                 (true, Some(token)) => {
-                    self.has_come(token, op) && !self.facts.may_be_off(token.op.start, end)
+                    self.has_applied(token, op) && !self.facts.may_be_off(token.op.start, end)
                 }
                 // A certificate always names a user, unless the member ignored it because auth was disabled.
                 (true, None) => {
                     let since = self.known_from(op.member, op.start, end);
-                    self.may_come_with(op).next().is_none() && !self.facts.may_be_off(since, end)
+                    self.tokens_of(op).next().is_none() && !self.facts.may_be_off(since, end)
                 }
             };
             if wrong {
                 let text = format!("{} was refused as unauthenticated, and came from {who}", describe(op));
-                self.tell("authz/nobody", text, op);
+                self.report("authz/nobody", text, op);
             }
         }
         if let (true, Some(token)) = (is(Refusal::InvalidAuthToken), token)
-            && !Excuse::ForgottenToken
-                .applies(self.may_come_with(op).any(|token| self.may_be_unknown(token, op)))
+            && !Excuse::ForgottenToken.applies(self.tokens_of(op).any(|token| self.may_be_unknown(token, op)))
         {
             let text = format!(
                 "{} was refused for its token, which {who} had been given at {} and nothing had ended",
                 describe(op),
                 token.op.start
             );
-            self.tell("authz/token", text, op);
+            self.report("authz/token", text, op);
         }
         if is(Refusal::AuthOldRevision) && !self.facts.may_have_changed(end) {
             let text = format!("{} was refused for an old auth revision, and there was none", describe(op));
-            self.tell("authz/denied", text, op);
+            self.report("authz/denied", text, op);
         }
     }
 
@@ -479,17 +480,17 @@ impl<'a> Judge<'a> {
         match &op.outcome {
             Outcome::Ok(_) if !right || !self.facts.may_be_on(from, to) => {
                 let text = format!("{} gave {} a token for a wrong password", describe(op), request.name);
-                self.tell("authz/password", text, op);
+                self.report("authz/password", text, op);
             }
             Outcome::Refused { message, .. } if *message == Refusal::AuthFailed.to_string() && !wrong => {
                 let text = format!("{} refused {}'s password, which it was", describe(op), request.name);
-                self.tell("authz/password", text, op);
+                self.report("authz/password", text, op);
             }
             Outcome::Refused { message, .. }
                 if *message == Refusal::AuthNotEnabled.to_string() && !self.facts.may_be_off(from, to) =>
             {
                 let text = format!("{} was refused as if authorization were off", describe(op));
-                self.tell("authz/enabled", text, op);
+                self.report("authz/enabled", text, op);
             }
             Outcome::Ok(_) | Outcome::Refused { .. } | Outcome::Unknown(_) => {}
         }
@@ -498,7 +499,7 @@ impl<'a> Judge<'a> {
 
 /// Returns true for a `UserAdd` with an empty name, which gets the same "user name is empty" error as an
 /// unauthenticated call.
-fn is_about_names(call: &Call) -> bool {
+fn adds_unnamed_user(call: &Call) -> bool {
     matches!(call, Call::UserAdd(request) if request.name.is_empty())
 }
 

@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_add_up() {
+    fn adjacent_ranges_together_cover_a_larger_range() {
         let held = || vec![range("a", "c"), range("c", "e"), range("k", "")];
         assert!(cover(held(), range("a", "e")));
         assert!(cover(held(), range("b", "d")));

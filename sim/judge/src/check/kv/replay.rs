@@ -80,7 +80,7 @@ pub(crate) struct Replay<'a> {
     last: i64,
     redone: usize,
     furthest: Option<(i64, Mismatch)>,
-    told: BTreeSet<(&'static str, u64)>,
+    reported: BTreeSet<(&'static str, u64)>,
     violations: Vec<Violation>,
     undecided: Vec<String>,
     sound_until: i64,
@@ -122,7 +122,7 @@ impl<'a> Replay<'a> {
             last,
             redone: 0,
             furthest: None,
-            told: BTreeSet::new(),
+            reported: BTreeSet::new(),
             violations: Vec::new(),
             undecided: Vec::new(),
             sound_until: i64::MAX,
@@ -182,7 +182,7 @@ impl<'a> Replay<'a> {
             let made = if revision > first && !resumed { self.make(revision) } else { Ok(()) };
             if let Err(mismatch) = made {
                 match self.settle(revision, mismatch) {
-                    Settled::Told => {}
+                    Settled::Reported => {}
                     Settled::Resume(at) => {
                         (revision, resumed) = (at, true);
                         reads = self.claims.reads.partition_point(|read| read.revision < at);
@@ -198,7 +198,7 @@ impl<'a> Replay<'a> {
                 reads += 1;
                 let Some(mismatch) = self.read(&read) else { continue };
                 match self.settle(revision, mismatch) {
-                    Settled::Told => {}
+                    Settled::Reported => {}
                     Settled::Resume(at) => {
                         (revision, resumed) = (at, true);
                         reads = self.claims.reads.partition_point(|read| read.revision < at);
@@ -228,20 +228,20 @@ impl<'a> Replay<'a> {
             if self.furthest.as_ref().is_none_or(|(at, _)| *at < revision) {
                 self.furthest = Some((revision, mismatch));
             }
-            return self.back(&mut keys);
+            return self.backtrack(&mut keys);
         }
-        self.tell(mismatch.violation, revision);
+        self.report(mismatch.violation, revision);
         self.owners.resize(
             (self.model.revision() - self.history.settings.first_revision) as usize,
             Owner::Unexplained,
         );
-        Settled::Told
+        Settled::Reported
     }
 
-    fn tell(&mut self, violation: Violation, revision: i64) {
+    fn report(&mut self, violation: Violation, revision: i64) {
         self.sound_until = self.sound_until.min(revision - 1);
         let subject = violation.ops.first().copied().unwrap_or(revision as u64);
-        if self.violations.len() < LISTED_MAX && self.told.insert((violation.rule, subject)) {
+        if self.violations.len() < LISTED_MAX && self.reported.insert((violation.rule, subject)) {
             self.violations.push(violation);
         }
     }
@@ -262,7 +262,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Backtracks to the newest choice that could affect `keys`, and tries its next cause. Gives up if none or no budget is left.
-    fn back(&mut self, keys: &mut Spans) -> Settled {
+    fn backtrack(&mut self, keys: &mut Spans) -> Settled {
         while let Some(mut choice) = self.choices.pop() {
             self.release(choice.taken);
             if !meets(&choice.spans, keys) {
@@ -277,7 +277,7 @@ impl<'a> Replay<'a> {
                     choice.revision
                 );
                 self.undecided.push(text);
-                return self.lose(choice.revision);
+                return self.give_up(choice.revision);
             }
             let revision = choice.revision;
             if self.take(revision, choice.left, &choice.spans, keys) {
@@ -286,11 +286,11 @@ impl<'a> Replay<'a> {
             keys.append(&mut choice.spans);
         }
         let (at, mismatch) = self.furthest.take().expect("a search began with a mismatch");
-        self.tell(mismatch.violation, at);
-        self.lose(self.model.revision() + 1)
+        self.report(mismatch.violation, at);
+        self.give_up(self.model.revision() + 1)
     }
 
-    fn lose(&mut self, revision: i64) -> Settled {
+    fn give_up(&mut self, revision: i64) -> Settled {
         self.sound_until = self.sound_until.min(revision - 1);
         Settled::Lost
     }
@@ -579,7 +579,7 @@ impl<'a> Replay<'a> {
 /// How the replay continues after a mismatch between the history and the model.
 enum Settled {
     /// The mismatch was reported as a violation, and the replay continues.
-    Told,
+    Reported,
     /// The search chose another cause for this revision, and the replay resumes from there.
     Resume(i64),
     /// The search failed or gave up, so the store's state is unknown and the replay stops.

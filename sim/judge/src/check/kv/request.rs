@@ -309,7 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transaction_is_told() {
+    fn transaction_is_described_with_compares_and_branches() {
         let compare = pb::Compare {
             result: CompareResult::Less as i32,
             key: "k".into(),

@@ -56,7 +56,7 @@ fn compactions(history: &History, seen: &Seen) -> Vec<(i64, Micros)> {
 }
 
 /// The state of the watch oracle as it steps through the responses of one watch.
-struct Walk<'a> {
+struct WatchChecker<'a> {
     log: &'a WatchLog,
     timeline: &'a Timeline,
     compactions: &'a [(i64, Micros)],
@@ -80,8 +80,8 @@ struct Walk<'a> {
     violations: Vec<Violation>,
 }
 
-impl Walk<'_> {
-    fn tell(&mut self, rule: &'static str, text: String) {
+impl WatchChecker<'_> {
+    fn report(&mut self, rule: &'static str, text: String) {
         if self.violations.len() < LISTED_MAX {
             let text = format!(
                 "client {}'s watch {} (member {}) {text}",
@@ -98,11 +98,11 @@ impl Walk<'_> {
             if response.canceled && self.log.cancel.is_some() && std::mem::take(&mut self.keeps_id) {
                 return;
             }
-            return self.tell("watch/after-cancel", "was answered after it had been canceled".to_owned());
+            return self.report("watch/after-cancel", "was answered after it had been canceled".to_owned());
         }
         let stream_wide = response.watch_id == -1 && !response.created;
         if self.next.is_none() && !response.created && !stream_wide {
-            return self.tell("watch/created-first", "was answered before it was created".to_owned());
+            return self.report("watch/created-first", "was answered before it was created".to_owned());
         }
         if response.created {
             return self.created(response);
@@ -112,18 +112,18 @@ impl Walk<'_> {
         }
         let Some(next) = self.next else { return };
         if response.fragment && !self.log.create.fragment {
-            self.tell("watch/fragment", "got a fragment that it did not ask for".to_owned());
+            self.report("watch/fragment", "got a fragment that it did not ask for".to_owned());
         }
         if response.events.is_empty() {
             self.progress(next, response);
         } else {
-            self.told(response);
+            self.delivered(response);
         }
     }
 
     fn created(&mut self, response: &pb::WatchResponse) {
         if self.next.is_some() {
-            return self.tell("watch/created-first", "was created twice".to_owned());
+            return self.report("watch/created-first", "was created twice".to_owned());
         }
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         let start = self.log.create.start_revision;
@@ -136,16 +136,16 @@ impl Walk<'_> {
         self.canceled = response.canceled;
         let wanted = self.log.create.watch_id;
         if wanted != 0 && response.watch_id != wanted && !response.canceled {
-            self.tell("watch/id", format!("got the id {} and had asked for {wanted}", response.watch_id));
+            self.report("watch/id", format!("got the id {} and had asked for {wanted}", response.watch_id));
         }
         if response.canceled && response.cancel_reason.is_empty() && response.compact_revision == 0 {
-            self.tell("watch/canceled", "was refused without a reason".to_owned());
+            self.report("watch/canceled", "was refused without a reason".to_owned());
         }
     }
 
     fn progress(&mut self, next: i64, response: &pb::WatchResponse) {
         if self.fragment {
-            self.tell("watch/fragment", "got a progress notice in the middle of a response".to_owned());
+            self.report("watch/fragment", "got a progress notice in the middle of a response".to_owned());
         }
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if revision < next {
@@ -166,7 +166,7 @@ impl Walk<'_> {
         let missed = self.timeline.model.within(&self.span, from, to_sound).find(|(kv, _)| due(kv));
         if let Some((kv, _)) = missed {
             let text = format!("{said} {to}, but never of {}", show_kv(kv));
-            self.tell("watch/reliable", text);
+            self.report("watch/reliable", text);
         }
     }
 
@@ -181,10 +181,10 @@ impl Walk<'_> {
                 .applies(self.compactions.iter().any(|(to, start)| *to >= revision && *start <= self.at))
     }
 
-    fn told(&mut self, response: &pb::WatchResponse) {
+    fn delivered(&mut self, response: &pb::WatchResponse) {
         for (number, raw) in response.events.iter().enumerate() {
             let Some(event) = event(raw) else {
-                self.tell("watch/event", "got an event that does not decode".to_owned());
+                self.report("watch/event", "got an event that does not decode".to_owned());
                 continue;
             };
             self.one(event, number == 0 && !self.fragment);
@@ -192,7 +192,7 @@ impl Walk<'_> {
         let header = response.header.as_ref().map_or(0, |header| header.revision);
         if header < self.revision {
             let text = format!("got revision {} under a header of revision {header}", self.revision);
-            self.tell("watch/header", text);
+            self.report("watch/header", text);
         }
         self.fragment = response.fragment;
         if !self.fragment {
@@ -206,7 +206,7 @@ impl Walk<'_> {
         let revision = event.kv.mod_revision;
         if revision <= self.bookmark && revision > self.revision {
             let text = format!("got {} after its bookmark {}", show_kv(&event.kv), self.bookmark);
-            self.tell("watch/bookmark", text);
+            self.report("watch/bookmark", text);
         }
         // A transaction may delete, put and delete a key, which gives one event each time. If the revision's changes
         // are unknown, puts and deletions of a key must alternate.
@@ -224,15 +224,15 @@ impl Walk<'_> {
         };
         if revision < self.revision {
             let text = format!("got {} after revision {}", show_kv(&event.kv), self.revision);
-            return self.tell("watch/ordered", text);
+            return self.report("watch/ordered", text);
         }
         if revision == self.revision {
             if again(&self.events) {
-                return self.tell("watch/unique", format!("got {} twice", show_kv(&event.kv)));
+                return self.report("watch/unique", format!("got {} twice", show_kv(&event.kv)));
             }
             if fresh {
                 let text = format!("got revision {revision} in two responses without the fragment flag");
-                self.tell("watch/atomic", text);
+                self.report("watch/atomic", text);
             }
             return self.events.push(event);
         }
@@ -250,7 +250,7 @@ impl Walk<'_> {
         if revision < next {
             // An event at or below a progress notification has already been reported.
             if revision > self.bookmark {
-                self.tell("watch/start", format!("got revision {revision}, and begins at {next}"));
+                self.report("watch/start", format!("got revision {revision}, and begins at {next}"));
             }
             return;
         }
@@ -273,16 +273,16 @@ impl Walk<'_> {
         let seen = &self.events;
         let compacted = self.compactions.iter().any(|(to, start)| *to >= revision && *start <= self.at);
         // Changes that a compaction may have removed need not be delivered.
-        let mut told: Vec<&(Kv, Option<Kv>)> = Vec::new();
+        let mut delivered: Vec<&(Kv, Option<Kv>)> = Vec::new();
         for change in &expected {
-            let (kv, next) = (&change.0, seen.get(told.len()));
+            let (kv, next) = (&change.0, seen.get(delivered.len()));
             let same = next.is_some_and(|next| *kv == next.kv && kv.is_deletion() == next.deletes);
             if same || !self.may_be_gone(kv) {
-                told.push(change);
+                delivered.push(change);
             }
         }
-        let differs = told.len() != seen.len()
-            || told
+        let differs = delivered.len() != seen.len()
+            || delivered
                 .iter()
                 .zip(seen)
                 .any(|((kv, _), seen)| *kv != seen.kv || kv.is_deletion() != seen.deletes);
@@ -293,10 +293,10 @@ impl Walk<'_> {
                 list(expected.iter().map(|(kv, _)| kv).collect()),
             );
             return self
-                .tell("watch/events", format!("got [{saw}] at revision {revision}, which did [{did}]"));
+                .report("watch/events", format!("got [{saw}] at revision {revision}, which did [{did}]"));
         }
-        let told: Vec<(Kv, Option<Kv>)> = told.into_iter().cloned().collect();
-        for (number, (kv, prev)) in told.iter().enumerate() {
+        let delivered: Vec<(Kv, Option<Kv>)> = delivered.into_iter().cloned().collect();
+        for (number, (kv, prev)) in delivered.iter().enumerate() {
             let seen = self.events[number].prev.clone();
             // The same transaction may have deleted the key first, in which case this put created it.
             let is_new = !kv.is_deletion() && kv.create_revision == kv.mod_revision;
@@ -305,7 +305,7 @@ impl Walk<'_> {
                 let or_nothing = |kv: &Option<Kv>| kv.as_ref().map_or("nothing".to_owned(), show_kv);
                 let (key, seen, due) = (show(&kv.key), or_nothing(&seen), or_nothing(&due));
                 let text = format!("got {seen} as what {key} was before revision {revision}, not {due}");
-                self.tell("watch/prev-kv", text);
+                self.report("watch/prev-kv", text);
             }
         }
     }
@@ -316,12 +316,12 @@ impl Walk<'_> {
         self.keeps_id = compacted != 0 || super::watch_frames::is_revocation(response);
         if compacted == 0 {
             if self.log.cancel.is_none() && response.cancel_reason.is_empty() {
-                self.tell("watch/canceled", "was canceled without a reason".to_owned());
+                self.report("watch/canceled", "was canceled without a reason".to_owned());
             }
             return;
         }
         if !self.compactions.iter().any(|(to, start)| *to == compacted && *start <= self.at) {
-            self.tell(
+            self.report(
                 "watch/compacted",
                 format!("was canceled for a compaction to {compacted} that nobody asked for"),
             );
@@ -331,7 +331,7 @@ impl Walk<'_> {
             let text = format!(
                 "was canceled for a compaction to {compacted}, and wants only what is from {next} on"
             );
-            self.tell("watch/compacted", text);
+            self.report("watch/compacted", text);
         }
     }
 
@@ -342,7 +342,7 @@ impl Walk<'_> {
         self.at = settings.ended;
         if let Some(asked) = self.log.cancel.filter(|asked| due(*asked)) {
             let text = format!("was to be canceled at {asked}, and was never told that it is");
-            return self.tell("watch/canceled", text);
+            return self.report("watch/canceled", text);
         }
         let last = self
             .log
@@ -357,7 +357,7 @@ impl Walk<'_> {
             && !Excuse::WatchAhead.applies(ahead.contains(&self.log.stream))
         {
             let text = format!("asked for its progress at {asked}, and got none to the end");
-            self.tell("watch/progress", text);
+            self.report("watch/progress", text);
         }
     }
 
@@ -390,7 +390,7 @@ impl Walk<'_> {
             self.timeline.model.within(&self.span, next, to).find(|(kv, _)| wanted(&self.log.create, kv));
         if let Some((kv, _)) = late {
             let text = format!("is open to the end and was never told of {}", show_kv(kv));
-            self.tell("watch/late", text);
+            self.report("watch/late", text);
         }
         let Some(progress) = settings.progress_max.filter(|_| self.log.create.progress_notify) else {
             return;
@@ -403,7 +403,7 @@ impl Walk<'_> {
         let last = self.log.responses.iter().map(|(at, _)| *at).max().unwrap_or(self.log.start).max(calm);
         if settings.ended.since(last) > progress {
             let text = format!("got no progress notice from {last} to the end at {}", settings.ended);
-            self.tell("watch/progress", text);
+            self.report("watch/progress", text);
         }
     }
 }
@@ -434,7 +434,7 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let (compactions, ahead) = (compactions(history, &timeline.seen), ahead(history, &timeline.seen));
     let mut violations = super::watch_frames::check(history);
     for log in &history.watches {
-        let mut walk = Walk {
+        let mut walk = WatchChecker {
             log,
             timeline,
             compactions: &compactions,

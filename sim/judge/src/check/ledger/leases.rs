@@ -73,7 +73,7 @@ impl<'a> Judge<'a> {
         Self { states, calls, promises: BTreeMap::new(), found: Vec::new() }
     }
 
-    fn tell(&mut self, rule: &'static str, op: &Op, text: &str) {
+    fn report(&mut self, rule: &'static str, op: &Op, text: &str) {
         self.found.push(violation(rule, format!("{} {text}", describe(op)), &[op]));
     }
 
@@ -125,7 +125,7 @@ impl<'a> Judge<'a> {
 
     /// Checks that each lease in the backend rows was granted by a distinct call, and records the lifetime that the
     /// grant guarantees.
-    fn births(&mut self) {
+    fn check_grants(&mut self) {
         let mut used = Matching::default();
         for (id, generations) in &self.states.leases {
             for generation in generations {
@@ -168,7 +168,7 @@ impl<'a> Judge<'a> {
                 _ => continue,
             };
             if !used.take(made.into_iter().map(|state| state as u64).collect()) {
-                self.tell(rule, op, "was answered, and the lease did not change as the answer says");
+                self.report(rule, op, "was answered, and the lease did not change as the answer says");
             }
         }
     }
@@ -177,13 +177,13 @@ impl<'a> Judge<'a> {
         let window = self.states.window(op);
         if reply.ttl <= 0 {
             if reply.ttl < 0 || !self.may_be_absent(reply.id, &window) {
-                self.tell("lease/absent", op, &format!("got the TTL {}, and the lease existed", reply.ttl));
+                self.report("lease/absent", op, &format!("got the TTL {}, and the lease existed", reply.ttl));
             }
             return;
         }
         let mut present = self.present(reply.id, &window);
         if present.is_empty() {
-            return self.tell("lease/renewed-after-end", op, "got a TTL, and the lease did not exist");
+            return self.report("lease/renewed-after-end", op, "got a TTL, and the lease did not exist");
         }
         present.retain(|generation| generation.ttl == reply.ttl);
         let until = self.after(op.start, reply.ttl);
@@ -192,10 +192,12 @@ impl<'a> Judge<'a> {
                 || !self.revocations(reply.id, generation).is_empty()
         };
         match present[..] {
-            [] => self.tell("lease/ttl", op, &format!("got {} s, which the lease did not have", reply.ttl)),
+            [] => self.report("lease/ttl", op, &format!("got {} s, which the lease did not have", reply.ttl)),
             [only] => self.promises.entry(only.granted).or_default().push((until, op)),
             _ if Excuse::RenewalOfEither.applies(present.iter().any(lasts)) => {}
-            _ => self.tell("lease/early", op, &format!("gave it time until {until}, and it expired before")),
+            _ => {
+                self.report("lease/early", op, &format!("gave it time until {until}, and it expired before"))
+            }
         }
     }
 
@@ -216,12 +218,12 @@ impl<'a> Judge<'a> {
         let (states, window) = (self.states, self.states.window(op));
         let said = format!("got {} of {} s and {} keys", reply.ttl, reply.granted_ttl, reply.keys.len());
         if reply.id != asked.id || !asked.keys && !reply.keys.is_empty() {
-            return self.tell("lease/keys", op, &format!("{said} of lease {:x}, unasked", reply.id));
+            return self.report("lease/keys", op, &format!("{said} of lease {:x}, unasked", reply.id));
         }
         if reply.ttl < 0 {
             let plain = reply.ttl == -1 && reply.granted_ttl == 0 && reply.keys.is_empty();
             if !plain || !self.may_be_absent(asked.id, &window) {
-                self.tell("lease/absent", op, &format!("{said}, and the lease existed"));
+                self.report("lease/absent", op, &format!("{said}, and the lease existed"));
             }
             return;
         }
@@ -240,11 +242,11 @@ impl<'a> Judge<'a> {
         let mut moments =
             present.into_iter().filter(fits).flat_map(|generation| generation.within(&window)).peekable();
         if moments.peek().is_none() {
-            self.tell("lease/ttl", op, &format!("{said}, which the lease did not have"));
+            self.report("lease/ttl", op, &format!("{said}, which the lease did not have"));
         } else if asked.keys
             && !moments.any(|state| states.keys_of(asked.id, state).eq(listed.iter().copied()))
         {
-            self.tell("lease/keys", op, &format!("{said}, which were not the lease's keys at any moment"));
+            self.report("lease/keys", op, &format!("{said}, which were not the lease's keys at any moment"));
         }
     }
 
@@ -260,7 +262,11 @@ impl<'a> Judge<'a> {
         Excuse::StaleLeaseList.applies(!self.states.window(op).any(fits));
         let shown = self.states.shown(op.member, op.start, end_of(op));
         if listed.len() < reply.leases.len() || !shown.rev().any(fits) {
-            self.tell("lease/list", op, &format!("listed {listed:x?}, which its member never had meanwhile"));
+            self.report(
+                "lease/list",
+                op,
+                &format!("listed {listed:x?}, which its member never had meanwhile"),
+            );
         }
     }
 
@@ -268,7 +274,7 @@ impl<'a> Judge<'a> {
         let window = self.states.window(op);
         if let Call::LeaseGrant(request) = &op.call {
             if failed_with(op, Refusal::LeaseExists) && self.present(request.id, &window).is_empty() {
-                self.tell("lease/phantom", op, "was refused because the lease exists, and it did not");
+                self.report("lease/phantom", op, "was refused because the lease exists, and it did not");
             }
         } else if failed_with(op, Refusal::LeaseNotFound) {
             let lease = match &op.call {
@@ -279,7 +285,7 @@ impl<'a> Judge<'a> {
                 _ => return,
             };
             if !self.may_be_absent(lease, &window) {
-                self.tell("lease/absent", op, "found no lease, and the lease existed");
+                self.report("lease/absent", op, "found no lease, and the lease existed");
             }
         }
     }
@@ -342,7 +348,7 @@ impl<'a> Judge<'a> {
 
 pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
     let mut judge = Judge::new(states);
-    judge.births();
+    judge.check_grants();
     judge.changes();
     for op in &states.history.ops {
         if let Some(Reply::LeaseKeepAlive(reply)) = op.outcome.reply() {

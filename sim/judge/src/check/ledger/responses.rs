@@ -165,7 +165,7 @@ impl Point<'_> {
 
     /// Returns true if `listed` equals this state's members, except for names and client URLs that the state does not
     /// have yet.
-    fn lacks_only_starts(&self, listed: &[pb::Member]) -> bool {
+    fn lacks_only_published(&self, listed: &[pb::Member]) -> bool {
         let members = &self.states.cluster(self.state).members;
         let fits = |(own, told): (&pb::Member, &pb::Member)| {
             own == told
@@ -182,7 +182,7 @@ impl Point<'_> {
         let (now, then, cluster) = (states.all[state], states.all[next], states.cluster(state));
         if let Some(members) = listed(op) {
             return cluster.members.values().eq(members)
-                || Excuse::ForeseenStart.applies(removes_itself(op) && self.lacks_only_starts(members));
+                || Excuse::ForeseenStart.applies(removes_itself(op) && self.lacks_only_published(members));
         }
         let fits = match (claim(0, op), &op.call, reply) {
             (Some(claim), ..) if claim.wrote => {

@@ -190,7 +190,7 @@ impl Promises {
     }
 
     /// Checks the commit `index` that the leader `node` sends to a peer.
-    pub(super) fn tells_commit(&mut self, now: Micros, node: u64, index: u64) -> Kept {
+    pub(super) fn sends_commit(&mut self, now: Micros, node: u64, index: u64) -> Kept {
         self.commit(now, node, index)?;
         self.counts_from(node, index.saturating_sub(1));
         self.remembers_changes(node, index)
@@ -271,7 +271,7 @@ impl Promises {
         );
         self.member(node).applied = last.index;
         if let Some(term) = self.member(node).leads.filter(|_| config.is_some()) {
-            self.leadership(term).forget_silence();
+            self.leadership(term).reset_last_heard();
         }
         self.committed.note_applied(last.index, revision, config);
         Ok(())

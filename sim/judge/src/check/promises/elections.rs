@@ -21,7 +21,7 @@ pub(super) struct Voter {
     lease: Option<(u64, u64)>,
     /// The lowest term whose leader the member must still support. It may have given up on the leaders of all earlier
     /// terms.
-    loyal_from: u64,
+    supports_from: u64,
     /// The term whose leader the member has found to be gone, which lets it campaign without a timeout. Cleared when it
     /// hears from the leader of a later term.
     leader_gone: Option<u64>,
@@ -30,7 +30,7 @@ pub(super) struct Voter {
     /// A lower bound on the last entry of the member's in-memory log, which may be ahead of its disk.
     holds: LogFact,
     /// The terms whose leaders have sent the member a `TimeoutNow`, telling it to campaign.
-    told: BTreeSet<u64>,
+    timeout_now: BTreeSet<u64>,
     /// The vote requests that the member has received, by (term, is pre-vote, candidate). `granted` has the votes that
     /// it has received, by (term, is pre-vote, voter).
     requests: BTreeMap<(u64, bool, u64), Candidacy>,
@@ -72,7 +72,7 @@ impl Voter {
 
     pub fn receive(&mut self, message: &Message, counts_from: u64, clock: u64) {
         let (from, term) = (message.from.0, message.term.0);
-        let mut loyal_from = term;
+        let mut supports_from = term;
         match message.body {
             Body::Vote { pre, last, transfer } => {
                 let first = Candidacy { at: clock, counts_from, is_behind: true };
@@ -89,13 +89,13 @@ impl Voter {
                 }
             }
             Body::TimeoutNow => {
-                self.told.insert(term);
-                loyal_from += 1;
+                self.timeout_now.insert(term);
+                supports_from += 1;
             }
             Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot(_) => self.note_leader(term, from),
             _ => {}
         }
-        self.loyal_from = self.loyal_from.max(loyal_from);
+        self.supports_from = self.supports_from.max(supports_from);
     }
 }
 
@@ -127,7 +127,7 @@ impl Promises {
         let Member { voter, leaders, options, .. } = self.member(node);
         if options.pre_vote && leaders.contains_key(&peer) {
             voter.leader_gone = Some(voter.leader.0);
-            voter.loyal_from = voter.loyal_from.max(voter.leader.0 + 1);
+            voter.supports_from = voter.supports_from.max(voter.leader.0 + 1);
         }
     }
 
@@ -167,7 +167,7 @@ impl Promises {
         }
         if transfer {
             demand!(
-                voter.told.contains(&(term - 1)),
+                voter.timeout_now.contains(&(term - 1)),
                 "raft/campaign",
                 "{node:x} campaigns in term {term} as a transferee, and the leader before has not told it to"
             );
@@ -210,7 +210,7 @@ impl Promises {
             "raft/vote",
             "{node:x} votes for {candidate:x} in term {term}, whose log is older than its own"
         );
-        let is_bound = |(led, _): &(u64, u64)| (member.voter.loyal_from..term).contains(led);
+        let is_bound = |(led, _): &(u64, u64)| (member.voter.supports_from..term).contains(led);
         if let Some((led, at)) = member.voter.lease.filter(is_bound) {
             let waited = clock.saturating_sub(at);
             demand!(

@@ -196,13 +196,13 @@ impl Promises {
             Body::Append { prev, entries, commit } => {
                 self.leads(node, term, clock)?;
                 self.appends(node, to, term, (*prev).into(), entries)?;
-                self.tells_commit(now, node, commit.0)
+                self.sends_commit(now, node, commit.0)
             }
             Body::Heartbeat { commit, context, state } => {
                 self.leads(node, term, clock)?;
                 self.counts_from(node, applied_index(*state));
-                self.beats(node, to, term, commit.0, context)?;
-                self.tells_commit(now, node, commit.0)
+                self.sends_heartbeat(node, to, term, commit.0, context)?;
+                self.sends_commit(now, node, commit.0)
             }
             Body::Snapshot(snapshot) => {
                 self.leads(node, term, clock)?;
@@ -211,7 +211,7 @@ impl Promises {
             }
             Body::TimeoutNow => {
                 self.leads(node, term, clock)?;
-                self.hands_over(node, to, term)
+                self.sends_timeout_now(node, to, term)
             }
             Body::ReadIndexReply { index, context } => {
                 self.leads(node, term, clock)?;
@@ -223,11 +223,11 @@ impl Promises {
             Body::HeartbeatReply { state, .. } => {
                 self.counts_from(node, applied_index(*state));
                 self.member(node).voter.hears_leader(term, clock);
-                self.turns_to_leader(node, to)
+                self.sends_to_leader(node, to)
             }
             Body::Propose { payloads } => self.forwards(node, to, payloads),
-            Body::ReadIndex { context } => self.asks_read_index(node, to, context),
-            Body::TransferLeader { .. } => self.turns_to_leader(node, to),
+            Body::ReadIndex { context } => self.requests_read_index(node, to, context),
+            Body::TransferLeader { .. } => self.sends_to_leader(node, to),
         }
     }
 
@@ -262,7 +262,7 @@ impl Promises {
 
     /// Checks a message that `node` sends to its supposed leader `to`: it must have received an append, heartbeat or
     /// snapshot from that member.
-    fn turns_to_leader(&self, node: u64, to: u64) -> Kept {
+    fn sends_to_leader(&self, node: u64, to: u64) -> Kept {
         demand!(
             self.members[&node].leaders.contains_key(&to),
             "raft/forwarded",

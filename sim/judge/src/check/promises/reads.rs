@@ -63,14 +63,14 @@ impl Reader {
 impl Promises {
     /// Checks a read index request from the follower `node` to `to`. Its `context` must never have been used before, so
     /// that no late response can be mistaken for this request's.
-    pub(super) fn asks_read_index(&mut self, node: u64, to: u64, context: &Bytes) -> Kept {
+    pub(super) fn requests_read_index(&mut self, node: u64, to: u64, context: &Bytes) -> Kept {
         let asked = (self.step, self.members[&node].reader.term);
         demand!(
             self.member(node).reader.asked.insert(context.clone(), asked).is_none(),
             "read/context",
             "{node:x} asks for a read index with the context {context:x}, which it has used before"
         );
-        self.turns_to_leader(node, to)
+        self.sends_to_leader(node, to)
     }
 
     /// Checks the read `index` that the leader `node` sends to the follower `to`. It must cover everything that was

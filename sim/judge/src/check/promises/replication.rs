@@ -30,7 +30,7 @@ pub(super) struct Leadership {
     ticked: u64,
     /// The peer that the leader told to campaign before it had acknowledged the whole log, if any. A leader that does
     /// so must step down at once.
-    hurried: Option<u64>,
+    early_transferee: Option<u64>,
 }
 
 /// The oracle's record of the replication from a leader to one of its peers.
@@ -58,7 +58,7 @@ impl Leadership {
 
     /// Treats all peers as just heard from. Called when the configuration changes, since the leader notices that it
     /// lacks the new quorum only at its next check.
-    pub fn forget_silence(&mut self) {
+    pub fn reset_last_heard(&mut self) {
         self.peers.values_mut().for_each(|peer| peer.heard = self.ticks);
     }
 
@@ -120,8 +120,16 @@ impl Promises {
             runs.push(TermRun { first: last.index + 1, term });
         }
         let (peers, rounds) = Default::default();
-        let leadership =
-            Leadership { leader: node, runs, last: 0, peers, rounds, ticks: 0, ticked: clock, hurried: None };
+        let leadership = Leadership {
+            leader: node,
+            runs,
+            last: 0,
+            peers,
+            rounds,
+            ticks: 0,
+            ticked: clock,
+            early_transferee: None,
+        };
         self.leaderships.insert(term, leadership);
     }
 
@@ -132,10 +140,10 @@ impl Promises {
         let (tick_ms, silent_max) = (options.tick_ms, SILENT_TIMEOUTS_MAX * options.election_ticks);
         let leadership = self.leadership(term);
         demand!(
-            leadership.hurried.is_none(),
+            leadership.early_transferee.is_none(),
             "raft/transfer",
             "{node:x} leads on in term {term}, and has told {:x?} to campaign before that had the whole log",
-            leadership.hurried
+            leadership.early_transferee
         );
         // A paused process skips its ticks, so count ticks and not elapsed time.
         if clock < leadership.ticked + tick_ms {
@@ -209,12 +217,19 @@ impl Promises {
             "{node:x} forwards {} proposals of {size} bytes in one message",
             payloads.len()
         );
-        self.turns_to_leader(node, to)
+        self.sends_to_leader(node, to)
     }
 
     /// Records a heartbeat from the leader `node` to `to`, and checks that `commit` is not above what `to` has
     /// acknowledged. The follower can't tell whether its log matches the leader's beyond that.
-    pub(super) fn beats(&mut self, node: u64, to: u64, term: u64, commit: u64, context: &Bytes) -> Kept {
+    pub(super) fn sends_heartbeat(
+        &mut self,
+        node: u64,
+        to: u64,
+        term: u64,
+        commit: u64,
+        context: &Bytes,
+    ) -> Kept {
         let step = self.step;
         let leadership = self.leadership(term);
         if !leadership.rounds.contains_key(context) {
@@ -231,7 +246,7 @@ impl Promises {
 
     /// Checks that `to`, which the leader `node` tells to campaign (`TimeoutNow`), is a voter. If `to` has not
     /// acknowledged the whole log, records that the leader must step down at once.
-    pub(super) fn hands_over(&mut self, node: u64, to: u64, term: u64) -> Kept {
+    pub(super) fn sends_timeout_now(&mut self, node: u64, to: u64, term: u64) -> Kept {
         let member = &self.members[&node];
         demand!(
             self.committed.configs(member.counts_from, member.applied).any(|config| is_voter(config, to)),
@@ -241,7 +256,7 @@ impl Promises {
         let durable = member.log.last().index;
         let leadership = self.leadership(term);
         if leadership.acked(to) < leadership.last.max(durable) {
-            leadership.hurried = Some(to);
+            leadership.early_transferee = Some(to);
         }
         Ok(())
     }

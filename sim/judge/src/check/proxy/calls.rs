@@ -181,7 +181,7 @@ impl Observer {
             let is_behind = self.setup.ordering && exchanges.len() >= ROUNDS && outcome.is_unknown();
             let is_invalid = spans(call).iter().any(|span| span.key.is_empty()) && !outcome.is_unknown();
             let has_cause = is_invalid
-                || (is_shared && self.was_told(who, text, number))
+                || (is_shared && self.got_error(who, text, number))
                 || Excuse::ProxyBehind.applies(is_behind);
             return if has_cause { Ok(Served::Failed) } else { Err(unexplained()) };
         }

@@ -135,7 +135,7 @@ pub struct Observer {
     pub(super) shared: BTreeMap<u64, Shared>,
     /// For each (caller, key range) that a client has asked to watch, the newest revision that the cluster has
     /// delivered to the proxy.
-    pub(super) told: BTreeMap<(Who, Span), i64>,
+    pub(super) upstream_revisions: BTreeMap<(Who, Span), i64>,
     /// The upstream watches that the cluster has created, as (event number, (caller, key range), response header).
     pub(super) permitted: Vec<(u64, (Who, Span), Option<pb::ResponseHeader>)>,
     /// The number of watch responses that the cluster has delivered to the proxy.
@@ -184,7 +184,7 @@ impl Observer {
 
     /// Returns true if the cluster has sent the error message `text` for the caller `who` after the event number
     /// `since`.
-    pub(super) fn was_told(&self, who: &Who, text: &str, since: u64) -> bool {
+    pub(super) fn got_error(&self, who: &Who, text: &str, since: u64) -> bool {
         let mut recent = self.errors.iter().rev().take_while(|(at, ..)| *at > since);
         recent.any(|(_, whom, error)| whom == who && error == text)
     }

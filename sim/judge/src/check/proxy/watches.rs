@@ -77,7 +77,7 @@ impl Observer {
             (self.tick(), self.namespace().span(&Span::of_watch(&create.key, &create.range_end)));
         let Some(stream) = self.streams.get_mut(&number) else { return };
         stream.asked.push_back((now, self.logs.len()));
-        self.told.entry((stream.who.clone(), span.clone())).or_default();
+        self.upstream_revisions.entry((stream.who.clone(), span.clone())).or_default();
         let create = pb::WatchCreateRequest { key: span.key, range_end: span.end, ..create.clone() };
         let log = WatchLog::new(self.logs.len() as u64, client, 0, create, at);
         self.logs.push(WatchLog { stream: number, ..log });
@@ -113,13 +113,18 @@ impl Observer {
             let kvs =
                 response.events.iter_mut().flat_map(|event| event.kv.iter_mut().chain(&mut event.prev_kv));
             kvs.for_each(|kv| self.namespace().restore(kv));
-            let why = self.hear(number, &response, at).err()?;
+            let why = self.check_response(number, &response, at).err()?;
             Some(format!("proxy/watch: {why}: stream {number} got {response:?}"))
         });
         wrong.reduce(|first, _| first).or(excess)
     }
 
-    fn hear(&mut self, number: u64, response: &pb::WatchResponse, at: Micros) -> Result<(), &'static str> {
+    fn check_response(
+        &mut self,
+        number: u64,
+        response: &pb::WatchResponse,
+        at: Micros,
+    ) -> Result<(), &'static str> {
         let stream = self.streams.get_mut(&number).ok_or("the stream has ended")?;
         let (who, id) = (stream.who.clone(), response.watch_id);
         if response.created {
@@ -152,13 +157,13 @@ impl Observer {
         if response.canceled && response.compact_revision == 0 && reason.is_empty() {
             stream.ids.remove(&id);
         }
-        if reach(response) > self.told.get(&(who.clone(), span_of(log))).copied().unwrap_or(0) {
+        if reach(response) > self.upstream_revisions.get(&(who.clone(), span_of(log))).copied().unwrap_or(0) {
             return Err("the cluster has not told this token of that revision");
         }
         if is_progress(response) && !wants_progress {
             return Err("it wants no progress notifications");
         }
-        if !reason.is_empty() && !self.was_told(&who, reason, number) {
+        if !reason.is_empty() && !self.got_error(&who, reason, number) {
             return Err("the cluster has not given this token that reason");
         }
         Ok(())
@@ -180,7 +185,7 @@ impl Observer {
         ];
         let mut flaws = flaws.iter().flatten();
         if response.canceled {
-            let has_cause = flaws.any(|flaw| flaw == reason) || self.was_told(who, reason, asked);
+            let has_cause = flaws.any(|flaw| flaw == reason) || self.got_error(who, reason, asked);
             return if has_cause { Ok(()) } else { Err("it is refused without cause") };
         }
         if flaws.next().is_some() {
@@ -219,7 +224,7 @@ impl Observer {
             let lasting =
                 [Refusal::NoLeader, Refusal::InvalidAuthToken, Refusal::UserEmpty, Refusal::AuthOldRevision];
             lasting.iter().any(|refusal| text.contains(&refusal.to_string()))
-                && self.was_told(&stream.who, text, number)
+                && self.got_error(&stream.who, text, number)
         });
         (!has_cause).then(|| format!("proxy/watch: stream {number} was ended without cause: {status:?}"))
     }
@@ -238,7 +243,7 @@ impl Observer {
             Excuse::ProxyLeasingWatch.count();
             return Ok(number);
         }
-        if !self.told.contains_key(&topic) {
+        if !self.upstream_revisions.contains_key(&topic) {
             return Err(format!("proxy/watch: no client has asked for {create:?} as {who:?}"));
         }
         let (start, progress) = (create.start_revision, create.progress_notify.then_some(0));
@@ -265,7 +270,9 @@ impl Observer {
         if !response.cancel_reason.is_empty() {
             self.failed(&topic.0, &response.cancel_reason);
         }
-        self.told.entry(topic).and_modify(|told| *told = reach.max(*told));
+        self.upstream_revisions
+            .entry(topic)
+            .and_modify(|upstream_revisions| *upstream_revisions = reach.max(*upstream_revisions));
     }
 
     /// Records that the proxy drops its upstream watch `number`.

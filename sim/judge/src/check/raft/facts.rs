@@ -10,7 +10,7 @@ use crate::{
 pub(super) struct Found(pub(super) Vec<Violation>);
 
 impl Found {
-    pub(super) fn tell(&mut self, rule: &'static str, at: Micros, text: String) {
+    pub(super) fn report(&mut self, rule: &'static str, at: Micros, text: String) {
         if self.0.iter().filter(|violation| violation.rule == rule).count() < LISTED_MAX {
             self.0.push(Violation { rule, text, ops: Vec::new(), watches: Vec::new(), at });
         }

@@ -38,7 +38,7 @@ pub(super) fn campaigns(history: &History, found: &mut Found) {
                  as its log has another one behind it",
                 message.from
             );
-            found.tell("raft/left-config", message.at, text);
+            found.report("raft/left-config", message.at, text);
         }
         if let Fact::Append { prev, entries: sent, .. } = &message.fact {
             let own = entries(*prev, sent).zip(sent).filter(|(_, entry)| entry.change);
@@ -67,7 +67,7 @@ pub(super) fn keeps(history: &History, found: &mut Found) {
                 "{:x} refuses what follows index {prev} in term {}, and had acknowledged {held} in that term",
                 message.from, message.term
             );
-            found.tell("raft/keeps", message.at, text);
+            found.report("raft/keeps", message.at, text);
         }
     }
 }
@@ -93,7 +93,7 @@ pub(super) fn one_change(history: &History, found: &mut Found) {
                     "{:x} proposes a change of the members at index {}, and nobody has applied the one at {before}",
                     message.from, this.index
                 );
-                found.tell("raft/one-change", message.at, text);
+                found.report("raft/one-change", message.at, text);
             }
         }
     }
@@ -118,7 +118,7 @@ pub(super) fn early_change(history: &History, found: &mut Found) {
                      term",
                     message.from, this.index
                 );
-                found.tell("raft/early-change", message.at, text);
+                found.report("raft/early-change", message.at, text);
             }
         }
     }
@@ -135,7 +135,7 @@ pub(super) fn configs(history: &History, found: &mut Found) {
                 "{:x} has the configuration {:x?} at index {}, and {:x} has {:x?}",
                 fact.node, fact.config, fact.index, first.node, first.config
             );
-            found.tell("raft/config", fact.at, text);
+            found.report("raft/config", fact.at, text);
         }
     }
     for message in &history.messages {
@@ -146,7 +146,7 @@ pub(super) fn configs(history: &History, found: &mut Found) {
                 "{:x} sends a snapshot up to {} with the configuration {config:x?}; since index {index} it is {:x?}",
                 message.from, last.index, known.config
             );
-            found.tell("raft/config", message.at, text);
+            found.report("raft/config", message.at, text);
         }
     }
 }

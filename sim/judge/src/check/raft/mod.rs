@@ -37,7 +37,7 @@ fn one_leader(history: &History, found: &mut Found) {
         if leader != message.from {
             let text =
                 format!("{leader:x} and {:x} both sent as leader of term {}", message.from, message.term);
-            found.tell("raft/one-leader", message.at, text);
+            found.report("raft/one-leader", message.at, text);
         }
     }
 }
@@ -66,7 +66,7 @@ fn one_vote(history: &History, found: &mut Found) {
                 "{:x} voted for {voted:x} and for {candidate:x} in term {}",
                 message.from, message.term
             );
-            found.tell("raft/one-vote", message.at, text);
+            found.report("raft/one-vote", message.at, text);
         }
     }
 }
@@ -87,7 +87,7 @@ fn log_matching(history: &History, found: &mut Found) {
                     "entry {} of term {} was sent {what}, last by {:x}",
                     this.index, this.term, message.from
                 );
-                found.tell("raft/log-matching", message.at, text);
+                found.report("raft/log-matching", message.at, text);
             }
         }
     }
@@ -102,7 +102,7 @@ fn committed(history: &History, found: &mut Found) {
                 "index {} was applied with an entry of term {} by {:x} and with one of term {} by {:x}",
                 applied.index, known.term, known.node, applied.term, applied.node
             );
-            found.tell("raft/committed", applied.at, text);
+            found.report("raft/committed", applied.at, text);
         }
     }
 }
@@ -126,7 +126,7 @@ fn monotonic(history: &History, found: &mut Found) {
                 "{:x} applied index {} of term {} after index {} of term {}",
                 applied.node, now.0, now.1, before.0, before.1
             );
-            found.tell("raft/monotonic", applied.at, text);
+            found.report("raft/monotonic", applied.at, text);
         }
     }
     // The newest term in which each member has sent. Pre-votes are skipped: their term is not the sender's yet.
@@ -144,7 +144,7 @@ fn monotonic(history: &History, found: &mut Found) {
         let newest = terms.entry(message.from).or_default();
         if message.term < *newest {
             let text = format!("{:x} sent in term {} after term {newest}", message.from, message.term);
-            found.tell("raft/monotonic", message.at, text);
+            found.report("raft/monotonic", message.at, text);
         }
         *newest = (*newest).max(message.term);
     }
@@ -310,21 +310,21 @@ fn durable(history: &History, found: &mut Found) {
         if boot.is_repaired()
             && let Some(text) = promises.get(&boot.node).and_then(|promise| repaired(boot, promise, history))
         {
-            found.tell("raft/repaired", boot.at, text);
+            found.report("raft/repaired", boot.at, text);
         }
         if boot.forgets {
             promises.remove(&boot.node);
             continue;
         }
         if let Some(text) = promises.get(&boot.node).and_then(|promise| keeps(boot, promise, &sent)) {
-            found.tell("raft/durable", boot.at, text);
+            found.report("raft/durable", boot.at, text);
         }
         if boot.applied > boot.last.index {
             let text = format!(
                 "{:x} came back with tables at index {} and a log up to {}",
                 boot.node, boot.applied, boot.last.index
             );
-            found.tell("raft/durable", boot.at, text);
+            found.report("raft/durable", boot.at, text);
         }
     }
 }

@@ -61,7 +61,7 @@ struct Member {
     /// The message that the transport last tried to queue. It counts as queued unless the next step drops it.
     offered: Option<Numbered>,
     /// The peers that the transport must report as unreachable, because messages to them were lost.
-    owed: BTreeSet<NodeId>,
+    unreported: BTreeSet<NodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -69,7 +69,7 @@ struct Peer {
     listed: bool,
     /// Whether the transport must be able to send to this peer: the peer has been added, or a message from it has
     /// arrived.
-    answerable: bool,
+    is_known: bool,
     /// The ids of all open streams to this peer. `writing` has the newest stream of each kind.
     streams: Vec<u64>,
     writing: BTreeMap<StreamKind, u64>,
@@ -139,7 +139,7 @@ impl Ledger {
         self.member(process).removed.remove(&id);
         let peer = self.peer(process, id);
         if !peer.listed {
-            *peer = Peer { listed: true, answerable: true, ..Peer::default() };
+            *peer = Peer { listed: true, is_known: true, ..Peer::default() };
         }
     }
 
@@ -211,7 +211,7 @@ impl Ledger {
         let member = self.member(process);
         let (number, message) =
             member.offered.take().ok_or("transport/invented: a message is dropped twice")?;
-        member.owed.insert(message.to);
+        member.unreported.insert(message.to);
         let (must_be_full, may_be_full) = self.is_full(process, &message);
         match must_be_full || Excuse::EstimatedQueue.applies(may_be_full) {
             true => Ok(number),
@@ -232,7 +232,7 @@ impl Ledger {
             _ => false,
         };
         for (_, message) in &member.batch {
-            if member.peers.get(&message.to).is_some_and(|peer| peer.answerable)
+            if member.peers.get(&message.to).is_some_and(|peer| peer.is_known)
                 && !member.acknowledged.iter().any(|newer| covers(newer, message))
             {
                 return Err(format!("transport/lost: {message:?} is dropped in silence"));
@@ -278,7 +278,7 @@ impl Ledger {
             return Err(format!("transport/removed: {message:?} of a removed peer is delivered"));
         }
         let peer = member.peers.entry(message.from).or_default();
-        peer.answerable = true;
+        peer.is_known = true;
         let unsent = || format!("transport/invented: {message:?} was not sent, or has arrived before");
         if let Some(kind) = kind {
             let stream = *peer.reading.get(&kind).ok_or_else(unsent)?;
@@ -293,7 +293,7 @@ impl Ledger {
     /// Records that the transport of `process` reports the peer `id` as unreachable. Returns a violation if the report
     /// has no cause.
     pub fn unreachable(&mut self, process: u32, id: NodeId) -> Judged {
-        if self.member(process).owed.remove(&id) {
+        if self.member(process).unreported.remove(&id) {
             return Ok(());
         }
         let peer = self.peer(process, id);
@@ -312,7 +312,7 @@ impl Ledger {
     /// unreachable.
     pub fn has_reported(&mut self, process: u32) -> Judged {
         let silent = |id| Err(format!("transport/unreachable: messages to {id} are lost without a report"));
-        self.member(process).owed.pop_first().map_or(Ok(()), silent)
+        self.member(process).unreported.pop_first().map_or(Ok(()), silent)
     }
 
     /// Records that `process` accepts a stream that the peer `to` has dialled, and will write its messages for that
@@ -359,7 +359,7 @@ impl Ledger {
         peer.streams.retain(|other| *other != stream);
         if peer.writing.get(&kind) == Some(&stream) {
             peer.writing.remove(&kind);
-            self.member(process).owed.insert(to);
+            self.member(process).unreported.insert(to);
         }
         let stream = self.streams.entry(stream).or_default();
         let written = stream.in_flight.len().saturating_sub(std::mem::take(&mut stream.unwritten));

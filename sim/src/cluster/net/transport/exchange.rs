@@ -184,7 +184,7 @@ async fn write_chunks<H: Host>(
         let window = if site.window < WINDOW_MAX && !site.net.is_calm() { site.window } else { WINDOW_MAX };
         tokio::select! {
             biased;
-            room = socket.room(window) => room?,
+            writable = socket.writable(window) => writable?,
             () = async { site.clock.sleep(timeout).await } => return Err(io::ErrorKind::TimedOut.into()),
         }
         let chunk = tokio::select! {
@@ -215,7 +215,7 @@ async fn serve<H: Host>(links: Links<H>, socket: Socket<H>, client: Arc<Site<H>>
         let answer = tokio::select! { biased; answer = route(&links, &request, body) => answer, () = socket.over() => break };
         let (status, body) =
             answer.unwrap_or_else(|(status, text)| (status, Body::Whole((text + "\n").into())));
-        site.fail_if(misjudged(site, &client, &request, foreign, removed, status));
+        site.fail_if(check_status(site, &client, &request, foreign, removed, status));
         let (mut head, ()) = Response::new(()).into_parts();
         head.status = status;
         links.transport.mark(&mut head.headers);
@@ -255,7 +255,7 @@ async fn route<H: Host>(
 
 /// Returns a violation if the peer port responded with a wrong status: it must reject other clusters, removed members
 /// and misdirected requests, and must not report any other client as removed, since that client would exit for good.
-fn misjudged<H: Host>(
+fn check_status<H: Host>(
     site: &Site<H>,
     client: &Site<H>,
     request: &Parts,

@@ -35,7 +35,7 @@ use kontiki::{
     },
     types::{Index, Instant, NodeId},
 };
-use site::{Site, Surroundings};
+use site::{SimEnvironment, Site};
 use tokio::sync::mpsc;
 
 use super::{Net, SimPeers};
@@ -78,7 +78,7 @@ pub(super) struct Transports<H: Host> {
 /// it.
 #[derive(Clone)]
 pub(super) struct Links<H: Host> {
-    transport: Arc<Transport<Surroundings<H>>>,
+    transport: Arc<Transport<SimEnvironment<H>>>,
     /// The ports of the URLs that the transport is given for each peer, in order. `None` stands for the peer's real
     /// URLs; the others are deliberately wrong.
     ports: &'static [Option<u16>],
@@ -203,7 +203,7 @@ impl<H: Host> Links<H> {
             2 => &[Some(exchange::FOREIGN_PORT), Some(CLOSED_PORT), None],
             _ => &[None],
         };
-        let links = Self { transport: Transport::new(Surroundings(site), options, events), ports };
+        let links = Self { transport: Transport::new(SimEnvironment(site), options, events), ports };
         lock(&all.links).insert(peers.me, links.clone());
         net.host.spawn(process, Box::pin(patrol::run(links.clone())));
         Some(links)
@@ -221,7 +221,7 @@ impl<H: Host> Links<H> {
         let number = |message: Message| match site.address_of(message.to) {
             Some(to) => {
                 let number = site.net.announce(site.address, to, &message);
-                (number, site.net.lock().as_told(site.address, to, message))
+                (number, site.net.lock().falsify_hash(site.address, to, message))
             }
             None => (0, message),
         };
@@ -325,7 +325,7 @@ fn forward<H: Host>(
             if let PeerEvent::SnapshotSent { to, ok } = event {
                 own.snapshot_reported(to, ok);
             }
-            observer.iter().for_each(|observer| observer.comes(own.id, &event));
+            observer.iter().for_each(|observer| observer.received_event(own.id, &event));
             drop(inbox.send(event).await);
             if narrow.is_some() && own.net.rng.chance(20_000) && !own.net.is_calm() {
                 own.net.host.sleep(own.net.rng.log_between(100, 200_000)).await;

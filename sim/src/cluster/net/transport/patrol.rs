@@ -25,7 +25,7 @@ const LATE: Micros = ROUND / 2;
 
 /// How long a peer link may take to recover after the faults: the silence that times out a stream, plus a few attempts
 /// to dial.
-const BACK_WITHIN: Micros = 10_000_000;
+const RECOVERY_TIMEOUT: Micros = 10_000_000;
 
 /// The limit on failed stream connections to one peer per second. Each of two streams is dialled ten times a second, by
 /// a clock that may run fast.
@@ -57,7 +57,7 @@ pub(super) async fn run<H: Host>(links: Links<H>) {
                 format!("transport/snapshot: member {} keeps {name} after its transfer", site.address);
             (site.net.shared().on_violation)(wrong, Some(site.address));
         }
-        peers.into_iter().for_each(|id| site.fail_if(judge_link(&links, id)));
+        peers.into_iter().for_each(|id| site.fail_if(check_link(&links, id)));
     }
 }
 
@@ -73,7 +73,7 @@ fn staged_body<H: Host>(site: &Site<H>, dir: &Path) -> Option<String> {
     disk.list(dir).ok()?.into_iter().find(is_staged)
 }
 
-fn judge_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
+fn check_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
     let (site, transport) = (links.site(), &links.transport);
     let active = transport.active_since(id).is_some();
     if active && !site.ledger().reads_both(site.process.0, id) {
@@ -91,7 +91,7 @@ fn judge_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
         Excuse::DisturbedLink.applies(site.net.is_calm());
         return None;
     };
-    let (now, due) = (site.net.host.now(), since + BACK_WITHIN);
+    let (now, due) = (site.net.host.now(), since + RECOVERY_TIMEOUT);
     if now < due {
         return None;
     }
@@ -105,7 +105,7 @@ fn judge_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
         return Some(format!("transport/down: a stream from {id} broke, without a fault since {since} µs"));
     }
     let sending = lock(&site.net.shared().snapshots).unreported_since(site.process.0, id)?;
-    (now > sending.max(since) + BACK_WITHIN)
+    (now > sending.max(since) + RECOVERY_TIMEOUT)
         .then(|| format!("transport/snapshot: a transfer to {id} does not end"))
 }
 
@@ -125,7 +125,7 @@ fn undisturbed<H: Host>(site: &Site<H>, id: NodeId) -> Option<(Links<H>, Micros)
         // If the clocks drift far apart, heartbeats arrive too late.
         let millis = one.clock.at(now + ROUND).0 - one.clock.at(now).0;
         let good = net.link(one.address, other.address) == net.usual() && (900..=1100).contains(&millis);
-        if !good || notes.turned_away || now > notes.ran.1 + ROUND + LATE {
+        if !good || notes.is_rejected || now > notes.ran.1 + ROUND + LATE {
             return None;
         }
         let changed = net.connections().changed.get(&(one.address, other.address)).copied();

@@ -65,19 +65,19 @@ pub(crate) struct Site<H: Host> {
     pub(super) alive: AtomicBool,
     /// The connection number of the outgoing Raft stream that is currently being polled for its next chunk.
     pub(super) polled_stream: AtomicU64,
-    notes: Mutex<Notes>,
+    notes: Mutex<Observations>,
 }
 
 /// Observations about one process's peer transport, for the periodic checks in `patrol`.
 #[derive(Default)]
-pub(super) struct Notes {
+pub(super) struct Observations {
     /// For each peer, its URLs and the time at which this process was given them.
     pub peers: BTreeMap<NodeId, (Vec<String>, Micros)>,
     /// For each incoming Raft stream, by connection number, the time at which this process began to read it.
     pub streams: BTreeMap<u64, Micros>,
     /// For each peer, the number of failures of its incoming streams since the last periodic check.
     pub failures: BTreeMap<NodeId, u64>,
-    pub turned_away: bool,
+    pub is_rejected: bool,
     /// The proposals in the message that was last offered to the transport's send queues.
     offered: Vec<Payload>,
     /// The proposals that a full send queue has dropped, and that the member has not sent again since.
@@ -90,7 +90,7 @@ pub(super) struct Notes {
     pub touched_files: bool,
 }
 
-impl Notes {
+impl Observations {
     fn offer(&mut self, message: &Message) {
         self.offered.clear();
         if let Body::Propose { payloads } = &message.body {
@@ -133,7 +133,7 @@ impl<H: Host> Site<H> {
         self.alive.load(Relaxed)
     }
 
-    pub(super) fn notes(&self) -> MutexGuard<'_, Notes> {
+    pub(super) fn notes(&self) -> MutexGuard<'_, Observations> {
         lock(&self.notes)
     }
 
@@ -236,16 +236,16 @@ impl<H: Host> Site<H> {
                     Message { from: *from, to: self.id, term: *term, body: Body::Snapshot(snapshot.clone()) };
                 self.fail_if(atomically(|| self.snapshot_arrived(&message, body)).err());
             }
-            PeerEvent::TurnedAwayBy(_) => self.notes().turned_away = true,
+            PeerEvent::TurnedAwayBy(_) => self.notes().is_rejected = true,
             PeerEvent::SnapshotSent { .. } | PeerEvent::Message(_) => {}
         }
     }
 }
 
 /// A wrapper of [`Site`] that implements the peer transport's `Environment` trait.
-pub(crate) struct Surroundings<H: Host>(pub(super) Arc<Site<H>>);
+pub(crate) struct SimEnvironment<H: Host>(pub(super) Arc<Site<H>>);
 
-impl<H: Host> Environment for Surroundings<H> {
+impl<H: Host> Environment for SimEnvironment<H> {
     type Connection = Client<H>;
     type Disk = MemDisk;
     type PeerState = NodeId;

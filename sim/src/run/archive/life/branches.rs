@@ -4,7 +4,7 @@
 
 use kontiki::archive::Target;
 
-use super::{Judged, Life, site::Site};
+use super::{BackupScenario, Checked, site::Site};
 use crate::{
     base::units::Address,
     check::Excuse,
@@ -15,10 +15,10 @@ use crate::{
     },
 };
 
-impl Life {
+impl BackupScenario {
     /// Runs the episode in which the production cluster is destroyed with its disks. A cluster restored from the
     /// archive becomes the new production.
-    pub(super) async fn disaster(&mut self) -> Judged {
+    pub(super) async fn disaster(&mut self) -> Checked {
         self.note("life: disaster");
         if self.rng.chance(300_000) {
             self.stop_without_loss().await?;
@@ -31,7 +31,7 @@ impl Life {
 
     /// Runs a restore drill: a second cluster is restored from the archive while the production cluster is busy, idle
     /// or stopped.
-    pub(super) async fn drill(&mut self) -> Judged {
+    pub(super) async fn drill(&mut self) -> Checked {
         let kind = self.rng.below(3) as usize;
         self.note(
             [
@@ -54,7 +54,7 @@ impl Life {
 
     /// Stops the production cluster's members gracefully, and returns a violation unless the archive then has all
     /// earlier writes.
-    pub(super) async fn stop_without_loss(&self) -> Judged {
+    pub(super) async fn stop_without_loss(&self) -> Checked {
         let revision = self.production.revision();
         self.production.stop_members().await;
         let archived = self.production.archived();
@@ -69,7 +69,7 @@ impl Life {
 
     /// Runs the episode in which production is rolled back: its data directories are copied, it runs on for a while,
     /// and it is then replaced by a cluster that starts from the copies.
-    pub(super) async fn put_back(&mut self) -> Judged {
+    pub(super) async fn put_back(&mut self) -> Checked {
         self.note("life: old data directories put back");
         let copy = self.copy(&self.production.world.addresses())?;
         self.pause(0, 5).await;
@@ -83,7 +83,7 @@ impl Life {
 
     /// Runs the episode in which a copy of one member starts with `--force-new-cluster` and becomes production. The old
     /// cluster may keep running.
-    pub(super) async fn force_new_cluster(&mut self) -> Judged {
+    pub(super) async fn force_new_cluster(&mut self) -> Checked {
         self.note("life: new cluster forced");
         let member = *self.rng.pick(&self.production.world.addresses());
         let copy = self.copy(&[member])?;
@@ -99,7 +99,7 @@ impl Life {
     }
 
     /// Returns a new cluster, not yet started, with copies of the current disks of the given `members` of production.
-    pub(super) fn copy(&self, members: &[Address]) -> Judged<Site> {
+    pub(super) fn copy(&self, members: &[Address]) -> Checked<Site> {
         let (old, new) = (&self.production, self.empty_world());
         members.iter().for_each(|member| old.world.copy_member(*member, End::Kill, &new, *member));
         let tables = members.iter().filter_map(|member| new.copy_of_tables(*member));
@@ -111,15 +111,15 @@ impl Life {
 
     /// Restores a cluster to a random point in production's history, starts it, and returns it. Sometimes a second
     /// cluster is started from the same restore.
-    fn restore_production(&mut self) -> Judged<Site> {
+    fn restore_production(&mut self) -> Checked<Site> {
         const TRIES: usize = 100;
         let (catalog, own) = (catalog(&self.bucket), intact(&self.production.bucket));
         let own: Vec<_> =
             catalog.timelines.iter().filter(|one| own.iter().any(|own| own.id == one.id)).collect();
         for timeline in own.into_iter().rev().cycle().take(TRIES) {
-            let wish = self.draw_wish(&catalog, timeline);
-            let Some(restored) = self.restore(&catalog, &wish)? else { continue };
-            self.note(match wish.target {
+            let goal = self.draw_goal(&catalog, timeline);
+            let Some(restored) = self.restore(&catalog, &goal)? else { continue };
+            self.note(match goal.target {
                 Target::Revision(_) => "life: cluster restored to a revision",
                 Target::Time(_) => "life: cluster restored to a time",
                 _ => "life: cluster restored to the end",
@@ -138,7 +138,7 @@ impl Life {
         Err(format!("archive/restore: nothing of cluster {} can be restored", self.production.bucket.cluster))
     }
 
-    fn start_restored(&mut self, restored: &Restoration, bump: u64) -> Judged<Site> {
+    fn start_restored(&mut self, restored: &Restoration, bump: u64) -> Checked<Site> {
         let new = self.empty_world();
         let bucket = restored.install(&new, &self.bucket, self.world.knobs.members, bump)?;
         let site = Site::new(new, bucket);

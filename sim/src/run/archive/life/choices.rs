@@ -7,33 +7,33 @@ use kontiki::{
     types::Revision,
 };
 
-use super::{Judged, Life, SECOND, site::Site};
+use super::{BackupScenario, Checked, SECOND, site::Site};
 use crate::{
     base::units::Micros,
     check::Excuse,
     cluster::clock::true_time,
     run::archive::{
         chains::{catalog, intact_chains},
-        restores::{Restoration, is_owed},
+        restores::{Restoration, must_succeed},
         times::is_recorded,
     },
 };
 
 /// How many random restores each audit of the archive tries.
-const WISHES: usize = 6;
+const AUDIT_RESTORES: usize = 6;
 
 /// The point that a simulated operator wants to restore: `target`, in the history of the timeline `named`.
-pub(super) struct Wish<'a> {
+pub(super) struct Goal<'a> {
     named: &'a Timeline,
     /// The timeline whose cluster actually passed through `target`: `named` itself, or one of its ancestors.
     home: &'a Timeline,
     pub target: Target,
 }
 
-impl Life {
-    /// Checks the archive: each timeline's recorded parent, the safe revision bump, and `WISHES` random restores.
+impl BackupScenario {
+    /// Checks the archive: each timeline's recorded parent, the safe revision bump, and `AUDIT_RESTORES` random restores.
     /// Returns the first violation.
-    pub(super) fn audit(&self) -> Judged {
+    pub(super) fn audit(&self) -> Checked {
         let catalog = catalog(&self.bucket);
         for timeline in &catalog.timelines {
             self.judge_parent(&catalog, timeline)?;
@@ -45,8 +45,8 @@ impl Life {
                 ));
             }
         }
-        for timeline in catalog.timelines.iter().rev().cycle().take(WISHES) {
-            self.restore(&catalog, &self.draw_wish(&catalog, timeline))?;
+        for timeline in catalog.timelines.iter().rev().cycle().take(AUDIT_RESTORES) {
+            self.restore(&catalog, &self.draw_goal(&catalog, timeline))?;
         }
         Ok(())
     }
@@ -64,7 +64,7 @@ impl Life {
         notes.owner(one.id).truth.shares(&notes.owner(other.id).truth, until)
     }
 
-    fn judge_parent(&self, catalog: &Catalog, timeline: &Timeline) -> Judged {
+    fn judge_parent(&self, catalog: &Catalog, timeline: &Timeline) -> Checked {
         let (site, id) = (self.owner(timeline), timeline.id);
         let recorded = timeline.parent().map(|parent| (parent.timeline, parent.at, parent.bump));
         let first =
@@ -82,7 +82,7 @@ impl Life {
         Ok(())
     }
 
-    pub(super) fn draw_wish<'a>(&self, catalog: &'a Catalog, named: &'a Timeline) -> Wish<'a> {
+    pub(super) fn draw_goal<'a>(&self, catalog: &'a Catalog, named: &'a Timeline) -> Goal<'a> {
         let (rng, mut home) = (&self.rng, named);
         let (mut last_revision, mut last_time) = (named.end().revision, self.now() + SECOND);
         while let Some(parent) = home.parent().filter(|_| rng.chance(400_000))
@@ -100,7 +100,7 @@ impl Life {
             home.snapshots.first().map_or(last_revision, |first| first.at.revision).min(last_revision);
         let started = self.owner(home).state().started;
         let target = match rng.below(6) {
-            0 => return Wish { named, home: named, target: Target::End },
+            0 => return Goal { named, home: named, target: Target::End },
             1..=3 if started < last_time => {
                 let recent: Micros = last_time.saturating_sub(20 * SECOND).max(started);
                 Target::Time(true_time(rng.between(*rng.pick(&[started, recent]), last_time)))
@@ -110,35 +110,35 @@ impl Life {
                 rng.between(first_revision.0 as u64, last_revision.0 as u64) as i64
             )),
         };
-        Wish { named, home, target }
+        Goal { named, home, target }
     }
 
-    /// Restores the point in `wish`, first as without `--timeline` and then as with it, and checks both results.
+    /// Restores the point in `goal`, first as without `--timeline` and then as with it, and checks both results.
     /// Returns the second restore, or `Ok(None)` if the command legitimately rejected it.
-    pub(super) fn restore(&self, catalog: &Catalog, wish: &Wish<'_>) -> Judged<Option<Restoration>> {
-        let (traced, target) = catalog.trace(wish.named, wish.target);
-        match catalog.candidates(wish.target)[..] {
+    pub(super) fn restore(&self, catalog: &Catalog, goal: &Goal<'_>) -> Checked<Option<Restoration>> {
+        let (traced, target) = catalog.trace(goal.named, goal.target);
+        match catalog.candidates(goal.target)[..] {
             [only] => {
                 self.world.probe.count("life: timeline chosen by the command");
-                if (only.id, wish.target) != (traced.id, target)
-                    && let Ok(restored) = Restoration::of(&self.bucket, only, wish.target)
+                if (only.id, goal.target) != (traced.id, target)
+                    && let Ok(restored) = Restoration::of(&self.bucket, only, goal.target)
                 {
-                    self.judge(wish, &restored).map_err(|wrong| format!("{wrong}, without --timeline"))?;
+                    self.judge(goal, &restored).map_err(|wrong| format!("{wrong}, without --timeline"))?;
                 }
             }
-            [] => return Err(format!("archive/choice: no timeline is offered for {}", wish.target)),
+            [] => return Err(format!("archive/choice: no timeline is offered for {}", goal.target)),
             _ => self.world.probe.count("life: choice left to the operator"),
         }
-        let calm_since = self.owner(wish.home).state().calm_since.unwrap_or(Micros::MAX);
+        let stable_since = self.owner(goal.home).state().stable_since.unwrap_or(Micros::MAX);
         let restored = Restoration::of(&self.bucket, traced, target).or_else(|refusal| {
             let (parent, target) = catalog.fallback(traced, target).ok_or(refusal)?;
             Restoration::of(&self.bucket, parent, target)
         });
         match restored {
-            Ok(restored) => self.judge(wish, &restored).map(|()| Some(restored)),
-            Err(refusal) if is_owed(&self.bucket, wish.home, wish.target, calm_since) => Err(format!(
+            Ok(restored) => self.judge(goal, &restored).map(|()| Some(restored)),
+            Err(refusal) if must_succeed(&self.bucket, goal.home, goal.target, stable_since) => Err(format!(
                 "archive/restore: {} has {} in {}: {refusal}",
-                wish.named.id, wish.target, wish.home.id
+                goal.named.id, goal.target, goal.home.id
             )),
             Err(_) => {
                 self.world.probe.count("life: restore refused");
@@ -147,7 +147,7 @@ impl Life {
         }
     }
 
-    fn judge(&self, &Wish { named, home, target }: &Wish<'_>, restored: &Restoration) -> Judged {
+    fn judge(&self, &Goal { named, home, target }: &Goal<'_>, restored: &Restoration) -> Checked {
         let (chosen, at) = (&restored.timeline, restored.report.at);
         let judged = restored.judge(&self.world, &self.bucket);
         judged.map_err(|wrong| format!("archive/restore: {} to {target}: {wrong}", chosen.id))?;

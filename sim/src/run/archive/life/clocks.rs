@@ -1,31 +1,31 @@
 //! The episode of the backup scenario in which the production cluster's wall clocks are wrong by seconds to weeks, and
 //! are then corrected. It tests restores to a point in time and retention, which both depend on those clocks.
 
-use super::{Judged, Life, SECOND};
+use super::{BackupScenario, Checked, SECOND};
 use crate::{
     base::units::{Address, Micros},
     check::Excuse,
     cluster::{
-        bucket::{Trouble, WrongClock},
+        bucket::{OutageKind, WrongClock},
         world::End,
     },
 };
 
 const WEEK_MS: u64 = 7 * 86_400_000;
 
-impl Life {
+impl BackupScenario {
     /// Sets the wall clock of one or all members of production wrong for a while, checks the archive, and corrects the
     /// clocks.
     ///
     /// Only a cluster's first clock error may begin while the members are stopped. A later one could be mistaken for
     /// the correction of an earlier error, and the archive could not tell the difference.
-    pub(super) async fn clock_step(&self) -> Judged {
+    pub(super) async fn clock_step(&self) -> Checked {
         let (site, members) = (&self.production, self.some_members());
         let error_ms = self.rng.log_between(1_000, *self.rng.pick(&[60_000, 4 * WEEK_MS]));
         let (behind_ms, ahead_ms) = *self.rng.pick(&[(error_ms, 0), (0, error_ms)]);
         let by_ms = ahead_ms as i64 - behind_ms as i64;
         self.note(if by_ms > 0 { "life: clock set forward" } else { "life: clock set back" });
-        site.state().calm_since = None;
+        site.state().stable_since = None;
         let start_is_seen =
             self.rng.chance(600_000) || site.bucket.record(|record| !record.wrong_clocks.is_empty());
         if !start_is_seen {
@@ -51,11 +51,11 @@ impl Life {
         self.correct_clocks(&members, -by_ms).await
     }
 
-    async fn correct_clocks(&self, members: &[Address], by_ms: i64) -> Judged {
+    async fn correct_clocks(&self, members: &[Address], by_ms: i64) -> Checked {
         self.step_clocks(members, by_ms);
         if self.rng.chance(300_000) {
             self.note("life: clock set in an outage");
-            self.bucket.begin_outage(Trouble::Away, self.now() + 6 * SECOND);
+            self.bucket.begin_outage(OutageKind::Away, self.now() + 6 * SECOND);
             self.pause(2, 3).await;
             self.restart().await;
         } else {

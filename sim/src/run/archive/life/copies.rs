@@ -9,22 +9,22 @@ use kontiki::{
     types::Revision,
 };
 
-use super::{Judged, Life, SECOND, health, site::Site};
+use super::{BackupScenario, Checked, SECOND, health, site::Site};
 use crate::{
     check::Excuse,
-    cluster::bucket::Trouble,
+    cluster::bucket::OutageKind,
     run::archive::{chains::catalog, restores::Restoration},
 };
 
-impl Life {
-    pub(super) async fn run_a_copy(&mut self) -> Judged {
+impl BackupScenario {
+    pub(super) async fn run_a_copy(&mut self) -> Checked {
         self.note("life: copy runs beside the original");
         self.others().for_each(|other| other.world.end());
         self.bucket.notes().has_copies = true;
         Excuse::ArchiveCopies.count();
         let (shared, copy) = (self.production.revision(), self.copy(&self.production.world.addresses())?);
         let slow_until = self.now() + self.rng.pick(&[0, 10, 30]) * SECOND;
-        self.bucket.begin_outage(Trouble::Slow, slow_until);
+        self.bucket.begin_outage(OutageKind::Slow, slow_until);
         self.start(&copy);
         let both = [self.production.clone(), copy];
         self.pause(0, 10).await;
@@ -50,7 +50,7 @@ impl Life {
 
     /// Stops `both` the original cluster and its copy gracefully, and checks that the archive does not present either
     /// one as the only history. Then restarts them.
-    async fn stop_copies(&self, both: &[Site]) -> Judged {
+    async fn stop_copies(&self, both: &[Site]) -> Checked {
         for site in both {
             site.stop_members().await;
         }
@@ -65,7 +65,7 @@ impl Life {
 
     /// Checks that the running cluster `site` gets a restorable timeline of its own, and that no restore of it from the
     /// revision `shared` on contains data of the other cluster.
-    async fn judge_copy(&self, site: &Site, shared: Revision) -> Judged {
+    async fn judge_copy(&self, site: &Site, shared: Revision) -> Checked {
         site.write().await?;
         let last = site.revision();
         let restore = |catalog: &Catalog, revision| {

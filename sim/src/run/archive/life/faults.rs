@@ -3,24 +3,30 @@
 
 use kontiki::archive::Timeline;
 
-use super::{Judged, Life, SECOND, health, site::Site};
+use super::{BackupScenario, Checked, SECOND, health, site::Site};
 use crate::{
     base::units::Address,
-    cluster::{bucket::Trouble, world::End},
+    cluster::{bucket::OutageKind, world::End},
     run::archive::chains::intact,
 };
 
-impl Life {
+impl BackupScenario {
     /// Runs the episode in which the object store fails for 4 to 20 s. Meanwhile production's members restart, are
     /// partitioned, or get a burst of writes.
-    pub(super) async fn outage(&self) -> Judged {
+    pub(super) async fn outage(&self) -> Checked {
         self.note("life: outage");
         let (world, until) = (&self.production.world, self.now() + self.rng.between(4 * SECOND, 20 * SECOND));
-        let troubles =
-            [Trouble::Away, Trouble::Away, Trouble::Silent, Trouble::Full, Trouble::Flaky, Trouble::Slow];
+        let troubles = [
+            OutageKind::Away,
+            OutageKind::Away,
+            OutageKind::Silent,
+            OutageKind::Full,
+            OutageKind::Flaky,
+            OutageKind::Slow,
+        ];
         self.bucket.begin_outage(*self.rng.pick(&troubles), until);
         self.production.set_busy(true);
-        self.production.state().calm_since = None;
+        self.production.state().stable_since = None;
         while self.now() < until {
             self.pause(1, 6).await;
             match self.rng.below(4) {
@@ -50,7 +56,7 @@ impl Life {
     pub(super) async fn restart(&self) {
         let (site, end) = (&self.production, *self.rng.pick(&[None, Some(End::Kill), Some(End::Power)]));
         self.note(if end == Some(End::Power) { "life: power loss" } else { "life: restart" });
-        site.state().calm_since = None;
+        site.state().stable_since = None;
         match end {
             Some(end) => self.some_members().into_iter().for_each(|member| site.world.crash(member, end)),
             None => site.stop_members().await,
@@ -61,7 +67,7 @@ impl Life {
 
     /// Runs the episode in which a burst of writes overflows the backup's backlog. Sometimes a graceful stop follows at
     /// once, which must leave all writes in the archive.
-    pub(super) async fn burst(&self) -> Judged {
+    pub(super) async fn burst(&self) -> Checked {
         self.overflow_backlog().await;
         if self.rng.chance(500_000) {
             self.stop_without_loss().await?;
@@ -81,7 +87,7 @@ impl Life {
 
     /// Runs the episode in which the object store is full, so that the backup can catch up only after retention has
     /// freed space. If the retention period is too long for that, runs an outage instead.
-    pub(super) async fn full_store(&self) -> Judged {
+    pub(super) async fn full_store(&self) -> Checked {
         let site = &self.production;
         if !(1..60).contains(&self.bucket.options.retention.as_secs()) {
             return self.outage().await;
@@ -109,7 +115,7 @@ impl Life {
     }
 
     /// Runs the episode in which all objects of the archive disappear, as when a mount is lost.
-    pub(super) async fn vanish(&self) -> Judged {
+    pub(super) async fn vanish(&self) -> Checked {
         self.note("life: archive vanished");
         self.sites.iter().for_each(|site| site.state().source = None);
         self.harm(self.running().collect(), || self.bucket.vanish()).await
@@ -117,7 +123,7 @@ impl Life {
 
     /// Runs the episode in which one delta or snapshot of production's archive is damaged or deleted, usually a recent
     /// one.
-    pub(super) async fn harm_an_object(&self) -> Judged {
+    pub(super) async fn harm_an_object(&self) -> Checked {
         let Some(timeline) = intact(&self.production.bucket).pop() else { return Ok(()) };
         let names: Vec<String> = match self.rng.chance(400_000) {
             true => timeline.snapshots.iter().map(ToString::to_string).collect(),
@@ -131,11 +137,11 @@ impl Life {
         self.harm(vec![&self.production], || self.bucket.harm(name, deletes)).await
     }
 
-    async fn harm(&self, sites: Vec<&Site>, destroy: impl FnOnce()) -> Judged {
+    async fn harm(&self, sites: Vec<&Site>, destroy: impl FnOnce()) -> Checked {
         let mut noticed = Vec::new();
         for site in sites {
             site.state().is_harmed = true;
-            site.state().calm_since = None;
+            site.state().stable_since = None;
             noticed.push(health::notices_harm(site, site.archived(), health::gaps(site)));
         }
         destroy();

@@ -3,7 +3,7 @@
 
 use kontiki::{archive::TimelineId, internals::Backup, runtime::Clock as _, types::Revision};
 
-use super::{Judged, SECOND, site::Site};
+use super::{Checked, SECOND, site::Site};
 use crate::{
     base::units::{Address, Micros},
     check::Excuse,
@@ -56,7 +56,7 @@ pub(super) async fn monitor(site: Site) {
 
 /// Returns a violation if a member's reported backup age is too low. It must be at least the age of the oldest write
 /// that can't be restored, or the member's uptime if that is less.
-fn judge_ages(site: &Site) -> Judged {
+fn judge_ages(site: &Site) -> Checked {
     let (archived, now) = (site.archived(), site.world.host.now());
     let missing = site.bucket.record(|record| record.truth.written_after(archived));
     let is_excused = || Excuse::ArchiveHarmed.applies(site.state().is_harmed);
@@ -75,7 +75,7 @@ fn judge_ages(site: &Site) -> Judged {
     }
 }
 
-fn judge_undo(site: &Site) -> Judged {
+fn judge_undo(site: &Site) -> Checked {
     let cluster = site.bucket.cluster;
     match undo_timelines(site).iter().find(|id| site.bucket.notes().owners[*id] != cluster) {
         Some(id) => Err(format!("archive/undo: cluster {cluster} takes timeline {id} for its own")),
@@ -85,7 +85,7 @@ fn judge_undo(site: &Site) -> Judged {
 
 /// Waits until all members of `site` report a healthy backup, and the `undo` command would find the cluster's timeline.
 /// Returns a violation if that takes too long.
-pub(super) async fn is_reported(site: &Site) -> Judged {
+pub(super) async fn is_reported(site: &Site) -> Checked {
     let looks_healthy = || reports(site).all(|report| report.age <= AGE_SLACK);
     site.wait_for("archive/health: a sound backup looks broken", looks_healthy).await?;
     site.wait_for("archive/undo: no member finds its timeline", || !undo_timelines(site).is_empty()).await
@@ -94,7 +94,7 @@ pub(super) async fn is_reported(site: &Site) -> Judged {
 /// Checks that the members of `site` report the destruction of archived objects, unless the backup recovers first, and
 /// that it recovers even without new writes. `revision` and `gaps_before` are the archive's last revision and the
 /// members' gap count before the destruction.
-pub(super) async fn notices_harm(site: &Site, revision: Revision, gaps_before: u64) -> Judged {
+pub(super) async fn notices_harm(site: &Site, revision: Revision, gaps_before: u64) -> Checked {
     let shows = || gaps(site) > gaps_before || reports(site).all(|report| report.age > AGE_SLACK);
     let is_whole = || site.archived() >= revision;
     if !is_whole() {

@@ -43,9 +43,9 @@ use crate::{
 const SECOND: Micros = 1_000_000;
 
 /// The result of a step of the backup scenario. An error is the text of a violation, and ends the scenario.
-type Judged<T = ()> = Result<T, String>;
+type Checked<T = ()> = Result<T, String>;
 
-struct Life {
+struct BackupScenario {
     /// The run's top-level `World`, which collects the violations and event counts. Its own members never start.
     world: World<AnyHost>,
     bucket: Bucket<AnyHost>,
@@ -65,8 +65,8 @@ pub(in crate::run) async fn run(world: &World<AnyHost>, plan: &Plan) {
         Bucket::new(world.host.clone(), world.probe.clone(), Rng::of(plan.seed, "store"), options(&rng));
     world.host.spawn(Process::WORLD, Box::pin(watch_removals(world.clone(), bucket.clone())));
     let production = Site::new(world.sibling(plan.knobs.clone(), rng.bits()), bucket.clone());
-    let mut life = Life { world: world.clone(), bucket, rng, sites: Vec::new(), production };
-    let judged = life.live().await;
+    let mut life = BackupScenario { world: world.clone(), bucket, rng, sites: Vec::new(), production };
+    let judged = life.run_episodes().await;
     for site in &life.sites {
         site.world.take_failures().into_iter().for_each(|failure| world.fail(failure));
         site.world.end();
@@ -87,8 +87,8 @@ fn options(rng: &Rng) -> ArchiveOptions {
     options
 }
 
-impl Life {
-    async fn live(&mut self) -> Judged {
+impl BackupScenario {
+    async fn run_episodes(&mut self) -> Checked {
         self.start(&self.production.clone());
         if self.rng.chance(250_000) {
             self.note("life: twins bootstrapped");
@@ -119,12 +119,12 @@ impl Life {
 
     /// Waits until the backups of all running clusters have caught up, and checks the archive. Then destroys most
     /// clusters other than production.
-    async fn settle(&self) -> Judged {
+    async fn settle(&self) -> Checked {
         for site in self.running() {
             site.catch_up().await?;
             health::is_reported(site).await?;
             site.set_busy(self.rng.chance(700_000));
-            site.state().calm_since.get_or_insert(self.now());
+            site.state().stable_since.get_or_insert(self.now());
         }
         self.pause(1, 6).await;
         self.running().for_each(|site| judge_continuity(&self.world, &site.bucket));

@@ -9,7 +9,7 @@ use kontiki::{
     wire::etcdserverpb as pb,
 };
 
-use super::{Judged, SECOND, health};
+use super::{Checked, SECOND, health};
 use crate::{
     base::{lock::lock, units::Micros},
     clients::client::Client,
@@ -19,7 +19,7 @@ use crate::{
         host::{Host as _, Process},
     },
     history::{Call, Op},
-    run::archive::{LOOK_EVERY, RECOVERS_WITHIN, chains::intact},
+    run::archive::{POLL_INTERVAL, RECOVERS_WITHIN, chains::intact},
 };
 
 /// One simulated cluster of the backup scenario, with its view of the shared object store. Clones refer to the same
@@ -39,7 +39,7 @@ pub(super) struct State {
     pub started: Micros,
     /// The time since which the cluster has been free of faults, with its backup recovered. `None` from the start of a
     /// fault until that recovery.
-    pub calm_since: Option<Micros>,
+    pub stable_since: Option<Micros>,
     /// Whether archived objects of this cluster were destroyed, and its members may not have noticed yet.
     pub is_harmed: bool,
     is_busy: bool,
@@ -69,7 +69,7 @@ impl Site {
     }
 
     pub async fn stop_members(&self) {
-        self.state().calm_since = None;
+        self.state().stable_since = None;
         for member in self.world.addresses() {
             self.world.stop(member, 30 * SECOND).await;
         }
@@ -126,20 +126,20 @@ impl Site {
     }
 
     /// Retries a put until it succeeds. Returns a violation if none does within `RECOVERS_WITHIN`.
-    pub async fn write(&self) -> Judged {
+    pub async fn write(&self) -> Checked {
         let until = self.world.host.now() + RECOVERS_WITHIN;
         while !self.put(16).await {
             if self.world.host.now() > until {
                 return Err(format!("liveness: cluster {} takes no write", self.bucket.cluster));
             }
-            self.world.host.sleep(LOOK_EVERY).await;
+            self.world.host.sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     /// Writes to the cluster, and waits until that write can be restored from the archive. Returns a violation if that
     /// takes too long.
-    pub async fn catch_up(&self) -> Judged {
+    pub async fn catch_up(&self) -> Checked {
         self.write().await?;
         let revision = self.revision();
         self.wait_for("archive/lag: the backup does not catch up", || self.archived() >= revision).await
@@ -147,7 +147,7 @@ impl Site {
 
     /// Waits until `is_met` returns true. Returns an error with the text `violation` if that takes longer than
     /// `RECOVERS_WITHIN`.
-    pub async fn wait_for(&self, violation: &str, is_met: impl Fn() -> bool) -> Judged {
+    pub async fn wait_for(&self, violation: &str, is_met: impl Fn() -> bool) -> Checked {
         let since = self.world.host.now();
         while !is_met() {
             if self.world.host.now() > since + RECOVERS_WITHIN {
@@ -157,7 +157,7 @@ impl Site {
                     since / 1000
                 ));
             }
-            self.world.host.sleep(LOOK_EVERY).await;
+            self.world.host.sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_that_is_renewed_outlasts_any_number_that_are_not() {
+    fn renewed_lease_survives_eviction_from_the_holders_table() {
         let (mut holders, caller, start) = (Holders::default(), Arc::default(), Instant::now());
         for n in 1..200_000 {
             let now = start + Duration::from_millis(n);

@@ -18,12 +18,12 @@ mod caller;
 mod counts;
 mod holders;
 mod prefixes;
+mod recorder;
 mod slow;
-mod tab;
 mod window;
 
 pub(crate) use book::{Accounts, SLOW_MAX};
 pub(crate) use caller::Caller;
 pub(crate) use counts::{Counts, REQUEST_BYTES};
+pub(in crate::server::api) use recorder::{Account, UsageRecorder};
 pub(crate) use slow::Slow;
-pub(in crate::server::api) use tab::{Account, Tab};

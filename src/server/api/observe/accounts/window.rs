@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_heavy_are_found_among_any_number_of_keys_and_clients() {
+    fn busiest_prefixes_and_clients_are_found_in_bounded_memory() {
         let (mut window, read) = (Window::default(), Counts { reads: 1, sent: 100, ..Counts::default() });
         let heavy = Arc::new(Caller { host: "heavy".into(), id: u64::MAX, ..Caller::default() });
         let subject = |key: String| Subject { start: key.into(), is_key: true, writes: false };

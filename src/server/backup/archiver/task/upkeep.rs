@@ -12,7 +12,7 @@ use crate::{
         backup::archiver::{
             cursor::{Cursor, Reason},
             feed::read_clocks,
-            jobs::{Done, Histories, Job, Recheck},
+            jobs::{Histories, Job, JobResult, Recheck},
         },
         member::hooks::BackendView,
     },
@@ -44,7 +44,7 @@ impl<R: Runtime> Uploader<R> {
         let Some(expiry) = self.retention.expiry(&cursor.snapshots, reading) else { return };
         let state = &self.state;
         // A failing follower may run retention too: while the store is full, it can't take over the uploads.
-        let is_in_charge = (self.role().uploads() || state.failing) && !self.handle.is_accused();
+        let is_in_charge = (self.role().uploads() || state.failing) && !self.handle.has_corrupt_alarm();
         if !is_in_charge
             || state.job_runs
             || state.expired == Some(expiry.kept)
@@ -75,7 +75,7 @@ impl<R: Runtime> Uploader<R> {
             return;
         }
         cursor.damaged = Some(base);
-        self.timelines.distrust(base);
+        self.timelines.mark_damaged(base);
     }
 
     /// Starts a full snapshot, the verification of one, or a recheck of the newest chain, if such a job is due.
@@ -87,14 +87,14 @@ impl<R: Runtime> Uploader<R> {
         let due = cursor.snapshot_due(self.time(), options.snapshot_interval, bytes_min);
         let reason = is_wanted.then_some(Reason::Requested).or(due).or(suspect.map(|_| Reason::Suspect));
         // A member named by a CORRUPT alarm must not replace good snapshots with its own data.
-        let Some(reason) = reason.filter(|_| !self.state.job_runs && !self.handle.is_accused()) else {
+        let Some(reason) = reason.filter(|_| !self.state.job_runs && !self.handle.has_corrupt_alarm()) else {
             self.state.job_due_since = None;
             self.start_recheck(cursor, surveyed);
             return Ok(());
         };
         let since = *self.state.job_due_since.get_or_insert(now);
         let handle = &self.handle;
-        let is_there = |tail: DeltaName| {
+        let writer_connected = |tail: DeltaName| {
             tail.writer != handle.id() && handle.links().active_since(tail.writer).is_some()
         };
         let at = match reason {
@@ -102,7 +102,7 @@ impl<R: Runtime> Uploader<R> {
             // The other members may not know of these reasons, so don't leave the snapshot to them.
             Reason::Suspect | Reason::Damaged => self.schedule.job_at(self.role(), since, false),
             Reason::Missing | Reason::Old | Reason::Outgrown => {
-                self.schedule.job_at(self.role(), since, cursor.tail.is_some_and(is_there))
+                self.schedule.job_at(self.role(), since, cursor.tail.is_some_and(writer_connected))
             }
         };
         let at = at.max(self.state.snapshots.not_before);
@@ -146,14 +146,14 @@ impl<R: Runtime> Uploader<R> {
         }
     }
 
-    pub(super) fn job_ended(&mut self, done: Done) {
+    pub(super) fn job_ended(&mut self, done: JobResult) {
         let now = self.now();
         (self.state.job_runs, self.state.survey_at) = (false, now);
         let (result, backoff, message) = match done {
-            Done::Snapshot(result) => {
+            JobResult::Snapshot(result) => {
                 (result, &mut self.state.snapshots, "failed to back up a full snapshot; retrying")
             }
-            Done::Expiry(result) => {
+            JobResult::Expiry(result) => {
                 self.state.expired.take_if(|_| result.is_err());
                 (
                     result,
@@ -161,7 +161,7 @@ impl<R: Runtime> Uploader<R> {
                     "failed to remove what is older than the backup's retention; retrying",
                 )
             }
-            Done::Recheck(base, result) => return self.rechecked(base, result),
+            JobResult::Recheck(base, result) => return self.rechecked(base, result),
         };
         let Err(error) = result else { return backoff.failures = 0 };
         backoff.not_before = self.schedule.job_retry_after(now, backoff.failures);
@@ -181,7 +181,7 @@ impl<R: Runtime> Uploader<R> {
         self.feed.failed(&error);
         tracing::warn!(%error, "the recheck of the backup has failed");
         if matches!(error, Fault::Corrupt(_)) || before + 1 >= UNREADABLE_RECHECKS {
-            self.timelines.distrust(base);
+            self.timelines.mark_damaged(base);
         } else {
             self.state.unreadable = before + 1;
         }

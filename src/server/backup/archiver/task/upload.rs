@@ -10,7 +10,7 @@ use crate::{
     raft::Entry,
     runtime::{Entropy as _, Runtime},
     server::backup::archiver::{
-        backlog::{Mark, Stamp, Whose},
+        backlog::{Mark, Provenance, Stamp},
         cursor::Cursor,
         jobs::Job,
     },
@@ -50,7 +50,7 @@ impl<R: Runtime> Uploader<R> {
             let marks = marks.ok_or_else(|| gone("a snapshot has replaced them".into()))?;
             let entries = match self.timelines.log.read(after.index.next(), &marks).await {
                 Err(Fault::Corrupt(why)) => {
-                    self.feed.backlog().lose(after.index);
+                    self.feed.backlog().mark_lost(after.index);
                     return Err(gone(why));
                 }
                 read => read?,
@@ -61,14 +61,14 @@ impl<R: Runtime> Uploader<R> {
             let Some((last, run)) = last.zip(run) else {
                 self.feed
                     .backlog()
-                    .dismiss(after.index, marks.last().map_or(after.index, |mark| mark.last.index));
+                    .skip_upload(after.index, marks.last().map_or(after.index, |mark| mark.last.index));
                 break;
             };
             let name = self.name(cursor, after, last, Point { index: last.index, ..run.point() });
             let bytes = self.remote.blocking(move || encode(&name, &entries, &marks)).await?;
             self.put(cursor, name, bytes).await?;
         }
-        self.note(cursor);
+        self.update_status(cursor);
         Ok(())
     }
 
@@ -77,7 +77,7 @@ impl<R: Runtime> Uploader<R> {
     fn first_claim(&self, cursor: &Cursor) -> Option<Link> {
         let (claim, backlog) = (*cursor.about.claims.iter().min()?, self.feed.backlog());
         let is_recent = cursor.is_empty()
-            && backlog.whose(claim) == Ok(Whose::Own)
+            && backlog.provenance(claim) == Ok(Provenance::Own)
             && backlog.cached(claim.index, claim.index).is_some();
         is_recent.then_some(claim)
     }
@@ -101,18 +101,18 @@ impl<R: Runtime> Uploader<R> {
         let (name, text) = (DeltaName { bytes: bytes.len() as u64, ..name }, name.to_string());
         self.record_clocks(cursor).await?;
         self.remote.put(&text, bytes.clone()).await?;
-        cursor.take_delta(name);
+        cursor.add_delta(name);
         let stored = self.remote.call("read", &text, name.bytes, self.remote.store().get(&text)).await?;
         if stored == bytes {
             cursor.checked = Some(name);
         }
         self.timelines.check_tail(cursor).await?;
-        self.timelines.keep(cursor);
-        self.note(cursor);
+        self.timelines.remember(cursor);
+        self.update_status(cursor);
         (self.state.tail, self.state.written) = (cursor.tail, self.now());
         if !self.role().uploads() {
             tracing::info!("the leader does not upload the backup; this member stands in for it");
-            self.state.stands_in = true;
+            self.state.is_substitute = true;
         }
         Ok(())
     }
@@ -187,7 +187,7 @@ impl<R: Runtime> Uploader<R> {
         let feed = self.feed.clone();
         let taken = self
             .handle
-            .look(move |machine| {
+            .inspect_machine(move |machine| {
                 (machine.tables().snapshot(), machine.store().compacted(), feed.backlog().pin_head())
             })
             .await;

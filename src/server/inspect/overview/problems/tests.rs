@@ -116,7 +116,7 @@ fn check(cluster: Cluster, expected: Expected<'_>) {
 }
 
 #[test]
-fn a_healthy_cluster_has_none_from_its_first_second() {
+fn healthy_cluster_has_no_problems_even_right_after_start() {
     for count in 1..=5 {
         check(healthy(count), &[]);
         let fresh = (1..=count as usize).fold(healthy(count), |cluster, id| {
@@ -166,7 +166,7 @@ fn a_restricted_response_makes_no_claim_about_voters() {
 }
 
 #[test]
-fn a_new_member_is_followed_until_it_votes() {
+fn added_member_is_reported_until_it_is_a_running_voter() {
     let added = |cluster: Cluster| cluster.down(4).with(4, |m| (m.name, m.client_urls) = Default::default());
     let never = "Member 4 at http://m4:2380 has never started";
     check(added(healthy(4).learner(4)), &[(Notice, "never_started", never)]);
@@ -180,7 +180,7 @@ fn a_new_member_is_followed_until_it_votes() {
 }
 
 #[test]
-fn members_that_fall_behind_or_are_slow() {
+fn lagging_and_slow_members_are_reported() {
     check(healthy(3).with(2, |m| m.lag_entries = 4999), &[]);
     check(healthy(3).with(2, |m| m.lag_entries = 5000), &[(Warning, "lag", "m2 is 5000 entries behind")]);
     check(
@@ -201,7 +201,7 @@ fn members_that_fall_behind_or_are_slow() {
 }
 
 #[test]
-fn alarms_and_the_quota() {
+fn alarms_and_a_nearly_full_quota_are_reported() {
     let alarm = |member, kind| Alarm { member: NodeId(member), kind };
     let full = || healthy(3).reporting(2, |r| r.used_bytes = 950).reporting(3, |r| r.used_bytes = 800);
     check(full(), &[(Warning, "near_quota", "m2 uses 95% of its quota")]);
@@ -213,7 +213,7 @@ fn alarms_and_the_quota() {
 }
 
 #[test]
-fn certificates_end_soon_in_proportion_to_their_life() {
+fn certificate_expiry_warning_scales_with_lifetime() {
     let valid = |days| healthy(3).certified(2, "--cert-file", days);
     check(valid((-335, 30)), &[]);
     check(valid((-336, 29)), &[(Warning, "certificate_expires", "(--cert-file of m2) expires in 29 days")]);
@@ -227,7 +227,7 @@ fn certificates_end_soon_in_proportion_to_their_life() {
 }
 
 #[test]
-fn the_backup_and_the_scrubber() {
+fn late_backups_and_overdue_scrubs_are_reported() {
     let backup = |age_seconds, failures| Cluster {
         backup: Some(BackupState { age_seconds, failures, due_seconds: 60, ..Default::default() }),
         ..healthy(3)
@@ -248,7 +248,7 @@ fn the_backup_and_the_scrubber() {
 }
 
 #[test]
-fn the_worst_comes_first() {
+fn problems_are_sorted_by_severity() {
     let mixed = healthy(5)
         .with(2, |m| (m.runs_etcd, m.etcd_version, m.report) = (true, "3.6.1".into(), None))
         .with(3, |m| (m.kontiki_version, m.report) = Default::default());

@@ -17,7 +17,7 @@ use std::{collections::VecDeque, sync::LazyLock};
 
 use hyper::http::uri::Authority;
 
-use super::hpack::{FIRST_DYNAMIC, Field, Form, Known, Text};
+use super::hpack::{FIRST_DYNAMIC, Field, Form, KnownText, Text};
 
 /// The maximum number of entries in an HPACK dynamic table, which holds 4,096 bytes at 32 or more for each entry.
 const ENTRIES_MAX: usize = 128;
@@ -34,7 +34,7 @@ enum Kind {
     Other,
 }
 
-static AUTHORITY: LazyLock<Known> = LazyLock::new(|| Known::new(":authority"));
+static AUTHORITY: LazyLock<KnownText> = LazyLock::new(|| KnownText::new(":authority"));
 
 /// Tracks which entries of the client's HPACK dynamic table are `:authority` fields, in order to translate the client's
 /// indexes into h2's.
@@ -65,7 +65,7 @@ impl Table {
                 Kind::RemovedAuthority
             }
             _ if !field.is_complete() => return false,
-            (Kind::Authority | Kind::RemovedAuthority, Some(value)) => self.judge(value),
+            (Kind::Authority | Kind::RemovedAuthority, Some(value)) => self.classify(value),
             (Kind::Other, Some(_)) => named,
         };
         match (kind, named) {
@@ -98,7 +98,7 @@ impl Table {
         index - newer.filter(|kind| **kind == Kind::RemovedAuthority).count()
     }
 
-    fn judge(&mut self, authority: Text<'_>) -> Kind {
+    fn classify(&mut self, authority: Text<'_>) -> Kind {
         let (coded, bytes) = authority.as_sent();
         if self.accepted.split_first() != Some((&u8::from(coded), bytes)) {
             if authority.decoded().is_none_or(|text| Authority::try_from(text).is_err()) {
@@ -128,8 +128,8 @@ mod tests {
     }
 
     #[test]
-    fn what_h2_takes_stays() {
-        let ipv6 = Known::new("[::1]:2379").coded;
+    fn fields_that_h2_accepts_are_unchanged() {
+        let ipv6 = KnownText::new("[::1]:2379").coded;
         let ipv6 = [&[0x41, 0x80 | ipv6.len() as u8][..], &ipv6].concat();
         for block in [&b"\x3f\x01\x83\x41\x06host:1\x40\x01x\x08http://a\x04\x08http://a\xbe\xbf"[..], &ipv6]
         {
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn later_fields_refer_to_the_same_entries() {
+    fn indexes_are_translated_after_an_authority_is_removed() {
         let mut table = Table::default();
         assert_eq!(repaired(&mut table, b"\x44\x02/p\x41\x00\x40\x01x\x01y"), b"\x44\x02/p\x40\x01x\x01y");
         assert_eq!(repaired(&mut table, b"\xbf\xc0\xbe"), b"\xbf\xbe");

@@ -134,7 +134,7 @@ pub(in crate::server::net) mod tests {
     }
 
     #[test]
-    fn padding_and_priority_are_no_content() {
+    fn frame_content_excludes_padding_and_priority() {
         let headers = Frame { kind: HEADERS, flags: PADDED | PRIORITY, stream: 1, length: 0 };
         assert_eq!(headers.content(b"\x0212345block\0\0"), Ok(&b"block"[..]));
         assert_eq!(Frame { kind: DATA, ..headers }.content(b"\x01data\0"), Ok(&b"data"[..]));

@@ -94,12 +94,12 @@ impl<'a> Text<'a> {
 /// A fixed string in both its plain and its Huffman-coded form, so that it can be recognized in a header block without
 /// decoding.
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct KnownText {
     plain: &'static str,
     pub coded: Vec<u8>,
 }
 
-impl Known {
+impl KnownText {
     pub fn new(plain: &'static str) -> Self {
         let code = |letter: u8| {
             let in_row = |(bits, first, letters): &(u32, u32, &[u8])| {
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn codes_are_those_of_hpack() {
+    fn huffman_codes_match_rfc_7541() {
         // The first example is from RFC 7541, appendix C.4.1; the second is what Go sends for an endpoint.
         let examples: [(&str, &[u8]); 2] = [
             ("www.example.com", b"\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff"),
@@ -209,9 +209,9 @@ mod tests {
         ];
         for (plain, coded) in examples {
             assert_eq!(decoded(coded).as_deref(), Some(plain));
-            assert_eq!(Known::new(plain).coded, coded);
+            assert_eq!(KnownText::new(plain).coded, coded);
         }
-        assert_eq!(decoded(&Known::new("[::1]:2379").coded).as_deref(), Some("[::1]:2379"));
+        assert_eq!(decoded(&KnownText::new("[::1]:2379").coded).as_deref(), Some("[::1]:2379"));
         // `a#`, and too much padding.
         assert_eq!((decoded(b"\x1f\xfd\x7f"), decoded(b"\x1f\xff")), (None, None));
     }

@@ -21,7 +21,7 @@ const IDLE_TIME_MIN: Duration = Duration::from_secs(2 * 3600);
 
 /// The encoded GOAWAY frame for a client that pings too often: `ENHANCE_YOUR_CALM` with grpc-go's text
 /// `too_many_pings`. Its last stream id is the maximum, so it names no particular stream.
-pub(in crate::server::net) const CALM_DOWN: &[u8] =
+pub(in crate::server::net) const TOO_MANY_PINGS_GOAWAY: &[u8] =
     b"\0\0\x16\x07\0\0\0\0\0\x7f\xff\xff\xff\0\0\0\x0btoo_many_pings";
 
 /// Counts the HTTP/2 pings that a client sends sooner than the keepalive policy allows.
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn pings_while_nothing_is_asked_are_soon_too_many() {
+    fn repeated_pings_without_an_open_stream_exceed_the_limit() {
         let mut pings = Pings::new(Duration::ZERO);
         for _ in 0..3 {
             assert!(!pings.too_many());
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_is_served_may_ask_as_often_as_the_flag_says() {
+    fn active_client_may_ping_at_the_minimum_interval_or_after_data() {
         for (time_min, too_many) in [(Duration::ZERO, false), (Duration::from_secs(3600), true)] {
             let mut pings = Pings::new(time_min);
             read(&mut pings, HEADERS, 4, 1);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_is_open_until_one_end_says_that_it_is_over() {
+    fn stream_counts_as_open_until_response_ends_or_reset() {
         let mut pings = Pings::new(Duration::ZERO);
         for stream in [1, 3, 5] {
             read(&mut pings, HEADERS, 5, stream);

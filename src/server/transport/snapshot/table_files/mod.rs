@@ -136,7 +136,7 @@ impl<E: Environment> Transport<E> {
         // Small parts are joined, so that a body of many takes no more memory than one of few.
         const SMALL: usize = 16 << 10;
         let (mut parts, mut small, mut length) = (Vec::new(), BytesMut::new(), 0);
-        while let Some(part) = self.next_piece(&mut body).await? {
+        while let Some(part) = self.next_chunk(&mut body).await? {
             length += part.len();
             if length > BODY_BYTES_MAX {
                 return Err(format!("the body exceeds the limit of {BODY_BYTES_MAX} bytes"));

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use crate::knob::Knob;
 
-const PIECE_BYTES_MIN: Knob<usize> = Knob::new("pace.piece_bytes_min", 64 << 10, 256..=8_192);
-const PIECE_BYTES_MAX: usize = 4 << 20;
+const CHUNK_BYTES_MIN: Knob<usize> = Knob::new("pace.piece_bytes_min", 64 << 10, 256..=8_192);
+const CHUNK_BYTES_MAX: usize = 4 << 20;
 
 /// The target for how long one snapshot chunk may occupy the link and the disks. A heartbeat or an append may be
 /// delayed by that long.
-const PIECE_TIME_MAX: Duration = Duration::from_millis(50);
+const CHUNK_TIME_MAX: Duration = Duration::from_millis(50);
 
 /// The most extra time per chunk that is attributed to network jitter rather than to the chunk's size. It is capped
 /// because a varying bandwidth looks like jitter that grows with the chunks.
@@ -27,7 +27,7 @@ const BUSY: u64 = 250;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct Pace {
-    piece_bytes: usize,
+    chunk_bytes: usize,
     /// The shortest time that a chunk has taken. It estimates the round-trip time, during which the link is free for
     /// other traffic.
     fastest: Duration,
@@ -41,22 +41,22 @@ pub(super) struct Pace {
 impl Pace {
     pub fn new() -> Self {
         Self {
-            piece_bytes: PIECE_BYTES_MIN.get(),
+            chunk_bytes: CHUNK_BYTES_MIN.get(),
             fastest: Duration::MAX,
             jitter: Duration::ZERO,
             last: (0, Duration::ZERO),
         }
     }
 
-    pub fn piece_bytes(&self) -> usize {
-        self.piece_bytes
+    pub fn chunk_bytes(&self) -> usize {
+        self.chunk_bytes
     }
 
     /// Records that a chunk of `bytes` bytes was confirmed after the time `took`, and adjusts the size of the next
     /// chunks.
     pub fn sent(&mut self, bytes: usize, took: Duration) {
         // Four deviations, as in TCP's retransmission timeout.
-        let allowed = PIECE_TIME_MAX + (4 * self.jitter).min(JITTER_MAX);
+        let allowed = CHUNK_TIME_MAX + (4 * self.jitter).min(JITTER_MAX);
         let (last_bytes, last_took) = std::mem::replace(&mut self.last, (bytes, took));
         if bytes == last_bytes {
             // The cap keeps a single stall from counting for much.
@@ -64,13 +64,13 @@ impl Pace {
         }
         self.fastest = self.fastest.min(took);
         let occupied = took - self.fastest;
-        if occupied >= allowed / 2 && bytes <= PIECE_BYTES_MIN.get() {
+        if occupied >= allowed / 2 && bytes <= CHUNK_BYTES_MIN.get() {
             // The chunk already has the minimum size, so the round-trip time must have grown.
             self.fastest = took;
         } else if occupied > allowed {
-            self.piece_bytes = (self.piece_bytes / 2).max(PIECE_BYTES_MIN.get());
-        } else if occupied < allowed / 2 && bytes >= self.piece_bytes {
-            self.piece_bytes = (self.piece_bytes * 2).min(PIECE_BYTES_MAX);
+            self.chunk_bytes = (self.chunk_bytes / 2).max(CHUNK_BYTES_MIN.get());
+        } else if occupied < allowed / 2 && bytes >= self.chunk_bytes {
+            self.chunk_bytes = (self.chunk_bytes * 2).min(CHUNK_BYTES_MAX);
         }
     }
 }
@@ -91,9 +91,9 @@ mod tests {
     /// confirmed.
     fn sizes(bytes_per_second: impl Fn(u64) -> f64, round_trip_ms: impl Fn(u64) -> u64) -> Vec<usize> {
         let mut pace = Pace::new();
-        let mut next = pace.piece_bytes();
+        let mut next = pace.chunk_bytes();
         let send = |number| {
-            let bytes = std::mem::replace(&mut next, pace.piece_bytes());
+            let bytes = std::mem::replace(&mut next, pace.chunk_bytes());
             let busy = Duration::from_secs_f64(bytes as f64 / bytes_per_second(number));
             pace.sent(bytes, busy + Duration::from_millis(round_trip_ms(number)));
             bytes
@@ -102,28 +102,28 @@ mod tests {
     }
 
     #[test]
-    fn jitter_does_not_keep_the_pieces_small() {
+    fn jitter_does_not_keep_chunks_small() {
         for spread_ms in [100, 200, 400] {
             let sizes =
                 sizes(|_| 1e9, |number| (number * number * 7_919 + number * 31) % 1_009 * spread_ms / 1_009);
             let mean = sizes.iter().sum::<usize>() / sizes.len();
-            assert!(mean > PIECE_BYTES_MAX / 2, "{mean} bytes with {spread_ms} ms");
+            assert!(mean > CHUNK_BYTES_MAX / 2, "{mean} bytes with {spread_ms} ms");
         }
     }
 
     #[test]
-    fn a_bandwidth_that_varies_keeps_the_pieces_small() {
+    fn varying_bandwidth_keeps_chunks_small() {
         let sizes = sizes(|number| [125e3, 1e6, 3e6, 250e3][number as usize % 4], |_| 1);
         assert!(sizes.iter().all(|bytes| *bytes <= 512 << 10), "{sizes:?}");
     }
 
     #[test]
-    fn pieces_grow_again_after_the_round_trip_has_become_longer() {
-        assert_eq!(sizes(|_| 1e9, |number| if number < 20 { 1 } else { 200 })[99], PIECE_BYTES_MAX);
+    fn chunks_grow_again_after_round_trip_time_increases() {
+        assert_eq!(sizes(|_| 1e9, |number| if number < 20 { 1 } else { 200 })[99], CHUNK_BYTES_MAX);
     }
 
     #[test]
-    fn a_stall_does_not_let_the_pieces_outgrow_the_bandwidth() {
+    fn stall_does_not_let_chunks_outgrow_the_bandwidth() {
         for stalled in 0..30 {
             let sizes = sizes(|_| 1e7, |number| if number == stalled { 10_000 } else { 1 });
             assert!(sizes.iter().all(|bytes| *bytes <= 1 << 20), "{sizes:?}");
@@ -131,18 +131,18 @@ mod tests {
     }
 
     #[test]
-    fn pieces_fit_the_bandwidth_whatever_the_round_trip() {
+    fn chunk_size_fits_bandwidth_regardless_of_round_trip_time() {
         let settled =
             |bytes_per_second: f64, round_trip_ms| sizes(|_| bytes_per_second, |_| round_trip_ms)[99];
         for round_trip_ms in [0, 200] {
-            assert_eq!(settled(1e9, round_trip_ms), PIECE_BYTES_MAX);
+            assert_eq!(settled(1e9, round_trip_ms), CHUNK_BYTES_MAX);
             assert_eq!(settled(1e7, round_trip_ms), 512 << 10);
-            assert!(settled(1e5, round_trip_ms) <= 2 * PIECE_BYTES_MIN.get());
+            assert!(settled(1e5, round_trip_ms) <= 2 * CHUNK_BYTES_MIN.get());
         }
     }
 
     #[test]
-    fn an_idle_member_does_not_pause_and_a_busy_one_half_of_the_time() {
+    fn transfer_pauses_never_when_idle_and_half_the_time_when_busy() {
         let took = Duration::from_millis(40);
         assert_eq!(
             [0, IDLE, 150, BUSY, u64::MAX].map(|load| pause(took, load).as_millis()),

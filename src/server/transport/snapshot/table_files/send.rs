@@ -33,7 +33,7 @@ use crate::{
 
 /// The timeout for one request of a table file transfer. The `offer` and `finish` requests get one more second for each
 /// MiB of the snapshot, because the receiver reads the files to checksum them.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The read size in bytes for checksumming a table file that the receiver may already have.
 const COMPARE_BYTES: usize = 1 << 20;
@@ -73,7 +73,7 @@ impl<E: Environment> Sender<'_, E> {
         let (disk, listed) = (self.transport.env.disk(), dir.to_owned());
         let sizes = self.transport.blocking(async move { snapshot_inbox::list(&disk, &listed) }).await?;
         let bytes: u64 = sizes.values().sum();
-        let patience = ANSWER_TIMEOUT + Duration::from_secs(bytes >> 20);
+        let patience = RESPONSE_TIMEOUT + Duration::from_secs(bytes >> 20);
         let there = self.post("offer", serde_json::to_vec(&sizes)?.into(), patience).await?;
         let there: Checksums = serde_json::from_slice(&there)?;
         let (mut checksums, mut reused) = (Checksums::new(), 0);
@@ -113,13 +113,13 @@ impl<E: Environment> Sender<'_, E> {
     /// Sends the table file `name` to the peer in paced chunks, and returns the file's checksum.
     async fn send_file(&mut self, name: &str, reader: Reader<E>) -> io::Result<u128> {
         let (mut reader, mut piece) =
-            reader.next(self.transport, self.pace.piece_bytes(), Bytes::new()).await?;
+            reader.next(self.transport, self.pace.chunk_bytes(), Bytes::new()).await?;
         while !piece.is_empty() {
             let (started, length) = (self.transport.env.elapsed(), piece.len());
             let path = format!("piece/{name}/{}", reader.offset - length as u64);
             let reading =
-                reader.next(self.transport, self.pace.piece_bytes(), std::mem::take(&mut self.spare));
-            let (next, posted) = join(reading, self.post(&path, piece.clone(), ANSWER_TIMEOUT)).await;
+                reader.next(self.transport, self.pace.chunk_bytes(), std::mem::take(&mut self.spare));
+            let (next, posted) = join(reading, self.post(&path, piece.clone(), RESPONSE_TIMEOUT)).await;
             posted?;
             self.spare = piece;
             (reader, piece) = next?;

@@ -368,7 +368,7 @@ impl<H: Host> Socket<H> {
     }
 
     /// Waits until fewer than `window` bytes are unread at the other end. Fails if the connection is closed or reset.
-    pub async fn room(&self, window: usize) -> io::Result<()> {
+    pub async fn writable(&self, window: usize) -> io::Result<()> {
         poll_fn(|context| {
             let connection = &mut *lock(&self.connection);
             let unread = connection.ends[1 - self.side].unread_bytes;

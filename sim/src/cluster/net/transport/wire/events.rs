@@ -36,7 +36,7 @@ impl<H: Host> Net<H> {
         };
         let Some(to) = known.or_else(running) else { return message };
         let number = self.announce(sender.me, to, &message);
-        let message = self.lock().as_told(sender.me, to, message);
+        let message = self.lock().falsify_hash(sender.me, to, message);
         let mut wire = self.wire();
         let queue = wire.in_flight.entry((message.from, message.to)).or_default();
         queue.push_back((number, message.clone()));
@@ -76,7 +76,7 @@ pub(super) async fn forward<H: Host>(
             PeerEvent::SnapshotSent { ok: false, .. } => net.probe.count("snapshot transfer failed"),
             PeerEvent::Unreachable(_) | PeerEvent::TurnedAwayBy(_) => {}
         }
-        member.observer.iter().for_each(|observer| observer.comes(member.id, &event));
+        member.observer.iter().for_each(|observer| observer.received_event(member.id, &event));
         drop(inbox.send(event).await);
     }
 }

@@ -17,7 +17,7 @@ use crate::server::net::http2::filter::{
         CONTINUATION, END_HEADERS, END_STREAM, HEADERS, PADDED, PING, PRIORITY,
         tests::{client, frame},
     },
-    hpack::{FIRST_DYNAMIC, Known, put_integer},
+    hpack::{FIRST_DYNAMIC, KnownText, put_integer},
 };
 
 /// A header name or value: its plain bytes, and its Huffman encoding if the test sends it encoded.
@@ -28,7 +28,7 @@ fn plain(text: impl Into<Vec<u8>>) -> Text {
 }
 
 fn coded(text: &'static str) -> Text {
-    (text.into(), Some(Known::new(text).coded))
+    (text.into(), Some(KnownText::new(text).coded))
 }
 
 fn authority() -> impl Strategy<Value = Text> {

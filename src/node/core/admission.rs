@@ -53,7 +53,7 @@ impl<W> Node<W> {
     ///
     /// An append that contains such an entry is dropped whole. The leader then can't count this member towards
     /// committing the entry, and the next leader may not have it.
-    pub(super) fn sift(&mut self, mut message: Message) -> Option<Message> {
+    pub(super) fn screen(&mut self, mut message: Message) -> Option<Message> {
         let accepts = self.options.accepts;
         if let Body::Propose { payloads } = &mut message.body {
             payloads.retain(|payload| accepts(payload).is_ok());

@@ -52,10 +52,10 @@ impl Account {
     }
 
     /// Starts usage accounting for a request on this connection.
-    pub fn open(self: &Arc<Self>, headers: &HeaderMap, client: Client) -> Tab {
+    pub fn open(self: &Arc<Self>, headers: &HeaderMap, client: Client) -> UsageRecorder {
         let agent = || headers.get(USER_AGENT).map(|agent| cut(&String::from_utf8_lossy(agent.as_bytes())));
         self.agent.get_or_init(|| agent().unwrap_or_default());
-        Tab { account: Arc::clone(self), client }
+        UsageRecorder { account: Arc::clone(self), client }
     }
 
     /// Calls `with` on the caller that a request is attributed to. A request that fails before its user is resolved,
@@ -77,12 +77,12 @@ impl Account {
 
 /// A handle that transfers one request's recorded usage into the member's usage statistics.
 #[derive(Clone)]
-pub(in crate::server::api) struct Tab {
+pub(in crate::server::api) struct UsageRecorder {
     account: Arc<Account>,
     pub client: Client,
 }
 
-impl Tab {
+impl UsageRecorder {
     /// Fills in the caller and stage timings of `slow`, and adds it to the member's list of recent slow requests.
     pub fn was_slow(&self, slow: Slow) {
         let (ended, usage) = (self.client.member().micros(), &mut *self.client.usage());
@@ -94,7 +94,7 @@ impl Tab {
     }
 
     /// Adds the request to the usage statistics when its handler finishes with `code`. Returns `self` if the size of
-    /// the response is not known yet, and must be counted with [`Tab::count`].
+    /// the response is not known yet, and must be counted with [`UsageRecorder::count`].
     pub fn answered(self, now: Instant, code: Code) -> Option<Self> {
         let mut usage = self.client.usage();
         // Later requests on a stream must not add stages to this request's trace.
@@ -137,12 +137,12 @@ impl Tab {
     /// further requests on the stream.
     pub fn count(self, body: Body) -> Body {
         let (has_subject, opened) = (self.client.usage().subject.is_some(), self.client.services().now());
-        Accounted { tab: self, has_subject, opened, stream: None }.wrap(body)
+        Accounted { recorder: self, has_subject, opened, stream: None }.wrap(body)
     }
 }
 
 struct Accounted {
-    tab: Tab,
+    recorder: UsageRecorder,
     /// Whether the whole response is attributed to the keys in the request. Otherwise each frame may be attributed to
     /// its own key, as on a watch stream.
     has_subject: bool,
@@ -153,17 +153,17 @@ struct Accounted {
 
 impl Tap for Accounted {
     fn poll_frame(&mut self, poll: impl FnOnce() -> Polled) -> Polled {
-        let Self { tab, has_subject, opened, stream } = self;
+        let Self { recorder, has_subject, opened, stream } = self;
         let frame = ready!(poll());
         let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
         if let Some(data) = data {
-            let (now, usage) = (tab.client.services().now(), &mut *tab.client.usage());
+            let (now, usage) = (recorder.client.services().now(), &mut *recorder.client.usage());
             usage.sent += data.len() as u64;
             if let Some(id) = usage.watches.take() {
-                let caller = tab.account.as_caller(usage, Arc::clone);
-                lock(&tab.account.accounts.streams).insert(*stream.insert(id), (caller, *opened));
+                let caller = recorder.account.as_caller(usage, Arc::clone);
+                lock(&recorder.account.accounts.streams).insert(*stream.insert(id), (caller, *opened));
             }
-            tab.settle(usage, now, Counts::default());
+            recorder.settle(usage, now, Counts::default());
             if !*has_subject {
                 usage.subject = None;
             }
@@ -175,7 +175,7 @@ impl Tap for Accounted {
 impl Drop for Accounted {
     fn drop(&mut self) {
         if let Some(stream) = self.stream {
-            lock(&self.tab.account.accounts.streams).remove(&stream);
+            lock(&self.recorder.account.accounts.streams).remove(&stream);
         }
     }
 }

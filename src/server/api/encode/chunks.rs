@@ -16,7 +16,7 @@ use tonic::Status;
 
 use super::parts::Parts;
 use crate::{
-    mvcc::Places,
+    mvcc::RowLocators,
     server::api::{
         asker::{ALLOWANCE_BYTES, Connection},
         budget::{Budget, Charge, LARGE_VALUE_BYTES, Pace, Permit},
@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The size of one chunk of a large response, chosen so that two chunks fit in a connection's private allowance.
-pub(crate) const PIECE_BYTES: usize = ALLOWANCE_BYTES / 2;
+pub(crate) const CHUNK_BYTES: usize = ALLOWANCE_BYTES / 2;
 
 /// How many bytes of deferred values are read from the backend at once, while the budget has memory to spare.
 const BATCH_BYTES: usize = 512 << 10;
@@ -36,12 +36,12 @@ const BUFFER_WAIT: Duration = Duration::from_millis(300);
 const BUFFER_WAITS_MAX: usize = 100;
 
 /// Limits overdrafts of a full buffer pool. Once a connection holds this many bytes, its messages may exceed the pool
-/// only by `STARVED_PIECE_BYTES` at a time, and only after waiting `STARVED_AFTER` in vain.
+/// only by `STARVED_CHUNK_BYTES` at a time, and only after waiting `STARVED_AFTER` in vain.
 const OVERDRAFT_BYTES_MAX: usize = 2 << 20;
-const STARVED_PIECE_BYTES: usize = 8 << 10;
+const STARVED_CHUNK_BYTES: usize = 8 << 10;
 const STARVED_AFTER: Duration = Duration::from_secs(1);
 
-pub(super) type Pieces = BoxStream<'static, Result<Bytes, Status>>;
+pub(super) type Chunks = BoxStream<'static, Result<Bytes, Status>>;
 
 /// Returns the five-byte gRPC prefix for a message of length `bytes`. Fails if the length does not fit in 32 bits.
 fn prefix(is_compressed: bool, bytes: usize) -> Result<[u8; 5], Status> {
@@ -57,10 +57,10 @@ pub(super) fn framed(
     budget: &Arc<Budget>,
     charge: Charge,
     compresses: bool,
-) -> Result<Pieces, Status> {
+) -> Result<Chunks, Status> {
     // Request more than the connection's allowance, which must stay free for the message's own chunks.
     let bytes =
-        if parts.bytes > PIECE_BYTES / 2 { parts.bytes.max(ALLOWANCE_BYTES + 1) } else { parts.bytes };
+        if parts.bytes > CHUNK_BYTES / 2 { parts.bytes.max(ALLOWANCE_BYTES + 1) } else { parts.bytes };
     let Some(mut permit) = compresses.then(|| budget.spare(charge.connection(), bytes)).flatten() else {
         parts.prepend(Bytes::copy_from_slice(&prefix(false, parts.bytes)?));
         return Ok(pieces(parts, budget.clone(), charge));
@@ -68,17 +68,17 @@ pub(super) fn framed(
     let mut pieces = pieces(parts, budget.clone(), charge);
     Ok(Box::pin(try_stream! {
         let mut plain = Vec::with_capacity(bytes);
-        while let Some(piece) = pieces.next().await {
-            plain.extend_from_slice(&piece?);
+        while let Some(chunk) = pieces.next().await {
+            plain.extend_from_slice(&chunk?);
         }
-        let mut zipped = match plain.len() > PIECE_BYTES {
+        let mut zipped = match plain.len() > CHUNK_BYTES {
             true => compress_apart(plain).await?,
             false => compress(plain)?,
         };
         permit.shrink_to(zipped.len());
         zipped = Permit::tie(permit, zipped);
         while !zipped.is_empty() {
-            yield zipped.split_to(zipped.len().min(PIECE_BYTES));
+            yield zipped.split_to(zipped.len().min(CHUNK_BYTES));
         }
     }))
 }
@@ -99,7 +99,7 @@ fn compress(plain: Vec<u8>) -> Result<Bytes, Status> {
     Ok([&prefix(true, zipped.len())?, &zipped[..]].concat().into())
 }
 
-fn pieces(mut parts: Parts, budget: Arc<Budget>, charge: Charge) -> Pieces {
+fn pieces(mut parts: Parts, budget: Arc<Budget>, charge: Charge) -> Chunks {
     let (pace, mut left) = (Pace::new(charge.connection()), parts.bytes);
     if charge.plan.is_some()
         || charge.holds_more()
@@ -120,30 +120,30 @@ fn pieces(mut parts: Parts, budget: Arc<Budget>, charge: Charge) -> Pieces {
         let mut kept = Some(Arc::new(charge.take_kept())).filter(|permits| !permits.is_empty());
         while !parts.is_empty() {
             if let Some(source) = &charge.placeholders {
-                pace.excused(parts.replace_placeholders(&**source)).await?;
+                pace.server_work(parts.replace_placeholders(&**source)).await?;
             }
             let Some((number, mut remainder)) = parts.take_unread() else {
-                let bytes = left.min(PIECE_BYTES);
-                let piece = match &kept {
+                let bytes = left.min(CHUNK_BYTES);
+                let chunk = match &kept {
                     Some(kept) => Permit::tie(kept.clone(), parts.encode(bytes)),
                     None => {
-                        let (bytes, buffer) = buffers.piece(bytes).await;
+                        let (bytes, buffer) = buffers.chunk(bytes).await;
                         Permit::tie(buffer, parts.encode(bytes))
                     }
                 };
-                left -= piece.len();
-                pace.advance(piece.len());
-                yield piece;
+                left -= chunk.len();
+                pace.advance(chunk.len());
+                yield chunk;
                 continue;
             };
             (kept, left) = (None, left - remainder.unread());
             while let Some(places) = remainder.chunks.front() {
                 let (bytes, permit) = buffers.batch(places).await;
-                let mut batch = Permit::tie(permit, pace.excused(remainder.read(number, bytes)).await?);
+                let mut batch = Permit::tie(permit, pace.server_work(remainder.read(number, bytes)).await?);
                 while !batch.is_empty() {
-                    let piece = batch.split_to(batch.len().min(2 * PIECE_BYTES));
-                    pace.advance(piece.len());
-                    yield piece;
+                    let chunk = batch.split_to(batch.len().min(2 * CHUNK_BYTES));
+                    pace.advance(chunk.len());
+                    yield chunk;
                 }
             }
         }
@@ -170,7 +170,7 @@ struct Buffers {
 impl Buffers {
     /// Reserves memory for the next response chunk. Returns the granted size, which is at most `bytes`, and the
     /// permits.
-    async fn piece(&mut self, bytes: usize) -> (usize, Buffer) {
+    async fn chunk(&mut self, bytes: usize) -> (usize, Buffer) {
         let (pool, connection) = (&self.budget.buffers, &self.connection);
         let is_heavy = pool.held_by(connection) >= OVERDRAFT_BYTES_MAX;
         let overdraft = async {
@@ -186,13 +186,13 @@ impl Buffers {
             only = overdraft => only,
         };
         self.is_starved = is_heavy;
-        let bytes = if is_heavy { bytes.min(STARVED_PIECE_BYTES) } else { bytes };
+        let bytes = if is_heavy { bytes.min(STARVED_CHUNK_BYTES) } else { bytes };
         (bytes, (pool.force(connection, bytes), only))
     }
 
     /// Reserves memory for the next backend read of the deferred values at `places`. Returns how many bytes to read,
     /// and the permits.
-    async fn batch(&mut self, places: &Places) -> (usize, Buffer) {
+    async fn batch(&mut self, places: &RowLocators) -> (usize, Buffer) {
         let (pool, connection, field) = (&self.budget.buffers, &self.connection, places.next_field());
         let batch = places.unread().min(BATCH_BYTES).max(field);
         if let Some(permit) = self.budget.spare(connection, batch) {
@@ -208,7 +208,7 @@ impl Buffers {
                 for _ in 0..BUFFER_WAITS_MAX {
                     let before = connection.transferred().load(Relaxed);
                     self.budget.scheduler.sleep(BUFFER_WAIT).await;
-                    if connection.transferred().load(Relaxed) - before < PIECE_BYTES as u64 {
+                    if connection.transferred().load(Relaxed) - before < CHUNK_BYTES as u64 {
                         break;
                     }
                 }
@@ -219,6 +219,6 @@ impl Buffers {
                 () = timeout => self.waits = false,
             }
         }
-        self.piece(batch.min(PIECE_BYTES)).await
+        self.chunk(batch.min(CHUNK_BYTES)).await
     }
 }

@@ -19,8 +19,8 @@ use crate::{
     varint::{put_varint, take_varint, varint_len},
 };
 
-/// The approximate size in bytes of one packed row locator in [`Places`].
-pub(super) const PLACE_BYTES: usize = 10;
+/// The approximate size in bytes of one packed row locator in [`RowLocators`].
+pub(super) const LOCATOR_BYTES: usize = 10;
 
 /// Limits how many value bytes one read for a keys-only response may load from the backend and discard, not counting
 /// its last row.
@@ -32,7 +32,7 @@ const SCANNED_ROWS_MIN: Knob<usize> = Knob::new("places.scanned_rows_min", 64, 1
 
 /// Locates the backend row of one key-value of a response, and records its length.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct RowLocator {
     pub at: SubRevision,
     /// The length in bytes of the encoded key-value in the response.
     pub bytes: usize,
@@ -40,7 +40,7 @@ pub(super) struct Place {
     pub skipped: usize,
 }
 
-impl Place {
+impl RowLocator {
     fn take(packed: &mut &[u8]) -> Option<Self> {
         let mut next = || take_varint(packed);
         let at = SubRevision { main: Revision(next()? as i64), sub: next()? as i64 };
@@ -57,10 +57,10 @@ impl Place {
     }
 }
 
-/// The packed row locators of one chunk of a range. [`Places::read`] fetches their key-values from the backend as a
+/// The packed row locators of one chunk of a range. [`RowLocators::read`] fetches their key-values from the backend as a
 /// repeated protobuf field, any number of bytes at a time.
 #[derive(Debug, Default)]
-pub(crate) struct Places {
+pub(crate) struct RowLocators {
     packed: Bytes,
     keys_only: bool,
     /// How many bytes of the first remaining key-value's protobuf field have already been returned.
@@ -68,10 +68,10 @@ pub(crate) struct Places {
     unread: usize,
 }
 
-impl Places {
-    pub(super) fn new(places: &[Place], keys_only: bool) -> Self {
-        let mut packed = Vec::with_capacity(places.len() * PLACE_BYTES);
-        for Place { at, bytes, skipped } in places {
+impl RowLocators {
+    pub(super) fn new(places: &[RowLocator], keys_only: bool) -> Self {
+        let mut packed = Vec::with_capacity(places.len() * LOCATOR_BYTES);
+        for RowLocator { at, bytes, skipped } in places {
             for number in [at.main.0 as u64, at.sub as u64, *bytes as u64, *skipped as u64] {
                 put_varint(&mut packed, number);
             }
@@ -87,12 +87,12 @@ impl Places {
     }
 
     /// If `bytes` is a placeholder for an unread key-value, returns the length of that key-value.
-    pub fn stands_for(bytes: &[u8]) -> Option<usize> {
-        Place::of_placeholder(bytes).map(|place| place.bytes)
+    pub fn placeholder_len(bytes: &[u8]) -> Option<usize> {
+        RowLocator::of_placeholder(bytes).map(|place| place.bytes)
     }
 
     pub fn of_placeholders<'p>(placeholders: impl Iterator<Item = &'p [u8]>) -> Self {
-        Self::new(&placeholders.filter_map(Place::of_placeholder).collect::<Vec<_>>(), false)
+        Self::new(&placeholders.filter_map(RowLocator::of_placeholder).collect::<Vec<_>>(), false)
     }
 
     /// Returns how many bytes of protobuf fields [`Self::read`] has yet to return.
@@ -103,7 +103,7 @@ impl Places {
     /// Returns the unread length of the next key-value's protobuf field. Reading fewer bytes than that fetches its row
     /// more than once.
     pub fn next_field(&self) -> usize {
-        Place::take(&mut &self.packed[..]).map_or(0, |place| place.field_bytes() - self.offset)
+        RowLocator::take(&mut &self.packed[..]).map_or(0, |place| place.field_bytes() - self.offset)
     }
 
     /// Returns the memory used by the locators, in bytes.
@@ -116,7 +116,7 @@ impl Places {
     pub fn read(&mut self, tables: &impl Tables, number: u8, bytes_max: usize) -> Result<Bytes, Fault> {
         let (mut rest, mut wanted) = (&self.packed[..], Vec::new());
         let (mut bytes, mut skipped, mut passed) = (0, 0, 0);
-        while let Some(place) = Place::take(&mut rest)
+        while let Some(place) = RowLocator::take(&mut rest)
             && (bytes == 0
                 || bytes + place.field_bytes() - self.offset <= bytes_max
                     && skipped < SKIPPED_BYTES_MAX.get())
@@ -140,7 +140,7 @@ impl Places {
     fn fetch(
         &self,
         tables: &impl Tables,
-        mut wanted: Vec<(Place, usize)>,
+        mut wanted: Vec<(RowLocator, usize)>,
         number: u8,
         out: &mut [u8],
     ) -> Result<(), Fault> {
@@ -170,7 +170,7 @@ impl Places {
             found += 1;
             Ok(Scan::Continue)
         })?;
-        let Some((Place { at, .. }, _)) = wanted.get(found) else { return Ok(()) };
+        let Some((RowLocator { at, .. }, _)) = wanted.get(found) else { return Ok(()) };
         Err(Fault::corrupt(format!(
             "revision {}.{} is not in the backend as the key index has it",
             at.main, at.sub
