@@ -1,5 +1,6 @@
-//! Counts what a request allocates on its way through the services, and what a put allocates and writes in a real member.
-//! Every request pays for these, so they may not grow unnoticed.
+//! Uses a counting allocator to bound the cost of a request: the allocations of a range and a put in the gRPC services,
+//! and the memory and disk writes of a put in an embedded member. Every request pays these costs, so they must not grow
+//! unnoticed.
 #![cfg(not(madsim))]
 #![allow(unsafe_code, reason = "there is no other way to see allocations")]
 
@@ -21,7 +22,8 @@ thread_local! {
     static IS_TEST: Cell<bool> = const { Cell::new(false) };
 }
 
-/// How many allocations the threads of a member have made, and of how many bytes. RocksDB's are not seen here.
+/// The number of allocations and the allocated bytes of all threads but the tests' own, that is, of the embedded
+/// member. RocksDB's allocations are not counted.
 static OF_MEMBER: [AtomicUsize; 2] = [const { AtomicUsize::new(0) }; 2];
 
 #[global_allocator]
@@ -49,9 +51,9 @@ unsafe impl GlobalAlloc for Counting {
 async fn a_read_and_a_write_take_few_allocations() {
     IS_TEST.set(true);
     let mut grpc = Grpc::new(serve().await.fake);
-    // The read is one whose bytes are charged, which takes some of them.
+    // The range reserves memory for its response, which accounts for some of its allocations.
     let calls = || [(call("Range", &range_of("k")), 25), (call("Put", &put_of("k")), 18)];
-    // What is allocated once does not count.
+    // The first round is a warm-up, so that one-time allocations are not counted.
     for round in 0..2 {
         for (request, max) in calls() {
             let path = request.uri().path().to_owned();
@@ -65,7 +67,7 @@ async fn a_read_and_a_write_take_few_allocations() {
     }
 }
 
-/// How many bytes the other threads of this process have written.
+/// Returns how many bytes this process has written, excluding the writes of the calling thread.
 #[cfg(target_os = "linux")]
 #[allow(clippy::disallowed_methods, reason = "the kernel counts them")]
 fn bytes_written() -> usize {
@@ -78,7 +80,8 @@ fn bytes_written() -> usize {
     of("self") - of("thread-self")
 }
 
-/// What a put of a new key costs a member: allocations, allocated bytes and written bytes.
+/// Starts an embedded member and measures puts of new keys. Returns the cost per put: allocations, allocated bytes and
+/// written bytes.
 #[cfg(target_os = "linux")]
 async fn cost_of_a_put(value_bytes: usize, rounds: usize) -> Result<[usize; 3], Box<dyn std::error::Error>> {
     const PUTS_IN_ROUND: usize = 5;
@@ -105,7 +108,8 @@ async fn cost_of_a_put(value_bytes: usize, rounds: usize) -> Result<[usize; 3], 
 #[tokio::test]
 async fn a_put_through_a_member_allocates_and_writes_little() {
     IS_TEST.set(true);
-    // A value is written to the WAL and to a table file. The WAL has zeros written ahead of small ones.
+    // Each value is written to the WAL and to a RocksDB table file. For small values, the WAL also writes zeros ahead
+    // of the records.
     for (value_bytes, rounds, most) in
         [(4_000, 160, [66, 35_200, 13_200]), (100_000, 20, [115, 900_000, 210_000])]
     {

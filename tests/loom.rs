@@ -1,5 +1,5 @@
-//! The hand-over of a member's core between its threads, by itself: loom runs it in every order in which the threads can
-//! overtake each other.
+//! Tests `Handover`, with which a member's threads share its core, in isolation. Loom runs each test under every
+//! interleaving of the threads, to show that no queued report is left unhandled.
 
 use std::sync::PoisonError;
 
@@ -17,7 +17,7 @@ use handover::Handover;
 #[allow(missing_docs, unreachable_pub)]
 mod handover;
 
-/// Loom's locks in place of the standard library's.
+/// Provides loom's locks to the included `handover` module, in place of the standard library's.
 mod sync {
     pub use std::sync::{PoisonError, TryLockError};
 
@@ -26,13 +26,14 @@ mod sync {
 
 type Shared = Arc<Handover<Core, u32>>;
 
-/// The reports that were handled, and how often.
+/// A fake of the member's core. It records the reports that were handled, and counts the calls of `handle`.
 #[derive(Default)]
 struct Core(Vec<u32>, AtomicUsize);
 
 fn handle(core: &mut Core, reports: Vec<u32>) {
     core.0.extend(reports);
-    // Loom lets others run only at such a place: here, while the core is locked and the reports are taken.
+    // Loom switches threads only at synchronization points. This adds one while the core is locked and the queue is
+    // drained.
     core.1.fetch_add(1, SeqCst);
 }
 
@@ -42,7 +43,8 @@ fn handled(shared: &Shared) -> Vec<u32> {
     all
 }
 
-/// Two workers report, one of them twice, by `tell`.
+/// Runs two threads that submit the reports 1, 2 and 3 through `tell`, and returns the shared `Handover` when both have
+/// finished.
 fn workers(tell: fn(&Shared, u32)) -> Shared {
     let shared = Arc::new(Handover::new(Core::default()));
     let other = shared.clone();
@@ -69,7 +71,7 @@ fn the_driver_takes_what_workers_leave_meanwhile() {
         let shared: Shared = Arc::new(Handover::new(Core::default()));
         let (driver, woken) = (shared.clone(), Arc::new(loom::sync::Notify::new()));
         let wake = woken.clone();
-        // As the driver's task does it, once: it waits, makes a round of what it finds, and looks again.
+        // One iteration of the driver's task: it waits, handles the queued reports, and checks the queue again.
         let driver = thread::spawn(move || {
             woken.wait();
             let mut core = driver.lock().unwrap_or_else(PoisonError::into_inner);
@@ -78,7 +80,7 @@ fn the_driver_takes_what_workers_leave_meanwhile() {
             drop(core);
             driver.turn(handle);
         });
-        // A report that the driver is to take, and one that this thread takes itself unless the driver has the core.
+        // Report 1 is left for the driver. This thread handles report 2 itself, unless the driver holds the core.
         shared.report(1);
         wake.notify();
         tell(&shared, 2);
@@ -87,7 +89,8 @@ fn the_driver_takes_what_workers_leave_meanwhile() {
     });
 }
 
-/// The same without the second look: this test shows that those above would see it.
+/// A handover that does not check its queue again after unlocking the core leaves reports unhandled. Loom must find
+/// that, which shows that the other tests would detect this bug.
 #[test]
 #[should_panic(expected = "a report is left")]
 fn who_does_not_look_again_leaves_reports() {

@@ -1,8 +1,9 @@
-//! The inputs that fuzzing kept (`fuzz/corpus/`), and those that once broke something, through their targets; then a
-//! short slice of fuzzing proper: the corpora mutated from a seed.
+//! Runs each fuzz target on its corpus in `fuzz/corpus/`, which includes the inputs that once caused a failure. It also
+//! fuzzes each target briefly with seeded mutations of that corpus.
 //!
-//! Input `N` of a target depends on the seed and `N` alone; time only says how many there are. `KONTIKI_FUZZ_SEED` is
-//! another seed, `KONTIKI_FUZZ_MILLIS` the time for each target. Nothing measures coverage here, that is `fuzz/run`'s.
+//! Mutated input `N` of a target depends only on the seed and `N`; the time limit only decides how many inputs run.
+//! `KONTIKI_FUZZ_SEED` sets the seed, and `KONTIKI_FUZZ_MILLIS` the time per target. For coverage-guided fuzzing, use
+//! `fuzz/run`.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "reads the repository and a clock")]
 
 use std::{
@@ -17,10 +18,10 @@ use std::{
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use support::fuzz;
 
-/// Longer inputs only take longer.
+/// The maximum length in bytes of a mutated fuzz input. Longer inputs only take more time.
 const INPUT_MAX: usize = 2_048;
 
-/// The paths of a target's corpus with the bytes, in order.
+/// Returns the path and contents of each file in a fuzz target's corpus, sorted by path.
 fn corpus(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus");
     let mut inputs: Vec<_> = fs::read_dir(corpus.join(target))
@@ -50,7 +51,8 @@ fn number(name: &str, default: u64) -> u64 {
     env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// An input made from others: the `n`th of a seed.
+/// Returns the `n`th mutated input for `seed`: a random corpus entry with a few random edits. `target` is the fuzz
+/// target's index in `fuzz::TARGETS`.
 fn mutated(corpus: &[(PathBuf, Vec<u8>)], target: usize, seed: u64, n: u64) -> Vec<u8> {
     let mut rng = StdRng::seed_from_u64(seed.wrapping_mul(1 << 40) ^ ((target as u64) << 32) ^ n);
     let pick = |rng: &mut StdRng| corpus.choose(rng).map(|(_, data)| data.clone()).unwrap_or_default();
@@ -71,7 +73,7 @@ fn mutated(corpus: &[(PathBuf, Vec<u8>)], target: usize, seed: u64, n: u64) -> V
                 data.splice(at..at, again);
             }
             5 => {
-                // The head of one and the tail of another.
+                // Crossover: keep the head of this input and append the tail of another.
                 let other = pick(&mut rng);
                 data.truncate(at);
                 data.extend_from_slice(&other[at.min(other.len())..]);
@@ -95,7 +97,8 @@ fn mutated(corpus: &[(PathBuf, Vec<u8>)], target: usize, seed: u64, n: u64) -> V
     data
 }
 
-/// Fuzzes one target for a while; how many inputs it took.
+/// Runs mutated inputs through the fuzz target `fuzz::TARGETS[at]` for `span`, and returns how many ran. If an input
+/// fails, saves it to a temporary file and panics.
 fn slice(at: usize, seed: u64, span: Duration) -> u64 {
     let target = fuzz::TARGETS[at];
     let corpus = corpus(target);

@@ -1,4 +1,5 @@
-//! The leader's clock of leases: never early, at a pace, again until it is done.
+//! Tests the lease table (`Book`) and the leader's `Expirer`, with fixed cases and with random steps against a model.
+//! Leases must never expire early, and revocations are rate-limited and retried until they are applied.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,7 +56,7 @@ fn what_is_checkpointed_is_left_to_the_next_leader() {
     let mut expirer = plain(&book, 0);
     assert_eq!(expirer.remaining(LeaseId(1), Instant(0)), Some(8));
     assert_eq!(ids(expirer.by_remaining()), [1, 2]);
-    // A renewal is worth nothing to the next leader until the checkpoint is gone.
+    // The next leader would not see the renewal until the lease checkpoint has been cleared.
     assert_eq!(expirer.renew(LeaseId(1), Instant(0)), Renewal::AfterCheckpoint(100));
     expirer.applied(LeaseChange::Checkpointed(LeaseId(1), 0), Instant(0));
     assert_eq!(expirer.renew(LeaseId(1), Instant(0)), Renewal::Renewed(100));
@@ -70,7 +71,7 @@ fn a_renewal_gives_the_whole_ttl_unless_it_is_over() {
     assert_eq!(expirer.remaining(LeaseId(1), Instant(1)), Some(1));
     assert_eq!(expirer.renew(LeaseId(1), Instant(1999)), Renewal::Renewed(2));
     assert_eq!(expirer.due(Instant(3998), 9), vec![]);
-    // Over, though nobody has asked for what is due.
+    // The lease has expired, although `due` has not returned it yet.
     assert_eq!(expirer.renew(LeaseId(1), Instant(3999)), Renewal::Ending);
     assert_eq!(ids(expirer.due(Instant(3999), 9)), [1]);
     assert_eq!(expirer.renew(LeaseId(1), Instant(4000)), Renewal::Ending);
@@ -80,7 +81,8 @@ fn a_renewal_gives_the_whole_ttl_unless_it_is_over() {
     assert_eq!((expirer.next_wake(), expirer.remaining(LeaseId(1), Instant(4000))), (None, None));
 }
 
-/// A lease granted or renewed 99 ms after the tick whose time is known must still last for all of its TTL.
+/// The expirer's clock advances only with each tick, so it can lag by 99 ms. A lease that is granted or renewed then
+/// must still last for its full TTL.
 #[test]
 fn a_lease_outlasts_the_clock_s_coarseness() {
     let options = ExpirerOptions { slack_ms: 100, ..Default::default() };
@@ -124,7 +126,8 @@ fn a_storm_of_expiries_is_paced() {
     assert_eq!(revoked.iter().collect::<BTreeSet<_>>().len(), 1200, "each once");
 }
 
-/// Whoever sleeps until then is not woken for nothing, nor too late.
+/// A caller that sleeps until `Expirer::next_wake` must neither wake while the rate limit forbids revocations, nor miss
+/// a revocation that is due.
 #[test]
 fn the_next_wake_is_when_a_window_has_room() {
     let mut expirer = plain(&Book::default(), 0);
@@ -138,7 +141,7 @@ fn the_next_wake_is_when_a_window_has_room() {
     assert_eq!(expirer.next_wake(), Some(Instant(1600)), "the window is full");
 }
 
-/// Its revocation may be in the log already.
+/// An expired lease must stay expired, because its revocation may already be in the Raft log.
 #[test]
 fn a_clock_that_goes_back_does_not_revive_a_lease() {
     let mut expirer = plain(&Book::default(), 0);
@@ -156,7 +159,7 @@ fn a_new_leader_spreads_many_leases() {
         *per_second.entry(expirer.remaining(LeaseId(*id), Instant(0)).unwrap()).or_insert(0) += 1;
     }
     assert_eq!(per_second, BTreeMap::from([(11, 750), (12, 750), (13, 750), (14, 750)]));
-    // Few are left as they are.
+    // Fewer than 1000 leases are not spread.
     let expirer = plain(&book(&leases[..999]), 0);
     assert!(leases[..999].iter().all(|(id, _)| expirer.remaining(LeaseId(*id), Instant(0)) == Some(11)));
 }
@@ -174,7 +177,7 @@ fn long_leases_are_checkpointed() {
     assert_eq!(expirer.checkpoint(Instant(299_999)), vec![]);
     assert_eq!(expirer.checkpoint(Instant(300_000)), [(LeaseId(2), 700), (LeaseId(3), 700)]);
     assert_eq!(expirer.checkpoint(Instant(300_000)), [(LeaseId(4), 700)]);
-    // Not applied yet, but on its way: a renewal has to undo it.
+    // The checkpoint is proposed but not yet applied, and a renewal already has to undo it.
     assert_eq!(expirer.renew(LeaseId(2), Instant(599_999)), Renewal::AfterCheckpoint(1000));
     expirer.applied(LeaseChange::Checkpointed(LeaseId(2), 700), Instant(599_999));
     assert_eq!(expirer.renew(LeaseId(2), Instant(599_999)), Renewal::AfterCheckpoint(1000));
@@ -192,7 +195,8 @@ fn only_what_is_left_of_a_lease_is_checkpointed() {
     for (id, ttl) in [(1, 300), (2, 400)] {
         expirer.applied(LeaseChange::Granted(LeaseId(id), ttl), Instant(0));
     }
-    // The first does not outlast the interval. The second has all left, then nothing.
+    // Lease 1 expires within the checkpoint interval. Lease 2 has its full TTL left at the first checkpoint, and
+    // nothing at the second.
     expirer.renew(LeaseId(2), Instant(300_000));
     assert_eq!(expirer.checkpoint(Instant(300_000)), vec![]);
     expirer.applied(LeaseChange::Revoked(LeaseId(1)), Instant(300_100));
@@ -253,7 +257,7 @@ fn the_book_is_what_the_tables_hold() {
     assert_eq!((book_again.len(), book_again.is_empty()), (3, false));
     let left: Vec<_> = book_again.iter().map(|(id, lease)| (id.0, lease.ttl, lease.left())).collect();
     assert_eq!(left, [(1, 10, 4), (2, 1, 1), (3, TTL_MAX, TTL_MAX)]);
-    // Which keys it has is for the keys to say.
+    // Lease rows don't list their keys: the attachments are rebuilt from the stored key-values.
     for (id, key) in [(1, "b"), (9, "a"), (1, "a")] {
         book_again.bind(LeaseId(id), key.into());
     }
@@ -274,7 +278,7 @@ fn rows_that_are_no_leases_are_corrupt() {
         (vec![0, 0, 0, 0, 0, 0, 1], &row),
         (vec![0, 0, 0, 0, 0, 0, 0, 1], &[8]),
         (vec![0; 8], &[16, 5]),
-        // A number of more than 64 bits; a field of no known kind.
+        // A varint of more than 64 bits, then a field with an unsupported wire type.
         (i64::MAX.to_be_bytes().to_vec(), &[8, 255, 255, 255, 255, 255, 255, 255, 255, 255, 2, 16, 5]),
         (vec![0, 0, 0, 0, 0, 0, 0, 1], &[8, 1, 16, 5, 0x23]),
     ] {

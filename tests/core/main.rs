@@ -1,6 +1,8 @@
-//! The pure modules through their public interfaces: golden scripts, random inputs against models, and the fuzz corpus.
+//! Tests the modules that do no I/O (Raft, the node, the state machine, MVCC, leases, watches, membership) through
+//! their public interfaces. The tests are golden scripts, random inputs checked against models, and the fuzz corpus.
 //!
-//! `fuzz/mutants` builds each module but `fuzz_corpus` as a crate of its own, so none of them imports from another.
+//! `fuzz/mutants` builds each module except `fuzz_corpus` as a separate crate, so the modules must not import from each
+//! other.
 #![cfg(not(madsim))]
 
 mod fuzz_corpus;

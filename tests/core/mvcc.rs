@@ -1,4 +1,5 @@
-//! The store does what etcd 3.5.1 was recorded to do: hashes, refusals and odd corners.
+//! Tests the MVCC `Store` on an in-memory backend with fixed cases. Hashes, errors and edge cases are compared with
+//! results recorded from etcd 3.5.1. Other tests cover range cursors, compaction and corrupt rows.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
@@ -54,7 +55,7 @@ impl Member {
         Self { store, tables, leases: Granted::default() }
     }
 
-    /// Checks a transaction, runs it and publishes what it did.
+    /// Validates a transaction with `ops` as its success branch, executes it, and makes its writes visible to readers.
     fn txn(&mut self, ops: Vec<Op>) -> Result<TxnResponse, Refusal> {
         let request = all(ops);
         check_txn(&request, 128)?;
@@ -98,7 +99,8 @@ impl Member {
     }
 }
 
-/// The writes of `contract/grpc-outputs/kv.txt` up to kv.149.
+/// Returns a store that has executed the writes in the etcd recording `contract/grpc-outputs/kv.txt`, up to call
+/// kv.149.
 fn recorded() -> Member {
     let mut member = Member::new();
     for (key, value) in [("a", "1"), ("a", "2"), ("b", "1")] {
@@ -152,7 +154,7 @@ fn the_recorded_hash_comes_out() {
 #[test]
 fn a_compaction_keeps_the_hash_from_before_it() {
     let mut member = recorded();
-    // These take several steps to hash.
+    // The large values make the hash take several compaction steps.
     let large = "v".repeat(600 << 10);
     let last = (0..5).map(|_| member.put("large", &large).0).last().expect("five puts");
     let mut before = Vec::new();
@@ -184,7 +186,8 @@ fn a_compaction_that_finds_history_partly_removed_keeps_no_hash() {
     }
 }
 
-/// Run against etcd 3.5.1 by hand, whose `endpoint hashkv` said 2986785052 and, compacted, 611342098.
+/// The expected results come from running the same transactions on etcd 3.5.1. Its `endpoint hashkv` reported
+/// 2986785052, and 611342098 after the compaction.
 #[test]
 fn odd_transactions_are_etcds() {
     let mut member = Member::new();
@@ -215,8 +218,8 @@ fn odd_transactions_are_etcds() {
     assert_eq!(member.hash(0), Ok((611_342_098, 5)));
 }
 
-/// Numbers of etcd 3.5.1, and of 3.7.4 at the revision compacted to: what a later write replaced is left out once it is at
-/// or below the compaction.
+/// The expected hashes come from etcd 3.5.1, and from etcd 3.7.4 for a hash at the compacted revision. `HashKV` omits a
+/// revision that a later write replaced once it is at or below the compacted revision.
 #[test]
 fn hashes_of_compacted_stores_are_etcds() {
     let mut member = Member::new();
@@ -235,11 +238,11 @@ fn hashes_of_compacted_stores_are_etcds() {
         assert_eq!(member.compact(revision), Ok(()));
         assert_eq!([member.hash(0), member.hash(revision)], [Ok((hash, revision)), Ok((there, revision))]);
         member.clean();
-        // It forgets the hash from before the compaction.
+        // Reopening discards the hash that was recorded before the compaction.
         member.reopen();
         assert_eq!([member.hash(0), member.hash(revision)], [Ok((hash, revision)), Ok((there, revision))]);
     }
-    // With no key left, nothing is left out but what the compaction removes.
+    // If no key is left, the hash omits only what the compaction removes.
     let mut member = Member::new();
     member.put("d", "1");
     member.put("d", "2");
@@ -252,7 +255,8 @@ fn hashes_of_compacted_stores_are_etcds() {
     }
 }
 
-/// As etcd 3.5.1 leaves it when the newest change was a deletion: its tombstone is gone.
+/// If the newest change was a deletion, a compaction in etcd 3.5.1 removes its tombstone, so no row has the newest
+/// revision. The store must still open at the compacted revision.
 #[test]
 fn revisions_do_not_go_back_behind_a_compaction() {
     for (scheduled, finished) in [(7, 7), (7, 3), (7, -1)] {
@@ -373,7 +377,7 @@ fn a_cursor_keeps_its_moment_and_holds_compaction_back() {
     drop(cursor);
     assert!(woken.0.load(Relaxed), "who waits to compact hears that the reader has gone");
     assert!(store.poll_compactable(&mut Context::from_waker(&waker)).is_ready());
-    // The old b and c go; the tombstone at the compacted revision stays for watches from there.
+    // The old b and c are removed. The tombstone at the compacted revision stays, for watches that start there.
     let mut batches = std::iter::from_fn(|| store.compact_step(100).expect("no fault"));
     let batch = batches.find(|batch| !batch.is_empty()).expect("there is something to do");
     assert_eq!(batch.writes.len(), 3);
@@ -395,7 +399,8 @@ fn the_newest_revision_has_a_hash() {
     assert_eq!(member.hash(newest.0), member.hash(0));
 }
 
-/// The second compaction begins at the first key again; a reader of the revision compacted to is in nobody's way.
+/// Each compaction starts again at the first key. A cursor that reads at the compacted revision does not block the
+/// compaction.
 #[test]
 fn what_is_compacted_goes_wherever_the_last_compaction_ended() {
     let mut member = Member::new();
@@ -418,7 +423,8 @@ fn what_is_compacted_goes_wherever_the_last_compaction_ended() {
     drop(cursor);
 }
 
-/// A client may take any time for the pieces of a range. Compaction does not wait for that.
+/// A client may take arbitrarily long between the chunks of a range, so compaction must not wait for a cursor that is
+/// paused with `rest`.
 #[test]
 fn a_cursor_that_rests_is_in_nobodys_way() {
     let mut member = Member::new();
@@ -487,7 +493,7 @@ fn a_transaction_that_reads_sees_what_is_published() {
     assert_eq!((done.revision, done.succeeded, done.responses.len()), (Revision(3), true, 2));
     let kontiki::mvcc::OpResponse::Range(found) = &done.responses[0] else { panic!("{done:?}") };
     assert_eq!((found.count, found.kvs.len()), (2, 2));
-    // What is not published yet is not seen, and nothing is written.
+    // A read-only transaction does not see unpublished writes, and can't write.
     let (mut batch, mut events) = (Batch::default(), Vec::new());
     member
         .store
@@ -514,7 +520,7 @@ fn the_keys_of_a_lease_are_counted() {
     assert_eq!((deleted.expect("no fault"), events.len()), (2, 2));
 }
 
-/// As in etcd, a sort target without an order sorts what the limit lets in, and one key more.
+/// As in etcd, a range with a sort target but no sort order sorts only the first `limit + 1` keys.
 #[test]
 fn a_limit_takes_one_key_more_where_no_order_is_asked_for() {
     let mut member = Member::new();
@@ -527,7 +533,8 @@ fn a_limit_takes_one_key_more_where_no_order_is_asked_for() {
     }
 }
 
-/// A chunk ends when it has so many bytes, and the tail comes with the last key.
+/// A chunk of a range ends once it has `chunk_bytes_max` bytes. The chunk with the last key also carries the tail
+/// (revision, count and `more`).
 #[test]
 fn chunks_are_filled() {
     let mut member = Member::new();
@@ -570,7 +577,8 @@ fn a_keys_only_range_reads_long_keys_from_the_index() {
     assert!(cursor.next_chunk().expect("no fault").is_none());
 }
 
-/// Whoever reads much lets others have their turn: no chunk takes longer than so many keys.
+/// A chunk of a range visits a bounded number of keys (`chunk_keys_max`), even for a count or a sort, so that a large
+/// read does not block other requests.
 #[test]
 fn a_chunk_visits_few_keys_whatever_is_asked() {
     let mut member = Member::new();
@@ -592,7 +600,8 @@ fn a_chunk_visits_few_keys_whatever_is_asked() {
         limit: 1,
         ..all.clone()
     };
-    // A count takes a whole leaf at once. A sort takes twenty keys by fours, and then their values.
+    // A count adds a whole leaf of the key index at once. A sort reads the twenty keys four at a time, and then their
+    // values.
     for (request, chunks) in [(RangeRequest { count_only: true, ..all }, 1), (by_value, 10)] {
         let mut cursor = store.range_cursor(&request).expect("it is read");
         let mut found = Vec::new();
@@ -605,7 +614,7 @@ fn a_chunk_visits_few_keys_whatever_is_asked() {
     }
 }
 
-/// A row that the index knows and the tables lack.
+/// A range fails with a fatal error if a revision is in the key index but its row is missing from the backend.
 #[test]
 fn a_row_that_is_gone_is_corruption() {
     let options = StoreOptions { cache_bytes_max: 0, chunk_bytes_max: 1, ..StoreOptions::default() };
@@ -623,7 +632,8 @@ fn a_row_that_is_gone_is_corruption() {
     assert!(fault.to_string().contains("is in the key index but not in the backend"), "{fault}");
 }
 
-/// Found while the index's order was asserted: such tables stopped the start with a panic.
+/// Opening a store whose backend has the same revision in two rows must return an error, not panic on an assertion
+/// about the order of the key index.
 #[test]
 fn a_revision_that_is_there_twice_is_corruption() {
     let mut member = Member::new();
@@ -642,7 +652,8 @@ fn a_revision_that_is_there_twice_is_corruption() {
     assert!(fault.contains("revision 1.0: the stored key-value has mod revision 2"), "{fault}");
 }
 
-/// A value that a reader of an older moment fetched does not take the place of a newer one.
+/// When a cursor at an older revision reads a value from the backend, the cache must not store that value as the key's
+/// newest.
 #[test]
 fn a_value_is_kept_beside_its_own_revision() {
     let mut member = Member::new();
@@ -653,7 +664,7 @@ fn a_value_is_kept_beside_its_own_revision() {
         ..StoreOptions::default()
     };
     member.store = Store::open(member.tables.clone(), options).expect("empty tables open");
-    // More than is kept: none of them is in memory then.
+    // This value exceeds the cache's capacity, so none of these values is cached afterwards.
     let large = "x".repeat(200);
     for (key, value) in [("a", "old"), ("b", "old"), ("big", &large[..])] {
         member.put(key, value);
@@ -672,7 +683,7 @@ fn a_value_is_kept_beside_its_own_revision() {
     };
     let mut cursor = store.range_cursor(&range("a", "c")).expect("it is read");
     assert_eq!(cursor.next_chunk().expect("no fault").expect("a").kvs.len(), 1);
-    // Nor is the new b.
+    // The new value of b is too large for the cache, too.
     write("b", &large, &mut leases);
     let old =
         cursor.next_chunk().expect("no fault").expect("b").kvs[0].decode().expect("stored bytes decode");

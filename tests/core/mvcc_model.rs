@@ -1,4 +1,5 @@
-//! Random requests to the store and to its model.
+//! A property test of the MVCC `Store`. It sends random requests, compactions and reopens to the store and to the
+//! simple reference model in the test support crate, and requires equal results.
 
 use bytes::Bytes;
 use kontiki::{

@@ -1,4 +1,5 @@
-//! The roster through its public interface: ids, JSON, tables, the rules of changes.
+//! Tests `Roster`, the cluster's member list, through its public interface with fixed cases. They cover etcd-compatible
+//! ids and JSON, storage in the backend and in snapshots, and the rules for membership changes.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,7 @@ fn cluster(members: &[(&str, &[&str])]) -> BTreeMap<String, Vec<String>> {
     members.iter().map(|(name, urls)| ((*name).into(), strings(urls))).collect()
 }
 
-/// Three voters a, b, c with URLs http://a:1 and so on.
+/// Returns a roster of three voters named a, b and c, with the peer URLs `http://a:1` and so on.
 fn three() -> Roster {
     Roster::initial(&cluster(&[("a", &["http://a:1"]), ("b", &["http://b:1"]), ("c", &["http://c:1"])]), "t")
         .unwrap()
@@ -34,7 +35,7 @@ fn id_of(roster: &Roster, name: &str) -> NodeId {
     roster.members().find(|member| member.name == name).unwrap().id
 }
 
-/// A roster with the tables that its batches made.
+/// A `Roster` together with the in-memory backend to which its changes are written.
 struct Store {
     roster: Roster,
     tables: MemBackend,
@@ -49,7 +50,8 @@ impl Store {
         Self { roster, tables }
     }
 
-    /// Applies a change, and wants what is in memory to be what the tables and a snapshot hold.
+    /// Applies a membership change, and asserts that the roster in memory equals the one loaded from the backend and
+    /// from a snapshot. Returns the members after the change.
     fn apply(&mut self, change: &Change) -> Result<Vec<Member>, Refusal> {
         let checked = self.roster.check(change, 1);
         let mut batch = Batch::default();
@@ -122,7 +124,7 @@ fn ids_are_etcds() {
     assert_eq!(three.initial_cluster_id(), ClusterId(0x9a57_d1cd_8dbb_335c));
     assert_eq!(id_of(&three, "c").to_string(), "dafa172f238600a", "ids are written without padding");
 
-    // The order of URLs does not matter, and a second does.
+    // The order of the URLs does not affect the id, but the time of the addition does.
     let member = |urls: &[&str], seconds| Member::added(&strings(urls), seconds, false).unwrap();
     assert_eq!(member(&["http://b:1", "http://a:1"], 5), member(&["http://a:1", "http://b:1"], 5));
     assert_ne!(member(&["http://a:1"], 5).id, member(&["http://a:1"], 6).id);
@@ -149,7 +151,7 @@ fn a_new_cluster_starts_with_a_change_for_each_member() {
         })
         .collect();
     assert!(nodes.is_sorted() && nodes.len() == 3);
-    // Applied to nothing, they give the roster that they came from.
+    // Applied to an empty roster, the changes rebuild the roster that they came from.
     let mut store = Store::new(Roster::default());
     for change in &changes {
         store.roster.apply_change(change, 1, &mut Batch::default()).0.unwrap();
@@ -286,7 +288,7 @@ fn each_refusal_has_its_reason() {
         assert_eq!(store.roster, before, "{what}");
     }
 
-    // What is allowed: its own URLs again, none at all, and a change without steps.
+    // Allowed: an update that repeats the member's own URL, an update without URLs, and a change without steps.
     store.apply(&update(1, a, &strings(&["http://a:1", "http://a:2"]))).unwrap();
     store.apply(&update(1, b, &[])).unwrap();
     assert_eq!(store.roster.member(b).unwrap().peer_urls, strings(&[]));
@@ -300,9 +302,11 @@ fn each_refusal_has_its_reason() {
     assert_eq!(store.roster.check(&two, 1), Ok(()));
 }
 
-/// A roster from a text: a name for a started voter, `-` before it for one that has not started, `*` for a
-/// learner. With it who is connected: `+` behind it for a healthy one, `~` for one that is not for long.
-/// The first is this member.
+/// Builds a roster, the local member's connectivity and the list of ids from `text`, which has one word per member. The
+/// first is the local member.
+///
+/// A plain name is a started voter that is not connected. `-` marks a member that has not started, and `*` a learner.
+/// The suffix `+` marks a healthy connection, and `~` one that is too recent to count as healthy.
 fn scene(text: &str) -> (Roster, Connectivity, Vec<NodeId>) {
     let mut roster = Roster::default();
     let mut connectivity = Connectivity::default();
@@ -348,7 +352,7 @@ fn additions_must_keep_a_quorum() {
         ("a b+ c+ d", false, Ok(())),
         ("a b+ c+ d+ e", true, Ok(())),
         ("a b+ c+ d~ e", true, Err(Unhealthy)),
-        // Learners count for nothing, and are added by reachability alone.
+        // Learners don't count toward the quorum, and adding one requires only that enough voters are reachable.
         ("a b+ -c+ d*+", false, Err(TooFew)),
         ("a b+ c+ -d*", false, Ok(())),
         ("a b+ -c+", true, Ok(())),
@@ -384,7 +388,7 @@ fn removals_must_keep_a_quorum() {
         let (roster, connectivity, ids) = scene(members);
         assert_eq!(roster.may_remove(ids[removed], &connectivity), expected, "{members}, removing {removed}");
     }
-    // Nobody is let through: the change itself finds that there is no such member.
+    // An unknown id passes this check. Applying the change reports that there is no such member.
     let (roster, connectivity, _) = scene("a");
     assert_eq!(roster.may_remove(NodeId(77), &connectivity), Ok(()));
 }
@@ -534,7 +538,7 @@ fn a_snapshot_has_what_etcd_puts_there() {
     let mut roster = three();
     let mut batch = Batch::default();
     let [a, b] = ["a", "b"].map(|name| id_of(&roster, name));
-    // Said where clients reach it, and no name; and neither.
+    // Member a publishes client URLs but no name. Member b publishes neither.
     assert!(roster.set_attributes(a, "", &strings(&["http://c:1"]), &mut batch));
     assert!(roster.set_attributes(b, "", &[], &mut batch));
     let bytes = roster.to_snapshot();

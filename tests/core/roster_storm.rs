@@ -1,4 +1,5 @@
-//! Random changes of a roster: what never may be, whatever is proposed.
+//! Property tests of `Roster`, the cluster's member list. Random membership changes, valid or not, must preserve its
+//! invariants and its stored form, and a damaged snapshot must not cause a panic.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -29,7 +30,7 @@ fn any_change() -> impl Strategy<Value = Change> {
         });
     let context = prop_oneof![9 => context, 1 => "[a-z{}:\"]{0,9}"];
     (kind, 0..9u64, context, any::<bool>()).prop_map(|(kind, node, context, own_id)| {
-        // Mostly the context is that of the node, or nearly all would be refused.
+        // Often take the node id from the context. Otherwise nearly all changes would be rejected.
         let node =
             context.as_bytes().get(6).filter(|_| own_id).map_or(node, |digit| u64::from(digit % 16 % 9));
         Change::Single { id: 1, step: ChangeStep { kind, node: NodeId(node) }, context: Bytes::from(context) }
@@ -39,7 +40,7 @@ fn any_change() -> impl Strategy<Value = Change> {
 fn is_sound(roster: &Roster) -> bool {
     let members: Vec<&Member> = roster.members().collect();
     let mut urls = BTreeSet::new();
-    // One member may name a URL twice; etcd does not look.
+    // One member may list a URL twice; etcd does not check for that.
     let distinct = members.iter().all(|member| {
         let own: BTreeSet<&String> = member.peer_urls.iter().collect();
         own.into_iter().all(|url| urls.insert(url))
@@ -80,7 +81,7 @@ proptest! {
         let mut bytes = Roster::initial(&cluster, "t").unwrap().to_snapshot();
         let at = at.index(bytes.len());
         if cut { bytes.truncate(at) } else { bytes[at] = byte }
-        // Anything but a panic; what is read is a roster like any other.
+        // Parsing may fail but must not panic. A roster that parses must survive a round trip.
         match Roster::from_snapshot(&bytes) {
             Ok(roster) => prop_assert_eq!(Roster::from_snapshot(&roster.to_snapshot()), Ok(roster)),
             Err(error) => prop_assert_ne!(error, ""),

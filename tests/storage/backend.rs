@@ -1,4 +1,5 @@
-//! The contract of `Backend`, checked on tables in memory and in RocksDB with one suite.
+//! Tests the contract of the `Backend` trait by running one suite on both `MemBackend` and `RocksBackend`, and by
+//! comparing them under random writes. Further tests cover simulated crashes and RocksDB's files on disk.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::{fs, path::Path};
@@ -31,14 +32,14 @@ fn all(tables: &impl Tables) -> Vec<(Table, Vec<Row>)> {
     Table::ALL.map(|table| (table, rows(tables, table, b"", None))).into()
 }
 
-/// Runs a check on an empty backend of each kind.
+/// Calls `check` twice: with a factory for an empty in-memory backend, and with one for an empty RocksDB backend.
 fn on_both(check: impl Fn(&dyn Fn() -> Kind)) {
     check(&|| Kind::Mem(MemBackend::new()));
     let dir = tempfile::tempdir().unwrap();
     check(&|| Kind::Rocks(open(&dir.path().join("tables"))));
 }
 
-/// Either backend, since `Backend` is no trait object.
+/// An in-memory or a RocksDB backend. It is an enum because `Backend` can't be used as a trait object.
 enum Kind {
     Mem(MemBackend),
     Rocks(RocksBackend),
@@ -104,7 +105,7 @@ fn range_deletes_leave_their_end() {
             let delete = |start: &'static str, end: &'static str| {
                 Write::DeleteRange(Table::Lease, start.into(), end.into())
             };
-            // Empty ranges, one of them the wrong way round, change nothing.
+            // The first two ranges are empty (one is reversed), and change nothing.
             backend.write(batch(&[delete("c", "a"), delete("b", "b"), delete("b", "d")])).unwrap();
             assert_eq!(rows(&backend, Table::Lease, b"", None), pairs(&[("a", "1"), ("d", "1")]));
         });
@@ -210,7 +211,7 @@ fn size_follows_the_data() {
             let before = backend.size().unwrap();
             let mut random = 1u64;
             let mut noise = || {
-                // Bytes that do not compress: a xorshift generator's.
+                // Incompressible bytes from a xorshift generator.
                 let word = || { random ^= random << 13; random ^= random >> 7; random ^= random << 17; random };
                 std::iter::repeat_with(word).take(128 << 10).flat_map(u64::to_le_bytes).collect::<Vec<u8>>()
             };
@@ -227,7 +228,7 @@ fn size_follows_the_data() {
             backend.clear().unwrap();
             let size = backend.size().unwrap();
             assert!(size < before + (1 << 20), "{size} after all was removed");
-            // Whoever asks while it is under way is told of the next end.
+            // A request that arrives during a defragmentation must get its completion callback, too.
             let (sender, ended) = std::sync::mpsc::channel();
             for _ in 0..3 {
                 let sender = sender.clone();
@@ -264,7 +265,7 @@ fn a_crash_in_memory_keeps_the_chosen_prefix() {
     let survivor = backend.crash(2);
     write(5);
     assert_eq!(survivor.get(Table::Rev, &[5]).unwrap(), None, "a dead process' writes go into nowhere");
-    // Until a replace is through, a crash leaves the tables of before.
+    // Until a `replace` has completed, a crash leaves the old backend.
     let batches = (7..9).map(|n: u8| Ok(batch(&[Write::Put(Table::Rev, vec![n].into(), Bytes::new())])));
     let cut = batches.chain([Err(Fault::corrupt("crash"))]);
     assert!(backend.replace(&mut cut.into_iter()).is_err());
@@ -301,7 +302,7 @@ fn rocks_removes_replaced_tables_after_their_last_reader() {
     drop(old);
     assert!(path.exists());
     drop(reader);
-    // A thread removes them, and tells nobody.
+    // A background thread removes the files without any notification, so poll.
     let is_gone = |_| {
         std::thread::sleep(std::time::Duration::from_millis(10));
         !path.exists()
@@ -317,7 +318,8 @@ fn rocks_leaves_no_files_of_a_replacement_that_failed() {
     assert!(!dir.path().join("tables-1.new").exists());
 }
 
-/// The space of replaced tables comes back when their last reader is gone, at the latest at the next start.
+/// The files of a replaced backend are removed when its last reader is dropped, or at the next start if the process was
+/// killed first.
 #[test]
 fn rocks_keeps_one_of_the_tables_that_replaced_each_other() {
     let dir = tempfile::tempdir().unwrap();
@@ -330,7 +332,7 @@ fn rocks_keeps_one_of_the_tables_that_replaced_each_other() {
     }
     assert_eq!(first.get(Table::Meta, b"applied").unwrap(), Some("0".into()));
     let path = backend.path().to_owned();
-    // What a process that is killed now leaves.
+    // Simulate the state that a process killed at this point leaves.
     std::mem::forget(first);
     drop(backend);
     std::fs::create_dir(dir.path().join("tables-3.new")).unwrap();
@@ -352,7 +354,8 @@ fn rocks_refuses_a_directory_in_use() {
     assert!(text.contains("is in use by another process"), "{text}");
 }
 
-/// The path of the one file with this ending.
+/// Returns the path of the file in `dir` whose name ends with `ending`. If there are several, returns the last in sort
+/// order.
 fn file_ending(dir: &Path, ending: &str) -> std::path::PathBuf {
     let names = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let mut found: Vec<_> = names.filter(|path| path.to_string_lossy().ends_with(ending)).collect();
@@ -383,7 +386,7 @@ fn rocks_names_a_damaged_file() {
     assert!(matches!(backend.get(Table::Rev, &[0; 4]).unwrap_err(), Fault::Corrupt(_)));
     drop(backend);
 
-    // So does one that is not there at all.
+    // A missing file is reported by name, too.
     fs::remove_file(&path).unwrap();
     let Err(Fault::Corrupt(text)) = RocksBackend::open(dir.path(), &RocksOptions::default()) else {
         panic!("a missing file went unseen")
@@ -391,7 +394,8 @@ fn rocks_names_a_damaged_file() {
     assert!(text.contains(path.file_name().unwrap().to_str().unwrap()), "{text}");
 }
 
-/// 22 KiB, and each row with its header in a page of bbolt. The meta table does not count.
+/// Computes the value that `Backend::size_in_use` should return, which imitates bbolt: 22 KiB, plus each row's key,
+/// value and 16-byte header. The meta table does not count.
 fn bytes_in_use(tables: &impl Tables) -> u64 {
     let counted =
         all(tables).into_iter().filter(|(table, _)| *table != Table::Meta).flat_map(|(_, rows)| rows);
@@ -424,7 +428,7 @@ fn any_write() -> impl Strategy<Value = Write> {
     })
 }
 
-/// What is done to both backends.
+/// An operation that the property test performs on both the in-memory and the RocksDB backend.
 #[derive(Clone, Debug)]
 enum Step {
     Write(Batch),

@@ -1,8 +1,8 @@
-//! RocksDB against its prefix contract, with a process that is really killed.
+//! Tests that after a real process kill, the RocksDB backend holds a prefix of the written batches.
 //!
-//! The test starts itself as a child, which writes numbered batches over several column families, flushes now
-//! and then and says so. The parent kills it at a random moment, opens the tables, and wants to find exactly
-//! the batches 1 to n, whole, with n no less than the last flush that the child heard finish.
+//! The test binary starts itself as a child, which writes numbered batches to several column families, and prints a
+//! line after each periodic flush. The parent kills it at a random moment and opens the backend. It must find exactly
+//! the batches 1 to n, each complete, where n is at least the last flush that the child reported.
 #![allow(clippy::unwrap_used)]
 
 use std::{
@@ -21,7 +21,8 @@ use kontiki::{
 const CHILD: &str = "KONTIKI_BACKEND_CRASH_DIR";
 const REPLACER: &str = "KONTIKI_BACKEND_REPLACE_DIR";
 
-/// Small enough that RocksDB flushes by itself, column families at different times if it were not atomic.
+/// RocksDB options with a write buffer so small that RocksDB flushes by itself. Without atomic flushes, the column
+/// families would then be flushed at different times.
 const OPTIONS: RocksOptions = RocksOptions {
     block_cache_max: 1 << 20,
     write_buffer_max: 64 << 10,
@@ -29,14 +30,15 @@ const OPTIONS: RocksOptions = RocksOptions {
     open_files_max: 64,
 };
 
-/// Keys of the ring, which each batch overwrites in turn and deletes from.
+/// The number of keys in the members table that the test's batches overwrite in rotation.
 const RING: u64 = 16;
 
 fn number(n: u64) -> Bytes {
     Bytes::copy_from_slice(&n.to_be_bytes())
 }
 
-/// Batch `n`: a row of its own in two tables, a row in a ring, a deletion, and its number.
+/// Returns the test's `n`th write batch, which touches several tables. It adds rows, overwrites and deletes earlier
+/// ones, and stores `n` as the applied index.
 fn batch(n: u64) -> Batch {
     let mut batch = Batch::default();
     batch.put(Table::Rev, number(n), vec![n as u8; 100 + (n % 7) as usize * 300]);
@@ -51,7 +53,8 @@ fn batch(n: u64) -> Batch {
     batch
 }
 
-/// The child: does nothing when the tests run, and writes for ever when the parent started it.
+/// The child process of the kill test, which writes and flushes batches until it is killed. In a normal test run its
+/// environment variable is not set, and it does nothing.
 #[test]
 fn child() {
     let Some(dir) = std::env::var_os(CHILD) else { return };
@@ -84,7 +87,8 @@ fn contents(tables: &impl Tables) -> Vec<(Table, Vec<u8>, Vec<u8>)> {
     contents
 }
 
-/// What the batches 1 to `n` leave, by a model that shares nothing with the backends.
+/// Returns the backend rows that the batches 1 to `n` leave, as (table, key, value). It uses a plain map, which shares
+/// no code with the backends.
 fn expected(n: u64) -> Vec<(Table, Vec<u8>, Vec<u8>)> {
     let mut model = BTreeMap::new();
     for write in (1..=n).flat_map(|n| batch(n).writes) {
@@ -103,7 +107,8 @@ fn expected(n: u64) -> Vec<(Table, Vec<u8>, Vec<u8>)> {
     model.into_iter().map(|((table, key), value)| (table, key, value)).collect()
 }
 
-/// A child that replaces all tables, again and again, each time with rows of its own number.
+/// The child process of the replace test, which replaces the whole backend with numbered contents until it is killed.
+/// In a normal test run its environment variable is not set, and it does nothing.
 #[test]
 fn replacer() {
     let Some(dir) = std::env::var_os(REPLACER) else { return };
@@ -116,7 +121,8 @@ fn replacer() {
     }
 }
 
-/// What round `round` puts: the applied index last.
+/// Returns the batches with which the child process replaces the backend in round `round`. The last batch stores
+/// `round` as the applied index.
 fn replacement(round: u64) -> Vec<Batch> {
     let row = |n: u64| {
         let mut batch = Batch::default();
@@ -129,8 +135,9 @@ fn replacement(round: u64) -> Vec<Batch> {
     (0..100).map(row).chain([last]).collect()
 }
 
-/// Runs a child until it said `flushes` times that it flushed and then for `spin` turns more; kills it.
-/// Returns the last flush that it said.
+/// Runs the test named `test` as a child process, with the environment variable `variable` set to `dir`. Kills it after
+/// it has reported `flushes` flushes and this thread has spun for `spin` more iterations. Returns the number in the
+/// child's last flush report.
 fn run_and_kill(test: &str, variable: &str, dir: &Path, flushes: usize, spin: u32) -> u64 {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args([test, "--exact", "--nocapture", "--test-threads=1"])
@@ -141,7 +148,7 @@ fn run_and_kill(test: &str, variable: &str, dir: &Path, flushes: usize, spin: u3
     let mut lines = BufReader::new(child.stdout.take().unwrap());
     let mut flushed = 0;
     let mut heard = |line: &str| {
-        // The test harness writes its own words before the first.
+        // The test harness prints its own text before the first report, on the same line.
         let Some((_, n)) = line.split_once("flushed ") else { return false };
         flushed = n.trim().parse().unwrap();
         true
@@ -159,7 +166,7 @@ fn run_and_kill(test: &str, variable: &str, dir: &Path, flushes: usize, spin: u3
     child.wait().unwrap();
     let mut rest = String::new();
     lines.read_to_string(&mut rest).unwrap();
-    // A last line that was cut off says nothing.
+    // Ignore a last line that the kill cut off.
     for line in rest.split_inclusive('\n').filter(|line| line.ends_with('\n')) {
         heard(line);
     }
@@ -171,7 +178,7 @@ fn a_killed_process_leaves_a_prefix() {
     let dir = tempfile::tempdir().unwrap();
     let mut ahead_of_flush = 0;
     for round in 0..8u32 {
-        // The moment differs by the machine's own noise; the rounds spread it over about a flush's time.
+        // Scheduling noise varies the moment of the kill, and the rounds spread it over about the duration of a flush.
         let flushed =
             run_and_kill("backend_crash::child", CHILD, dir.path(), 1 + round as usize % 3, round * 400_000);
         let backend = RocksBackend::open(dir.path(), &OPTIONS).unwrap();

@@ -1,5 +1,6 @@
-//! The real disk. The simulator runs on `MemDisk`, so what it shows holds only if both behave alike, and if a sync of the
-//! real one reaches the kernel. No test with `kill -9` sees the latter: the page cache outlives a process.
+//! Tests the real `Disk` implementation, mostly by comparing it with the simulated `MemDisk`. The simulator's results
+//! hold only if both behave alike, and if the real disk's syncs reach the kernel. A test with `kill -9` can't detect a
+//! missing sync, because the page cache outlives the process.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these are real files")]
 
 use std::{io, path::Path};
@@ -9,12 +10,12 @@ use proptest::prelude::*;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// The disk as the server has it.
+/// Returns the real file system with syncs enabled, wrapped as the server wraps it.
 fn real() -> impl Disk {
     SyncOption::new(OsDisk, true)
 }
 
-/// What is done with a file.
+/// A file operation that the property test performs on both the real and the simulated disk.
 #[derive(Clone, Debug)]
 enum Step {
     Write(OpenMode, u64, Vec<u8>),
@@ -40,7 +41,8 @@ fn any_step() -> impl Strategy<Value = (&'static str, Step)> {
     (name(), step)
 }
 
-/// Does a step. Gives what it has read, and what is there afterwards.
+/// Performs `step` on the file `name` in `dir`. Returns a description of the bytes read and of the resulting directory
+/// listing and file lengths, for comparison between disks.
 fn take(disk: &impl Disk, dir: &Path, (name, step): &(&str, Step)) -> io::Result<String> {
     let (path, mut read) = (dir.join(name), Vec::new());
     match step {
@@ -65,7 +67,7 @@ fn the_last_byte_before_the_zeros_is_found_wherever_it_is() -> io::Result<()> {
     fn check(mut file: impl DiskFile) -> io::Result<()> {
         file.allocate(LEN)?;
         assert_eq!(file.used_len()?, 0);
-        // The real file is read from its end, in chunks of a power of two.
+        // The real disk reads the file backwards in chunks whose size is a power of two, so test those boundaries.
         let edges = (10..=20).rev().flat_map(|bits| [1, 0].map(|before| LEN - (1 << bits) - before));
         for at in [0].into_iter().chain(edges).chain([LEN - 1]) {
             file.write_at(at, &[1])?;
@@ -115,7 +117,7 @@ fn the_simulated_disk_refuses_the_renames_that_the_real_one_does() -> io::Result
     Ok(())
 }
 
-/// Linux refuses to sync these two, so its refusal shows that it was asked.
+/// Linux fails an fsync of `/dev/null` or `/proc` with `EINVAL`, so that error proves that the sync reached the kernel.
 #[test]
 fn syncs_reach_the_kernel() {
     let mut file = real().open(Path::new("/dev/null"), OpenMode::Write).expect("it is there");

@@ -1,4 +1,5 @@
-//! A snapshot that a leader of etcd sent: its database becomes the body that a member of Kontiki installs.
+//! Tests `adopt`, which converts the database of a snapshot from an etcd leader into the snapshot body that a Kontiki
+//! member installs. The tests use a real etcd database on a simulated disk.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -33,7 +34,8 @@ fn disk(database: &[u8]) -> MemDisk {
     disk
 }
 
-/// The tables that a member makes of the body.
+/// Installs the converted snapshot body at `BODY` into a new in-memory backend, and returns that backend. Panics if the
+/// body is incomplete.
 fn installed(disk: &MemDisk) -> MemBackend {
     let mut frames = Frames::new(SNAPSHOT_MAGIC);
     frames.push(&disk.contents(Path::new(BODY)).expect("it is there"));
@@ -60,7 +62,8 @@ fn keys_and_users_come_from_the_database_and_members_from_the_snapshot() {
     }
 }
 
-/// Only a body that can be installed is made: the old tables are replaced by it.
+/// A corrupt database from etcd must not produce a snapshot body, because installing the body replaces the member's
+/// backend.
 #[test]
 fn a_broken_database_makes_no_body() {
     let told = |database: &[u8], snapshot: &Snapshot| {
@@ -73,7 +76,7 @@ fn a_broken_database_makes_no_body() {
     assert!(told(SAVED, &snapshot(1)).contains("but its snapshot is at 1"));
     let nobody = Snapshot { data: "{}".into(), ..snapshot(100) };
     assert!(told(SAVED, &nobody).contains("members"));
-    // The structure is sound, and a row is not: the key "k1" has lost its name's length.
+    // The file structure is valid, but one row is not: the protobuf tag of the key "k1" is corrupt.
     let at = SAVED.windows(4).position(|bytes| bytes == b"\x0a\x02k1").expect("it has the key");
     let mut changed = SAVED.to_vec();
     changed[at] = 0xff;

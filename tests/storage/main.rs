@@ -1,4 +1,5 @@
-//! What is on disk: the backend, the file system seam, the WAL, and etcd's database files.
+//! Tests Kontiki's storage through its public interfaces, on real files and on the simulated disk. It covers the
+//! backend, the `Disk` trait, the WAL, and etcd's database files.
 #![cfg(not(madsim))]
 
 mod backend;

@@ -1,11 +1,13 @@
-//! A backup that etcd made, for the tests that read and convert it.
+//! Provides a backup file written by etcd, and a helper to list backend rows, for the tests that read and convert
+//! etcd's databases.
 
 use kontiki::table::{Scan, Table, Tables};
 
-/// `etcdctl snapshot save` of etcd 3.5.1: k1 to k5, k5 deleted, a lease, the user root, compacted at 3.
+/// A backup made with `etcdctl snapshot save` on etcd 3.5.1. It has the keys k1 to k5 (k5 deleted), a lease and the
+/// user root, and is compacted at revision 3.
 pub const SAVED: &[u8] = include_bytes!("../fixtures/snapshot-3.5.1.db");
 
-/// All rows of a table, in order.
+/// Returns all key-value pairs of a backend table, in key order.
 pub fn rows(tables: &impl Tables, table: Table) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut rows = Vec::new();
     let mut row = |key: &[u8], value: &[u8]| {

@@ -1,6 +1,8 @@
-//! The log against a real etcd: one starts on a log that we wrote, and we open a log that one wrote.
+//! Tests that the WAL format is compatible with a real etcd process: etcd starts on a WAL that Kontiki wrote, and
+//! Kontiki opens one that etcd wrote.
 //!
-//! Ignored unless asked for: `ETCD_BIN=$(tools/build-etcd) cargo test --test storage wal_etcd -- --ignored`.
+//! The tests are ignored by default. Run them with
+//! `ETCD_BIN=$(tools/build-etcd) cargo test --test storage wal_etcd -- --ignored`.
 
 use bytes::Bytes;
 use kontiki::{
@@ -22,17 +24,17 @@ use support::{
 const IDENTITY: Identity =
     Identity { node: NodeId(0x1234_5678_9abc_def0), cluster: ClusterId(0x0fed_cba9_8765_4321) };
 
-/// A real etcd that is not started yet. Dropping its server kills it, as a crash does.
+/// Describes a real etcd member, without starting it. Dropping the started `Server` kills the process, as in a crash.
 fn etcd() -> Member {
     Member::new().binary(process::etcd("etcd")).name("n1")
 }
 
-/// What `etcdctl` prints. Panics if it fails.
+/// Runs etcd's `etcdctl` against `server` with the arguments in `line`, and returns its output. Panics if it fails.
 async fn ctl(server: &Server, line: &str) -> String {
     Program::new(process::etcd("etcdctl")).args(["--endpoints", server.url()]).line(line).succeed().await
 }
 
-/// A put, as a byte string of an `InternalRaftRequest`: field 4, and a header with an id.
+/// Returns the entry payload for a put, encoded as etcd's `InternalRaftRequest` with the request id `id` in its header.
 fn put(key: &str, value: &str, id: u64) -> Payload {
     let request = kontiki::wire::etcdserverpb::PutRequest {
         key: Bytes::copy_from_slice(key.as_bytes()),
@@ -52,7 +54,7 @@ fn put(key: &str, value: &str, id: u64) -> Payload {
 async fn etcd_starts_on_our_log() {
     let member = etcd();
     let dir = member.data_dir.join("member/wal");
-    // Small segments, so that etcd crosses cuts of ours.
+    // Small segments make etcd read across segment boundaries that Kontiki wrote.
     let options = WalOptions { segment_bytes: 4096, ..WalOptions::default() };
     let mut wal = Wal::create(OsDisk, &dir, IDENTITY, options.clone()).expect("create");
     let context = format!(r#"{{"id":{},"peerURLs":["{}"],"name":"n1"}}"#, IDENTITY.node.0, member.peer_url);
@@ -74,7 +76,7 @@ async fn etcd_starts_on_our_log() {
     }
     ctl(&server, "put after takeover").await;
     drop(server);
-    // And back: our records, then etcd's in the same segment.
+    // Read the WAL back: Kontiki's records are followed by etcd's in the same segment.
     let (_, found) = Wal::open(OsDisk, &dir, options).expect("open");
     assert_eq!(found.identity, IDENTITY);
     let last = found.entries.last().expect("entries");
@@ -105,7 +107,7 @@ async fn we_open_etcds_log() {
     let keys: Vec<_> = puts.map(|put| put.key).filter(|key| key.starts_with(b"k")).collect();
     assert_eq!(keys.len(), 50);
     assert!(matches!(found.entries[0].payload, Payload::Change(_)));
-    // What we add, etcd takes: its own log goes on behind ours.
+    // etcd must accept an entry that Kontiki appends, and continue the log after it.
     let last = found.entries.last().expect("entries");
     let next = Entry { term: last.term, index: last.index.next(), payload: put("ours", "1", 7) };
     wal.append(&[next], Some(found.hard_state), true).expect("append");

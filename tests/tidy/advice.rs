@@ -1,8 +1,9 @@
-//! Each message that tells an operator what to do has a test that does it.
+//! Checks that every message that tells an operator what to do has a test that follows the advice.
 //!
-//! A message is a string literal in `src/`. It gives advice if one of its clauses begins with a verb of [`IMPERATIVES`]. A test names
-//! its message with `advised`: see `tests/advice/library`, and `support::advised` for tests in Rust. The files `tests/advice/*.exempt`
-//! list the literals that have no test, below a comment with the reason.
+//! A message is a string literal in `src/`. It gives advice if one of its clauses begins with a verb of
+//! [`IMPERATIVES`]. A test quotes its message with `advised`: see `tests/advice/library` for shell tests, and
+//! `support::advised` for tests in Rust. The files `tests/advice/*.exempt` list the literals that have no test, each
+//! below a comment with the reason.
 #![allow(clippy::disallowed_methods, reason = "reads the repository")]
 
 use std::{
@@ -21,7 +22,8 @@ const IMPERATIVES: &str = "add|allow|ask|bring|change|check|choose|compact|compa
     promote|put|raise|reduce|remove|rename|renew|repair|repeat|replace|restart|restore|retry|revert|roll|run|save|scale|send|set|\
     specify|split|start|stop|take|transfer|try|turn|unset|update|upgrade|use|wait|write";
 
-/// These have the help of commands, flags and metrics, and unit tests.
+/// Path fragments of the source files that the advice check skips. Their strings are help texts of commands, flags and
+/// metrics, or belong to unit tests.
 const NO_MESSAGES: [&str; 6] =
     ["/help.rs", "/metrics/", "/tree.rs", "/ctl/tree/", "/server_flags", "tests.rs"];
 
@@ -29,12 +31,13 @@ fn pattern(text: &str) -> Regex {
     Regex::new(text).expect("a pattern")
 }
 
-/// An imperative that begins a sentence or a later clause.
+/// Matches a verb of [`IMPERATIVES`] at the start of a message or of a later clause, which marks the message as advice.
 static INSTRUCTION: LazyLock<Regex> = LazyLock::new(|| {
     pattern(&format!(r"(^ ?|[;:.,] |\\n)((?i:and|or|then|otherwise|first|please) )?(?i:{IMPERATIVES}) "))
 });
 
-/// Matches what may contain a quote. The group is the text of a string literal.
+/// Matches each Rust token that may contain a double quote: a comment, a character literal or a string. Capture group 1
+/// is the text of an ordinary string literal.
 static TOKEN: LazyLock<Regex> = LazyLock::new(|| {
     let string = r#""((?s:[^"\\]|\\.)*)""#;
     let for_programmers = r"(?:note = |reason = |expect\(\s*)?";
@@ -48,7 +51,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
-/// The paths and texts of the files below `dir` that have this extension.
+/// Returns the repository-relative path and the text of each file below `dir` that has the given extension.
 fn sources(dir: &str, extension: &str) -> Vec<(String, String)> {
     let paths = files(&Path::new(ROOT).join(dir)).into_iter();
     let read = |path: PathBuf| {
@@ -58,7 +61,8 @@ fn sources(dir: &str, extension: &str) -> Vec<(String, String)> {
     paths.filter(|path| path.extension().is_some_and(|found| found == extension)).map(read).collect()
 }
 
-/// The string literals of a Rust file, without its unit tests.
+/// Returns the ordinary string literals in the Rust source `source`. It omits those in the unit tests, and those meant
+/// for programmers, such as `expect` messages.
 fn literals(source: &str) -> Vec<String> {
     let code = source.split("\nmod tests {").next().unwrap_or_default();
     let strings = TOKEN.captures_iter(code).filter(|token| token[0].starts_with('"'));
@@ -66,21 +70,22 @@ fn literals(source: &str) -> Vec<String> {
 }
 
 fn gives_advice(message: &str) -> bool {
-    // In lower case, a first word is mostly a noun or the name of a failed step: "set needs a key", "create {path}".
+    // A lower-case first word is usually a noun or the name of a failed step: "set needs a key", "create {path}".
     let is_sentence = message.trim_start().starts_with(char::is_uppercase);
     INSTRUCTION
         .find_iter(message)
         .any(|found| found.start() > 0 || is_sentence || message.starts_with([':', ';', '.']))
 }
 
-/// Whether `message` contains `quote`, in which `*` stands for anything.
+/// Returns whether `message` contains `quote`, in which `*` matches any text.
 fn contains(message: &str, quote: &str) -> bool {
     // Most literals are too short, and a search is slow in an unoptimized build.
     2 * message.len() >= quote.len()
         && quote.split('*').try_fold(message, |rest, part| Some(rest.split_once(part)?.1)).is_some()
 }
 
-/// The quotes by which tests and exemptions name their messages, with their files.
+/// Returns the message excerpts that tests quote in `advised` calls and that the `.exempt` files list, as (file path,
+/// excerpt).
 fn quotes() -> Vec<(String, String)> {
     let forms = [
         ("tests/advice", "sh", r#"(?m)^\s*advised \S+ (?:'(.+)'|"(.+)")$"#),
@@ -111,7 +116,7 @@ fn each_message_with_advice_has_a_test_that_follows_it() {
     for (path, quote) in quotes() {
         let quoted: BTreeSet<_> =
             messages.iter().map(|(_, text)| text).filter(|text| contains(text, &quote)).collect();
-        // A quote that fits several messages would also cover the next one that is written.
+        // A quote must match exactly one message. A vaguer one could also match a message that is added later.
         match quoted.len() {
             1 => followed.extend(quoted),
             count => faults.push(format!("{path}: {count} messages contain: {quote}")),

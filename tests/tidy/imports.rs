@@ -1,27 +1,29 @@
-//! Who imports whom: reads the `use` lines and the paths in the code, and finds circles and steps upwards.
+//! Builds a crate's file-level import graph from its `use` lines and `crate::` paths. `style.rs` uses it to find import
+//! cycles, and imports from a higher layer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One file that names another one.
+/// An edge of the import graph: a line in one source file that refers to an item of another.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Import {
-    /// The file that names.
+    /// The path of the importing file.
     pub from: String,
-    /// The line on which it does.
+    /// The number of the line with the import, counted from 1.
     pub line: usize,
-    /// The file that is named.
+    /// The path of the imported file.
     pub to: String,
 }
 
-/// The files of a crate, by the paths of their modules.
+/// The source files of a crate, indexed by module path, so that imports can be resolved to files.
 pub struct Crate<'a> {
     files: Vec<(&'a str, Vec<String>, String)>,
     modules: BTreeMap<String, &'a str>,
-    /// What folders show of their files, so that `super::Item` is known to be that file's.
+    /// Maps the path of each item that is re-exported with `pub use` to the file that defines it, so that `super::Item`
+    /// resolves to that file.
     shown: BTreeMap<String, &'a str>,
 }
 
-/// `a/b.rs` is the module `a::b`; `a/mod.rs` is `a`.
+/// Converts a source file's path to its module path: `a/b.rs` gives `a::b`, and `a/mod.rs` gives `a`.
 fn module(path: &str) -> Vec<String> {
     let mut parts: Vec<String> = path.trim_end_matches(".rs").split('/').map(str::to_owned).collect();
     if parts.last().is_some_and(|last| ["mod", "lib", "main"].contains(&last.as_str())) {
@@ -30,13 +32,13 @@ fn module(path: &str) -> Vec<String> {
     parts
 }
 
-/// The source without comments, and without the tests at a file's end. Lines stay where they are.
+/// Returns the Rust source `text` without comments and without its trailing test module. Line numbers are preserved.
 fn code(text: &str) -> String {
     let text = text.split("\n#[cfg(test)]\nmod ").next().unwrap_or(text);
     text.lines().map(|line| line.split("//").next().unwrap_or(line)).collect::<Vec<_>>().join("\n")
 }
 
-/// The paths of a `use` tree: `a::{b, c::d}` is `a::b` and `a::c::d`.
+/// Expands a `use` tree into its paths: `a::{b, c::d}` gives `a::b` and `a::c::d`.
 fn paths(tree: &str) -> Vec<Vec<String>> {
     fn walk(before: &[String], tree: &str, found: &mut Vec<Vec<String>>) {
         let (head, group) = tree.split_once('{').map_or((tree, None), |(head, rest)| (head, Some(rest)));
@@ -59,7 +61,8 @@ fn paths(tree: &str) -> Vec<Vec<String>> {
     found
 }
 
-/// The `use` lines at the margin: on which line each begins, whether it shows what it names, and its tree.
+/// Returns the top-level `use` statements in `code`, as (first line number, whether it is a `pub` re-export, `use`
+/// tree).
 fn uses(code: &str) -> Vec<(usize, bool, String)> {
     let lines: Vec<&str> = code.lines().collect();
     let mut found = Vec::new();
@@ -85,7 +88,8 @@ fn uses(code: &str) -> Vec<(usize, bool, String)> {
     found
 }
 
-/// From a path as it is written in the module `here` to one from the crate's root; None for another crate's.
+/// Resolves a `crate::`, `self::` or `super::` path that is written in the module `here` to a path from the crate's
+/// root. Returns `None` for any other path, such as another crate's.
 fn absolute(path: &[String], here: &[String]) -> Option<Vec<String>> {
     let mut base = match path.first()?.as_str() {
         "crate" => Vec::new(),
@@ -103,7 +107,7 @@ fn absolute(path: &[String], here: &[String]) -> Option<Vec<String>> {
 }
 
 impl<'a> Crate<'a> {
-    /// The crate whose files are `sources`: paths below its `src`, and their texts.
+    /// Indexes a crate from `sources`, which holds each file's path relative to `src`, and its text.
     pub fn new(sources: &[(&'a str, &str)]) -> Self {
         let files: Vec<_> = sources.iter().map(|(path, text)| (*path, module(path), code(text))).collect();
         let modules = files.iter().map(|(path, module, _)| (module.join("::"), *path)).collect();
@@ -125,7 +129,8 @@ impl<'a> Crate<'a> {
         whole
     }
 
-    /// What a `pub use` shows: the name itself, or all public items of the file for `*`.
+    /// Returns the names that a `pub use` of `path` re-exports: its last segment, or all public items of `file` if that
+    /// is `*`.
     fn items(&self, file: &str, path: &[String]) -> Vec<String> {
         let last = path.last().cloned().unwrap_or_default();
         if last != "*" {
@@ -141,7 +146,8 @@ impl<'a> Crate<'a> {
         names.collect()
     }
 
-    /// The file that a path from the root leads to.
+    /// Returns the source file that defines the module or item at `path`, a path from the crate's root. Follows
+    /// re-exports.
     fn file_of(&self, path: &[String]) -> Option<&'a str> {
         (1..=path.len()).rev().find_map(|length| {
             let part = path[..length].join("::");
@@ -149,7 +155,7 @@ impl<'a> Crate<'a> {
         })
     }
 
-    /// All imports, but those by which a folder shows its own files.
+    /// Returns all imports between the crate's files, except the `pub use` re-exports in `mod.rs` and `lib.rs` files.
     pub fn imports(&self) -> BTreeSet<Import> {
         let mut found = BTreeSet::new();
         for (from, here, text) in &self.files {
@@ -180,7 +186,7 @@ impl<'a> Crate<'a> {
     }
 }
 
-/// The files that import each other in a circle, with the imports between them.
+/// Returns the imports that are part of an import cycle between files.
 pub fn circles(imports: &BTreeSet<Import>) -> Vec<&Import> {
     let mut reach: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for import in imports {
@@ -203,7 +209,8 @@ pub fn circles(imports: &BTreeSet<Import>) -> Vec<&Import> {
     imports.iter().filter(|import| leads(&import.to, &import.from)).collect()
 }
 
-/// Imports that go up: `layers` lists folders and files from the lowest to the highest.
+/// Returns the imports that go from a lower layer to a higher one. `layers` lists the directories and files from the
+/// lowest layer to the highest.
 pub fn upwards<'i>(imports: &'i BTreeSet<Import>, layers: &[&str]) -> Vec<&'i Import> {
     let layer = |path: &str| {
         layers

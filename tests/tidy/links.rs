@@ -1,4 +1,5 @@
-//! Each relative link in the repository's Markdown files leads to a file, and to a heading if it names one.
+//! Checks that each relative link in the repository's Markdown files points to an existing file, and to an existing
+//! heading if it has an anchor.
 #![allow(clippy::disallowed_methods, reason = "reads the repository")]
 
 use std::{
@@ -13,12 +14,13 @@ use regex::Regex;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-/// The target of `[text](target)` or of `[label]: target`.
+/// Matches a Markdown link, `[text](target)` or `[label]: target`, and captures the target.
 static TARGET: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\]\(<?([^\s)>]+)[^)]*\)|^\[[^\]^]+\]:\s+(\S+)").expect("a pattern"));
 static CODE_SPAN: LazyLock<Regex> = LazyLock::new(|| Regex::new("`[^`]*`").expect("a pattern"));
 
-/// The Markdown files that git tracks; without git, as in a source archive, all below the root.
+/// Returns the Markdown files that git tracks. Without git, as in a source archive, returns all those below the
+/// repository's root.
 fn pages() -> Vec<PathBuf> {
     let listed = Command::new("git").args(["ls-files", "-z", "*.md"]).current_dir(ROOT).output();
     let names = listed.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
@@ -43,7 +45,7 @@ fn is_markdown(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "md")
 }
 
-/// The lines outside fenced code blocks.
+/// Returns the lines of the Markdown `text` that are outside fenced code blocks.
 fn prose(text: &str) -> impl Iterator<Item = &str> {
     let mut fenced = false;
     text.lines().filter(move |line| {
@@ -63,7 +65,8 @@ fn relative_links(text: &str) -> Vec<String> {
     links
 }
 
-/// The anchors of a page's headings, as GitHub and GitLab make them. A repeated one gets a number.
+/// Returns the link anchors of the headings in the Markdown `text`, as GitHub and GitLab generate them. A repeated
+/// heading gets a numeric suffix.
 fn anchors(text: &str) -> BTreeSet<String> {
     let mut anchors = BTreeSet::new();
     let headings = prose(text).filter(|line| line.starts_with('#'));

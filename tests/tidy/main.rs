@@ -1,4 +1,5 @@
-//! Checks of the repository's own source: sizes, layers, purity, links, advice, and released paths.
+//! Lints for the repository itself, run as tests. They check file and function sizes, module layers, that pure modules
+//! do no I/O, Markdown links, that advice in messages is tested, and that released library paths still work.
 #![cfg(not(madsim))]
 
 mod advice;

@@ -1,4 +1,5 @@
-//! A program written for the library at commit eeec38f: its paths resolve, and the wrappers behind them work.
+//! Checks that the library stays compatible with programs written against commit eeec38f. The tests use the deprecated
+//! paths of that API, which must still compile, and check that the wrappers behind them work.
 #![allow(deprecated)]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "real sockets and a real clock")]
 
@@ -27,7 +28,7 @@ use kontiki::{
 };
 use tokio::time::{sleep, timeout};
 
-/// Every path that has been restored.
+/// Imports every old public path that was restored for compatibility, so that removing one breaks the build.
 #[allow(unused_imports)]
 mod paths {
     use kontiki::auth::Store as _;
@@ -62,7 +63,7 @@ mod paths {
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A listener on a free port of the loopback interface, and its URL.
+/// Returns a TCP listener on a free loopback port, and its `http://` URL.
 fn listener() -> (TcpListener, String) {
     let listener = TcpListener::bind(support::ports::free_address()).expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("its address"));

@@ -1,7 +1,8 @@
-//! The house rules, as far as a program can see them: it reads the source as rustfmt leaves it.
+//! Enforces the project's coding rules that a text search can check, such as size limits, module layers and purity. It
+//! relies on the source being formatted by rustfmt.
 //!
-//! What a rule is for stands beside it. A new file at a seam is added to [`MADSIM_FILES`]; for all else, the code
-//! changes and not the rule.
+//! The reason for each rule is given beside it. A file that has to differ between production and the simulator is added
+//! to [`MADSIM_FILES`]. For any other failure, change the code and not the rule.
 #![allow(clippy::disallowed_methods, reason = "reads the repository")]
 
 use std::{
@@ -12,16 +13,18 @@ use std::{
 
 use crate::imports::{Crate, Import, circles, upwards};
 
-/// What is longer knows two things.
+/// The maximum number of lines in a source file of the product or the simulator. A longer file usually has more than
+/// one responsibility.
 const FILE_LINES_MAX: usize = 600;
 
-/// What is longer does not fit on a screen.
+/// The maximum number of lines in a function of the product or the simulator, so that it fits on a screen.
 const FUNCTION_LINES_MAX: usize = 75;
 
-/// These decide; the same input must give the same output, in production and in the simulator.
+/// The modules of `src` that must be deterministic and free of I/O. The same input must give the same output, in
+/// production and in the simulator.
 const PURE: &[&str] = &["raft", "membership", "node", "mvcc", "watch", "lease", "auth", "v2", "state"];
 
-/// What pure modules don't name: I/O, clocks, threads, randomness, hash order.
+/// The names that pure modules must not mention, because they bring in I/O, clocks, threads, randomness or hash order.
 const IMPURE: &[&str] = &[
     "tokio",
     "tonic",
@@ -40,7 +43,7 @@ const IMPURE: &[&str] = &[
     "SystemTime",
 ];
 
-/// The layers of `src`, from the lowest to the highest: a file imports from its own layer and from those below.
+/// The layers of `src`, from the lowest to the highest. A file may import only from its own layer and from those below.
 const LAYERS: &[&str] = &[
     "types",
     "sync",
@@ -94,10 +97,11 @@ const LAYERS: &[&str] = &[
     "deprecated",
 ];
 
-/// Layers whose files still import each other in circles.
+/// The layers of `src` that are exempt from the ban on import cycles between files.
 const TANGLED: &[&str] = &[];
 
-/// Where production and the simulator part: everything else is the same code in both.
+/// The only files of the product and the simulator that may use `cfg(madsim)`. All other code is identical in
+/// production and in simulation.
 const MADSIM_FILES: &[&str] = &[
     "sim/src/cluster/net/transport/mod.rs",
     "sim/src/cluster/net/transport/tcp/mod.rs",
@@ -127,14 +131,14 @@ const MADSIM_FILES: &[&str] = &[
     "src/wire/mod.rs",
 ];
 
-/// A file of the repository: its path from the root, and its text.
+/// A Rust source file: its path from the repository's root, and its text.
 struct Source {
     path: String,
     text: String,
 }
 
 impl Source {
-    /// The lines with their numbers; neither comments nor what a line has behind `//`.
+    /// Returns each line of the file with its number, counted from 1, and with any `//` comment removed.
     fn code(&self) -> impl Iterator<Item = (usize, &str)> {
         let lines = self.text.lines().enumerate();
         lines.map(|(n, line)| (n + 1, line.split("//").next().unwrap_or(line)))
@@ -170,7 +174,7 @@ fn sources(folders: &[&str]) -> Vec<Source> {
     paths.into_iter().map(read).collect()
 }
 
-/// Product and simulator, without tests.
+/// Returns the source files of the product and the simulator, without the integration tests.
 fn product() -> Vec<Source> {
     sources(&["src", "sim/src", "sim/judge/src"])
 }
@@ -180,14 +184,14 @@ fn none(rule: &str, broken: Vec<String>) {
     assert!(broken.is_empty(), "{rule}:\n  {}", broken.join("\n  "));
 }
 
-/// Whether `line` has `word`, with no other letter, digit or underscore at its ends.
+/// Returns whether `line` contains `word` as a whole word, with no letter, digit or underscore next to it.
 fn names(line: &str, word: &str) -> bool {
     let part = |c: char| c.is_alphanumeric() || c == '_';
     line.match_indices(word)
         .any(|(at, _)| !line[..at].ends_with(part) && !line[at + word.len()..].starts_with(part))
 }
 
-/// Whether a line begins a function.
+/// Returns whether `line` is the first line of a function's signature.
 fn begins_function(line: &str) -> bool {
     let mut words = line.split_whitespace().skip_while(|word| {
         word.starts_with("pub") || matches!(*word, "in" | "const" | "async" | "unsafe" | "default")
@@ -195,8 +199,8 @@ fn begins_function(line: &str) -> bool {
     words.next() == Some("fn")
 }
 
-/// Functions with the lines on which they begin, their names and their lengths. rustfmt puts a function's last
-/// brace under its first letter.
+/// Returns each function in the Rust source `text` as (first line number, text of that line, length in lines). It
+/// relies on rustfmt indenting the closing brace like the first line.
 fn functions(text: &str) -> Vec<(usize, &str, usize)> {
     let lines: Vec<&str> = text.lines().collect();
     let mut found = Vec::new();
@@ -249,12 +253,12 @@ fn pure_modules_decide_and_do_no_io() {
         let files = sources(&[&format!("src/{module}")]);
         assert!(!files.is_empty(), "src/{module} is empty");
         for source in files {
-            // Their tests compare with prost's encoding.
+            // These two files may use prost, because their tests compare with its encoding.
             let stored = ["src/lease/codec.rs", "src/auth/codec.rs"].contains(&source.path.as_str());
             for (line, code) in source.code() {
                 let impure =
                     IMPURE.iter().chain((!stored).then_some(&"prost")).find(|word| names(code, word));
-                // A brace after `std::` may hold any of them.
+                // A grouped `use std::{...}` can import these modules without spelling out `std::fs`.
                 let grouped = code.contains("use std::{")
                     && ["fs", "net", "thread"].iter().any(|word| names(code, word));
                 if let Some(word) = impure {
@@ -281,7 +285,7 @@ fn the_simulator_shows_only_at_the_seams() {
 
 #[test]
 fn nothing_is_left_for_later() {
-    // In two halves, or this file would break its own rule.
+    // The markers are split in two, or this file would break its own rule.
     let marks = [("TO", "DO"), ("FIX", "ME"), ("XX", "X"), ("todo", "!("), ("unimplemented", "!(")];
     let marks = marks.map(|(a, b)| format!("{a}{b}"));
     let mut broken = Vec::new();
@@ -321,7 +325,7 @@ fn tests_share_code_through_the_support_crate() {
 #[test]
 fn locks_are_those_that_the_simulator_sees() {
     let mut broken = Vec::new();
-    // `MemStore::objects` is released with the guard of the standard library.
+    // The released API `MemStore::objects` returns the standard library's guard.
     let exempt = ["src/sync.rs", "src/archive/mem_store.rs", "tests.rs"];
     for source in
         sources(&["src"]).iter().filter(|source| !exempt.iter().any(|end| source.path.ends_with(end)))
@@ -341,19 +345,21 @@ fn locks_are_those_that_the_simulator_sees() {
     none("a lock of the standard library: use `crate::sync`", broken);
 }
 
-/// The lines of the item that begins with a line for which `begins` holds. rustfmt ends it with a brace at the margin.
+/// Returns the lines of the first top-level item whose first line satisfies `begins`, up to its unindented closing
+/// brace.
 fn block(text: &str, begins: impl Fn(&str) -> bool) -> Vec<&str> {
     text.lines().skip_while(|line| !begins(line)).take_while(|line| *line != "}").collect()
 }
 
-/// The names of the methods among `lines` that are not deprecated.
+/// Returns the names of the methods that are declared in `lines`, except deprecated ones.
 fn methods<'t>(lines: &[&'t str]) -> BTreeSet<&'t str> {
     let current =
         lines.windows(2).filter(|pair| !pair[0].contains("#[deprecated") && begins_function(pair[1]));
     current.filter_map(|pair| pair[1].split_once("fn ")?.1.split(['(', '<']).next()).collect()
 }
 
-/// A released trait can gain only default methods, and those do without a feature.
+/// A released trait can gain only methods with a default, and such a default usually disables a feature. So every
+/// `Runtime` and `PeerNet` in this repository must implement all methods explicitly.
 #[test]
 fn runtimes_implement_every_method() {
     let (traits, mut broken, mut count) = (sources(&["src/runtime"]), Vec::new(), 0);
@@ -397,7 +403,7 @@ fn selects_are_biased() {
 #[test]
 fn imports_go_down_and_never_in_a_circle() {
     let mut sources = sources(&["src"]);
-    // Tests may use what lies above.
+    // Unit tests may import from higher layers.
     sources.retain(|source| !source.path.ends_with("tests.rs"));
     let below = |source: &Source| source.path.trim_start_matches("src/").to_owned();
     let paths: Vec<String> = sources.iter().map(below).collect();

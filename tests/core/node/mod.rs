@@ -1,4 +1,5 @@
-//! Golden scripts of the node's decisions (`UPDATE_GOLDENFILES=1` writes what they now give).
+//! Runs the golden scripts in `scripts/`, which record how `Node`, the pure core around Raft, responds to requests,
+//! messages and ticks in a small in-memory cluster. `UPDATE_GOLDENFILES=1` rewrites the expected output.
 
 mod script;
 

@@ -1,25 +1,27 @@
-//! What golden scripts can say. Members are numbers; a script begins with `cluster`.
+//! Interprets the commands of the node's golden scripts, on the in-memory cluster of the test support crate. Members
+//! are identified by numbers, and a script begins with `cluster`. `W` is a number that identifies a request's waiter.
 //!
 //! ```text
 //! cluster voters=N [apply_lag=..] [proposals=..] [reads=..] [checkpoint=ENTRIES] [checkpoint_bytes=..]
-//!         [keep=ENTRIES] [uncommitted=BYTES] [state_hashes=..] [lease_checkpoint=MILLISECONDS]
-//! elect ID                  ticks it until it leads; the others on its side of a cut have long heard of no leader
-//! tick ID|* [N]             100 ms each      run [N]    as `tick *` and `settle`, N times
-//! propose ID W TEXT         read ID W        change ID W STEP     (W: who waits; steps: v4 l4 r4 u4)
+//!         [keep=ENTRIES] [uncommitted=BYTES] [state_hashes=..] [lease_checkpoint=MILLISECONDS] [lax=ID]
+//! elect ID                  ticks ID until it leads, after the peers on its side of a partition have timed out
+//! tick ID|* [N]             100 ms each      run [N]    `tick *` and `settle`, N times
+//! propose ID W TEXT         read ID W        change ID W STEP     (steps: v4 l4 r4 u4)
 //! renew ID W LEASE...       remaining ID W LEASE     progress ID W     transfer ID W to=ID
-//! own ID term=T TEXT                         what it proposes only as that term's leader
+//! own ID term=T TEXT                         proposes TEXT only if ID is the leader of term T
 //! deliver [from=ID] [to=ID] [kind=KIND]      settle     drop [..]     net     reverse
-//! hold ID disk|applier|keeper      release ID ..     persist ID     apply ID     flushed ID INDEX
+//! hold ID disk|applier|keeper                pauses the disk, the apply worker or the maintenance worker
+//! release ID ..             persist ID       apply ID        flushed ID INDEX
 //! cut ID... / heal          join ID          spoil ID [N]    diverge ID from=ID term=T
-//! snapshot ID from=ID term=T index=N         a snapshot comes in, of whatever age
-//! built ID to=ID [failed]                    a snapshot that a held keeper was asked for is there
-//! checked ID [unfit]                         a held keeper has read a snapshot that came in
-//! etcd ID                                    all see that it runs etcd
-//! binds ID                                   its leader takes proposals that are bound to a term
-//! gone ID                                    it finds that its leader's process has ended
-//! priority ID N                              all see that it has this leader priority, and the others 0
-//! unreachable ID peer=ID                     its link to a peer broke
-//! state ID                  waiting          who got no answer yet
+//! snapshot ID from=ID term=T index=N         ID receives a snapshot at any index, even a stale one
+//! built ID to=ID [failed]                    the paused maintenance worker finishes building a snapshot
+//! checked ID [unfit]                         the paused maintenance worker finishes verifying a received snapshot
+//! etcd ID                                    all members learn that ID runs etcd
+//! binds ID                                   ID learns that its leader accepts term-bound proposals
+//! gone ID                                    ID learns that its leader's process has exited
+//! priority ID N                              all members learn that ID has leader priority N, and the others 0
+//! unreachable ID peer=ID                     ID's connection to the peer fails
+//! state ID                  waiting          lists the requests that have no response yet
 //! ```
 
 use std::{error::Error, fmt::Write as _};
@@ -84,7 +86,8 @@ impl goldenscript::Runner for Runner {
     }
 }
 
-/// What the toy state machine could not read.
+/// Rejects commands that end in "unreadable", which stand for entries that a state machine can't decode. The scripts
+/// use it as `NodeOptions::accepts`.
 fn readable(payload: &Payload) -> Result<(), Refusal> {
     match payload {
         Payload::Command(bytes) if bytes.ends_with(b"unreadable") => Err(Refusal::TooManyOps),

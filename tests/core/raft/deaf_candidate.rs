@@ -1,4 +1,5 @@
-//! Without pre-vote, a member that sends and hears nothing campaigns for ever, and gets votes.
+//! Tests Raft elections in an in-memory cluster with a member that can send but not receive. Without pre-vote, that
+//! member campaigns forever and is granted votes, yet the others must still elect a leader.
 
 use kontiki::{raft::Input, types::NodeId};
 use support::models::raft_cluster::Cluster;

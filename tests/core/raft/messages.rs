@@ -1,5 +1,5 @@
-//! One member, and messages that are hard to bring about with several: what a correct leader may send, and what no
-//! correct member sends.
+//! Feeds hand-written messages to a single Raft instance, to test cases that are hard to produce in a cluster. They
+//! include unusual messages that a correct leader may send, and messages that no correct member sends.
 
 use kontiki::{
     membership::{Change, ChangeKind, ChangeStep, Configuration, Transition},
@@ -18,7 +18,8 @@ pub fn entry(term: u64, index: u64) -> Entry {
     Entry { term: Term(term), index: Index(index), payload: Payload::Empty }
 }
 
-/// Member 1 of 1, 2 and 3, with 2.2, 2.3 and 2.4, of which 2.2 is committed.
+/// Returns member 1 of the voters 1, 2 and 3, as a follower in term 2. Its log has entries of term 2 at indices 2 to 4,
+/// and its commit index is 2.
 pub fn follower() -> Raft {
     follower_with(|_| {})
 }
@@ -44,7 +45,8 @@ pub fn receive_from(from: u64, raft: &mut Raft, term: u64, body: Body) -> Result
     Ok(settle(raft))
 }
 
-/// Does what is to be done, and gives what is said.
+/// Processes all pending `Ready`s of `raft`, acknowledging each write at once, and returns the bodies of the messages
+/// that it sends.
 pub fn settle(raft: &mut Raft) -> Vec<Body> {
     let mut said = Vec::new();
     while let Some(Ready { messages, persist, .. }) = raft.poll_ready() {
@@ -57,7 +59,8 @@ pub fn settle(raft: &mut Raft) -> Vec<Body> {
     said
 }
 
-/// The same member as a leader in term 3; 3.5 is its first entry, and committed, and 2.4 is applied.
+/// Returns member 1 of the voters 1, 2 and 3, as the leader of term 3. Its first entry of that term, at index 5, is
+/// committed, and index 4 is applied.
 pub fn leader() -> Raft {
     leader_with(|_| {})
 }
@@ -78,8 +81,9 @@ pub fn append(prev: LogId, entries: Vec<Entry>, commit: u64) -> Body {
     Body::Append { prev, entries, commit: Index(commit) }
 }
 
-/// Zoo R09: the append says that index 4 is committed, and shows that 3 is the leader's; of the follower's own 4 it
-/// says nothing (the leader's may be another). R05: nor does it take it away.
+/// The append has commit index 4, but only proves that the logs match up to index 3. The follower must not commit its
+/// own entry 4, which may differ from the leader's, nor truncate it. These are the planted bugs R09 and R05 of
+/// `sim/zoo`.
 #[test]
 fn an_append_commits_what_it_verifies() {
     let mut raft = follower();
@@ -91,7 +95,8 @@ fn an_append_commits_what_it_verifies() {
     assert_eq!((raft.commit(), raft.last()), (Index(3), id(2, 4)));
 }
 
-/// Zoo R10: even if a leader did not limit a heartbeat's commit index to what the follower is known to hold.
+/// A follower commits only entries that are known to match the leader's, even if the leader fails to limit a
+/// heartbeat's commit index to them (the planted bug R10 of `sim/zoo`).
 #[test]
 fn a_heartbeat_commits_what_was_verified() {
     let mut raft = follower();
@@ -125,8 +130,8 @@ fn nonsense_is_refused_and_changes_nothing() {
     }
 }
 
-/// Terms and indices beyond all that a cluster can reach are refused, and none that are less; and so is a term that is
-/// too far ahead.
+/// Raft rejects a message with a term or index above `u64::MAX / 4`, which no cluster can reach, or with a term more
+/// than 2^32 ahead of its own. Values at these limits are accepted.
 #[test]
 fn numbers_are_in_range() {
     const MAX: u64 = u64::MAX / 4;
@@ -154,7 +159,7 @@ fn numbers_are_in_range() {
     }
 }
 
-/// Two leaders in a term: the second is not listened to.
+/// A follower that knows the leader of a term rejects appends from any other member in that term.
 #[test]
 fn a_term_has_one_leader() {
     let mut raft = follower();
@@ -165,8 +170,8 @@ fn a_term_has_one_leader() {
     assert_eq!(raft.commit(), Index(2));
 }
 
-/// An answer counts if it is to the question that was asked: a pre-vote's is neither a vote nor a refusal of one, and
-/// is for one term.
+/// A vote reply counts only for the request that it answers. A reply to a pre-vote neither grants nor denies a real
+/// vote, and is valid for one term only.
 #[test]
 fn answers_to_other_questions_do_not_count() {
     let reply = |pre, granted| Body::VoteReply { pre, granted };
@@ -179,7 +184,7 @@ fn answers_to_other_questions_do_not_count() {
     for (pre, granted, term, becomes) in [
         (true, true, 3, RoleKind::Leader),
         (true, false, 2, RoleKind::Follower),
-        // Of a campaign in term 2, which came to nothing, and of the question before it.
+        // Late replies to a failed campaign in term 2, and to the pre-vote before it.
         (false, true, 2, RoleKind::PreCandidate),
         (false, false, 2, RoleKind::PreCandidate),
         (true, true, 2, RoleKind::PreCandidate),
@@ -197,7 +202,8 @@ fn answers_to_other_questions_do_not_count() {
     }
 }
 
-/// Who has got a snapshot knows its own configuration only once the snapshot is durable and installed.
+/// A follower that has received a snapshot must not campaign until the snapshot is both durable and installed, because
+/// only then does it know its configuration.
 #[test]
 fn nobody_campaigns_from_a_snapshot_on_its_way() {
     let meta = SnapshotMeta { last: id(3, 9), config: follower().configuration().clone() };
@@ -221,7 +227,8 @@ fn nobody_campaigns_from_a_snapshot_on_its_way() {
     }
 }
 
-/// A proposal is passed on to the leader, also if that is who sent it: it may have been elected meanwhile.
+/// A follower forwards a proposal to the leader even if it came from the leader, which may have been elected after it
+/// sent the proposal.
 #[test]
 fn proposals_go_to_the_leader() {
     let mut raft = follower();
@@ -232,7 +239,8 @@ fn proposals_go_to_the_leader() {
     }
 }
 
-/// The round that a heartbeat's answer names is (term, counter), one that this leader opened.
+/// A heartbeat reply confirms a read only if its context names the (term, counter) of a read index round that this
+/// leader started.
 #[test]
 fn answers_to_rounds_of_others_confirm_nothing() {
     let mut raft = leader();
@@ -256,7 +264,7 @@ fn answers_to_rounds_of_others_confirm_nothing() {
     }
 }
 
-/// A snapshot that was built too late, or of what is not committed, goes to nobody.
+/// The leader rejects a built snapshot that is older than the start of its log, or newer than its commit index.
 #[test]
 fn a_snapshot_continues_in_the_log() {
     let mut raft = leader();
@@ -270,12 +278,13 @@ fn a_snapshot_continues_in_the_log() {
     };
     assert!(matches!(raft.step(built(2, 3)), Err(StepError::OutOfOrder(_))));
     assert!(matches!(raft.step(built(3, 6)), Err(StepError::OutOfOrder(_))));
-    // It continues in the log, but nobody waits for it.
+    // The log continues from these snapshots, but no follower needs one.
     assert_eq!(raft.step(built(2, 4)), Err(StepError::SnapshotUnwanted));
     assert_eq!(raft.step(built(3, 5)), Err(StepError::SnapshotUnwanted));
 }
 
-/// A wish to hand over that travels without a term is heard in any; with one, the terms count as ever.
+/// A leadership transfer request without a term is accepted in any term. If the request has a term, Raft's usual term
+/// rules apply.
 #[test]
 fn a_wish_to_transfer_is_heard_with_and_without_a_term() {
     let wish = Body::TransferLeader { target: NodeId(2) };
@@ -292,7 +301,8 @@ fn a_wish_to_transfer_is_heard_with_and_without_a_term() {
     }
 }
 
-/// Thesis section 4.2.3: a candidate is ignored for an election timeout after the leader was heard of, not longer.
+/// After hearing from the leader, a follower ignores vote requests for one election timeout and no longer (Raft thesis,
+/// section 4.2.3).
 #[test]
 fn stickiness_lasts_for_an_election_timeout() {
     for (ticks, answers) in [(9, false), (10, true)] {
@@ -308,7 +318,7 @@ fn stickiness_lasts_for_an_election_timeout() {
     }
 }
 
-/// Raft section 5.2: only a vote that is given makes a follower wait anew.
+/// A follower resets its election timer when it grants a vote, but not when it denies one (Raft paper, section 5.2).
 #[test]
 fn candidates_that_can_not_win_keep_nobody_from_campaigning() {
     for (last, campaigns) in [(id(2, 3), true), (id(2, 4), false)] {
@@ -325,7 +335,8 @@ fn candidates_that_can_not_win_keep_nobody_from_campaigning() {
     }
 }
 
-/// One write makes two acceptances true, and the later says all of the earlier.
+/// If one disk write covers two appends, the follower sends only the later acknowledgement, which implies the earlier
+/// one.
 #[test]
 fn acceptances_of_one_write_are_one_message() {
     let mut raft = follower();
@@ -365,7 +376,7 @@ fn the_log_counts_its_bytes() {
     assert_eq!(raft.log_bytes(), 2 * empty + 5);
 }
 
-/// Entries that another leader's replaced are not on their way any more.
+/// Entries that a later leader has overwritten do not count toward `uncommitted_bytes_max`.
 #[test]
 fn what_was_replaced_is_not_on_its_way() {
     let mut raft = follower_with(|config| config.uncommitted_bytes_max = 40);
@@ -378,12 +389,12 @@ fn what_was_replaced_is_not_on_its_way() {
     receive(&mut raft, 4, Body::AppendAccepted { matched: Index(4) }).expect("taken");
     assert_eq!((raft.role(), raft.commit()), (RoleKind::Leader, Index(4)));
     let propose = |raft: &mut Raft| raft.step(Input::Propose(vec![Payload::Command(vec![0; 10].into())]));
-    // With nothing on its way any size is taken, and 34 bytes and 10 are too many.
+    // With nothing uncommitted, a proposal of any size is accepted. Then 34 uncommitted bytes plus 10 exceed the limit.
     assert_eq!(propose(&mut raft), Ok(()));
     assert_eq!(propose(&mut raft), Err(StepError::ProposalDropped(Dropped::Overload)));
 }
 
-/// An append has as many bytes as it may have, and the next has the rest.
+/// The leader fills an append up to `append_bytes_max`, and sends the remaining entries in the next one.
 #[test]
 fn an_append_is_filled() {
     let mut raft = leader_with(|config| config.append_bytes_max = 2 * 25);
@@ -394,11 +405,12 @@ fn an_append_is_filled() {
         .iter()
         .filter_map(|body| if let Body::Append { entries, .. } = body { Some(entries.len()) } else { None })
         .collect();
-    // To 2, and to 3, who has not answered yet.
+    // Both appends go to member 2. Member 3 has not responded to the first probe yet.
     assert_eq!(counts, [2, 1]);
 }
 
-/// What is applied is what was handed out, in order; to hear it again is no harm.
+/// `Input::Applied` must name an index that Raft has handed out for application, and must not go backwards. Repeating
+/// the last index is harmless.
 #[test]
 fn what_is_applied_was_handed_out() {
     let mut raft = leader();
@@ -407,7 +419,8 @@ fn what_is_applied_was_handed_out() {
     }
 }
 
-/// A disk is stuck when one write takes too long, however long the member has been up.
+/// A leader steps down when a single disk write is pending for more than `persist_ticks_max`. The ticks count from the
+/// start of that write, not from the start of the member.
 #[test]
 fn a_write_is_under_way_since_it_was_asked_for() {
     let mut raft = leader_with(|config| (config.check_quorum, config.persist_ticks_max) = (false, 5));
@@ -424,13 +437,14 @@ fn a_write_is_under_way_since_it_was_asked_for() {
     assert_eq!(raft.role(), RoleKind::Follower);
 }
 
-/// The context of the question in what is said, if there is one.
+/// Returns the context of the first `ReadIndex` request among the sent messages `said`, if there is one.
 fn question(said: &[Body]) -> Option<bytes::Bytes> {
     said.iter()
         .find_map(|body| if let Body::ReadIndex { context } = body { Some(context.clone()) } else { None })
 }
 
-/// Time goes by, and the leader is heard of.
+/// Advances a follower by five ticks and delivers a heartbeat from the leader, so that the follower is due to resend a
+/// pending `ReadIndex` request.
 fn wait_for_an_answer(raft: &mut Raft) {
     for _ in 0..5 {
         raft.step(Input::Tick).expect("taken");
@@ -440,7 +454,8 @@ fn wait_for_an_answer(raft: &mut Raft) {
     raft.step(Input::Receive(message)).expect("taken");
 }
 
-/// Of the questions that nobody answers so many are known; the reads of one that is forgotten are those of the next.
+/// A follower accepts a reply to any of its last 16 unanswered `ReadIndex` requests. When it forgets an older request,
+/// that request's reads move to the next one.
 #[test]
 fn an_answer_counts_for_some_questions_back() {
     for (asked, of, counts) in [(16, 0, true), (17, 0, false), (17, 1, true)] {
@@ -460,7 +475,7 @@ fn an_answer_counts_for_some_questions_back() {
     }
 }
 
-/// An answer that comes when the question is due again is an answer.
+/// A `ReadIndexReply` that arrives just when the request is due to be resent completes the read, so nothing is resent.
 #[test]
 fn nothing_is_asked_for_no_read() {
     let mut raft = follower();
@@ -472,7 +487,8 @@ fn nothing_is_asked_for_no_read() {
     assert_eq!(question(&said), None);
 }
 
-/// A snapshot of what is committed here says nothing new; one whose configuration lacks this member is not for it.
+/// A follower does not install a snapshot at or below its commit index, nor one whose configuration does not include
+/// the follower.
 #[test]
 fn a_snapshot_that_is_old_or_for_others_is_not_installed() {
     let snapshot = |last, voters: [u64; 2]| {

@@ -1,5 +1,6 @@
-//! Tests of the Raft core: golden scripts of its rules (`UPDATE_GOLDENFILES=1` writes what they now give), storms
-//! of random faults (`KONTIKI_STORMS=0..1000` runs these seeds), and quorums against naive models.
+//! Tests the Raft core in three ways: golden scripts of its rules, runs with random faults, and quorums checked against
+//! naive models. `UPDATE_GOLDENFILES=1` rewrites the scripts' expected output, and `KONTIKI_STORMS=0..1000` selects the
+//! seeds of the random runs.
 
 mod deaf_candidate;
 mod messages;
@@ -74,7 +75,8 @@ mod restore {
         Raft::new(RaftOptions::new(NodeId(1), 0), restored)
     }
 
-    /// Two changes in a log say that the first is committed, even if the crash took the write that said so.
+    /// If the log holds two configuration changes, the first must have been committed, even if a crash lost the write
+    /// of the commit index.
     #[test]
     fn changes_before_the_last_are_committed() {
         let enter = joint(vec![
@@ -88,7 +90,8 @@ mod restore {
         assert_eq!(two.commit(), Index(3));
     }
 
-    /// A write cut off between entries and hard state leaves entries of a term that the hard state does not know.
+    /// A crash between writing the entries and writing the hard state leaves entries with a term above the hard
+    /// state's. On restart, Raft adopts that term.
     #[test]
     fn the_term_is_at_least_that_of_the_log() {
         let mut cut_off = restored(vec![Payload::Empty]);
@@ -97,7 +100,8 @@ mod restore {
         assert_eq!(raft.hard_state(), HardState { term: Term(2), vote: None, commit: Index(1) });
     }
 
-    /// A log that lacks what it should have may not vote, so nothing starts from it.
+    /// A member whose log lacks entries that it once had must not vote, so `Raft::new` rejects a log that is too short
+    /// or has a gap.
     #[test]
     fn a_short_or_broken_log_is_refused() {
         let mut short = restored(vec![Payload::Empty]);

@@ -1,4 +1,5 @@
-//! Configurations and quorums against naive models.
+//! Tests Raft's `Configuration` and `JointQuorum`: commit indices, vote results and membership changes. Property tests
+//! compare them with naive models that enumerate every quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,7 @@ fn steps() -> impl Strategy<Value = Vec<ChangeStep>> {
     proptest::collection::vec(step, 0..5)
 }
 
-/// All quorums of a configuration, by trying every set of members.
+/// Returns every quorum of the joint configuration with these voter sets, by testing each subset of the voters.
 fn quorums(incoming: &BTreeSet<NodeId>, outgoing: &BTreeSet<NodeId>) -> Vec<BTreeSet<NodeId>> {
     let all: Vec<NodeId> = incoming.union(outgoing).copied().collect();
     let subset = |bits: u32| {
@@ -79,8 +80,8 @@ proptest! {
         prop_assert_eq!(quorum.vote_result(|id| votes.get(&id).copied()), expected);
     }
 
-    /// Whatever the changes, each configuration's quorums overlap those of the one before: no two can decide
-    /// apart. And each is one that could be stored and read back.
+    /// After any sequence of legal changes, each configuration's quorums overlap those of the previous one, so the two
+    /// can't make conflicting decisions. Each configuration also survives a round trip through `ConfState`.
     #[test]
     fn quorums_overlap_along_any_legal_way(
         start in members(),
@@ -152,7 +153,8 @@ fn illegal_changes_are_refused() {
     assert_eq!(Configuration::try_from(learner_and_voter), Err(WireError::Configuration(contradiction)));
 }
 
-/// Each part may exclude a member from another: voters, voters that go, learners, learners to be.
+/// `Configuration::new` rejects inconsistent member sets, such as a member that is both a voter and a learner. The four
+/// sets are the incoming voters, the outgoing voters, the learners and the next learners.
 #[test]
 fn parts_that_exclude_each_other() {
     let set = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
@@ -178,7 +180,8 @@ fn parts_that_exclude_each_other() {
     }
 }
 
-/// Without a word about it, several steps go through a joint configuration, one does not, and none leaves it.
+/// With `Transition::Auto`, a change with several steps enters a joint configuration, a change with one step is applied
+/// directly, and a change without steps leaves the joint configuration.
 #[test]
 fn changes_of_their_own_accord() {
     let voters = Configuration::of_voters([1, 2, 3].map(NodeId));

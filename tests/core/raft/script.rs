@@ -1,21 +1,22 @@
-//! What golden scripts can say. Members are numbers; a script begins with `cluster`.
+//! Interprets the commands of Raft's golden scripts, on the in-memory Raft cluster of the test support crate. Members
+//! are identified by numbers, and a script begins with `cluster`.
 //!
 //! ```text
 //! cluster voters=3 [learners=1] [pre_vote=false] [check_quorum=false] [election=10] [heartbeat=1]
 //!         [append_max=..] [inflight_max=..] [inflight_bytes=..] [uncommitted_max=..] [reads_max=..]
 //!         [persist_ticks=..] [snapshot_ticks=..]
-//! join ID                   a member with nothing on its disk
+//! join ID                   starts a member with an empty disk
 //! tick ID|* [N]             campaign ID    propose ID TEXT...     read ID
 //! change ID STEP... [joint|explicit|leave]     steps: v4 voter, l4 learner, r4 remove, u4 update
 //! transfer ID to=ID         unreachable ID peer=ID     compact ID INDEX
-//! deliver [N] [from=ID] [to=ID] [kind=KIND]    in order; all there are now, or N
-//! settle                    deliver until nothing is under way
-//! drop [from=ID] [to=ID] [kind=KIND]           repeat [..] (deliver and keep a copy)
-//! net                       what is under way
-//! hold ID / release ID      its disk stops / goes on and acknowledges; persist ID [N] acknowledges N writes
-//! crash ID [survive=N]      start ID       cut ID... (from the rest)     heal
-//! build ID                  builds the snapshots asked for; `manual ID` makes it wait for that
-//! lost ID peer=ID           the snapshot's sending failed
+//! deliver [N] [from=ID] [to=ID] [kind=KIND]    delivers the messages in flight in order: all, or the first N
+//! settle                    delivers until no message is in flight
+//! drop [from=ID] [to=ID] [kind=KIND]           repeat [..] (delivers, and keeps a copy in flight)
+//! net                       lists the messages in flight
+//! hold ID / release ID      pauses / resumes the member's disk; persist ID [N] acknowledges N writes
+//! crash ID [survive=N]      start ID       cut ID... (partitions them from the rest)     heal
+//! build ID                  builds the requested snapshots; after `manual ID`, they wait for this command
+//! lost ID peer=ID           reports that sending a snapshot to the peer failed
 //! state [ID]                log [ID]
 //! ```
 
@@ -39,7 +40,7 @@ pub struct Runner {
     cluster: Cluster,
 }
 
-/// Which messages a command is about.
+/// Selects the in-flight messages that a script command applies to, by sender, receiver and kind. `None` matches any.
 struct Filter {
     from: Option<NodeId>,
     to: Option<NodeId>,

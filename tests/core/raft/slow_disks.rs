@@ -1,4 +1,5 @@
-//! Clusters whose fsyncs take a given number of ticks, of which ten are an election timeout.
+//! Tests that Raft elects a leader and keeps committing when fsyncs are slow, even slower than the election timeout of
+//! ten ticks. It uses an in-memory cluster in which each slow fsync takes a given number of ticks.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,8 @@ use kontiki::{
 };
 use support::models::raft_cluster::Cluster;
 
-/// Which voters have a slow disk (`s`), have a fast one (`f`), or are down (`-`).
+/// The cluster layouts to test, with one character per voter: `s` has a slow disk, `f` has a fast disk, and `-` is
+/// down.
 const SHAPES: &[&str] =
     &["s", "ss", "sf", "sss", "ssf", "sff", "ss-", "sf-", "ssss", "sssss", "sss--", "sff--"];
 
@@ -17,7 +19,7 @@ struct Timed {
     shape: &'static str,
     sync_ticks: u64,
     now: u64,
-    /// The fsyncs in flight: when each ends, and how many writes it covers.
+    /// Each member's fsync in flight: the tick at which it completes, and how many writes it covers.
     syncs: BTreeMap<NodeId, (u64, usize)>,
 }
 
@@ -49,7 +51,7 @@ impl Timed {
         rafts.filter(|raft| raft.role() == RoleKind::Leader).map(|raft| (raft.term(), raft.id())).max()
     }
 
-    /// One tick on each member. Some ticks bring a proposal.
+    /// Advances each member by one tick and delivers all messages. On every fifth tick, the leader gets a proposal.
     fn tick(&mut self) {
         self.now += 1;
         if let Some((_, leader)) = self.leader().filter(|_| self.now.is_multiple_of(5)) {
@@ -90,7 +92,8 @@ impl Timed {
     }
 }
 
-/// Each shape with each length of an fsync and some seeds.
+/// Returns the test cases as (cluster layout, ticks per fsync, seed): each of `SHAPES` with each fsync duration and
+/// `seeds` seeds.
 fn cases(seeds: u64) -> impl Iterator<Item = (&'static str, u64, u64)> {
     cases_of(SHAPES, seeds)
 }

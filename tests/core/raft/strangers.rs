@@ -1,4 +1,5 @@
-//! What anybody who reaches the peer port can send: none of it stops a member, or leaves it where no election can help.
+//! Feeds a single Raft instance forged messages, such as anyone who can reach the peer port could send. They must not
+//! stop the member, or leave it in a state from which no election can recover.
 
 use kontiki::{
     raft::{Body, Input, Payload, Raft, RoleKind, StepError},
@@ -11,8 +12,8 @@ fn is_refused(result: &Result<Vec<Body>, StepError>) -> bool {
     matches!(result, Err(StepError::Malformed { .. }))
 }
 
-/// Answers, and wishes that only the leader can fulfil, come from members. No message is from its receiver or from
-/// nobody.
+/// Raft accepts responses, and requests that only the leader can serve, only from members of its configuration. It
+/// rejects every message whose sender is the receiver itself or id 0.
 #[test]
 fn senders_are_members() {
     let members_only = [
@@ -40,7 +41,8 @@ fn senders_are_members() {
     }
 }
 
-/// However many messages push the term, there are terms left for elections.
+/// A message can raise the term only by a bounded amount, so forged messages can't use up the terms that elections
+/// need.
 #[test]
 fn terms_go_up_in_steps() {
     let top = u64::MAX / 4;
@@ -55,7 +57,7 @@ fn terms_go_up_in_steps() {
     }
 }
 
-/// Votes count once the candidate has asked for them, which it does when its own is durable.
+/// A candidate counts votes only after it has requested them, which it does once its own vote is durable.
 #[test]
 fn votes_that_nobody_asked_for_do_not_count() {
     let mut raft = follower();
@@ -69,14 +71,14 @@ fn votes_that_nobody_asked_for_do_not_count() {
     assert_eq!(raft.role(), RoleKind::Candidate);
 }
 
-/// As `receive`, without doing what is to be done.
+/// Steps `raft` with a message from member 2, but unlike `receive`, leaves the resulting writes and messages pending.
 fn receive_one(raft: &mut Raft, term: u64, body: Body) -> Result<(), StepError> {
     let message = kontiki::raft::Message { from: NodeId(2), to: NodeId(1), term: Term(term), body };
     raft.step(Input::Receive(message))
 }
 
-/// A message that contradicts what is committed changes nothing. A leader that goes on like that for an election timeout
-/// has another log: this member stops.
+/// A message that conflicts with a committed entry is ignored. If the leader keeps sending such messages for an
+/// election timeout, the logs have diverged, and the follower reports that it must stop.
 #[test]
 fn what_is_committed_is_never_replaced() {
     let contradicted = |index| Err(StepError::Contradicted { from: NodeId(2), index: Index(index) });
@@ -92,7 +94,8 @@ fn what_is_committed_is_never_replaced() {
     assert_eq!(receive(&mut raft, 3, append(id(3, 2), Vec::new(), 2)), diverged);
 }
 
-/// What a leader has sent it does not take back: whoever does so in its name is somebody else, and stops nobody.
+/// A leader never retracts entries that it has sent. A message in its name that conflicts with them must be forged, so
+/// the follower ignores it and never reports divergence.
 #[test]
 fn a_leader_that_agreed_does_not_contradict() {
     let mut raft = follower();

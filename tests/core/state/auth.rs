@@ -1,4 +1,5 @@
-//! Users and roles in the golden scripts.
+//! Parses the user and role commands of the state machine's golden scripts, and formats their results. The script
+//! runner in `golden.rs` calls it.
 
 use std::error::Error;
 
@@ -8,7 +9,8 @@ use kontiki::auth::{Access, Action, Outcome, Password, Permission, Who};
 
 type Parsed<T> = Result<T, Box<dyn Error>>;
 
-/// Who a line is `as`, and at which `rev`ision: that of the member itself if it does not say.
+/// Returns the caller of a script command, from its `as=USER` and `rev=AUTH_REVISION` arguments. Without `as` the
+/// caller is anonymous. Without `rev` its auth revision is `u64::MAX`, which is never stale.
 pub fn who(line: &Line) -> Parsed<Who> {
     let mut args = line.consume_args();
     let revision = args.lookup_parse("rev")?;
@@ -18,7 +20,7 @@ pub fn who(line: &Line) -> Parsed<Who> {
     })
 }
 
-/// The action of a line, if it is one.
+/// Parses a script line as an auth request. Returns `None` if the line is not an auth command.
 pub fn action(line: &Line) -> Parsed<Option<Action>> {
     let mut args = line.consume_args();
     let no_password = args.lookup("no-password").map(|_| true);
@@ -30,7 +32,7 @@ pub fn action(line: &Line) -> Parsed<Option<Action>> {
         "authenticate" => Action::Authenticate { user: text()?, nonce: text()? },
         "user-add" => {
             let user = text()?;
-            // What is left out is an empty hash, which is no password's.
+            // An omitted hash is empty, and matches no password.
             let password = Password { plain: String::new(), hashed: text().unwrap_or_default() };
             Action::UserAdd { user, password, no_password }
         }
@@ -46,7 +48,7 @@ pub fn action(line: &Line) -> Parsed<Option<Action>> {
         "role-add" => Action::RoleAdd { role: text()? },
         "role-get" => Action::RoleGet { role: text()? },
         "role-delete" => Action::RoleDelete { role: text()? },
-        // role-grant ROLE r|w|rw KEY..END, where an end of 0 is the end of all keys.
+        // role-grant ROLE r|w|rw KEY..END, where an END of 0 means all keys from KEY on.
         "role-grant" => {
             let role = text()?;
             let permission = match text() {
@@ -82,7 +84,7 @@ fn keys(text: &str) -> (Bytes, Bytes) {
     }
 }
 
-/// What came of an action.
+/// Formats the result of an auth request for a golden script's output.
 pub fn show(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Done => "done".into(),

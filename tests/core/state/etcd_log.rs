@@ -1,4 +1,5 @@
-//! The entries of a log that etcd 3.5.1 wrote: each is read as what it was, and written again byte for byte.
+//! Tests the command codec and the state machine on a WAL segment that etcd 3.5.1 wrote. Its entries must decode to the
+//! expected commands, re-encode to the same bytes, and apply without errors.
 #![allow(clippy::disallowed_methods, reason = "fixtures are read from the repository")]
 
 use std::{fmt::Write as _, path::Path};
@@ -13,7 +14,8 @@ use kontiki::{
 use prost::Message as _;
 use support::models::replica::Replica;
 
-/// The entries of a segment, by its framing: a length with the padding's in its top byte, a record, padding.
+/// Extracts the Raft entries from an etcd WAL segment. Each frame is an 8-byte length (with the padding's length in its
+/// top byte), a record, and the padding.
 fn entries(segment: &[u8]) -> Vec<Entry> {
     let mut entries = Vec::new();
     let mut rest = segment;
@@ -48,7 +50,8 @@ fn etcds_entries_are_read_and_written() {
         let request = command::decode(&bytes).unwrap();
         let user = if request.user.is_empty() { String::new() } else { format!(" by {}", request.user) };
         writeln!(out, "{}{user}: {:?}", entry.index, request.command).unwrap();
-        // The v2 forms are written as 3.6 does; what is not known, and what etcd only reads, is not written.
+        // Some commands re-encode differently: etcd's v2 forms are written as in etcd 3.6, and requests that are
+        // unknown or that etcd only reads are not written.
         let same = command::encode(&request) == bytes;
         let other = match request.command {
             Command::SetClusterVersion(_) | Command::SetMemberAttributes { .. } | Command::Nothing => true,
@@ -75,7 +78,6 @@ fn etcds_entries_are_applied() {
     let mut replica = Replica::new();
     let applied = replica.apply(&log()).unwrap();
     let refused: Vec<_> = applied.replies.iter().filter(|replied| replied.reply.is_err()).collect();
-    // The last write of the log but one has been taken out of it, which leaves its index to nobody.
     assert_eq!(format!("{refused:?}"), "[]");
     let tokens: Vec<_> = applied.sessions.iter().map(|session| format!("{session:?}")).collect();
     assert_eq!(tokens.len(), 3, "{tokens:?}");

@@ -1,4 +1,5 @@
-//! Golden scripts: each command is an entry, applied at once.
+//! Runs the state machine's golden scripts in `scripts/`. Most script commands become one log entry, which is applied
+//! at once to an in-memory replica. The output shows the reply, the events and other effects.
 
 use std::error::Error;
 
@@ -117,7 +118,7 @@ impl Runner {
                 let (success, failure) = (vec![op(&text()?)?], vec![op(&text()?)?]);
                 Command::Txn(TxnRequest { compare: vec![compare], success, failure })
             }
-            // The same in a transaction around it.
+            // nested OP: runs OP in a transaction inside another transaction.
             "nested" => {
                 let inner = TxnRequest { success: vec![op(&text()?)?], ..TxnRequest::default() };
                 Command::Txn(TxnRequest { success: vec![Op::Txn(inner)], ..TxnRequest::default() })
@@ -156,7 +157,7 @@ impl Runner {
         let mut out = String::new();
         let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
         self.replica.tables.scan(table, b"", None, &mut |key, value| {
-            // The hash is compared by the replicas' test.
+            // The tests in `replicas.rs` cover the state hash.
             if key != b"kontiki_state_hash" {
                 out.push_str(&format!("{} = {}\n", text(key), text(value)));
             }
@@ -188,7 +189,8 @@ impl goldenscript::Runner for Runner {
                 let (id, url) = (NodeId(text()?.parse()?), text()?);
                 self.apply(change_entry(index, update(index, id, &[url])))
             }
-            // An entry of these bytes, in hex; it is not kept if it stops the node.
+            // bytes HEX: applies an entry with this payload. If that causes a fatal error, the entry is not added to
+            // the log.
             "bytes" => {
                 let hex = text()?;
                 let bytes: Result<Vec<u8>, _> =
@@ -205,7 +207,7 @@ impl goldenscript::Runner for Runner {
                 self.log.push(entry);
                 Ok(out)
             }
-            // All entries again: nothing is to come of it.
+            // Applies the whole log again, which must have no effect.
             "again" => {
                 let applied = self.replica.apply(&self.log)?;
                 Ok(format!("{} replies, {} events", applied.replies.len(), applied.events.len()))

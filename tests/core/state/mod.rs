@@ -1,4 +1,5 @@
-//! The state machine through its public interface: golden scripts, and random logs on several replicas.
+//! Tests the replicated state machine, which applies committed log entries, through its public interface. The tests use
+//! golden scripts, a log recorded from etcd, and random logs applied to several replicas.
 #![allow(clippy::unwrap_used)]
 
 mod auth;

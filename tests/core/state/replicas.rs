@@ -1,5 +1,6 @@
-//! The same log on several replicas: in runs of other lengths, with restarts and crashes, with physical
-//! compaction here and not there. They must be one: replies, events, rows, state hash.
+//! Tests that the state machine is deterministic. Property tests apply the same random log to several replicas, with
+//! different apply batches, restarts, crashes and physical compactions, and require equal replies, events, backend rows
+//! and state hashes. Other tests cover the snapshot stream.
 
 use bytes::Bytes;
 use kontiki::{
@@ -52,7 +53,7 @@ fn txn() -> impl Strategy<Value = TxnRequest> {
         target: CompareTarget::Version(version),
         result: CompareResult::Less,
     });
-    // At most one operation that writes: the API refuses transactions that change a key twice.
+    // At most one operation writes, because the API rejects transactions that change a key twice.
     (prop::collection::vec(compare, 0..3), op.clone(), op).prop_map(|(compare, success, failure)| {
         TxnRequest { compare, success: vec![success], failure: vec![failure] }
     })
@@ -124,7 +125,7 @@ fn action() -> impl Strategy<Value = Action> {
     ]
 }
 
-/// Users, and authorization turned on.
+/// Returns the log steps that create the users `root` and `u` with their roles, and then enable authentication.
 fn users() -> Vec<Step> {
     let add = |user: &str| Action::UserAdd {
         user: user.into(),
@@ -187,7 +188,7 @@ fn entry(index: u64, step: Step) -> Entry {
     }
 }
 
-/// What came of a log.
+/// The outputs that a replica produced while applying a log, collected for comparison with another replica's.
 #[derive(Debug, Default, PartialEq)]
 struct Outcome {
     replies: Vec<Replied>,
@@ -197,13 +198,14 @@ struct Outcome {
     sessions: Vec<Session>,
 }
 
-/// How a replica goes through the log.
+/// One action of a replica while it replays the test log: applying some entries, or a restart, crash, flush or
+/// compaction in between.
 #[derive(Clone, Debug)]
 enum Way {
-    /// A run of so many entries.
+    /// Applies up to this many further log entries in one apply batch.
     Run(usize),
     Restart,
-    /// The last batches are lost, and the entries come again.
+    /// Crashes the replica, keeping at most this many unflushed backend batches, and applies the lost entries again.
     Crash(usize),
     Flush,
     Compact,
@@ -219,14 +221,15 @@ fn way() -> impl Strategy<Value = Way> {
     ]
 }
 
-/// Applies all of `log` in the ways given, then in one run.
+/// Applies `log` to a new replica by performing the actions in `ways`, and then applying the remaining entries in one
+/// batch. Returns the replica and its outputs.
 fn replay(log: &[Entry], ways: &[Way]) -> (Replica, Outcome) {
     let (mut replica, mut outcome) = (Replica::new(), Outcome::default());
     let mut seen = 0;
     let mut run = |replica: &mut Replica, entries: &[Entry]| {
         let applied = replica.apply(entries).unwrap();
         let last = entries.last().map_or(0, |entry| entry.index.0);
-        // What is done again after a crash comes of it again; it counts once.
+        // Entries that are applied again after a crash repeat their outputs, which must be counted only once.
         if last > seen {
             let old: Vec<u64> = (1..=seen).collect();
             outcome.replies.extend(applied.replies.into_iter().filter(|replied| !old.contains(&replied.id)));
@@ -240,14 +243,14 @@ fn replay(log: &[Entry], ways: &[Way]) -> (Replica, Outcome) {
     for way in ways {
         let at = replica.machine.applied().0 as usize;
         match way {
-            // The run begins before what is applied: those are to be skipped.
+            // The batch starts with entries that are already applied, which the state machine must skip.
             Way::Run(length) => {
                 run(&mut replica, &log[at.saturating_sub(2)..(at + length).min(log.len())]);
             }
             Way::Restart => replica.restart(),
             Way::Crash(keep) => {
                 replica.crash(*keep);
-                // Up to where it was, so that a run never goes over what was seen and what was not.
+                // Apply only up to the index before the crash, so that no batch mixes repeated and new entries.
                 let back = replica.machine.applied().0 as usize;
                 run(&mut replica, &log[back..at]);
             }
@@ -284,7 +287,7 @@ proptest! {
         prop_assert_eq!(one.machine.auth(), other.machine.auth());
         prop_assert_eq!(rows(&one.tables), rows(&other.tables));
 
-        // And so is one that opens the tables, and one that gets them as a snapshot.
+        // A replica that reopens the backend must be equal too, and so must one that receives it as a snapshot.
         let opened = Replica::open(one.tables.clone());
         prop_assert_eq!(opened.machine.leases(), one.machine.leases());
         prop_assert_eq!(opened.machine.auth(), one.machine.auth());
@@ -314,7 +317,7 @@ proptest! {
     fn committed_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 1..60)) {
         let mut replica = Replica::new();
         let payload = Payload::Command(bytes.into());
-        // Random bytes may be a request; what matters is that there is an answer.
+        // Random bytes may or may not be a valid request. Only a panic fails the test.
         let _ = replica.apply(&[Entry { term: Term(1), index: Index(1), payload }]);
     }
 }
@@ -341,7 +344,7 @@ fn a_snapshot_that_is_cut_or_rotten_or_goes_on_never_passes() {
     assert!(refused(&[&stream[..], &[0]].concat()));
 }
 
-/// The tables as a stream.
+/// Encodes all backend rows as a snapshot stream, in frames of about `batch_bytes_max` bytes.
 fn sent(tables: &MemBackend, batch_bytes_max: usize) -> Vec<u8> {
     let view = tables.snapshot().unwrap();
     let (start, mut checksum) = framed::start(SNAPSHOT_MAGIC);
@@ -354,7 +357,8 @@ fn sent(tables: &MemBackend, batch_bytes_max: usize) -> Vec<u8> {
     out
 }
 
-/// The batches of a stream that comes in pieces; its end is an item if it is not the right one.
+/// Decodes a snapshot stream that arrives in chunks of `piece` bytes, and returns its batches of backend rows. If the
+/// stream is corrupt or does not end properly, the last item is an error.
 fn received(
     stream: &[u8],
     piece: usize,
@@ -389,8 +393,8 @@ fn the_applied_index_comes_last() {
     assert_eq!(batches.iter().map(|batch| batch.writes.len()).sum::<usize>(), rows(&replica.tables).len());
 }
 
-/// Who looks at the users before and after the keys knows which users were in force: no run has both, and no run has two
-/// changes of users.
+/// An entry that changes users or roles gets an apply batch of its own. A reader that checks the users before and after
+/// reading keys then knows which users were in force.
 #[test]
 fn a_change_of_users_makes_a_run_by_itself() {
     let put = || Command::Put(PutRequest { key: "a".into(), value: "1".into(), ..PutRequest::default() });
@@ -411,7 +415,7 @@ fn a_change_of_users_makes_a_run_by_itself() {
         replica.machine.publish();
         runs.push((applied.index.0, applied.replies.len(), applied.auth_changed));
     }
-    // The sixth is refused: there is such a user.
+    // The sixth entry is rejected, because that user already exists.
     assert_eq!(runs, [(3, 3, false), (4, 1, true), (5, 1, true), (6, 1, false), (8, 2, false)]);
 
     let mut whole = Replica::new();

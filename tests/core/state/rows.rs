@@ -1,4 +1,5 @@
-//! What the tables hold, what is read from them, and what a machine shows and tells of what it applied.
+//! Tests, with fixed cases on an in-memory replica, what the state machine stores in the backend and loads from it, and
+//! which changes it reports after applying entries. It also covers stored users, permission checks and token expiry.
 
 use kontiki::{
     auth::{Access, Action, AuthStore, Need, Outcome, Password, Permission, Tokens, User, Who},
@@ -22,7 +23,7 @@ fn members(replica: &mut Replica) -> Applied {
 #[test]
 fn a_machine_tells_what_changed_and_shows_it() {
     let mut replica = Replica::new();
-    // What comes behind a change in the same run takes nothing of it back.
+    // A later entry in the same apply batch does not reset the flag of an earlier change.
     let applied = members(&mut replica);
     assert!(applied.members_changed && !applied.alarms_changed && !applied.auth_changed);
     let rename = |id, index| {
@@ -44,7 +45,7 @@ fn a_machine_tells_what_changed_and_shows_it() {
     assert!(machine.alarms().any(AlarmKind::NoSpace));
     assert_eq!(machine.configuration(), &Configuration::of_voters([NodeId(7)]));
 
-    // What is applied already writes nothing at all.
+    // Entries that are already applied write nothing.
     let old = [command_entry(1, Command::Nothing)];
     let (batch, applied) = replica.machine.apply(&old, &kontiki::wire::command::decode).unwrap();
     assert!(batch.is_empty() && applied.index == Index(9));
@@ -74,8 +75,8 @@ fn the_tables_say_how_far_they_are() {
     }
 }
 
-/// etcd may leave keys that name a lease which is gone. One that started before such a lease is granted again, and one
-/// that started after, have the same leases.
+/// etcd may leave keys that refer to a lease that no longer exists. If that lease id is granted again, it must have the
+/// same keys whether a member started before or after the grant.
 #[test]
 fn a_lease_that_is_granted_again_has_the_same_keys_on_each_member() {
     let mut replica = Replica::new();
@@ -98,7 +99,8 @@ fn a_lease_that_is_granted_again_has_the_same_keys_on_each_member() {
     assert_eq!(replica.machine.leases(), &leases);
 }
 
-/// A log and tables that do not belong together.
+/// If the next entry's term is below the last applied term, the WAL and the backend don't belong together, and applying
+/// it is a fatal error.
 #[test]
 fn an_entry_of_an_older_term_is_not_applied() {
     let mut replica = Replica::new();
@@ -150,7 +152,7 @@ fn needs() {
     let leased = [Need::ReadLeased(LeaseId(1)), Need::WriteLeased(LeaseId(1)), Need::ReadAllLeased];
     assert!(leased.iter().all(Need::asks_leases));
     assert!(![Need::User, Need::Root, Need::OwnRole("r".into())].iter().any(Need::asks_leases));
-    // A user is one who was asked for a name; which one does not matter, not even whether a certificate has any.
+    // `Need::User` accepts any authenticated caller, even one whose certificate has no user name.
     let mut store = std::sync::Arc::new(AuthStore::default());
     let (mut batch, hashed) = (Batch::default(), Password::hashed("hash"));
     let root = || "root".to_owned();

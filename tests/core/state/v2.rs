@@ -1,4 +1,5 @@
-//! Entries of the v2 API pass through the machine, beside releases that skip them.
+//! Tests how the state machine applies entries of etcd's v2 API, on in-memory replicas. The v2 store index must advance
+//! as in etcd, and the state must stay compatible with Kontiki releases that skip those entries.
 
 use bytes::Bytes;
 use kontiki::{
@@ -13,7 +14,8 @@ use support::models::replica::{Replica, change_entry, command_entry, rows};
 
 const HEAD: &[u8] = b"kontiki_v2/head";
 
-/// `POST /1/q`, followed by the encoded fields `more`.
+/// Returns the log entry at `index` for the v2 request `POST /1/q`. `more` holds further encoded protobuf fields to
+/// append to the request.
 fn post(index: u64, more: &[u8]) -> Entry {
     let payload = Bytes::from([&b"\x12\x04POST\x1a\x04/1/q"[..], more].concat());
     Entry { term: Term(1), index: Index(index), payload: Payload::Command(payload) }
@@ -23,7 +25,8 @@ fn store_index(replica: &Replica) -> u8 {
     replica.tables.get(Table::Meta, HEAD).expect("no fault").expect("a head")[7]
 }
 
-/// What a new single member logs.
+/// Returns the first three log entries of a new single-member cluster: the member's addition, its attributes, and the
+/// cluster version.
 fn bootstrap() -> [Entry; 3] {
     let member = Member::initial("one", &["http://one:2380".into()], "token");
     let attributes =
@@ -69,7 +72,7 @@ fn the_state_hash_is_that_of_a_release_that_skips_them() {
 
 #[test]
 fn members_that_were_upgraded_at_different_entries_agree_after_the_first_write() {
-    // Field 1000000 has the index 6.
+    // Protobuf field 1000000 proposes 6 as the v2 index.
     let first = post(4, b"\x80\xa4\xe8\x03\x06");
     let all = (0..=3).map(|upgraded_at| {
         let mut replica = Replica::new();
@@ -86,12 +89,13 @@ fn members_that_were_upgraded_at_different_entries_agree_after_the_first_write()
     assert!(all.iter().all(|one| *one == all[0]));
 }
 
-/// The simulator's seeds 101, 255 and 269 found this.
+/// The first v2 write proposes a v2 index for all members to adopt. A stale proposal must not move the index backwards.
+/// The simulator's seeds 101, 255 and 269 found this bug.
 #[test]
 fn the_first_write_does_not_take_the_index_back() {
     let mut replica = Replica::new();
     replica.apply(&bootstrap()).unwrap();
-    // Its proposer had the index 1 (field 1000000), and had applied one entry (field 1000002).
+    // The proposer had v2 index 1 (field 1000000), and had applied one entry (field 1000002).
     replica.apply(&[post(4, b"\x80\xa4\xe8\x03\x01\x90\xa4\xe8\x03\x01")]).unwrap();
     assert_eq!(store_index(&replica), 6);
 }

@@ -1,4 +1,5 @@
-//! A hub over a machine's store: what a watch reads from the tables is what was published.
+//! Tests the watch `Hub` on the real state machine's store. Events that a watch reads from the backend must equal those
+//! that were published live. It also tests the protobuf conversion of watch requests and responses.
 
 use kontiki::{
     mvcc::{DeleteRequest, Event, PutRequest},
@@ -29,7 +30,7 @@ impl Watched {
         self.apply(Command::Put(PutRequest { key, value, ..PutRequest::default() }));
     }
 
-    /// A new stream with a watch of everything from `start`.
+    /// Opens a watch stream with one watch of all keys, from the revision `start` and with `prev_kv`.
     fn watch(&mut self, start: i64) -> StreamId {
         let stream = self.hub.open_stream();
         let range = KeyRange { start: "".into(), end: RangeEnd::Unbounded };
@@ -83,7 +84,8 @@ fn history_of_the_store_is_what_was_published() {
         );
     }
 
-    // From the compacted revision on there is the same, but for what was before it.
+    // After a compaction, a watch from the compacted revision gets the same events, but without `prev_kv` at that
+    // revision.
     watched.apply(Command::Compact { revision: Revision(6) });
     watched.replica.compact();
     watched.watch(6);

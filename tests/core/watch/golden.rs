@@ -1,4 +1,6 @@
-//! Golden scripts. Ranges are `k`, `a..c`, `a..@`; the commands are in [`Runner::run`].
+//! Runs the watch hub's golden scripts in `scripts/` against a model store, and tests progress timing and invalid
+//! history reads. In a script, a key range is `k`, `a..c` or `a..@` (all keys from `a`). The commands are in
+//! [`Runner::run`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,9 +21,9 @@ struct Runner {
     config: HubOptions,
     hub: Hub,
     model: Model,
-    /// Written and not yet published to the hub.
+    /// The events that have been written to the model store, but not yet published to the watch hub.
     held: Vec<Event>,
-    /// How many frames each client was sent and has not drained.
+    /// For each watch stream, how many frames the hub has sent that the client has not drained yet.
     sent: BTreeMap<StreamId, usize>,
     now: u64,
 }
@@ -88,7 +90,8 @@ impl Runner {
         Ok(())
     }
 
-    /// `k=v` puts, `k` deletes; `k=v/n` puts n bytes.
+    /// Writes a script command's changes to the model store in one revision, without publishing them. `k=v` puts a key,
+    /// `k=v/n` puts `v` repeated `n` times, and `k` deletes a key.
     fn write(&mut self, command: &Command) -> Result<(), Box<dyn Error>> {
         let changes: Vec<Change> = command
             .args
@@ -118,7 +121,8 @@ impl Runner {
         Ok(out)
     }
 
-    /// A client takes up to `frames` of those that it was sent.
+    /// Simulates the client of `stream` consuming up to `frames` of the frames that it was sent, and reports that to
+    /// the hub.
     fn drain(&mut self, stream: StreamId, frames: usize) {
         let sent = self.sent.entry(stream).or_default();
         let taken = frames.min(*sent);
@@ -184,7 +188,7 @@ impl goldenscript::Runner for Runner {
         let mut args = command.consume_args();
         let mut text = || args.next_pos().map(|arg| arg.value.clone()).ok_or("argument");
         match command.name.as_str() {
-            // A new hub with other limits.
+            // Replaces the hub with one that has the given limits.
             "config" => self.configure(command)?,
             "open" => return Ok(format!("s{}", self.hub.open_stream().0)),
             "close" => self.hub.close_stream(stream(&text()?)?),
@@ -214,7 +218,7 @@ impl goldenscript::Runner for Runner {
             // Writes without publishing.
             "hold" => self.write(command)?,
             "publish" => self.publish(),
-            // Writes come in with a snapshot: the hub hears of none of them.
+            // Simulates a snapshot install: the unpublished writes never reach the hub as events.
             "restore" => {
                 self.held.clear();
                 self.hub.restored(self.model.revision());
@@ -228,7 +232,7 @@ impl goldenscript::Runner for Runner {
                 self.hub.tick(Instant(self.now));
             }
             "drain" => self.drain(stream(&text()?)?, text()?.parse()?),
-            // One poll, or as many as there is work for.
+            // `poll` polls once, and `run` polls until the hub has no work.
             "poll" => return self.poll(),
             "run" => {
                 let mut out = String::new();
@@ -237,7 +241,7 @@ impl goldenscript::Runner for Runner {
                 }
                 return Ok(out);
             }
-            // Whether its client may ask for more.
+            // Whether the stream accepts another request from its client.
             "accepts" => return Ok(self.hub.accepts(stream(&text()?)?).to_string()),
             "streams" => return Ok(self.hub.streams().to_string()),
             "watches" => {
@@ -290,7 +294,8 @@ fn limits() {
     script("limits");
 }
 
-/// Progress comes when its interval is over, or up to a tenth of it later, not for all streams at once.
+/// A progress notification is due after its interval plus a jitter of up to 10 %, so that not all streams are notified
+/// at once.
 #[test]
 fn the_next_tick_is_when_progress_is_due() {
     let mut waits = BTreeSet::new();
@@ -314,7 +319,8 @@ fn the_next_tick_is_when_progress_is_due() {
     assert!(waits.len() > 5, "{waits:?}");
 }
 
-/// An interval as short as a tick, or shorter, means progress once at each tick, though the ticks come a little early or late.
+/// If the progress interval is one tick or less, a watch gets one notification per tick, even if ticks come slightly
+/// early or late.
 #[test]
 fn short_intervals_are_kept() {
     for progress_interval_ms in [100, 50, 1] {
@@ -331,7 +337,8 @@ fn short_intervals_are_kept() {
     }
 }
 
-/// A store that reads further than it was asked to, or not at all.
+/// A faulty `History` that always claims to have read through the given revision, even if that is outside the requested
+/// range.
 struct Liar(Revision);
 
 impl History for Liar {
@@ -356,7 +363,8 @@ fn history_that_makes_no_sense_is_a_fault() {
         let create = Create::of(range("a"), Revision(5));
         hub.request(stream, WatchRequest::Create(create), Revision(7), Instant(0));
         let polled = (0..3).try_for_each(|_| hub.poll(&Liar(Revision(through))).map(drop));
-        // The first poll sends that it is created; the last one asks from behind what was read.
+        // The first poll sends the `created` response. After a read through 5, the last poll reads from 6, so 5 is
+        // invalid then.
         assert_eq!(polled.is_ok(), sound && through == 7, "through {through}");
     }
 }

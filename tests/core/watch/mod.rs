@@ -1,5 +1,5 @@
-//! The watch hub through its public interface: golden scripts, and a storm of random inputs against a client
-//! that keeps its own books.
+//! Tests the watch `Hub`, which delivers events to all watch streams of a member, through its public interface. It uses
+//! golden scripts, and random inputs checked by model clients that track what they should receive.
 #![allow(clippy::unwrap_used)]
 
 mod golden;

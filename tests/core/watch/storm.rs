@@ -1,4 +1,5 @@
-//! Random inputs to the hub, and the clients of `books` to judge what comes out.
+//! A property test of the watch `Hub`. It feeds the hub random requests, writes, compactions and ticks, and the model
+//! clients of the test support crate check every frame that it sends.
 
 use proptest::prelude::*;
 use support::models::watch_books::{Step, Storm};

@@ -1,4 +1,5 @@
-//! The real bbolt judges the files that the writer makes: `tests/go/bbolt` checks each, then deletes and inserts.
+//! Tests Kontiki's bbolt file writer against the real bbolt library. The Go program `tests/go/bbolt` checks each file,
+//! and then deletes and inserts keys in it. The tests that need Go are ignored by default.
 #![allow(clippy::disallowed_methods, reason = "bbolt reads real files")]
 
 use std::{
@@ -20,13 +21,14 @@ use kontiki::{
 use sha2::{Digest, Sha256};
 
 const PAGE: usize = 4096;
-/// The length of etcd's revision keys, and how many of them a branch page holds.
+/// The length in bytes of etcd's revision keys. A bbolt branch page holds `FAN_OUT` keys of this length.
 const REVISION_KEY: usize = 17;
 const FAN_OUT: usize = 123;
 
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// Rows whose keys ascend, and end in a zero so that the judge can put others between them.
+/// Returns `count` rows with ascending keys, where row `n` has `key_bytes(n)` and `value_bytes(n)` bytes. Keys end in a
+/// zero byte, so that the Go checker can insert keys between them.
 fn rows(count: usize, key_bytes: impl Fn(usize) -> usize, value_bytes: impl Fn(usize) -> usize) -> Rows {
     let row = |n: usize| {
         let mut key = (n as u32).to_be_bytes().to_vec();
@@ -36,12 +38,12 @@ fn rows(count: usize, key_bytes: impl Fn(usize) -> usize, value_bytes: impl Fn(u
     (0..count).map(row).collect()
 }
 
-/// Rows that fill `count` leaves, with `each` rows in a leaf.
+/// Returns rows that fill exactly `count` bbolt leaf pages, with `each` rows per page.
 fn leaves(count: usize, each: usize, key_bytes: usize) -> Rows {
     rows(count * each, |_| key_bytes, |_| ((PAGE - 16) / each - 16).saturating_sub(key_bytes))
 }
 
-/// What the judge prints for a sound file with these buckets.
+/// Returns the SHA-256 digest that the Go checker `tests/go/bbolt` prints for a valid file with these buckets.
 fn digest(buckets: &[(&str, Rows)]) -> String {
     let mut hash = Sha256::new();
     for (name, rows) in buckets {
@@ -68,7 +70,8 @@ fn write(path: &Path, buckets: &[(&str, Rows)]) {
     assert_eq!(writer.finish().expect("no fault"), fs::metadata(path).expect("it is there").len());
 }
 
-/// bbolt's verdict on each file.
+/// Runs the Go checker `tests/go/bbolt` on `files`, and returns one line per file: the digest of its contents, or
+/// bbolt's error.
 fn judge(files: &[PathBuf]) -> Vec<String> {
     let mut go = Command::new("go");
     go.args(["run", "./bbolt"]).args(files).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/go"));
@@ -79,7 +82,8 @@ fn judge(files: &[PathBuf]) -> Vec<String> {
     verdicts
 }
 
-/// Writes a file for each named bucket, between an empty bucket and a small one, and has bbolt judge them.
+/// Writes one bbolt file for each (file name, rows) pair, and asserts that the real bbolt accepts them all. In each
+/// file, the rows' bucket lies between an empty bucket and a small one.
 fn assert_sound(shapes: impl Iterator<Item = (String, Rows)>) {
     let dir = tempfile::tempdir().expect("a directory");
     let (mut files, mut digests) = (Vec::new(), Vec::new());
@@ -96,7 +100,8 @@ fn assert_sound(shapes: impl Iterator<Item = (String, Rows)>) {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// With these keys a branch holds 4, 3 and 2 children; the last two overflow it.
+/// The key sizes are chosen so that a branch page holds 4, 3 or 2 children. With the two largest sizes, the branch
+/// needs overflow pages.
 #[test]
 #[ignore = "needs Go"]
 fn bbolt_takes_every_page_count_up_to_three_levels_of_branches() {
@@ -118,7 +123,7 @@ fn bbolt_takes_trees_of_revision_keys() {
 #[test]
 #[ignore = "needs Go"]
 fn bbolt_takes_overflow_pages_and_mixed_sizes() {
-    // A row alone fills one page with this value.
+    // With a value of this length, a single row fills a page exactly.
     let exact = PAGE - 32 - REVISION_KEY;
     let values = [0, exact - 1, exact, exact + 1, exact + PAGE, exact + PAGE + 1, 2 << 20];
     let even = values.map(|bytes| (format!("value-{bytes}"), rows(3, |_| REVISION_KEY, |_| bytes)));
@@ -130,7 +135,8 @@ fn bbolt_takes_overflow_pages_and_mixed_sizes() {
     assert_sound(even.into_iter().chain(mixed).chain([tiny]));
 }
 
-/// A client is told the length of a backup before its first byte is made.
+/// A client is told a backup's length before its first byte is generated, so the stream must have exactly that length.
+/// The real bbolt must also accept the result.
 #[test]
 #[ignore = "needs Go"]
 fn a_streamed_backup_has_the_announced_length() {
@@ -155,7 +161,8 @@ fn a_streamed_backup_has_the_announced_length() {
     assert_eq!(judge(&files), digests);
 }
 
-/// Unpacks a backup of Kontiki 0.1.0 whose revisions fill 124 leaves: the last leaf has a branch of its own.
+/// Unpacks into `dir` a backup written by Kontiki 0.1.0, and returns its path. Its revisions fill 124 leaf pages, and
+/// the last leaf is the only child of its branch page, which bbolt does not allow.
 fn old_backup(dir: &Path) -> PathBuf {
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/branch-with-one-child.tar.gz");
     let tar = Command::new("tar").args(["-xzf", archive, "--no-same-owner", "-C"]).arg(dir).status();
@@ -191,7 +198,7 @@ fn a_name_that_is_too_long_for_bbolt_is_warned_of() {
     assert!(warning.contains("more than 32768 bytes in the bucket \"authUsers\""), "{warning}");
 }
 
-/// Shows that the judge can tell.
+/// Shows that the Go checker detects an invalid file, so that the other bbolt tests are meaningful.
 #[test]
 #[ignore = "needs Go"]
 fn bbolt_refuses_a_branch_with_one_child() {

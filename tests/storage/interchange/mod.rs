@@ -1,4 +1,5 @@
-//! etcd's database files, read and made into members: on simulated disks that fail, and against a file of a real etcd.
+//! Tests reading and writing etcd's database files, and restoring a member's data directory from one. The tests use a
+//! backup from a real etcd, and simulated disks with injected errors and crashes.
 
 mod bbolt;
 
@@ -51,7 +52,7 @@ fn damage_shows() {
     assert_eq!(text(b""), "invalid database");
     assert_eq!(text(&[7; 9000]), "invalid database");
     assert!(text(&SAVED[..8192]).starts_with("x is truncated: it has 8192 bytes"));
-    // Each page that is in use, lost.
+    // Zero each page that is in use, one at a time.
     let lost = (2..5).filter(|page| {
         let mut bytes = SAVED.to_vec();
         bytes[page * 4096..][..4096].fill(0);
@@ -80,7 +81,7 @@ fn tables_come_back_as_they_were() {
     for table in Table::ALL {
         assert!(rows(&database, table) == rows(&tables, table), "{table:?}");
     }
-    // From the middle on.
+    // A scan that starts in the middle of the table.
     let from = 12_345_u32.to_be_bytes();
     let mut first = None;
     let mut row = |key: &[u8], _: &[u8]| {
@@ -98,7 +99,8 @@ fn member(bump: u64) -> NewMember {
     NewMember { data: "/data".into(), wal: None, founders, me, bump }
 }
 
-/// Makes a member on `disk`; its tables are in memory.
+/// Restores the etcd backup `SAVED` into the data directory of `member` on `disk`. Returns the member's backend, which
+/// is in memory, or the error text.
 fn restore(disk: &MemDisk, member: &NewMember) -> Result<MemBackend, String> {
     let backend = MemBackend::new();
     let database = Database::open(open(&MemDisk::new(), SAVED), "backup").expect("it is one");
@@ -119,7 +121,7 @@ fn a_member_is_of_the_new_cluster_and_has_the_old_keys() {
         assert_eq!(rows(&tables, table), rows(&backup, table), "{table:?}");
     }
     assert!(rows(&tables, Table::Cluster).is_empty());
-    // Each member of the cluster says the same of its state.
+    // Every restore for the same cluster writes identical meta rows.
     let other = restore(&MemDisk::new(), &member).expect("the disk is sound");
     assert_eq!(rows(&tables, Table::Meta), rows(&other, Table::Meta));
     assert!(
@@ -139,7 +141,8 @@ fn a_raised_revision_compacts_all_before() {
     assert_eq!(text, "revision 7 cannot be bumped by 9223372036854775807");
 }
 
-/// Whatever fails, there is a whole member or none, and after a crash the next try succeeds.
+/// Whichever disk operation fails or is interrupted by a crash, a restore leaves either a complete member directory or
+/// none. After a crash, the next attempt succeeds.
 #[test]
 fn a_member_is_there_whole_or_not_at_all() {
     let place = Path::new("/data/member");
@@ -171,7 +174,8 @@ fn a_member_is_there_whole_or_not_at_all() {
     }
 }
 
-/// In directories that exist, the files arrive one by one. Until the backend has, a start is refused and a restore works.
+/// A restore into existing directories moves its files in one by one. Until the backend is in place, the member must
+/// refuse to start, and repeating the restore must work.
 #[test]
 fn a_restore_into_prepared_directories_survives_a_fault_at_each_step() {
     let source = Database::open(open(&MemDisk::new(), SAVED), "backup").expect("it is one");
@@ -237,7 +241,7 @@ fn a_restore_leaves_the_files_of_others_alone() {
     ] {
         let disk = MemDisk::new();
         disk.put(Path::new(file), b"").expect("the disk is sound");
-        // An interrupted restore, which had another WAL directory, is no reason to remove this WAL.
+        // The leftovers of an interrupted restore with another WAL directory must not cause this WAL to be removed.
         if file.starts_with("/wal") {
             disk.create_dir_all(Path::new("/data/restore.part/member/kontiki")).expect("the disk is sound");
         }
@@ -254,7 +258,7 @@ fn damage_is_told_down_to_the_key() {
     };
     let tables = restore(&MemDisk::new(), &member(5)).expect("the disk is sound");
     assert_eq!(bad(tables.clone()), [""; 0]);
-    // A key is of another revision than it says.
+    // Store a key-value under a revision that differs from its mod revision.
     let mut batch = Batch::default();
     let (at, bytes) = rows(&tables, Table::Rev).remove(0);
     let other = [&at[..7], &[1], &at[8..]].concat();

@@ -1,4 +1,5 @@
-//! The log on a disk that loses what was not synced: crashes at every operation, rot, failed syncs.
+//! Tests the WAL on a simulated disk that loses unsynced writes, against the WAL model of the test support crate. The
+//! tests inject a crash at every disk operation, bit flips, and failed syncs.
 
 mod starts;
 
@@ -18,7 +19,8 @@ use support::models::wal::{
     IDENTITY, Model, Op, choices, dir, entry, hard, meta, operation, options, run, used,
 };
 
-/// Every kind of batch, several cuts, an overwritten tail, snapshot records of own and received snapshots, purges.
+/// Returns a fixed sequence of WAL operations that covers every kind of batch, several segment cuts, an overwritten
+/// tail, local and received snapshots, and purges.
 fn script() -> Vec<Op> {
     let mut ops = vec![
         Op::Append(vec![entry(1, 1, 90), entry(1, 2, 0)], Some(hard(1, 0)), true),
@@ -35,7 +37,7 @@ fn script() -> Vec<Op> {
         Op::Purge(12),
         Op::Append(vec![entry(2, 16, 1600)], Some(hard(2, 15)), true),
         Op::Append(vec![entry(3, 17, 10)], Some(hard(3, 15)), true),
-        // Received: the log behind it is another leader's.
+        // A snapshot received from another leader, whose entries follow it.
         Op::Snapshot(meta(4, 17), Some(hard(4, 17))),
         Op::Append(vec![entry(4, 18, 100)], None, true),
     ];
@@ -43,12 +45,13 @@ fn script() -> Vec<Op> {
     ops
 }
 
-/// The first term begins, before any of its entries.
+/// Returns a WAL operation that writes the hard state of term 1, without any entries.
 fn begun() -> Op {
     Op::Append(vec![], Some(hard(1, 0)), true)
 }
 
-/// Runs the script until the power goes.
+/// Creates a WAL on `disk` and runs `ops` until one fails, as at a simulated power loss. Returns the model of what was
+/// written, and whether the WAL was created.
 fn play(disk: &MemDisk, ops: &[Op]) -> (Model, bool) {
     let mut model = Model::default();
     let Ok(mut wal) = Wal::create(disk.clone(), &dir(), IDENTITY, options()) else {
@@ -68,7 +71,8 @@ fn open(disk: &MemDisk) -> Result<(Wal<MemDisk>, Recovered), Fault> {
     Wal::open(disk.clone(), &dir(), options())
 }
 
-/// Wherever reading begins, what the log holds is the same but for older snapshot records. How often not all was read.
+/// Asserts that recovery returns the same log for every `WalOptions::from`, except for older snapshot records. Returns
+/// how many of those recoveries skipped a snapshot record.
 fn check_beginnings(disk: &MemDisk, context: &str) -> usize {
     let whole = open(&disk.fork()).unwrap_or_else(|fault| panic!("{context}: {fault}")).1;
     let mut shorter = 0;
@@ -90,7 +94,8 @@ fn check_beginnings(disk: &MemDisk, context: &str) -> usize {
     shorter
 }
 
-/// Opens after a crash, checks against the model, appends, and opens again.
+/// Opens the WAL on `disk` after a crash and checks it against `model`. Then appends to it, crashes again, and checks
+/// that recovery too.
 fn check_recovery(disk: &MemDisk, model: &Model, context: &str) {
     let surveyed = wal::survey(disk, &dir()).unwrap_or_else(|fault| panic!("{context}: {fault}"));
     let (wal, found) = open(disk).unwrap_or_else(|fault| panic!("{context}: {fault}"));
@@ -152,7 +157,7 @@ fn a_crash_in_any_operation_loses_nothing_acknowledged_and_invents_nothing() {
             check_recovery(&disk, &model, &context);
         }
     }
-    // The disk does what this test is about.
+    // Make sure that the simulated crashes really tear writes.
     assert!(torn > crashes / 20, "{torn} torn ends of {crashes}");
 }
 
@@ -196,7 +201,7 @@ fn rot_before_the_last_durable_offset_is_corrupt_and_names_its_place_behind_it_t
                 Err(fault) => panic!("{name} at {offset}: {fault}"),
                 Ok((_, found)) if found.repaired.is_some() => {
                     assert!(last, "{name} at {offset}: only the last segment can be torn");
-                    // The last batch says that all before it was durable: nothing of that may go.
+                    // The last batch records that everything before it was durable, so none of that may be lost.
                     let kept = found.entries.last().map_or(Index(0), |entry| entry.index);
                     let commit = found.hard_state.commit;
                     assert!(
@@ -206,7 +211,7 @@ fn rot_before_the_last_durable_offset_is_corrupt_and_names_its_place_behind_it_t
                     assert!(kept < Index(23) || commit < Index(22), "{name} at {offset}: nothing was cut");
                     torn += 1;
                 }
-                // A tag of a field that etcd skips, or padding.
+                // The flip hit padding, or the tag of a field that etcd skips.
                 Ok((_, found)) => {
                     assert_eq!(
                         (found.hard_state, found.start.last, found.entries),
@@ -221,8 +226,9 @@ fn rot_before_the_last_durable_offset_is_corrupt_and_names_its_place_behind_it_t
     assert!(corrupt > torn && torn > 50 && harmless < (corrupt + torn) / 4, "{corrupt} {torn} {harmless}");
 }
 
-/// The simulator damages disks as far as this goes: a log must know such damage from what a crash leaves, whenever
-/// the power went before, and however often it was opened since.
+/// The simulator corrupts WAL files only below `MemDisk::vouched`, the offset up to which the writer knew the data to
+/// be durable. Recovery must never mistake damage there for a torn write, whenever the power failed and however often
+/// the WAL was reopened.
 #[test]
 fn what_the_disk_knows_to_be_vouched_for_is_never_cut_as_torn() {
     let ops = script();
@@ -265,7 +271,8 @@ fn what_the_disk_knows_to_be_vouched_for_is_never_cut_as_torn() {
     assert!(corrupt > 1_000 && harmless < corrupt / 4, "{corrupt} {harmless}");
 }
 
-/// Whatever the last record's padding, and the zeros that its checksum may end in.
+/// A batch of a single record also carries the durable offset, so earlier damage is reported as corruption. This must
+/// hold whatever the record's padding, and even if its checksum ends in zeros.
 #[test]
 fn the_durable_offset_of_a_batch_of_one_record_counts() {
     for len in 0..400 {
@@ -274,7 +281,7 @@ fn the_durable_offset_of_a_batch_of_one_record_counts() {
         play(&disk, &[begun(), batch(1), batch(2)]);
         disk.crash(choices(1));
         let name = disk.list(&dir()).expect("list").remove(0);
-        // In the state: the head before it has 88 bytes.
+        // Corrupt the hard state record, which follows the 88 bytes of the segment's header.
         disk.rot(&dir().join(name), 88 + 12, 1).expect("rot");
         assert!(matches!(open(&disk), Err(Fault::Corrupt(_))), "{len} bytes");
     }
@@ -288,7 +295,7 @@ fn a_lost_sector_or_a_missing_segment_is_not_a_shorter_log() {
     let segments: Vec<_> = names.iter().filter(|name| name.ends_with(".wal")).collect();
     let tail = dir().join(segments[2]);
     let bytes = disk.contents(&tail).expect("contents");
-    // All of the first two records after the head read as if nothing had been written there.
+    // Zero the first two records after the segment's header, as if they had never been written.
     let holed = disk.fork();
     holed.crash(choices(1));
     let mut hole = bytes.clone();
@@ -318,7 +325,7 @@ fn a_lost_sector_or_a_missing_segment_is_not_a_shorter_log() {
 fn an_entry_is_below_the_limit() {
     let disk = MemDisk::new();
     let mut wal = Wal::create(disk, &dir(), IDENTITY, WalOptions::default()).expect("create");
-    // Zeros that nobody reads take no memory.
+    // A zeroed allocation that is never read uses no physical memory.
     let payload = Payload::Command(vec![0; wal::RECORD_MAX as usize].into());
     let refused = wal.append(&[Entry { payload, ..entry(1, 1, 1) }], None, true);
     assert!(matches!(refused, Err(Fault::Refused(what)) if what.contains("entry 1 has")));
@@ -346,7 +353,8 @@ fn a_failed_write_or_sync_closes_the_log_for_good() {
     }
 }
 
-/// Found by the simulator (`sim replay 102`): the next process trusted the page cache.
+/// After a failed sync, the next process can read the data from the page cache although they are not on disk, so it
+/// must write them again. Found by the simulator (`sim replay 102`).
 #[test]
 fn what_a_failed_sync_left_in_the_page_cache_is_written_again_at_the_next_start() {
     let disk = MemDisk::new();
@@ -365,7 +373,7 @@ fn what_a_failed_sync_left_in_the_page_cache_is_written_again_at_the_next_start(
     assert_eq!(recovered.entries, [entry(1, 1, 20), entry(1, 2, 600), entry(1, 3, 20)]);
 }
 
-/// How much of the log's only segment is in use.
+/// Returns the offset at which the last record of the WAL's only segment ends.
 fn used_in(disk: &MemDisk) -> u64 {
     let name = disk.list(&dir()).expect("list").remove(0);
     used(&disk.contents(&dir().join(name)).expect("contents"))
@@ -381,7 +389,7 @@ fn a_batch_is_one_sync_and_a_commit_none() {
     wal.append(&batch, Some(hard(1, 0)), true).expect("append");
     assert_eq!(disk.operations() - before, 2, "one write, one sync");
     assert!(wal.is_synced());
-    // Up to the zeros that records may end in.
+    // The counts may differ by the zeros that a record ends in.
     assert!(wal.written().abs_diff(used_in(&disk) - head) < 16, "{} bytes", wal.written());
     wal.append(&[], Some(hard(1, 9)), false).expect("append");
     assert_eq!(disk.operations() - before, 3);
@@ -399,7 +407,7 @@ fn one_process_at_a_time_and_no_second_log() {
     assert!(open(&disk).is_ok());
     assert!(!wal::exists(&disk, Path::new("data/other")).expect("exists"));
     assert!(wal::exists(&disk, &dir()).expect("exists"));
-    // A disk that does not answer does not say that there is none.
+    // A failing disk must give an error, not the answer that there is no WAL.
     disk.crash_at(disk.operations());
     assert!(open(&disk).is_err() && disk.is_off());
     assert!(wal::exists(&disk, &dir()).is_err());

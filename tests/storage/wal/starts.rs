@@ -1,4 +1,5 @@
-//! What a start makes of a log that was written in full: where it begins, what it drops, what it leaves on the disk.
+//! Tests what `Wal::open` recovers from a WAL on the simulated disk, with fixed cases: which snapshot it starts from,
+//! which entries it drops, and what it leaves on disk.
 
 use std::path::Path;
 
@@ -15,14 +16,15 @@ use support::models::wal::{IDENTITY, Op, choices, dir, entry, hard, meta, option
 
 use super::{begun, open, play};
 
-/// The log that these make, read as far as they are.
+/// Writes a new WAL with `ops`, reopens it, and returns what was recovered.
 fn after(ops: &[Op]) -> Result<Recovered, Fault> {
     let disk = MemDisk::new();
     play(&disk, ops);
     open(&disk).map(|(_, found)| found)
 }
 
-/// A received snapshot replaces the log, unless its place is there with its term.
+/// A snapshot record discards the entries written before it. Those after its index are kept only if the log has an
+/// entry with the snapshot's index and term.
 #[test]
 fn what_a_snapshot_replaced_is_gone() {
     let entries = |term, from, to| (from..=to).map(|index| entry(term, index, 20)).collect::<Vec<_>>();
@@ -30,13 +32,13 @@ fn what_a_snapshot_replaced_is_gone() {
     let received = Op::Snapshot(meta(2, 4), Some(hard(2, 4)));
     let found = after(&[begin.clone(), received.clone()]).expect("sound");
     assert_eq!((found.start, found.entries), (meta(2, 4), vec![]));
-    // What came after it stays, and so does what follows its own place.
+    // Entries written after the snapshot record are kept, and so are those that follow a matching entry.
     let more = Op::Append(entries(2, 5, 5), None, true);
     let found = after(&[begin.clone(), received, more]).expect("sound");
     assert_eq!(found.entries, entries(2, 5, 5));
     let found = after(&[begin.clone(), Op::Snapshot(meta(1, 4), None)]).expect("sound");
     assert_eq!(found.entries, entries(1, 5, 6));
-    // Another leader's entries had taken the place of those at the snapshot and behind it.
+    // Another leader's entries overwrote those at and after the snapshot's index.
     let overwritten = Op::Append(entries(2, 3, 5), Some(hard(2, 4)), true);
     let found = after(&[begin.clone(), overwritten, Op::Snapshot(meta(2, 4), None)]).expect("sound");
     assert_eq!(found.entries, entries(2, 5, 5));
@@ -47,7 +49,8 @@ fn what_a_snapshot_replaced_is_gone() {
     assert!(matches!(both, Err(Fault::Corrupt(what)) if what.contains("at index 4 has term 1, expected 2")));
 }
 
-/// The tables can be made anew from the log only where no snapshot came in the place of entries.
+/// The backend can be rebuilt from the start of the WAL only if no snapshot from a leader has replaced entries.
+/// Otherwise, reading from the start must fail.
 #[test]
 fn a_log_is_not_read_across_a_received_snapshot() {
     let entries = |term, from, to| (from..=to).map(|index| entry(term, index, 20)).collect::<Vec<_>>();
@@ -67,7 +70,7 @@ fn a_log_is_not_read_across_a_received_snapshot() {
     }
 }
 
-/// Each segment begins with the checksum of all before it.
+/// Each WAL segment begins with the checksum of all earlier segments, so recovery detects a segment from another WAL.
 #[test]
 fn a_segment_of_another_log_is_corrupt() {
     let [one, other] = [20, 21].map(|len| {
@@ -91,7 +94,8 @@ fn a_segment_of_another_log_is_corrupt() {
     }
 }
 
-/// A torn end is kept beside the log, and in the log there are zeros then, as far as it reserves room.
+/// Recovery saves a segment with a torn tail as a `.broken` file. In the segment itself, it replaces the tail with
+/// zeros up to the preallocated size.
 #[test]
 fn a_torn_end_is_cut_and_kept_beside() {
     for segment_bytes in [1500, 4000] {
@@ -115,13 +119,13 @@ fn a_torn_end_is_cut_and_kept_beside() {
         let copy = disk.contents(Path::new(&copy)).expect("it is kept");
         assert_eq!(copy, torn[..used(&torn) as usize]);
         drop(wal);
-        // It is nobody's log.
+        // The next recovery ignores the `.broken` copy.
         disk.crash(choices(1));
         assert!(open(&disk).is_ok_and(|(_, found)| found.repaired.is_none()));
     }
 }
 
-/// A log whose room was cut off has it again.
+/// If a segment's preallocated space was truncated, opening the WAL allocates it again.
 #[test]
 fn room_is_reserved_at_a_start() {
     let disk = MemDisk::new();
@@ -135,18 +139,19 @@ fn room_is_reserved_at_a_start() {
     assert_eq!(disk.contents(&path).expect("contents"), bytes);
 }
 
-/// The segments, oldest first.
+/// Returns the file names of the WAL's segments, oldest first.
 fn segments(disk: &MemDisk) -> Vec<String> {
     disk.list(&dir()).expect("list").into_iter().filter(|name| name.ends_with(".wal")).collect()
 }
 
-/// One entry a batch, from 1, with this state in the first.
+/// Returns WAL operations that append the entries 1 to `to`, one per batch. The first batch also writes the hard state
+/// `state`.
 fn entries(to: u64, state: HardState) -> Vec<Op> {
     let hard = |index| (index == 1).then_some(state);
     (1..=to).map(|index| Op::Append(vec![entry(1, index, 200)], hard(index), true)).collect()
 }
 
-/// Segments before the one with a snapshot's place are read only if there is no snapshot behind them.
+/// Recovery skips the segments before `WalOptions::from`, unless it finds no snapshot record at or after that index.
 #[test]
 fn a_start_reads_from_the_snapshot_that_should_be_there() {
     let disk = MemDisk::new();
@@ -181,8 +186,8 @@ fn a_start_begins_at_the_snapshot_that_is_asked_for() {
     );
 }
 
-/// The head of a segment was synced before that got its name: its checksum and whose it is are never torn. The state
-/// behind them says again what the segments before say.
+/// A new segment's header is synced before the file gets its final name, so damage to its checksum or metadata record
+/// is never a torn write. The hard state that follows them only repeats the earlier segments, so losing it is harmless.
 #[test]
 fn the_head_of_a_new_segment_is_not_cut() {
     const STATE_AT: u64 = 64;
@@ -200,7 +205,7 @@ fn the_head_of_a_new_segment_is_not_cut() {
             Err(Fault::Corrupt(_)) => {}
             Err(fault) => panic!("{offset}: {fault}"),
             Ok((_, found)) => {
-                // Besides, there are tags of fields that etcd skips.
+                // A flip in the tag of a field that etcd skips is harmless, too.
                 assert!(offset >= STATE_AT || found.repaired.is_none(), "{offset}: {found:?}");
                 assert_eq!(Recovered { repaired: None, ..found }, whole, "{offset}");
             }
@@ -208,7 +213,8 @@ fn the_head_of_a_new_segment_is_not_cut() {
     }
 }
 
-/// A segment is full at its size, and the next begins with the state, so that those before it may go.
+/// The WAL starts a new segment when the current one reaches `segment_bytes`. The new one begins with the hard state,
+/// so that older segments can be purged.
 #[test]
 fn a_segment_begins_with_what_those_before_it_said() {
     let one = Op::Append(vec![entry(1, 1, 400)], Some(hard(1, 1)), true);
@@ -243,7 +249,7 @@ fn a_segment_begins_with_what_those_before_it_said() {
     assert!(open(&cut).is_err(), "the snapshot's place went with them");
     let surveyed = kontiki::storage::wal::survey(&cut, &dir()).expect("it is read");
     assert_eq!((surveyed.hard_state, surveyed.snapshot_records), (hard(1, 5), vec![meta(1, 5)]));
-    // Nothing is given up, so nothing goes, and nothing is synced.
+    // No segment has been released, so nothing is purged or synced.
     let operations = disk.operations();
     assert_eq!((wal.purge().expect("purge"), disk.operations()), (0, operations));
     wal.save_snapshot_record(&meta(1, 19), None).expect("recorded");
@@ -251,7 +257,7 @@ fn a_segment_begins_with_what_those_before_it_said() {
     let gone = wal.purge().expect("purge");
     assert!(gone > 1 && segments(&disk) == before[gone..], "{gone} of {before:?}");
     drop(wal);
-    // That they went is durable.
+    // The removal of the segments is durable.
     disk.crash(|_| 0);
     assert_eq!(segments(&disk), before[gone..]);
     let (_, found) = open(&disk).expect("the newest snapshot's place is there");

@@ -1,4 +1,5 @@
-//! Certificates made for a test.
+//! Generates a temporary certificate authority, certificates and revocation lists for the TLS tests, and the
+//! command-line flags that refer to them.
 
 use std::fs;
 
@@ -8,7 +9,8 @@ use rcgen::{
 };
 use tempfile::TempDir;
 
-/// A folder with a CA and what it has signed.
+/// A certificate authority for a test, with a temporary directory that holds its certificate and the files that it
+/// issues.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     folder: TempDir,
@@ -21,7 +23,7 @@ impl Default for Authority {
 }
 
 impl Authority {
-    /// Writes `ca.pem`.
+    /// Creates a self-signed CA, and writes its certificate to `ca.pem` in a new temporary directory.
     pub fn new() -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let mut params = named("the CA", &[]);
@@ -33,12 +35,13 @@ impl Authority {
         Self { issuer: Issuer::new(params, key), folder }
     }
 
-    /// Writes `NAME.pem` and `NAME.key`, for some hosts.
+    /// Issues a certificate for `hosts` with the common name `name`, and writes `NAME.pem` and `NAME.key` to the CA's
+    /// directory.
     pub fn issue(&self, name: &str, hosts: &[&str]) {
         self.issue_as(name, named(name, hosts));
     }
 
-    /// The same, with any parameters.
+    /// Issues a certificate with the given parameters, and writes `NAME.pem` and `NAME.key` to the CA's directory.
     pub fn issue_as(&self, name: &str, params: CertificateParams) {
         let key = KeyPair::generate().expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
@@ -46,7 +49,7 @@ impl Authority {
         fs::write(self.folder.path().join(format!("{name}.pem")), certificate.pem()).expect("a file");
     }
 
-    /// Writes `revoked.crl`, with some serial numbers.
+    /// Writes `revoked.crl` to the CA's directory: a DER certificate revocation list with the given serial numbers.
     pub fn revoke(&self, serials: &[u64]) {
         let revoked = |serial: &u64| RevokedCertParams {
             serial_number: SerialNumber::from(*serial),
@@ -66,12 +69,12 @@ impl Authority {
         fs::write(self.folder.path().join("revoked.crl"), list.der().as_ref()).expect("a file");
     }
 
-    /// The path of a file here.
+    /// Returns the path of the file `name` in the CA's directory.
     pub fn file(&self, name: &str) -> String {
         self.folder.path().join(name).display().to_string()
     }
 
-    /// A flag with such a path.
+    /// Returns the argument `--FLAG=PATH`, where the path is that of the file `name` in the CA's directory.
     pub fn flag(&self, flag: &str, name: &str) -> String {
         format!("--{flag}={}", self.file(name))
     }
@@ -85,7 +88,8 @@ impl Authority {
         ]
     }
 
-    /// The flags of a client that shows a certificate, or none if `name` is empty.
+    /// Returns the `etcdctl` flags of a client that trusts this CA and presents the certificate `name`, or no
+    /// certificate if `name` is empty.
     pub fn client(&self, name: &str) -> Vec<String> {
         let trusted = self.flag("cacert", "ca.pem");
         if name.is_empty() {
@@ -95,7 +99,7 @@ impl Authority {
     }
 }
 
-/// A certificate's common name and hosts.
+/// Returns certificate parameters with the common name `name`, and `hosts` as the subject alternative names.
 pub fn named(name: &str, hosts: &[&str]) -> CertificateParams {
     let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
     let mut params = CertificateParams::new(hosts).expect("names of hosts");

@@ -1,4 +1,4 @@
-//! Several members of one cluster, numbered from 0.
+//! Runs a cluster of real server processes for a test. It builds on `server::Member`, and numbers the members from 0.
 //!
 //! ```ignore
 //! let mut cluster = Cluster::new(3, |_, member| member.line("--snapshot-count=10")).start().await;
@@ -16,17 +16,19 @@ use crate::{
     wait::eventually,
 };
 
-/// Members and their processes. `cluster[n]` is the latest process of member `n`.
+/// A test cluster: the configuration of each member, and its processes. `cluster[n]` is the latest process of member
+/// `n`.
 #[derive(Debug, Default)]
 pub struct Cluster {
-    /// What each member is started from.
+    /// The configuration from which each member's process is started.
     pub members: Vec<Member>,
     /// All processes that each member has had, oldest first.
     servers: Vec<Vec<Arc<Server>>>,
 }
 
 impl Cluster {
-    /// Initial members `m0`, `m1` and so on, as `configure` changes them. None is started.
+    /// Describes a cluster of `count` initial members named `m0`, `m1` and so on, without starting them. `configure`
+    /// gets each member's number and can change its configuration.
     pub fn new(count: usize, mut configure: impl FnMut(usize, Member) -> Member) -> Self {
         let mut cluster = Self::default();
         for n in 0..count {
@@ -39,8 +41,9 @@ impl Cluster {
         cluster
     }
 
-    /// Describes one more member, whose `--initial-cluster` lists all so far, and returns its number. To join a running
-    /// cluster it needs `member add` and `--initial-cluster-state=existing`.
+    /// Adds the configuration of one more member without starting it, and returns its number. Its `--initial-cluster`
+    /// lists all members so far. To join a running cluster, it also needs `member add` and
+    /// `--initial-cluster-state=existing`.
     pub fn add(&mut self, configure: impl FnOnce(Member) -> Member) -> usize {
         let n = self.members.len();
         self.members.push(configure(Member::new().name(format!("m{n}"))));
@@ -63,12 +66,13 @@ impl Cluster {
         }
     }
 
-    /// Starts a member that is down, without waiting.
+    /// Starts member `n` without waiting for it to be ready. Panics if it is already running.
     pub fn spawn(&mut self, n: usize) -> &Arc<Server> {
         self.spawn_with(n, |member| member)
     }
 
-    /// The same, with changes for this one start.
+    /// Starts member `n` without waiting, with its configuration modified by `change` for this start only. Panics if it
+    /// is already running.
     pub fn spawn_with(&mut self, n: usize, change: impl FnOnce(Member) -> Member) -> &Arc<Server> {
         assert!(!self.is_running(n), "{} is running already", self.members[n].name);
         self.servers[n].push(Arc::new(change(self.members[n].clone()).spawn()));
@@ -87,7 +91,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until a member says that it leads, and returns its number. None may be frozen.
+    /// Waits until a member reports that it is the leader, and returns its number. No member's process may be
+    /// suspended, or the status request to it would hang.
     pub async fn leader(&self) -> usize {
         eventually("a member leads", async || {
             for (n, member) in self.members.iter().enumerate() {
@@ -107,7 +112,7 @@ impl Cluster {
         self.members.iter().map(|member| member.client_url.as_str()).collect::<Vec<_>>().join(",")
     }
 
-    /// What all processes of member `n` have logged.
+    /// Returns the concatenated logs of all processes that member `n` has had.
     pub fn log(&self, n: usize) -> String {
         self.servers[n].iter().map(|server| server.log()).collect()
     }
@@ -139,7 +144,7 @@ impl Index<usize> for Cluster {
 }
 
 impl Drop for Cluster {
-    /// A task may still hold one of the processes.
+    /// Kills all of the cluster's processes explicitly, because a task may still hold an `Arc` of one of them.
     fn drop(&mut self) {
         self.servers.iter().flatten().for_each(|server| server.kill());
     }

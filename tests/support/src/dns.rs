@@ -1,4 +1,5 @@
-//! A DNS server with SRV and PTR records, over UDP and TCP. Its library is not the resolver's.
+//! A fake DNS server that serves SRV and PTR records over UDP and TCP, for tests of code that resolves names. It uses a
+//! different DNS library from Kontiki's resolver.
 
 use simple_dns::{
     CLASS, Name, Packet, PacketFlag, RCODE, ResourceRecord,
@@ -9,13 +10,14 @@ use tokio::{
     net::{TcpListener, UdpSocket},
 };
 
-/// A record: its name, a host and its port. Port 0 makes it a PTR record.
+/// A DNS record of the fake server: (queried name, target host, port). It is an SRV record, or a PTR record if the port
+/// is 0.
 pub type Record = (&'static str, &'static str, u16);
 
-/// The longest answer over UDP.
+/// The maximum size in bytes of a DNS response over UDP. A longer one is sent without records and flagged as truncated.
 const DATAGRAM_BYTES_MAX: usize = 512;
 
-/// Serves until the test ends; returns its address.
+/// Starts a DNS server for `records` on a loopback port, and returns its address. It runs until the test ends.
 pub async fn serve(records: Vec<Record>) -> String {
     let (listener, socket) = loop {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -44,7 +46,7 @@ async fn serve_tcp(listener: TcpListener, records: Vec<Record>) {
             stream.write_u16(answer.len() as u16).await?;
             stream.write_all(&answer).await
         };
-        // A client that has given up asks again.
+        // Ignore errors: a client that has given up will retry.
         let _ = exchange.await;
     }
 }

@@ -1,4 +1,5 @@
-//! The gRPC services in front of a member that responds by script.
+//! Serves Kontiki's real gRPC services on top of a fake member with canned responses. Tests use it to check the API
+//! layer alone, without Raft or storage.
 
 use std::{
     collections::BTreeMap,
@@ -47,49 +48,50 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-/// A member that answers by script and remembers what it was asked.
+/// A fake `MemberApi` that returns canned responses and records the requests that it receives.
 #[derive(Clone)]
 pub struct Fake {
-    /// What clones share.
+    /// The fake member's state, which its clones share.
     pub inner: Arc<Inner>,
 }
 
-/// What the member reports, and what it has received.
+/// The state of a fake member: the values that it reports, and the requests that it has recorded.
 pub struct Inner {
-    /// Its limits.
+    /// The request and response limits that the fake member reports.
     pub limits: Limits,
-    /// Whether it is a learner.
+    /// Whether the fake member reports that it is a learner.
     pub learner: AtomicBool,
-    /// The size of its database.
+    /// The database size in bytes that the fake member reports.
     pub db_size: AtomicU64,
-    /// Sets the leader that it knows.
+    /// Sets the leader that the fake member reports. `None` means that there is no leader.
     pub leader: watch::Sender<Option<NodeId>>,
     leader_seen: watch::Receiver<Option<NodeId>>,
-    /// The commands that were proposed.
+    /// The commands that were successfully proposed to the fake member, in order.
     pub proposed: Mutex<Vec<Command>>,
-    /// How many linearizable reads there were.
+    /// The number of `read_barrier` calls, which precede linearizable reads.
     pub barriers: AtomicU64,
-    /// The active alarms.
+    /// The active alarms that the fake member reports in its status.
     pub alarms: Mutex<Vec<Alarm>>,
-    /// The batches of leases that were renewed.
+    /// The lease ids of each `lease_renew` call, in order.
     pub renewed: Mutex<Vec<Vec<LeaseId>>>,
-    /// Renewals wait for it, once for each permit.
+    /// Gates lease renewals: each `lease_renew` call waits until the test adds a permit, and consumes it.
     pub renew: tokio::sync::Semaphore,
-    /// Ends every sleep.
+    /// Wakes the fake member's `sleep` calls, which otherwise never return.
     pub wake: Notify,
-    /// Its users and roles.
+    /// The fake member's users and roles, against which it checks permissions.
     pub users: Mutex<Arc<AuthStore>>,
     leases: Book,
-    /// The user of each proposal.
+    /// The caller of each proposal to the fake member, in order.
     pub asked_by: Mutex<Vec<Who>>,
     hub: mpsc::UnboundedSender<WatchInput>,
-    /// The ends into which the test pushes frames.
+    /// For each open watch stream, the sender through which the test sends response frames to the client.
     pub frames: Mutex<BTreeMap<StreamId, mpsc::UnboundedSender<Frame>>>,
 }
 
-/// The member's id.
+/// The id of the fake member.
 pub const ME: NodeId = NodeId(7);
-/// A key with a value that takes all that ranges may take together.
+/// A key for which the fake member returns a value so large that it uses the whole memory budget for ranges
+/// (`range_bytes_max`).
 pub const LARGE: &str = "large";
 const LARGE_BYTES: usize = 8 << 20;
 
@@ -249,7 +251,8 @@ impl MemberApi for Fake {
         Ok(ids.iter().map(|id| if id.0 > 100 { 0 } else { id.0 * 10 }).collect())
     }
 
-    /// Lease 7 gets a key just after it was looked at who may see its keys.
+    /// Knows only lease 7, and reports the key `z` on it. The permission check does not see that key, which simulates a
+    /// key attached just after the check.
     async fn lease_info(&self, id: LeaseId, _: bool) -> Result<Option<LeaseInfo>, Refusal> {
         Ok((id == LeaseId(7)).then(|| LeaseInfo { ttl: 9, granted: 10, keys: vec!["z".into()] }))
     }
@@ -301,17 +304,17 @@ impl MemberApi for Fake {
     }
 }
 
-/// A served member, a connection to it, and what its hub hears.
+/// A running gRPC server on a fake member, with the handles through which a test drives it.
 pub struct Served {
-    /// The member.
+    /// The fake member behind the gRPC services.
     pub fake: Fake,
-    /// A connection to it.
+    /// A gRPC client channel to the fake member's server.
     pub channel: Channel,
-    /// The inputs of its watch streams.
+    /// Receives the inputs that the watch streams would send to a real member's watch hub.
     pub hub: mpsc::UnboundedReceiver<WatchInput>,
 }
 
-/// Serves a new member on loopback until the test ends.
+/// Starts the gRPC services for a new fake member on a loopback port. They run until the test ends.
 pub async fn serve() -> Served {
     let (hub, hub_inputs) = mpsc::unbounded_channel();
     let (leader, leader_seen) = watch::channel(Some(ME));
@@ -344,7 +347,8 @@ pub async fn serve() -> Served {
     Served { fake, channel, hub: hub_inputs }
 }
 
-/// Lease 5 holds `a`, which `u` may read; lease 6 holds `z`, which `u` may not.
+/// Returns the fake member's leases. Lease 5 has the key `a`, which the tests' user `u` may read, and lease 6 has `z`,
+/// which `u` may not.
 fn leases() -> Book {
     let mut leases = Book::default();
     for (id, key) in [(5, "a"), (6, "z")] {
@@ -354,24 +358,24 @@ fn leases() -> Book {
     leases
 }
 
-/// A read of one key.
+/// Returns a range request for the single key `key`.
 pub fn range_of(key: &'static str) -> pb::RangeRequest {
     pb::RangeRequest { key: key.into(), ..Default::default() }
 }
 
-/// A write of an empty value.
+/// Returns a put request that sets `key` to an empty value.
 pub fn put_of(key: &'static str) -> pb::PutRequest {
     pb::PutRequest { key: key.into(), ..Default::default() }
 }
 
-/// A call of a method of the KV service.
+/// Builds the HTTP request for a unary gRPC call of `method` of the KV service.
 pub fn call(method: &str, request: &impl Message) -> http::Request<Body> {
     let mut message = BytesMut::new();
     message.put_u8(0);
     message.put_u32(request.encoded_len() as u32);
     request.encode(&mut message).expect("there is room");
     let message = message.freeze();
-    // As the bytes of a connection, they are shared: to keep them takes no allocation.
+    // Make the buffer shared, like bytes read from a connection, so that cloning it later does not allocate.
     drop(message.clone());
     let body = http_body_util::Full::new(message);
     http::Request::post(format!("/etcdserverpb.KV/{method}"))

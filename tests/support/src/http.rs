@@ -1,4 +1,5 @@
-//! One plain HTTP/1.0 request, with the response as text.
+//! A minimal HTTP/1.0 client without TLS, with which tests query a server's HTTP endpoints, such as `/health` and
+//! `/metrics`. Each call sends one request, and returns the response as text.
 
 use std::io;
 
@@ -9,12 +10,13 @@ use tokio::{
 
 use crate::{ports::address_of, wait::within};
 
-/// Sends `line`, such as `GET /health`, to a URL or an address. Returns the whole response, with its head.
+/// Sends an HTTP request whose method and path are `line`, such as `GET /health`, to a URL or an address. Returns the
+/// whole response, including its status line and headers.
 pub async fn request(url: &str, line: &str, body: &[u8]) -> io::Result<String> {
     request_with(url, line, &[], body).await
 }
 
-/// The same, with more headers. `Host` is the address, unless it is among them.
+/// Sends an HTTP request like [`request`], with additional headers. `Host` defaults to the server's address.
 pub async fn request_with(
     url: &str,
     line: &str,
@@ -36,14 +38,15 @@ pub async fn request_with(
     within(line, exchange).await
 }
 
-/// The body of the response to a GET, whatever its status.
+/// Sends a GET request for `path`, and returns the response body whatever the status. Panics on an I/O error.
 pub async fn get(url: &str, path: &str) -> String {
     let response = request(url, &format!("GET {path}"), &[]).await;
     let response = response.unwrap_or_else(|error| panic!("GET {url}{path}: {error}"));
     response.split_once("\r\n\r\n").map_or(response.as_str(), |(_, body)| body).to_owned()
 }
 
-/// The value of a series in `/metrics`. `series` has the labels, if there are any.
+/// Returns the value of `series` from the server's `/metrics`, or `None` if it is absent. `series` must include the
+/// labels, if there are any.
 pub async fn metric(url: &str, series: &str) -> Option<f64> {
     let page = get(url, "/metrics").await;
     page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())

@@ -1,5 +1,5 @@
-//! What Kontiki's tests share: a launcher for servers and clusters, ports, certificates and waiting; the reference
-//! models; and the bodies of the fuzz targets.
+//! Shared code for Kontiki's integration tests and fuzz targets. It has launchers for servers and clusters, helpers for
+//! ports, certificates and waiting, the reference models, and the bodies of the fuzz targets.
 //!
 //! The crate is empty under `cfg(madsim)`. Under `cfg(fuzzing)` it has only [`models`] and [`fuzz`].
 #![cfg(not(madsim))]
@@ -30,7 +30,8 @@ pub mod terminal;
 #[cfg(not(any(madsim, fuzzing)))]
 pub mod wait;
 
-/// Asserts that `output` has a message whose advice the test then follows. `tests/tidy/advice.rs` looks for these calls.
+/// Asserts that `output` contains `advice`, a remedy from one of Kontiki's messages, which the calling test then
+/// follows. `tests/tidy/advice.rs` searches for these calls to check that every such remedy is tested.
 #[track_caller]
 pub fn advised(output: &str, advice: &str) {
     assert!(output.contains(advice), "{advice:?} is not in {output}");

@@ -1,7 +1,7 @@
-//! Loopback ports that no other test uses, in this process or in another.
+//! Allocates loopback ports for test servers, so that no two tests use the same port, even in different processes.
 //!
-//! They lie below the range that the system gives to outgoing connections, so a port stays free while its server is down.
-//! A process reserves a block of them by binding the first as a UDP port until it exits.
+//! The ports lie below the system's ephemeral range, so a port stays free while its server is down. A process reserves
+//! a block of ports by keeping the first one bound as a UDP port until it exits.
 
 use std::{
     net::{Ipv4Addr, UdpSocket},
@@ -15,10 +15,11 @@ const FIRST: u16 = 10_000;
 const BLOCK_SIZE: u16 = 50;
 const BLOCKS: u16 = 400;
 
-/// The sockets that reserve this process's blocks, and the unused ports of the latest block.
+/// The UDP sockets that reserve this process's blocks of ports, and the ports of the latest block that have not been
+/// handed out yet.
 static RESERVED: Mutex<(Vec<UdpSocket>, Range<u16>)> = Mutex::new((Vec::new(), 0..0));
 
-/// A TCP port of five digits that nobody listens on. No port is returned twice.
+/// Returns a five-digit loopback TCP port that is not in use. No port is returned twice.
 pub fn free_port() -> u16 {
     let (reservations, unused) = &mut *RESERVED.lock().expect("no port was left");
     loop {
@@ -41,7 +42,7 @@ pub fn free_url(scheme: &str) -> String {
     format!("{scheme}://{}", free_address())
 }
 
-/// A URL without its scheme.
+/// Returns `url` without its `scheme://` prefix, if it has one.
 pub fn address_of(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, address)| address)
 }
@@ -59,7 +60,8 @@ fn reserve_block() -> (UdpSocket, u16) {
         .expect("all blocks of ports are reserved")
 }
 
-/// It does not listen: a child that another thread forks meanwhile would keep the listener open for a moment.
+/// Returns whether the loopback TCP port can be bound. The probe does not listen, because a child that another thread
+/// forks meanwhile would keep the listener open for a moment.
 fn can_bind(port: u16) -> bool {
     let socket = TcpSocket::new_v4().expect("create a socket");
     socket.set_reuseaddr(true).expect("set SO_REUSEADDR");

@@ -1,4 +1,5 @@
-//! Command lines, and the processes that run them.
+//! Runs external programs for tests. [`Program`] builds a command line and runs it to completion or in the background.
+//! [`Process`] is a background process whose output a test can read and wait for.
 
 use std::{
     env,
@@ -16,7 +17,7 @@ use tempfile::TempDir;
 
 use crate::wait::{block_on, poll, within};
 
-/// The binary under test: the one that `KONTIKI_BIN` names, or that of this build.
+/// Returns the path of the `kontiki` binary under test: `KONTIKI_BIN` if it is set, otherwise the binary of this build.
 pub fn kontiki() -> PathBuf {
     let named = env::var_os("KONTIKI_BIN").or_else(|| env::var_os("CARGO_BIN_EXE_kontiki"));
     named.map(PathBuf::from).unwrap_or_else(|| {
@@ -26,30 +27,32 @@ pub fn kontiki() -> PathBuf {
     })
 }
 
-/// `etcd`, `etcdctl`, `etcdutl` or `etcd-3.5.1`, from the directory of the binary that `ETCD_BIN` names.
+/// Returns the path of the etcd program `name` (`etcd`, `etcdctl`, `etcdutl` or `etcd-3.5.1`), in the same directory as
+/// `ETCD_BIN`. Panics if it is missing.
 pub fn etcd(name: &str) -> PathBuf {
     let path = PathBuf::from(env::var_os("ETCD_BIN").expect("ETCD_BIN is not set")).with_file_name(name);
     assert!(path.exists(), "{} is missing", path.display());
     path
 }
 
-/// `kontiki ctl` with these endpoints.
+/// Returns a `kontiki ctl` command line with `--endpoints` set to `endpoints`.
 pub fn ctl(endpoints: &str) -> Program {
     Program::kontiki().arg("ctl").arg(format!("--endpoints={endpoints}"))
 }
 
-/// `kontiki utl` with these arguments.
+/// Returns a `kontiki utl` command line with the given arguments.
 pub fn utl(args: impl IntoIterator<Item: AsRef<OsStr>>) -> Program {
     Program::kontiki().arg("utl").args(args)
 }
 
-/// Sends a signal to a child of the test, or to a child of that. It may have exited.
+/// Sends `signal` to the process `pid`, a child or grandchild of the test. Errors are ignored, because it may already
+/// have exited.
 pub fn send_signal(pid: u32, signal: Signal) {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("invalid process id");
     let _ = kill_process(pid, signal);
 }
 
-/// A command line. Of the test's environment it inherits only `PATH`.
+/// A builder for a command line that a test runs. The program inherits only `PATH` from the test's environment.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Program {
@@ -62,14 +65,14 @@ pub struct Program {
 }
 
 impl Program {
-    /// Any binary, without arguments.
+    /// Creates a command line that runs `binary` without arguments.
     pub fn new(binary: impl AsRef<Path>) -> Self {
         let env = env::var_os("PATH").map(|path| ("PATH".into(), path)).into_iter().collect();
         let binary = binary.as_ref().into();
         Self { prefix: Vec::new(), binary, args: Vec::new(), env, current_dir: None, stdin: None }
     }
 
-    /// The binary under test.
+    /// Creates a command line that runs the `kontiki` binary under test.
     pub fn kontiki() -> Self {
         Self::new(kontiki())
     }
@@ -85,7 +88,7 @@ impl Program {
         self
     }
 
-    /// Appends the arguments of a line, split at white space.
+    /// Splits `line` at white space, and appends the words as arguments.
     pub fn line(self, line: &str) -> Self {
         self.args(line.split_whitespace())
     }
@@ -96,7 +99,7 @@ impl Program {
         self
     }
 
-    /// Runs it through another command, such as `ip netns exec NAME`.
+    /// Runs the program through a wrapper command, such as `ip netns exec NAME`.
     pub fn prefix(mut self, words: impl IntoIterator<Item: AsRef<OsStr>>) -> Self {
         self.prefix.extend(words.into_iter().map(|word| word.as_ref().into()));
         self
@@ -108,13 +111,13 @@ impl Program {
         self
     }
 
-    /// Sets its standard input, which is empty otherwise.
+    /// Sets the program's standard input, which is empty by default.
     pub fn stdin(mut self, bytes: impl Into<Vec<u8>>) -> Self {
         self.stdin = Some(bytes.into());
         self
     }
 
-    /// The same as a [`Command`], for a test that needs pipes.
+    /// Converts this command line to a [`Command`], for a test that needs pipes.
     pub fn command(&self) -> Command {
         let mut words = self.prefix.iter().map(OsString::as_os_str).chain([self.binary.as_os_str()]);
         let mut command = Command::new(words.next().expect("the binary is a word"));
@@ -130,12 +133,13 @@ impl Program {
         command
     }
 
-    /// Starts it in the background.
+    /// Starts the program in the background.
     pub fn spawn(&self) -> Process {
         Process::spawn(self.command())
     }
 
-    /// Runs it to its end.
+    /// Runs the program to completion, and returns its exit code and output. Panics if it can't be started, or if it
+    /// times out.
     pub async fn run(&self) -> Output {
         let what = format!("{} {:?}", self.binary.display(), self.args);
         let mut command = tokio::process::Command::from(self.command());
@@ -143,28 +147,30 @@ impl Program {
         output.unwrap_or_else(|error| panic!("{what}: {error}")).into()
     }
 
-    /// Runs it, and returns its standard output. Panics if it fails.
+    /// Runs the program to completion, and returns its standard output. Panics unless it exits with code 0.
     pub async fn succeed(&self) -> String {
         let output = self.run().await;
         assert_eq!(output.code, Some(0), "{} {:?}: {output:?}", self.binary.display(), self.args);
         output.out
     }
 
-    /// [`Self::run`] for a synchronous test.
+    /// The blocking form of [`Self::run`], for synchronous tests: runs the program to completion, and returns its exit
+    /// code and output.
     pub fn run_blocking(&self) -> Output {
         block_on(self.run())
     }
 
-    /// [`Self::succeed`] for a synchronous test.
+    /// The blocking form of [`Self::succeed`], for synchronous tests: returns the program's standard output, and panics
+    /// if it fails.
     pub fn succeed_blocking(&self) -> String {
         block_on(self.succeed())
     }
 }
 
-/// How a command ended, and what it printed.
+/// The exit code and output of a program that has finished.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Output {
-    /// The exit code; none if a signal ended it.
+    /// The exit code, or `None` if a signal killed the program.
     pub code: Option<i32>,
     /// Standard output.
     pub out: String,
@@ -173,12 +179,14 @@ pub struct Output {
 }
 
 impl Output {
-    /// Standard output if it succeeded, else standard error.
+    /// Returns `Ok` with the standard output if the program exited with code 0, and otherwise `Err` with the standard
+    /// error.
     pub fn result(self) -> Result<String, String> {
         if self.code == Some(0) { Ok(self.out) } else { Err(self.err) }
     }
 
-    /// The same, trimmed and with spaces for line breaks.
+    /// Returns the standard output on success or the standard error on failure, trimmed and with line breaks replaced
+    /// by spaces.
     pub fn one_line(self) -> Result<String, String> {
         let join = |text: String| text.trim().replace('\n', " ");
         self.result().map(join).map_err(join)
@@ -192,7 +200,7 @@ impl From<std::process::Output> for Output {
     }
 }
 
-/// A process in the background, whose output is kept in files. It is killed when it is dropped.
+/// A background process whose standard output and error are captured in files. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Process {
     child: Mutex<Child>,
@@ -200,7 +208,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts any command. [`Program::spawn`] is the usual way.
+    /// Starts `command` in the background and captures its output. Most tests use [`Program::spawn`] instead.
     pub fn spawn(mut command: Command) -> Self {
         let output = tempfile::tempdir().expect("create a directory");
         let file = |name| File::create(output.path().join(name)).expect("create a file");
@@ -212,7 +220,8 @@ impl Process {
         self.child.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// While the process runs, an incomplete last line is left out.
+    /// Returns the contents of the capture file `name` (`stdout` or `stderr`). While the process runs, an incomplete
+    /// last line is left out.
     fn read(&self, name: &str) -> String {
         let running = self.status().is_none();
         let mut bytes = fs::read(self.output.path().join(name)).expect("read the output");
@@ -222,33 +231,36 @@ impl Process {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// Its process id.
+    /// Returns the process id.
     pub fn pid(&self) -> u32 {
         self.child().id()
     }
 
-    /// The lines of its standard error so far.
+    /// Returns the lines that the process has written to standard error so far.
     pub fn log(&self) -> String {
         self.read("stderr")
     }
 
-    /// The lines of its standard output so far.
+    /// Returns the lines that the process has written to standard output so far.
     pub fn stdout(&self) -> String {
         self.read("stdout")
     }
 
-    /// Waits for a line with `text` anywhere in its log, and returns the first. Panics if it exits without one.
+    /// Waits until the process has logged a line that contains `text`, and returns the first such line. Panics if the
+    /// process exits without one.
     pub async fn logged(&self, text: &str) -> String {
         self.logged_all(&[text]).await
     }
 
-    /// The same for a line that has all of `parts`.
+    /// Waits until the process has logged a line that contains all of `parts`, and returns the first such line. Panics
+    /// if the process exits without one.
     pub async fn logged_all(&self, parts: &[&str]) -> String {
         let found = self.try_logged(parts).await;
         found.unwrap_or_else(|log| panic!("exited ({:?}) without logging {parts:?}:\n{log}", self.status()))
     }
 
-    /// The same, but the error is the log of a process that exited without such a line.
+    /// Waits until the process has logged a line that contains all of `parts`, and returns that line. If the process
+    /// exits without one, returns its whole log as the error.
     pub async fn try_logged(&self, parts: &[&str]) -> Result<String, String> {
         poll(&format!("no line has {parts:?}"), || {
             let exited = self.status().is_some();
@@ -262,17 +274,17 @@ impl Process {
         .await
     }
 
-    /// How it ended; none while it runs.
+    /// Returns the process's exit status, or `None` while it is running.
     pub fn status(&self) -> Option<ExitStatus> {
         self.child().try_wait().expect("wait for a child")
     }
 
-    /// Waits until it exits.
+    /// Waits until the process exits, and returns its exit status.
     pub async fn exited(&self) -> ExitStatus {
         poll("the process does not exit", || self.status().ok_or_else(|| self.log())).await
     }
 
-    /// Sends it a signal, unless it has exited.
+    /// Sends `signal` to the process, unless it has already exited.
     pub fn signal(&self, signal: Signal) {
         let mut child = self.child();
         if let Ok(None) = child.try_wait() {
@@ -280,13 +292,13 @@ impl Process {
         }
     }
 
-    /// Sends SIGTERM, and waits until it exits.
+    /// Sends SIGTERM to the process, and waits until it exits.
     pub async fn stop(&self) -> ExitStatus {
         self.signal(Signal::TERM);
         self.exited().await
     }
 
-    /// Sends SIGKILL, and returns when its ports and files are released.
+    /// Kills the process with SIGKILL, and waits until it has exited and released its ports and files.
     pub fn kill(&self) {
         let mut child = self.child();
         let _ = child.kill();

@@ -1,4 +1,5 @@
-//! A real S3 server on loopback: SeaweedFS's `weed`, which `tools/install-test-deps` installs.
+//! Runs a real S3 server on loopback, for the tests of backups to S3. The server is SeaweedFS's `weed`, which
+//! `tools/install-test-deps` installs.
 
 use std::{fs, path::PathBuf};
 
@@ -11,17 +12,18 @@ use crate::{
     wait::eventually,
 };
 
-/// The bucket that the server has.
+/// The name of the bucket that the test S3 server is started with.
 pub const BUCKET: &str = "backups";
-/// The only user's access key.
+/// The access key of the test S3 server's only user.
 pub const ACCESS_KEY: &str = "dummy-access-key";
-/// Its secret.
+/// The secret key of the test S3 server's only user.
 pub const SECRET_KEY: &str = "dummy-secret-key";
 
-/// The parts of SeaweedFS that run in the one process. Each has a port for HTTP and one for gRPC.
+/// The SeaweedFS components that run in the one `weed` process. Each needs one port for HTTP and one for gRPC.
 const PARTS: [&str; 4] = ["master", "volume", "filer", "s3"];
 
-/// The variables for an S3 server at `endpoint`. With static credentials, no instance metadata service is asked.
+/// Returns the `AWS_*` environment variables that point a client at the test S3 server at `endpoint`. They include
+/// static credentials, so the client never queries an instance metadata service.
 pub fn variables(endpoint: &str) -> Vec<(&'static str, String)> {
     let all = [
         ("AWS_ENDPOINT_URL", endpoint),
@@ -31,26 +33,27 @@ pub fn variables(endpoint: &str) -> Vec<(&'static str, String)> {
     all.map(|(name, value)| (name, value.to_owned())).into()
 }
 
-/// A running server. It is killed when it is dropped.
+/// A running SeaweedFS S3 server for a test. Dropping it kills the server.
 #[derive(Debug)]
 pub struct S3 {
-    /// Its process.
+    /// The SeaweedFS server process.
     pub process: Process,
-    /// Its URL.
+    /// The URL of the server's S3 API.
     pub endpoint: String,
     filer: String,
-    /// The sockets that it leaves in `/tmp`, whatever it is told.
+    /// The Unix sockets that SeaweedFS creates in `/tmp` regardless of its flags. They are removed on drop.
     sockets: Vec<PathBuf>,
     _dir: TempDir,
 }
 
 impl S3 {
-    /// Starts it with an empty [`BUCKET`].
+    /// Starts an S3 server with an empty [`BUCKET`], and waits until it is ready.
     pub async fn start() -> Self {
         Self::start_with(&[]).await
     }
 
-    /// The same, with more flags of `weed server`.
+    /// Starts an S3 server with an empty [`BUCKET`], passing the extra `flags` to `weed server`, and waits until it is
+    /// ready.
     pub async fn start_with(flags: &[String]) -> Self {
         let dir = tempfile::tempdir().expect("create a directory");
         let user = format!(
@@ -82,12 +85,13 @@ impl S3 {
         self.ask_filer("DELETE", name, b"").await;
     }
 
-    /// Makes or replaces an object of [`BUCKET`].
+    /// Creates or replaces the object `name` in [`BUCKET`].
     pub async fn put(&self, name: &str, bytes: &[u8]) {
         self.ask_filer("PUT", name, bytes).await;
     }
 
-    /// The filer has the objects as files, and asks for no signature.
+    /// Sends an HTTP request for the object `name` to SeaweedFS's filer, and retries until it succeeds. The filer
+    /// exposes objects as files, and needs no request signature.
     async fn ask_filer(&self, method: &str, name: &str, body: &[u8]) {
         let line = format!("{method} /buckets/{BUCKET}/{name}");
         eventually(&line, async || match http::request(&self.filer, &line, body).await {

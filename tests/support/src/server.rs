@@ -1,4 +1,5 @@
-//! The launcher. A [`Member`] describes a server of Kontiki or etcd, and a [`Server`] is a process that runs it.
+//! Launches real server processes for tests. A [`Member`] describes a Kontiki or etcd server, and a [`Server`] is a
+//! process that runs it.
 //!
 //! ```ignore
 //! let mut server = Member::new().line("--snapshot-count=10").start().await;
@@ -7,7 +8,7 @@
 //! server.logged("a part of a line").await;
 //! ```
 //!
-//! A synchronous test wraps the calls that wait in [`block_on`](crate::wait::block_on).
+//! A synchronous test wraps the async calls in [`block_on`](crate::wait::block_on).
 
 use std::{
     ffi::OsStr,
@@ -24,22 +25,23 @@ use crate::{
     process::{self, Process, Program},
 };
 
-/// What Kontiki and etcd log when they serve clients.
+/// The message that both Kontiki and etcd log when they start serving clients.
 pub const READY: &str = "ready to serve client requests";
 
-/// The command line of a server. Clones share the ports and the directory, so a clone starts the same member again.
+/// A builder for the command line of a test server. Clones share the ports and the data directory, so starting a clone
+/// restarts the same member.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Member {
-    /// `--name`.
+    /// The member's name, passed as `--name`.
     pub name: String,
-    /// `--data-dir`.
+    /// The member's data directory, passed as `--data-dir`.
     pub data_dir: PathBuf,
-    /// `--listen-client-urls` and `--advertise-client-urls`.
+    /// The member's client URL, passed as `--listen-client-urls` and `--advertise-client-urls`.
     pub client_url: String,
-    /// `--listen-peer-urls` and `--initial-advertise-peer-urls`.
+    /// The member's peer URL, passed as `--listen-peer-urls` and `--initial-advertise-peer-urls`.
     pub peer_url: String,
-    /// `--initial-cluster`; none for a cluster of this member alone.
+    /// The value of `--initial-cluster`. `None` means a cluster of only this member.
     pub initial_cluster: Option<String>,
     omitted: Vec<String>,
     program: Program,
@@ -53,7 +55,8 @@ impl Default for Member {
 }
 
 impl Member {
-    /// The binary under test as the only member, `default`, with free `http://` ports and a temporary data directory.
+    /// Describes a single-member cluster that runs the `kontiki` binary under test. The member is named `default`, and
+    /// has free `http://` ports and a temporary data directory.
     pub fn new() -> Self {
         let dir = Arc::new(tempfile::tempdir().expect("create a directory"));
         Self {
@@ -68,18 +71,18 @@ impl Member {
         }
     }
 
-    /// Runs another binary, such as [`process::etcd`].
+    /// Uses another server binary instead of `kontiki`, such as the one from [`process::etcd`].
     pub fn binary(mut self, binary: impl AsRef<Path>) -> Self {
         self.program.binary = binary.as_ref().into();
         self
     }
 
-    /// Sets the name.
+    /// Sets the member's `--name`.
     pub fn name(self, name: impl Into<String>) -> Self {
         Self { name: name.into(), ..self }
     }
 
-    /// Uses a data directory that the test owns.
+    /// Uses `dir` as the data directory instead of the temporary one. The test is responsible for removing it.
     pub fn data_dir(self, dir: impl AsRef<Path>) -> Self {
         Self { data_dir: dir.as_ref().into(), ..self }
     }
@@ -109,22 +112,22 @@ impl Member {
         Self { initial_cluster: Some(list.into()), ..self }
     }
 
-    /// Appends a flag. Of a flag that is repeated, the last value counts.
+    /// Appends a flag to the server's command line. If a flag is repeated, the last value wins.
     pub fn flag(self, flag: impl AsRef<OsStr>) -> Self {
         self.flags([flag])
     }
 
-    /// Appends flags.
+    /// Appends flags to the server's command line.
     pub fn flags(self, flags: impl IntoIterator<Item: AsRef<OsStr>>) -> Self {
         Self { program: self.program.args(flags), ..self }
     }
 
-    /// Appends the flags of a line, split at white space.
+    /// Splits `line` at white space, and appends the words to the server's command line.
     pub fn line(self, line: &str) -> Self {
         self.flags(line.split_whitespace())
     }
 
-    /// Leaves out one of the flags that the fields stand for, such as `--initial-cluster`.
+    /// Omits one of the flags that are normally generated from the member's fields, such as `--initial-cluster`.
     pub fn without(mut self, flag: &str) -> Self {
         self.omitted.push(flag.into());
         self
@@ -135,7 +138,7 @@ impl Member {
         Self { program: self.program.env(name, value), ..self }
     }
 
-    /// Runs it through another command, such as `ip netns exec NAME`.
+    /// Runs the server through a wrapper command, such as `ip netns exec NAME`.
     pub fn prefix(self, words: impl IntoIterator<Item: AsRef<OsStr>>) -> Self {
         Self { program: self.program.prefix(words), ..self }
     }
@@ -145,7 +148,8 @@ impl Member {
         Self { program: self.program.current_dir(dir), ..self }
     }
 
-    /// A temporary directory, which holds the default data directory. It is removed with the last clone.
+    /// Returns the member's temporary directory, which holds the default data directory. It is removed when the last
+    /// clone of the member is dropped.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
@@ -160,7 +164,8 @@ impl Member {
         port_of(&self.client_url)
     }
 
-    /// The whole command line. [`Program::run`] runs a server that is to refuse to start.
+    /// Returns the server's complete command line. To test a server that should refuse to start, run it with
+    /// [`Program::run`].
     pub fn program(&self) -> Program {
         let cluster = self.initial_cluster.clone().unwrap_or_else(|| initial_cluster([self]));
         let identity: [(&str, &OsStr); 7] = [
@@ -178,24 +183,25 @@ impl Member {
         program
     }
 
-    /// Starts it without waiting.
+    /// Starts the server process without waiting for it to be ready.
     pub fn spawn(&self) -> Server {
         Server { process: self.program().spawn(), member: self.clone() }
     }
 
-    /// Starts it, and waits until it serves clients.
+    /// Starts the server process, and waits until it serves clients.
     pub async fn start(&self) -> Server {
         let server = self.spawn();
         server.ready().await;
         server
     }
 
-    /// `kontiki ctl` at the client URL, with timeouts for a busy machine. Later flags override them.
+    /// Returns a `kontiki ctl` command line for the member's client URL, with timeouts long enough for a busy machine.
+    /// Later flags can override them.
     pub fn ctl(&self) -> Program {
         process::ctl(&self.client_url).line("--dial-timeout=30s --command-timeout=30s")
     }
 
-    /// A plain gRPC channel to the client URL, which connects at its first use.
+    /// Returns a gRPC channel without TLS to the member's client URL. It connects on first use.
     pub fn channel(&self) -> Channel {
         Endpoint::from_shared(self.client_url.clone()).expect("invalid client URL").connect_lazy()
     }
@@ -207,32 +213,33 @@ pub fn initial_cluster<'m>(members: impl IntoIterator<Item = &'m Member>) -> Str
     entries.join(",")
 }
 
-/// A process of a member. It has the methods of [`Process`], and is killed when it is dropped.
+/// A running server process of a test member. It dereferences to [`Process`], and dropping it kills the process.
 #[derive(Debug)]
 pub struct Server {
     // Dropped first: the member may hold the last reference to the data directory.
     process: Process,
-    /// What it was started from.
+    /// The configuration from which the server was started.
     pub member: Member,
 }
 
 impl Server {
-    /// Starts [`Member::new`], and waits until it serves clients.
+    /// Starts a single-member server with the defaults of [`Member::new`], and waits until it serves clients.
     pub async fn start() -> Self {
         Member::new().start().await
     }
 
-    /// The same, with more flags.
+    /// Starts a single-member server with additional `flags`, and waits until it serves clients.
     pub async fn start_with(flags: &[&str]) -> Self {
         Member::new().flags(flags).start().await
     }
 
-    /// Waits until it serves clients. Panics with its log if it exits instead.
+    /// Waits until the server serves clients. Panics with its log if it exits instead.
     pub async fn ready(&self) {
         self.logged(READY).await;
     }
 
-    /// Kills it if it runs, starts it again with an empty log, and waits until it serves clients.
+    /// Kills the server if it is running, starts it again on the same data directory, and waits until it serves
+    /// clients. The captured log output starts empty.
     pub async fn restart(&mut self) {
         self.kill();
         *self = self.member.start().await;
@@ -253,12 +260,12 @@ impl Server {
         self.member.port()
     }
 
-    /// See [`Member::ctl`].
+    /// Returns a `kontiki ctl` command line for this server; see [`Member::ctl`].
     pub fn ctl(&self) -> Program {
         self.member.ctl()
     }
 
-    /// See [`Member::channel`].
+    /// Returns a gRPC channel to this server; see [`Member::channel`].
     pub fn channel(&self) -> Channel {
         self.member.channel()
     }

@@ -1,4 +1,5 @@
-//! A program in a pseudo-terminal.
+//! Runs a program in a pseudo-terminal, for tests of interactive commands. A test can type keys, resize the terminal,
+//! and wait for output.
 
 use std::{
     fs::File,
@@ -20,7 +21,7 @@ use crate::{
     wait::poll,
 };
 
-/// A terminal with a program on its standard input, output and error. The program is killed when it is dropped.
+/// A pseudo-terminal that is the standard input, output and error of a running program. Dropping it kills the program.
 #[derive(Debug)]
 pub struct Terminal {
     master: File,
@@ -53,12 +54,12 @@ impl Terminal {
         Self { master, slave, child, output }
     }
 
-    /// Types keys.
+    /// Writes `keys` to the terminal, as if the user had typed them.
     pub fn press(&self, keys: &str) {
         (&self.master).write_all(keys.as_bytes()).expect("write to the terminal");
     }
 
-    /// Changes the size, and tells the program.
+    /// Changes the terminal's size, and sends the program SIGWINCH.
     pub fn resize(&self, columns: u16, lines: u16) {
         set_size(&self.master, columns, lines);
         self.signal(Signal::WINCH);
@@ -69,18 +70,19 @@ impl Terminal {
         send_signal(self.child.id(), signal);
     }
 
-    /// All that the program has written, with its escape sequences.
+    /// Returns everything that the program has written so far, including escape sequences.
     pub fn output(&self) -> String {
         String::from_utf8_lossy(&self.output.lock().expect("lock the output")).into_owned()
     }
 
-    /// Waits until what the program writes from now on has all of `parts`. For a program that keeps redrawing.
+    /// Waits until the program's output from this call on contains all of `parts`, and returns that output. Use it for
+    /// a program that keeps redrawing the screen.
     pub async fn shows(&self, parts: &[&str]) -> String {
         let start = self.output.lock().expect("lock the output").len();
         self.wait_from(start, parts).await
     }
 
-    /// The same for all that it has written.
+    /// Waits until the program's output since its start contains all of `parts`, and returns that output.
     pub async fn has_shown(&self, parts: &[&str]) -> String {
         self.wait_from(0, parts).await
     }
@@ -96,13 +98,14 @@ impl Terminal {
         .await
     }
 
-    /// Whether it echoes, edits lines and makes signals of keys, as a shell's commands expect.
+    /// Returns whether the terminal is in cooked mode (echo, line editing and signal keys enabled), as a shell's
+    /// commands expect.
     pub fn is_cooked(&self) -> bool {
         let modes = termios::tcgetattr(&self.slave).expect("get the terminal's modes").local_modes;
         modes.contains(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG)
     }
 
-    /// Waits for the program's exit code; none if a signal ended it.
+    /// Waits until the program exits. Returns its exit code, or `None` if a signal killed it.
     pub async fn exited(&mut self) -> Option<i32> {
         let status = || self.child.try_wait().expect("wait for a child").ok_or_else(String::new);
         poll("the program does not exit", status).await.code()

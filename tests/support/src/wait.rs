@@ -1,4 +1,5 @@
-//! Waiting for a condition, with a deadline that only a hang reaches.
+//! Helpers with which tests wait for a future or poll for a condition, instead of sleeping for a fixed time. They share
+//! one generous timeout, which only a hung test should reach.
 
 use std::{
     fmt::Display,
@@ -7,10 +8,10 @@ use std::{
 
 use tokio::time::{sleep, timeout};
 
-/// How long anything may take on a busy machine.
+/// The timeout for every wait in the tests. It is long enough that only a hang reaches it, even on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Awaits a future, and panics after [`PATIENCE`].
+/// Awaits `future`, and panics if it takes longer than [`PATIENCE`]. `what` describes it in the panic message.
 pub async fn within<F: IntoFuture>(what: &str, future: F) -> F::Output {
     timeout(PATIENCE, future).await.unwrap_or_else(|_| panic!("timed out: {what}"))
 }
@@ -27,12 +28,13 @@ pub async fn eventually<T, E: Display>(what: &str, mut attempt: impl AsyncFnMut(
     }
 }
 
-/// Waits until a condition holds.
+/// Polls `holds` until it returns `true`. Panics with the description `what` after [`PATIENCE`].
 pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     eventually(what, async || holds().await.then_some(()).ok_or("the condition does not hold")).await;
 }
 
-/// [`eventually`] for a synchronous test.
+/// The blocking form of [`eventually`], for synchronous tests: retries until `attempt` succeeds, and panics with the
+/// last error after [`PATIENCE`].
 #[track_caller]
 pub fn eventually_blocking<T, E: Display>(what: &str, mut attempt: impl FnMut() -> Result<T, E>) -> T {
     let began = Instant::now();
@@ -44,13 +46,15 @@ pub fn eventually_blocking<T, E: Display>(what: &str, mut attempt: impl FnMut() 
     }
 }
 
-/// Runs any future of this crate in a synchronous test. Processes outlive the call; gRPC channels don't.
+/// Runs `future` on a temporary Tokio runtime, for synchronous tests. Processes that it starts outlive the call, but
+/// gRPC channels don't.
 pub fn block_on<F: Future>(future: F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("build a runtime").block_on(future)
 }
 
-/// [`eventually`] for an attempt that does not block. Its future is `Send` if the closure is.
+/// Retries the synchronous, non-blocking closure `attempt` until it succeeds, like [`eventually`]. The returned future
+/// is `Send` if the closure is.
 pub(crate) async fn poll<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
     let began = Instant::now();
     loop {
@@ -61,7 +65,8 @@ pub(crate) async fn poll<T>(what: &str, mut attempt: impl FnMut() -> Result<T, S
     }
 }
 
-/// The pause before the next attempt grows with the wait, so that long waits leave the CPU to other tests.
+/// Returns the pause before the next attempt of a wait that started at `began`. It grows with the wait, so that long
+/// waits leave the CPU to other tests. Panics with `error` once [`PATIENCE`] has passed.
 #[track_caller]
 fn backoff(began: Instant, what: &str, error: &dyn Display) -> Duration {
     let waited = began.elapsed();

@@ -1,5 +1,6 @@
-//! Backups as bbolt files: what is written is read again, by a reader after bbolt's description and by the one that
-//! restores; and any bytes are read.
+//! Fuzz targets for backups in bbolt's file format. One checks that written files read back unchanged, both with
+//! Kontiki's reader and with an independent one based on bbolt's format. The other feeds corrupted files to Kontiki's
+//! reader.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -20,10 +21,10 @@ const PAGE: usize = 4096;
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// A file's buckets. It panics on what is no sound file.
+/// An independent reader of bbolt files, which checks the writer's output. It panics if the file is invalid.
 struct Reader<'a> {
     file: &'a [u8],
-    /// Which pages have been seen.
+    /// For each page of the file, whether the reader has visited it. Every page must be used exactly once.
     seen: Vec<bool>,
 }
 
@@ -34,7 +35,7 @@ fn number<const N: usize>(bytes: &[u8], at: usize) -> u64 {
 }
 
 impl<'a> Reader<'a> {
-    /// The root page of the newer meta.
+    /// Validates both meta pages of a bbolt file, and returns the root page id of the newer one.
     fn root(file: &[u8]) -> u64 {
         let metas = [0, 1].map(|page| {
             let meta = &file[page * PAGE + 16..][..64];
@@ -51,7 +52,8 @@ impl<'a> Reader<'a> {
         metas[0].max(metas[1]).1
     }
 
-    /// A page's kind, count and bytes from its header on.
+    /// Marks the page `id` and its overflow pages as visited. Returns the page's type flags, its element count, and its
+    /// bytes after the header.
     fn page(&mut self, id: u64) -> (u64, usize, &'a [u8]) {
         let start = id as usize * PAGE;
         let head = &self.file[start..];
@@ -63,7 +65,7 @@ impl<'a> Reader<'a> {
         (number::<2>(head, 8), number::<2>(head, 10) as usize, &head[16..pages * PAGE])
     }
 
-    /// All elements below a page, with their flags.
+    /// Appends all leaf elements of the subtree at page `id` to `out`, as (flags, key, value).
     fn walk(&mut self, id: u64, out: &mut Vec<(u64, Vec<u8>, Vec<u8>)>) {
         let (kind, count, body) = self.page(id);
         for at in (0..count).map(|at| at * 16) {
@@ -117,7 +119,8 @@ fn pair(u: &mut Source<'_>) -> Result<(Vec<u8>, Vec<u8>)> {
     Ok((stretch(u, key)?, stretch(u, value)?))
 }
 
-/// A file of etcd with any of its bytes changed, and its heads sealed again or not: it is read, or refused.
+/// Fuzz target that overwrites bytes of an etcd backup, and optionally recomputes the checksums of its meta pages. The
+/// reader must read the file consistently or return an error, and never panic.
 pub fn bbolt_bytes(u: &mut Source<'_>) -> Result<()> {
     const SAVED: &[u8] = include_bytes!("../../../fixtures/snapshot-3.5.1.db");
     let mut file = SAVED.to_vec();
@@ -160,7 +163,8 @@ pub fn bbolt_bytes(u: &mut Source<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Buckets of any pairs, and the tables as a backup.
+/// Fuzz target that writes bbolt files with arbitrary buckets, and a backup of arbitrary backend rows. Both must read
+/// back unchanged.
 pub fn bbolt(u: &mut Source<'_>) -> Result<()> {
     let disk = MemDisk::new();
     let open = |path: &str| disk.open(Path::new(path), OpenMode::Create).expect("the disk is on");

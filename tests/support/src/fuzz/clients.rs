@@ -1,4 +1,5 @@
-//! What comes from clients and operators: requests, options, connections.
+//! Fuzz targets for input from clients and operators: gRPC requests, command-line options, and the HTTP/2 frames of a
+//! connection.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,8 @@ use prost::Message;
 use super::arb::{self, Source, list, one, text, upto};
 use crate::models::watch::{self, Model};
 
-/// What went through the log comes out as it was.
+/// Encodes `command` as a log entry with an arbitrary header, and asserts that the log accepts it and that it decodes
+/// unchanged.
 fn through_the_log(u: &mut Source<'_>, command: Command) -> Result<()> {
     let request = Request { id: u.arbitrary()?, user: text(u, 3)?, auth_revision: u.arbitrary()?, command };
     let bytes = command::encode(&request);
@@ -35,7 +37,8 @@ fn reads<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8]) -> Op
     Some(message)
 }
 
-/// Requests of any bytes, through the checks and the log.
+/// Fuzz target that decodes arbitrary bytes as a client request or a log entry. Validation must not panic, and whatever
+/// decodes must survive a round trip through the log's encoding.
 pub fn requests(u: &mut Source<'_>) -> Result<()> {
     let kind = upto(u, 8)?;
     let (id, bytes) = (u.arbitrary()?, u.bytes(u.len())?);
@@ -65,7 +68,7 @@ pub fn requests(u: &mut Source<'_>) -> Result<()> {
         }
         5 => watches(bytes),
         6 => {
-            // What a log may hold: any bytes.
+            // Treat the bytes as the payload of a log entry.
             let bytes = Bytes::copy_from_slice(bytes);
             let accepted = accept::check(&Payload::Command(bytes.clone())).is_ok();
             let read = command::decode(&bytes);
@@ -94,7 +97,8 @@ pub fn requests(u: &mut Source<'_>) -> Result<()> {
     }
 }
 
-/// A stream of watch requests of any bytes, against a hub with some history.
+/// Decodes `bytes` as length-prefixed watch requests and sends them to a watch hub on one stream, with a write after
+/// each.
 fn watches(bytes: &[u8]) -> Result<()> {
     let mut model = Model::new();
     let mut hub = Hub::new(HubOptions::default(), model.revision());
@@ -121,13 +125,15 @@ fn watches(bytes: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Options: flags and what stands behind them.
+/// Fuzz target for the server's configuration: it parses arbitrary URLs, durations, `--initial-cluster` values, flags
+/// and environment variables.
 pub fn options(u: &mut Source<'_>) -> Result<()> {
     match upto(u, 4)? {
         0 => {
             let text = text(u, 30)?;
             let _ = Url::parse_list(&text);
-            // Go can't read again what it writes for some zones, or for white space before an empty fragment.
+            // Like Go's `net/url`, the parser can't read back its own output for some IPv6 zones, or for white space
+            // before an empty fragment.
             if text.contains("%25") || !text.is_ascii() || text.contains(" #") {
                 return Ok(());
             }
@@ -214,8 +220,9 @@ fn flags(u: &mut Source<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A connection whose authorities are repaired: it does not grow, what was repaired needs no repair, and the result does
-/// not depend on where the reads end.
+/// Fuzz target for `repair_authority`, which fixes invalid `:authority` headers in a client's HTTP/2 frames. The output
+/// must not be longer than the input, must need no further repair, and must not depend on how the input is split into
+/// reads.
 pub fn authority(u: &mut Source<'_>) -> Result<()> {
     const FIELDS: [&[u8]; 7] = [
         b"\x41\x90\x9d\x29\xae\xe3\x0c\x04\x4e\xae\x05\xc0\xb8\x6e\x32\x17\x19\x07",
@@ -253,7 +260,7 @@ pub fn authority(u: &mut Source<'_>) -> Result<()> {
     };
     let whole = repaired(&bytes, usize::MAX);
     assert_eq!(repaired(&whole, usize::MAX), whole);
-    // Only the DATA frames of one read are merged.
+    // DATA frames are merged only within one read, so repair once more before comparing.
     assert_eq!(repaired(&repaired(&bytes, one(u, &[1, 7, 40, 100])?), usize::MAX), whole);
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! The log: segments of any bytes, and valid logs with damage.
+//! Fuzz targets for WAL recovery on the simulated disk. One builds segments from arbitrary records, and the other
+//! damages a valid WAL.
 
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -23,14 +24,16 @@ use crate::models::wal::{IDENTITY, Model, Op, choices, dir, operation, options, 
 
 const ENTRY: u8 = 2;
 
-/// A segment in the making, by the format's description rather than by the writer that is tried.
+/// A WAL segment under construction. It is encoded from the format's description, independently of the WAL writer under
+/// test.
 struct Segment {
     seq: u64,
     bytes: Vec<u8>,
 }
 
 impl Segment {
-    /// Adds a record. `durable` makes it one of ours, which says what was durable.
+    /// Appends a WAL record, and updates the running checksum `chain`. With `ours`, the record gets the fields that
+    /// Kontiki adds to etcd's format: the durable offset `durable`, if given, and a second checksum.
     fn push(&mut self, kind: u8, data: &[u8], chain: &mut u32, ours: bool, durable: Option<u64>) {
         let offset = self.bytes.len() as u64;
         if kind != 4 {
@@ -58,7 +61,8 @@ impl Segment {
     }
 }
 
-/// One record's kind and data, most of them sound.
+/// Generates the type and data of a WAL record, usually a well-formed one. `index` is the index of the last generated
+/// entry, and is updated.
 fn record(u: &mut Source<'_>, index: &mut u64) -> Result<(u8, Vec<u8>)> {
     Ok(match upto(u, 11)? {
         0..=4 => {
@@ -114,7 +118,7 @@ fn segments(u: &mut Source<'_>) -> Result<Vec<Segment>> {
         .collect()
 }
 
-/// Damage of one place: what it did is `bytes[from..to]`.
+/// The byte range `from..to` of a WAL segment that was damaged.
 struct Damage {
     from: usize,
     to: usize,
@@ -144,7 +148,8 @@ fn damage(u: &mut Source<'_>, bytes: &mut Vec<u8>, used: usize) -> Result<Damage
     Ok(Damage { from, to })
 }
 
-/// Recovery of any segments: it answers, and with nothing but what a record held.
+/// Fuzz target that recovers a WAL from arbitrary segments. Recovery must either fail without changing any file, or
+/// return only entries that were written and leave a WAL that can be appended to.
 pub fn wal_bytes(u: &mut Source<'_>) -> Result<()> {
     let disk = MemDisk::new();
     let mut written = BTreeSet::new();
@@ -210,7 +215,8 @@ pub fn wal_bytes(u: &mut Source<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The records of a segment, as far as their frames go.
+/// Returns the type and data of each decodable record in a WAL segment, stopping at the first empty or incomplete
+/// frame.
 fn records(bytes: &[u8]) -> Vec<(u8, Vec<u8>)> {
     #[derive(prost::Message)]
     struct Record {
@@ -232,7 +238,7 @@ fn records(bytes: &[u8]) -> Vec<(u8, Vec<u8>)> {
     found
 }
 
-/// Every file of the log.
+/// Returns the name and contents of every file in the WAL directory.
 fn all(disk: &MemDisk) -> Vec<(String, Vec<u8>)> {
     let names = disk.list(&dir()).unwrap_or_default();
     names
@@ -241,13 +247,14 @@ fn all(disk: &MemDisk) -> Vec<(String, Vec<u8>)> {
         .collect()
 }
 
-/// Where a batch ended.
+/// The position in the WAL at which a written batch ended, and how many records the model had by then.
 struct End {
     tail: PathBuf,
     offset: u64,
-    /// Whether all before it was durable when it was written, so that it says so.
+    /// Whether everything before the batch was durable when it was written, so that the batch records this as the
+    /// durable offset.
     marked: bool,
-    /// Where it began, if in the same segment.
+    /// The offset at which the batch began, or 0 if it began in an earlier segment.
     start: u64,
     records: usize,
 }
@@ -258,7 +265,8 @@ fn tail(disk: &MemDisk) -> PathBuf {
     dir().join(last.expect("a log has a segment"))
 }
 
-/// A log of many batches, whole on the disk.
+/// Writes a WAL with up to 24 arbitrary operations, all of which reach the disk. Returns its model and the end of each
+/// batch.
 fn written(u: &mut Source<'_>, disk: &MemDisk) -> Result<(Model, Vec<End>)> {
     let mut wal = Wal::create(disk.clone(), &dir(), IDENTITY, options()).expect("the disk is on");
     let mut model = Model::default();
@@ -285,8 +293,8 @@ fn written(u: &mut Source<'_>, disk: &MemDisk) -> Result<(Model, Vec<End>)> {
 
 type Log = (HardState, LogId, Vec<Entry>);
 
-/// A valid log with one place damaged: what opens is a prefix of what was written, and one that was vouched for
-/// is never shorter.
+/// Fuzz target that damages one byte range of a valid WAL. Recovery must report corruption or return a prefix of what
+/// was written. That prefix must include everything that a later batch recorded as durable.
 pub fn wal_mutated(u: &mut Source<'_>) -> Result<()> {
     let disk = MemDisk::new();
     let (model, ends) = written(u, &disk)?;
@@ -312,14 +320,15 @@ pub fn wal_mutated(u: &mut Source<'_>) -> Result<()> {
     Ok(())
 }
 
-/// How many records must be there after the damage, if the log opens.
+/// Returns the minimum number of records that recovery must return, if it succeeds, after `damage` to the segment at
+/// `path`.
 fn kept(path: &PathBuf, damage: &Damage, model: &Model, ends: &[End]) -> usize {
     let all = model.records.len();
     let Some(last) = ends.last() else { return all };
     if *path != last.tail {
         return all;
     }
-    // The last batch is whole, and says that all before it was durable.
+    // The last batch is intact, and records that everything before it was durable.
     if last.marked && (damage.to as u64) <= last.start {
         return all;
     }

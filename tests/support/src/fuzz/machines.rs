@@ -1,4 +1,6 @@
-//! The pure machines, driven by bytes: clusters by schedules, single ones by whatever comes.
+//! Fuzz targets for the state machines that do no I/O: Raft, the node, the MVCC store, the watch hub, lease expiry and
+//! the replicated state machine. The input bytes choose either the schedule of a whole cluster, or arbitrary inputs to
+//! a single instance.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -28,9 +30,10 @@ use crate::models::{
     watch_books::{Step as WatchStep, Storm},
 };
 
-/// A cluster of rafts under a schedule of deliveries, losses, crashes, changes; then healed.
+/// Fuzz target that runs a Raft cluster on a schedule of deliveries, message losses, crashes and membership changes
+/// that `data` chooses. It then ends the faults and checks that the cluster recovers.
 pub fn raft_cluster(data: &[u8]) {
-    // Longer ones tell nothing more and take long.
+    // Longer inputs find nothing more, and are slow.
     raft_storm::run_bytes(&data[..data.len().min(1500)]);
 }
 
@@ -58,12 +61,14 @@ fn restored() -> Restored {
     }
 }
 
-/// One raft that others tell anything: it goes on, and keeps what it promised itself.
+/// A single Raft instance that is fed arbitrary messages, with the state needed to check its local invariants: for
+/// example, that its term never decreases and that it never changes a vote.
 struct Alone {
     raft: Raft,
     writes: VecDeque<Option<PersistId>>,
     hard: HardState,
-    /// What it handed out as committed, and what of that was applied.
+    /// The entries that Raft has handed out as committed since the last snapshot. The first `applied` of them have been
+    /// applied.
     committed: Vec<Entry>,
     applied: usize,
     installed: Index,
@@ -171,12 +176,14 @@ impl Alone {
     }
 }
 
-/// A request to hand over leadership travels with its target as the sender.
+/// Returns whether `message` is a leadership transfer request, whose `from` field holds the transferee instead of the
+/// sender.
 fn message_names_target(message: &raft::Message) -> bool {
     matches!(message.body, raft::Body::TransferLeader { .. })
 }
 
-/// A single raft fed whatever peers may say.
+/// Fuzz target that feeds one Raft instance arbitrary peer messages and local inputs. It must not panic or violate its
+/// local invariants.
 pub fn raft_alone(u: &mut Source<'_>) -> Result<()> {
     let raft = Raft::new(shape(NodeId(1)), restored()).expect("a sound start");
     let hard = raft.hard_state();
@@ -218,7 +225,8 @@ fn node_config(id: NodeId) -> NodeOptions {
     }
 }
 
-/// A single node fed whatever peers may say, with a disk and an applier that do what they are told.
+/// Fuzz target that feeds one `Node` arbitrary peer messages and client requests, with a fake disk and apply worker.
+/// Entries must be applied in order, and every request must get exactly one response.
 pub fn node_alone(u: &mut Source<'_>) -> Result<()> {
     let start = Start { now: Instant(0), leases: vec![(LeaseId(1), 2, 0)], checkpointed: Index(1) };
     let mut node: Node<u64> = Node::new(node_config(NodeId(1)), restored(), start).expect("a sound start");
@@ -257,7 +265,7 @@ pub fn node_alone(u: &mut Source<'_>) -> Result<()> {
             return Ok(());
         }
     }
-    // Everyone gets an answer, at the latest when time is up.
+    // Every request must get a response, at the latest when it times out.
     for _ in 0..60 {
         now += TICK_MS;
         node.step(Event::Tick(Instant(now)));
@@ -269,7 +277,8 @@ pub fn node_alone(u: &mut Source<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Does what a node wants done, but for what a slow disk leaves undone; false once it has stopped.
+/// Executes the node's effects until it has no more. If `disk` is false, writes are not acknowledged, as on a slow
+/// disk. Returns `false` if the node has diverged and stopped.
 fn carry_out(node: &mut Node<u64>, waiting: &mut BTreeSet<u64>, applied: &mut Index, disk: bool) -> bool {
     loop {
         let effects = node.poll();
@@ -368,12 +377,13 @@ fn node_act(members: &mut Members, waiter: u64, u: &mut Source<'_>) -> Result<()
         _ if members.cut.is_empty() => drop(members.cut.insert(id)),
         _ => members.cut.clear(),
     }
-    // What piles up is lost.
+    // Drop messages if too many pile up.
     members.net.truncate(200);
     Ok(())
 }
 
-/// Three nodes under a schedule; then healed: one leads, and each waiter has had one answer.
+/// Fuzz target that runs three nodes on an arbitrary schedule of requests, message faults and pauses. After the faults
+/// end, exactly one node must lead, and each request must have had exactly one response.
 pub fn node_cluster(u: &mut Source<'_>) -> Result<()> {
     let mut members = Members::new(3, node_config);
     let mut waiter = 0;
@@ -408,7 +418,8 @@ pub fn node_cluster(u: &mut Source<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The store against its model.
+/// Fuzz target that runs arbitrary requests and compactions on the MVCC store and on its reference model, and compares
+/// the results.
 pub fn mvcc(u: &mut Source<'_>) -> Result<()> {
     let cache_bytes_max = one(u, &[0, 60, 1 << 20])?;
     let config = StoreOptions {
@@ -438,7 +449,8 @@ pub fn mvcc(u: &mut Source<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The watch hub against its clients' books.
+/// Fuzz target that feeds the watch hub arbitrary requests and writes, while model clients check every frame that it
+/// sends.
 pub fn watch(u: &mut Source<'_>) -> Result<()> {
     let mut storm = Storm::new();
     storm.step(WatchStep::Open);
@@ -474,7 +486,8 @@ pub fn watch(u: &mut Source<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The leader's clock of leases against its clients'.
+/// Fuzz target that runs arbitrary lease grants, renewals and waits on the leader's `Expirer`. Every lease must expire,
+/// but not before its client expects.
 pub fn lease(u: &mut Source<'_>) -> Result<()> {
     let mut steps = Vec::new();
     while !u.is_empty() && steps.len() < 200 {
@@ -491,7 +504,7 @@ pub fn lease(u: &mut Source<'_>) -> Result<()> {
     Ok(())
 }
 
-/// An entry as the log may hold it.
+/// Generates a log entry at `index`: an empty entry, a membership change, a command, or arbitrary bytes.
 pub fn entry(u: &mut Source<'_>, index: u64) -> Result<Entry> {
     let id = NodeId(1 + upto(u, 3)?);
     let payload = match upto(u, 19)? {
@@ -515,8 +528,8 @@ fn command_payload(index: u64, command: Command) -> Payload {
     Payload::Command(command::encode(&request))
 }
 
-/// One log on two replicas, in other runs and with restarts and crashes: they are one, or both stop at the same
-/// entry.
+/// Fuzz target that applies one log to two replicas of the state machine, one of them with other apply batches,
+/// restarts and crashes. They must reach the same state, or both fail at the same entry.
 pub fn state(u: &mut Source<'_>) -> Result<()> {
     let (mut one, mut other) = (Replica::new(), Replica::new());
     let mut log: Vec<Entry> = Vec::new();

@@ -1,5 +1,6 @@
-//! A whole member on one thread, with its disk in memory and time that passes when nobody has anything to do: requests
-//! go in as clients' bytes, and it starts again from its log.
+//! A fuzz target for a complete member. It runs the member on one thread, with an in-memory disk and a virtual clock
+//! that advances when all tasks are idle. The input bytes become client requests, after which the member restarts from
+//! its WAL.
 
 use std::{
     collections::BTreeMap,
@@ -57,15 +58,16 @@ use super::arb::Source;
 
 const DATA: &str = "/data";
 
-/// How long a client waits for an answer.
+/// How long the fuzz target waits, in virtual time, for the response to a request or for background work to finish.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// How long a member may take to serve.
+/// How long the member may take, in virtual time, to start and to become ready to serve clients.
 const READY_MAX: Duration = Duration::from_secs(60);
 
 type Work = BoxFuture<'static, ()>;
 
-/// What a member runs on. Clones are the same one.
+/// The single-threaded `Runtime` on which the fuzzed member runs, with a virtual clock and in-memory storage. Clones
+/// share all state.
 #[derive(Clone)]
 struct Host {
     shared: Arc<Shared>,
@@ -122,7 +124,7 @@ impl Entropy for Host {
     }
 }
 
-/// There is nobody else.
+/// A peer network without any peers: messages are dropped, and requests get no response.
 impl PeerNet for Host {
     fn send(&self, _: Vec<Message>) {}
 
@@ -169,7 +171,7 @@ impl Runtime for Host {
     }
 
     fn open_peers(&self, _: &Local, inbox: mpsc::Sender<PeerEvent>) -> std::result::Result<Self, Fault> {
-        // Kept, since a member without a way in takes itself for stopped.
+        // Keep the sender alive, because the member stops when its peer inbox is closed.
         self.spawn(async move { inbox.closed().await });
         Ok(self.clone())
     }
@@ -193,7 +195,7 @@ impl Runtime for Host {
     }
 }
 
-/// To hash takes longer than all else together.
+/// A `PasswordHasher` that stores passwords in plain text, because real hashing would take most of the fuzzing time.
 #[derive(Debug)]
 struct Unhashed;
 
@@ -207,7 +209,7 @@ impl PasswordHasher for Unhashed {
     }
 }
 
-/// One life of the member.
+/// One run of the member's process, from a start until it is dropped. It owns the member's runtime and tasks.
 struct Life {
     host: Host,
     tasks: FuturesUnordered<Work>,
@@ -218,7 +220,8 @@ impl Life {
         Self { host: Host { shared: Arc::default(), disk, tables }, tasks: FuturesUnordered::new() }
     }
 
-    /// Runs `main` beside all that was started, for as long as it may take; none if it takes longer.
+    /// Polls `main` together with all spawned tasks, and advances the virtual clock whenever they are idle. Returns
+    /// `None` if `main` does not finish within `patience` of virtual time.
     fn run<T>(&mut self, patience: Duration, main: impl Future<Output = T>) -> Option<T> {
         let shared = self.host.shared.clone();
         let until = self.host.now().0 + patience.as_millis() as u64;
@@ -252,7 +255,8 @@ impl Life {
         started.expect("a start waits for nobody").unwrap_or_else(|fault| panic!("it can't start: {fault}"))
     }
 
-    /// Lets all that is under way come to its end. False if the member was removed, and so has stopped.
+    /// Runs the member for `PATIENCE` so that work in flight can finish. Returns `false` if the member was removed from
+    /// the cluster and has exited, and panics on any other exit.
     fn settle(&mut self, running: &mut Running<Host>) -> bool {
         match self.run(PATIENCE, running.exit()) {
             None => true,
@@ -262,7 +266,7 @@ impl Life {
         }
     }
 
-    /// The state that its tables hold.
+    /// Opens a state machine on the member's backend, to inspect the stored state.
     fn machine(&self) -> Machine<MemBackend> {
         Machine::open(self.host.tables.clone(), MachineOptions::default()).expect("they are whole")
     }
@@ -270,7 +274,7 @@ impl Life {
 
 impl Drop for Life {
     fn drop(&mut self) {
-        // Tasks, timers and the host hold each other.
+        // Break the reference cycles between the tasks, the timers and the host.
         self.tasks.clear();
         self.host.shared.started.lock().unwrap().clear();
         self.host.shared.timers.lock().unwrap().clear();
@@ -279,7 +283,8 @@ impl Drop for Life {
 
 macro_rules! rpcs {
     ($($number:literal: $service:ident::$method:ident($request:ty);)*) => {
-        /// Has a request answered, if its bytes are one.
+        /// Decodes `bytes` as a request for the RPC that `number` selects, and calls that RPC. Does nothing if the
+        /// bytes don't decode.
         async fn answer(api: &Api<Handle<Host>>, number: u8, bytes: Bytes) {
             match number % 48 {
                 $($number => {
@@ -288,7 +293,7 @@ macro_rules! rpcs {
                     }
                 })*
                 3 => {
-                    // As the gRPC server reads it.
+                    // Decode the transaction as the gRPC server does.
                     if let Ok(request) = nested::decode_txn(bytes) {
                         let _ = api.txn(Request::new(request)).await;
                     }
@@ -360,8 +365,9 @@ rpcs! {
     44: Election::observe(electionpb::LeaderRequest);
 }
 
-/// Requests, each with its method's number and its length in two bytes. Then the member dies, and starts from what its
-/// disk holds, without what its tables had not flushed: it has to come to the state that it had.
+/// Fuzz target that sends requests to a complete member. Each request in the input is an RPC number, a two-byte length,
+/// and the protobuf bytes. The member then crashes, losing its unflushed backend writes, and must recover the same
+/// state from its WAL.
 pub fn member(u: &mut Source<'_>) -> Result<()> {
     let disk = MemDisk::new();
     let mut first = Life::new(disk.clone(), MemBackend::new());
@@ -389,7 +395,7 @@ pub fn member(u: &mut Source<'_>) -> Result<()> {
     let mut second = Life::new(disk.clone(), left);
     let mut running = second.start();
     if !alone {
-        // Nobody answers it: it can't lead.
+        // The other members don't exist, so this one can't be elected.
         return Ok(());
     }
     second.run(READY_MAX, running.handle.ready()).expect("it leads again");

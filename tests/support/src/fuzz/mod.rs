@@ -1,8 +1,9 @@
-//! What each fuzz target does with its bytes.
+//! The bodies of the fuzz targets.
 //!
-//! A target is a function that panics where an invariant is broken; what the bytes mean is its own affair, mostly
-//! [`arbitrary`]'s. `fuzz/fuzz_targets/` passes libFuzzer's inputs to them, `tests/core/fuzz_corpus.rs` those that are
-//! kept in `fuzz/corpus/`. The models and drivers are in [`crate::models`].
+//! A target is a function that panics if an invariant is violated. Each interprets its input bytes in its own way,
+//! mostly through [`arbitrary`]. `fuzz/fuzz_targets/` calls them with libFuzzer's inputs, and
+//! `tests/core/fuzz_corpus.rs` with those kept in `fuzz/corpus/`. The models and drivers that they use are in
+//! [`crate::models`].
 #![allow(clippy::unwrap_used, reason = "a panic is how a target reports a finding")]
 
 mod arb;
@@ -15,7 +16,7 @@ mod peers;
 mod pki;
 mod snapshots;
 
-/// All targets. Bytes that run out end one.
+/// The names of all fuzz targets, as `run` accepts them.
 pub const TARGETS: [&str; 26] = [
     "authority",
     "bbolt",
@@ -45,10 +46,11 @@ pub const TARGETS: [&str; 26] = [
     "watch",
 ];
 
-/// Gives `data` to a target.
+/// Runs the fuzz target named `target` on the input `data`. Panics if it finds a bug. A target ends normally when its
+/// input runs out.
 pub fn run(target: &str, data: &[u8]) {
     let mut u = arb::Source::new(data);
-    // An error says only that there were not enough bytes.
+    // An error only means that the input ran out.
     let _ = match target {
         "authority" => clients::authority(&mut u),
         "bbolt" => bbolt::bbolt(&mut u),

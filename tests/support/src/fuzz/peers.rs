@@ -1,4 +1,5 @@
-//! What comes from peers: messages, frames of streams, members' JSON, the peer port.
+//! Fuzz targets for input from other members: Raft messages, the frames of peer streams, membership JSON, and HTTP
+//! requests to the peer port.
 
 use std::{cell::RefCell, sync::Arc, time::Duration};
 
@@ -38,7 +39,8 @@ const FROM: NodeId = NodeId(0x11);
 const TO: NodeId = NodeId(0x22);
 const CLUSTER: ClusterId = ClusterId(0xc1);
 
-/// Any bytes as a message or an entry: what is read is written and read again as the same.
+/// Fuzz target for the wire format of Raft messages and entries. A generated message, and any bytes that decode, must
+/// survive an encode and decode round trip.
 pub fn raft_wire(u: &mut Source<'_>) -> Result<()> {
     if u.arbitrary()? {
         let message = arb::message(u, FROM, TO, NUMBER_MAX)?;
@@ -55,7 +57,8 @@ pub fn raft_wire(u: &mut Source<'_>) -> Result<()> {
     Ok(())
 }
 
-/// All that a reader makes of bytes that come in pieces, to the first error.
+/// Decodes a peer stream that arrives in chunks of `piece` bytes. Returns the frames up to the first error, and whether
+/// there was an error.
 fn frames(kind: StreamKind, bytes: &[u8], piece: usize) -> (Vec<Frame>, bool) {
     let mut reader = FrameReader::new(kind, FROM, TO);
     let mut frames = Vec::new();
@@ -72,7 +75,8 @@ fn frames(kind: StreamKind, bytes: &[u8], piece: usize) -> (Vec<Frame>, bool) {
     (frames, false)
 }
 
-/// A stream of any bytes: the pieces that it comes in make no difference.
+/// Fuzz target that decodes arbitrary bytes as a peer stream. The result must not depend on how the bytes are split
+/// into chunks.
 pub fn frames_bytes(u: &mut Source<'_>) -> Result<()> {
     let kind = one(u, &StreamKind::ALL)?;
     let piece = 1 + upto(u, 20)? as usize;
@@ -97,7 +101,8 @@ pub fn frames_bytes(u: &mut Source<'_>) -> Result<()> {
     Ok(())
 }
 
-/// What one end writes, the other reads.
+/// Fuzz target that writes Raft messages and heartbeats to a peer stream with `FrameWriter`. `FrameReader` must return
+/// the same frames.
 pub fn frames_round(u: &mut Source<'_>) -> Result<()> {
     let kind = one(u, &StreamKind::ALL)?;
     let piece = 1 + upto(u, 60)? as usize;
@@ -110,7 +115,7 @@ pub fn frames_round(u: &mut Source<'_>) -> Result<()> {
                 sent.push(Frame::Heartbeat);
                 continue;
             }
-            // One that goes on where the last one ended, so that its head is left out.
+            // An append that continues the previous one, so that the writer omits its header.
             1..=6 => {
                 let last = sent.iter().rev().find_map(|frame| match frame {
                     Frame::Message(Message {
@@ -138,7 +143,8 @@ pub fn frames_round(u: &mut Source<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Members as JSON: etcd's snapshots of its v2 store, and what changes carry.
+/// Fuzz target for membership JSON, both in etcd's v2 store snapshots and in the context of configuration changes.
+/// Parsing must not panic, and whatever parses must survive a round trip.
 pub fn members_json(u: &mut Source<'_>) -> Result<()> {
     let mut roster = Roster::default();
     for _ in 0..upto(u, 5)? {
@@ -187,7 +193,7 @@ pub fn members_json(u: &mut Source<'_>) -> Result<()> {
     Ok(())
 }
 
-/// What members ask each other, answered from constants.
+/// A `PeerService` that gives canned responses to the requests that members send each other.
 struct Answers;
 
 #[tonic::async_trait]
@@ -229,7 +235,7 @@ fn local() -> Local {
         server_version: "3.5.1".into(),
         dial_timeout: Duration::from_secs(1),
         link_timeout: Duration::from_secs(1),
-        // It is not there: what comes is read, and refused when it is to be kept.
+        // The directory does not exist, so a received snapshot is read, but storing it fails.
         snapshot_dir: "/nonexistent/kontiki".into(),
         tls: Arc::default(),
         now: Arc::new(|| Instant(1)),
@@ -296,7 +302,8 @@ thread_local! {
     static RUNTIME: RefCell<Option<(tokio::runtime::Runtime, Arc<Metrics>)>> = const { RefCell::new(None) };
 }
 
-/// Any request to the peer port is answered, never with "internal error" but where the disk is at fault.
+/// Fuzz target that sends an arbitrary HTTP request to the peer port's router. It must get a complete response, and not
+/// a 500 unless it is a snapshot upload, which can't be stored here.
 pub fn peer_port(u: &mut Source<'_>) -> Result<()> {
     let Some(request) = request(u)? else { return Ok(()) };
     let snapshot = request.uri().path() == "/raft/snapshot";

@@ -1,7 +1,7 @@
-//! Certificates, keys and tokens.
+//! Fuzz targets for Kontiki's own parsing and verification of X.509 certificates, private keys and JWTs.
 //!
-//! Bytes that are changed at random never get past a signature. So most inputs are signed here, and the fuzzer chooses what
-//! the signed parts say.
+//! Randomly mutated bytes never pass a signature check. So most inputs are signed here, and the fuzzer chooses the
+//! signed contents.
 
 use arbitrary::Result;
 use kontiki::server::net::pki::{Certificate, Pool, PrivateKey, Role, jwt::Keys};
@@ -11,7 +11,7 @@ use super::arb::{self, Source, one, upto};
 
 const NOW: i64 = 1_800_000_000;
 
-/// Extensions under 2.5.29, with well-formed values.
+/// Well-formed X.509 extensions for generated certificates, as (last arc of the OID 2.5.29.x, DER value).
 const EXTENSIONS: [(u64, &[u8]); 16] = [
     (15, b"\x03\x02\x07\x80"),
     (17, b"\x30\x0b\x82\x03*.a\x87\x04\x0a\x00\x00\x01"),
@@ -32,7 +32,7 @@ const EXTENSIONS: [(u64, &[u8]); 16] = [
 ];
 const IS_CA: &[u8] = b"\x30\x03\x01\x01\xff";
 
-/// Usually the bytes themselves; otherwise with a few others in place of some.
+/// Returns a copy of `bytes`, usually unchanged, but sometimes with a few short ranges replaced by fuzz input.
 fn edited(u: &mut Source<'_>, bytes: &[u8]) -> Result<Vec<u8>> {
     let mut bytes = bytes.to_vec();
     while upto(u, 3)? == 3 {
@@ -44,7 +44,8 @@ fn edited(u: &mut Source<'_>, bytes: &[u8]) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Ed25519 in PKCS #8, whose signatures are the same in each run.
+/// Returns a fixed Ed25519 key pair derived from `number`. Ed25519 signatures are deterministic, so runs are
+/// reproducible.
 fn key(number: u8) -> KeyPair {
     let header = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
     KeyPair::try_from([&header[..], &[number; 32]].concat()).unwrap()
@@ -57,12 +58,12 @@ fn named(number: u8) -> CertificateParams {
     params
 }
 
-/// A certificate with the numbers of its key and of its signer's.
+/// A generated certificate in DER, with the numbers that identify its own key and its signer's key.
 struct Issued {
     der: Vec<u8>,
     key: u8,
     signer: u8,
-    /// It was not given the basic constraints of a CA, nor edited ones.
+    /// Whether the certificate is certainly not a CA, because its basic constraints are absent or empty.
     is_no_ca: bool,
 }
 
@@ -87,7 +88,9 @@ fn issue(u: &mut Source<'_>, own: u8) -> Result<Issued> {
     Ok(Issued { der, key: own, signer, is_no_ca })
 }
 
-/// Up to five certificates that sign each other in any way; some are trusted, and the others are sent.
+/// Fuzz target for certificate chain verification, with up to five certificates that sign each other arbitrarily. Some
+/// are trusted roots, and the rest are the presented chain. The leaf may be accepted only if it is trusted itself or
+/// leads to a trusted CA.
 pub fn chains(u: &mut Source<'_>) -> Result<()> {
     let count = 2 + upto(u, 3)? as u8;
     let issued = (0..count).map(|own| issue(u, own)).collect::<Result<Vec<_>>>()?;
@@ -107,7 +110,7 @@ pub fn chains(u: &mut Source<'_>) -> Result<()> {
     if !accepted {
         return Ok(());
     }
-    // The keys that trusted CAs vouch for, step by step.
+    // Collect the keys of all CAs that are reachable from a trusted root.
     let mut signers: Vec<u8> = trusted.iter().filter(|root| !root.is_no_ca).map(|root| root.key).collect();
     for _ in sent {
         let vouched = sent[1..].iter().filter(|ca| !ca.is_no_ca && signers.contains(&ca.signer));
@@ -126,7 +129,8 @@ pub fn chains(u: &mut Source<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Any bytes as a certificate, as a private key, and as a file.
+/// Fuzz target that parses arbitrary bytes as a DER certificate, and as a private key in DER or PEM. Nothing may panic,
+/// and no certificate may verify against an empty trust pool.
 pub fn pki_bytes(data: &[u8]) {
     if let Ok(certificate) = Certificate::parse(data) {
         let pinned = Pool::from_iter([certificate.clone()]);
@@ -143,7 +147,8 @@ pub fn pki_bytes(data: &[u8]) {
 const CLAIMS: &[u8] =
     br#"{"username":"u","revision":7,"exp":2000,"nbf":1000,"iat":1e3,"aud":["etcd"],"sub":""}"#;
 
-/// Claims that are signed properly, and tokens that are changed afterwards.
+/// Fuzz target for JWT verification. It signs mutated claims properly, and checks that a token is rejected outside its
+/// validity period, with the wrong key, or if it is changed after signing.
 pub fn tokens(u: &mut Source<'_>) -> Result<()> {
     let keys = Keys::new("HS256", b"secret", b"").unwrap();
     let claims = edited(u, CLAIMS)?;
@@ -152,7 +157,7 @@ pub fn tokens(u: &mut Source<'_>) -> Result<()> {
         assert!(claims != CLAIMS || (1_000..2_000).contains(&now), "it is accepted at {now}");
     }
     assert!(Keys::new("HS256", b"other", b"").unwrap().verify(&token, "etcd", now).is_err());
-    // Base64 has bits to spare in the last character.
+    // The last Base64 character has unused bits, so changing it may leave the token valid.
     let changed = String::from_utf8_lossy(&edited(u, token.as_bytes())?).into_owned();
     assert!(changed.starts_with(&token[..token.len() - 1]) || keys.verify(&changed, "etcd", now).is_err());
     Ok(())

@@ -1,4 +1,5 @@
-//! Snapshot files, and the tables as a stream.
+//! Fuzz targets for snapshots: etcd's `.snap` files, and the stream of backend rows that a leader sends to a lagging
+//! member.
 
 use std::path::{Path, PathBuf};
 
@@ -27,7 +28,8 @@ use crate::models::replica::{Replica, rows};
 
 const DIR: &str = "data/member/snap";
 
-/// A `.snap` of any bytes, and a good one with a byte changed.
+/// Fuzz target that reads a `.snap` file that is truncated, has a changed byte, or holds arbitrary data under a valid
+/// checksum. The file must be read correctly or reported as corrupt.
 pub fn snap_file(u: &mut Source<'_>) -> Result<()> {
     let disk = MemDisk::new();
     let snapshot = arb::snapshot(u, NUMBER_MAX)?;
@@ -57,7 +59,7 @@ pub fn snap_file(u: &mut Source<'_>) -> Result<()> {
             assert!(checked, "its checksum is wrong");
             let again = write_snapshot(&disk, Path::new("again"), &found).expect("the disk is on");
             assert_eq!(read_snapshot(&disk, &again).expect("it is whole"), found);
-            // What etcd keeps in it is the members.
+            // etcd stores the member list in the snapshot's data.
             if let Ok(roster) = Roster::from_snapshot(&found.data) {
                 assert_eq!(Roster::from_snapshot(&roster.to_snapshot()), Ok(roster));
             }
@@ -74,7 +76,8 @@ pub fn snap_file(u: &mut Source<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The tables of a few commands, with rows of a peer's invention among them.
+/// Builds a backend by applying a few generated entries, and then puts and deletes arbitrary rows, as a faulty peer's
+/// snapshot might.
 fn tables(u: &mut Source<'_>) -> Result<MemBackend> {
     let mut replica = Replica::new();
     for index in 1..=upto(u, 12)? {
@@ -113,7 +116,8 @@ fn read(stream: &[u8], piece: usize) -> std::result::Result<Vec<Batch>, Fault> {
     Ok(batches)
 }
 
-/// A stream comes out as it went in, or not at all; and what a peer may have put into it never panics.
+/// Fuzz target for the snapshot stream. An intact stream must reproduce the backend, and a damaged one must be reported
+/// as corrupt. Arbitrary rows in the stream must not make the receiver panic.
 pub fn snap_stream(u: &mut Source<'_>) -> Result<()> {
     let tables = tables(u)?;
     let (start, mut checksum) = framed::start(SNAPSHOT_MAGIC);

@@ -1,4 +1,5 @@
-//! Leases as their clients count them: none ends before its client thinks so, and all end.
+//! Checks the leader's lease `Expirer` against a model of when clients expect their leases to expire. No lease may
+//! expire early, and all must expire eventually. The lease property test and fuzz target supply the steps.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,8 @@ use kontiki::{
     types::{Instant, LeaseId},
 };
 
-/// What happens, with ids, seconds and milliseconds.
+/// One input to the lease model: `Grant(id, TTL in seconds)`, `Renew(id)`, `Revoke(id)`, `Wait(milliseconds)`, or
+/// `Due(max)`, which asks the expirer for up to `max` expired leases.
 #[derive(Clone, Debug)]
 pub enum Step {
     Grant(i64, i64),
@@ -17,10 +19,11 @@ pub enum Step {
     Due(usize),
 }
 
-/// Goes through the steps, then to the end of all leases.
+/// Runs `steps` on a new `Expirer`, and then advances time until all leases have expired. Panics if the expirer
+/// disagrees with the model.
 pub fn check(steps: impl IntoIterator<Item = Step>) {
     let mut expirer = Expirer::new(ExpirerOptions::default(), Book::default().seconds(), 1000, Instant(0));
-    // When each lease is over, as its client counts.
+    // For each lease id: when its client expects it to expire, and its TTL.
     let mut ends: BTreeMap<i64, (u64, i64)> = BTreeMap::new();
     let mut now = 0;
     for step in steps {
@@ -54,7 +57,7 @@ pub fn check(steps: impl IntoIterator<Item = Step>) {
             }
         }
     }
-    // All end, if what is due is revoked.
+    // Every lease must expire eventually if the due ones are revoked.
     for _ in 0..20 {
         if ends.is_empty() {
             break;

@@ -1,5 +1,6 @@
-//! Reference models of the pure modules, and drivers that check the modules against them. `tests/core`, `tests/storage`
-//! and the fuzz targets feed them. They need no crate but `kontiki` and `bytes`: `fuzz/mutants` builds them alone.
+//! Reference models of Kontiki's deterministic modules, and drivers that check the modules against them. `tests/core`,
+//! `tests/storage` and the fuzz targets supply the inputs. They may depend only on `kontiki` and `bytes`, because
+//! `fuzz/mutants` builds them without the rest of this crate.
 #![allow(clippy::unwrap_used, reason = "a panic is how a model fails a test")]
 #![allow(missing_docs, reason = "fields are public so that scripts can inspect them")]
 

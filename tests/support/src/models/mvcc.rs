@@ -1,4 +1,6 @@
-//! The store beside a naive model of it: full states by revision, in a list.
+//! A naive reference model of the MVCC store, which keeps the full key space of every revision in a list. `Pair` runs
+//! each action on both the real store and the model, and compares the results. The MVCC property test and fuzz target
+//! drive it.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -18,7 +20,8 @@ use super::mvcc_tables::{Granted, MapTables};
 
 type State = BTreeMap<Bytes, KeyValue>;
 
-/// Each revision's full state and changes, from revision 0 on.
+/// The reference model of the MVCC store: the full key space and the events of every revision, indexed by revision
+/// number.
 #[derive(Clone)]
 struct Model {
     states: Vec<State>,
@@ -26,7 +29,8 @@ struct Model {
     compacted: i64,
 }
 
-/// A request under way.
+/// The uncommitted result of the request that the model is executing: the key space with its writes, and the events so
+/// far.
 struct Pending {
     state: State,
     events: Vec<Event>,
@@ -195,7 +199,8 @@ impl Model {
         })
     }
 
-    /// The operations taken, compares all made first.
+    /// Evaluates the compares of `txn` and its nested transactions, all before any write. Returns whether the top-level
+    /// compares succeeded, and the operations of the chosen branches.
     fn plan(&self, txn: &TxnRequest) -> (bool, Vec<Step>) {
         let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
         let ops = if succeeded { &txn.success } else { &txn.failure };
@@ -259,7 +264,9 @@ enum Step {
     Txn(bool, Vec<Step>),
 }
 
-/// What is done to both.
+/// An action that `Pair::act` performs on both the MVCC store and its model. `Compact(n)` compacts at `n` revisions
+/// before the newest, `Step(max)` runs one step of physical compaction, and `History(from, max)` reads the events of up
+/// to `max` revisions.
 #[derive(Clone, Debug)]
 pub enum Action {
     Put(PutRequest),
@@ -273,7 +280,8 @@ pub enum Action {
     History(i64, usize),
 }
 
-/// The store beside its model, which knows what is published.
+/// The real MVCC store paired with its reference model. It keeps a second model of only the published writes, which is
+/// what readers must see.
 pub struct Pair {
     store: Arc<Store<MapTables>>,
     tables: MapTables,
@@ -371,7 +379,7 @@ impl Pair {
         let from = usize::try_from(from).expect("not negative");
         let to = usize::try_from(history.next.0).expect("not negative").min(self.published.events.len());
         let noted = self.published.events.get(from..to).map_or(Vec::new(), |events| events.concat());
-        // Where a key changed twice in the revision compacted to, only its last change is left.
+        // If a key changed twice in the compacted revision, compaction keeps only its last change.
         let twice = |event: &&Event| {
             event.at.main.0 == self.published.compacted
                 && noted.iter().any(|later| {
@@ -419,7 +427,8 @@ impl Pair {
         self.sweep();
     }
 
-    /// Reads everything that can be read.
+    /// Reads all keys at every revision that is not compacted, and the list of leased keys, and compares them with the
+    /// model.
     fn sweep(&self) {
         for revision in self.published.compacted.max(1)..=self.published.revision() {
             let all = KeyRange::from_wire(Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
@@ -463,14 +472,15 @@ impl Pair {
         assert_eq!(self.leases.held, held);
     }
 
-    /// Publishes, compacts to the end, reads everything, and opens it again.
+    /// Runs the final checks: publishes all writes, finishes compaction, reads every revision and reopens the store.
+    /// Then checks that a full compaction leaves only the live keys.
     pub fn settle(mut self) {
         self.publish();
         while self.step(2) {}
         assert_eq!(self.store.compaction_finished().0, self.model.compacted);
         self.sweep();
         self.reopen();
-        // Compacted to a last put, nothing is left but the keys that are there.
+        // After a compaction at the revision of a final put, only the rows of live keys remain.
         self.act(&Action::Put(PutRequest { key: Bytes::from_static(b"z"), ..PutRequest::default() }));
         self.act(&Action::Compact(0));
         self.publish();

@@ -1,4 +1,5 @@
-//! What the store's tests stand on: tables in ordered maps, and leases 1 and 2.
+//! Fakes for testing the MVCC store in isolation: a backend in an ordered map, and a lease table in which only the
+//! leases 1 and 2 exist.
 
 use std::{
     collections::BTreeMap,
@@ -15,12 +16,12 @@ use kontiki::{
 
 type Rows = BTreeMap<(Table, Vec<u8>), Bytes>;
 
-/// Tables in memory; clones share them.
+/// A minimal in-memory implementation of `Tables` for the MVCC store's tests. Clones share the rows.
 #[derive(Clone, Default)]
 pub struct MapTables(Arc<RwLock<Rows>>);
 
 impl MapTables {
-    /// How many rows a table has.
+    /// Returns the number of rows in `table`.
     pub fn rows(&self, table: Table) -> usize {
         self.0.read().expect("no test panics in here").keys().filter(|(of, _)| *of == table).count()
     }
@@ -58,7 +59,7 @@ impl Tables for MapTables {
     }
 }
 
-/// Leases 1 and 2 are granted; it knows who holds which key.
+/// A fake lease table in which only the leases 1 and 2 exist. It records which lease each key is attached to.
 #[derive(Default)]
 pub struct Granted {
     pub held: BTreeMap<Bytes, LeaseId>,

@@ -1,5 +1,5 @@
-//! Nodes with the disks, appliers and links that they drive, in one thread. The state machine is a toy: it counts,
-//! and knows leases.
+//! A single-threaded cluster of `Node`s, with fake disks, apply workers and network. The state machine is a toy that
+//! tracks only the applied index, the configuration and leases. The node's golden scripts and fuzz target drive it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,24 +17,26 @@ use super::show::Shown;
 
 pub const TICK_MS: u64 = 100;
 
-/// The toy has no revisions.
+/// Builds the toy state machine's reply to the request `id`. The revision is always 0, because the toy has no
+/// revisions.
 fn replied(id: u64, reply: Result<Reply, Refusal>) -> Replied {
     Replied { id, command: "Put", revision: Revision(0), reply }
 }
 
-/// What the applier is to do.
+/// A queued job for a member's fake apply worker: committed entries to apply, or a snapshot to install.
 enum Job {
     Apply(Vec<Entry>),
     Install(Snapshot),
 }
 
-/// What the toy state machine holds.
+/// The state of the toy state machine: the last applied entry, the Raft configuration, and the leases.
 #[derive(Clone, Default)]
 pub struct State {
     last: LogId,
     config: Configuration,
     leases: BTreeMap<LeaseId, (i64, i64)>,
-    /// Its hash is not what it should be, if this is not 0: those of one number are alike.
+    /// An offset that is added to the state hash to simulate corruption; 0 means none. Members with the same offset
+    /// agree with each other.
     pub spoiled: u64,
 }
 
@@ -68,7 +70,8 @@ impl State {
         report
     }
 
-    /// `ID grant LEASE TTL`, `ID revoke LEASE`, `ID checkpoint LEASE=SECONDS...`, or `ID` and anything.
+    /// Applies a toy command and adds its reply to `report`. The text is `ID grant LEASE TTL`, `ID revoke LEASE` or
+    /// `ID checkpoint LEASE=SECONDS...`, where `ID` is the request id. Any other text after `ID` has no effect.
     fn command(&mut self, text: &str, report: &mut Report) {
         let words: Vec<&str> = text.split(' ').collect();
         let number = |at: usize| words.get(at).and_then(|word| word.parse::<i64>().ok()).unwrap_or_default();
@@ -105,7 +108,7 @@ impl State {
     }
 }
 
-/// A member.
+/// One member of the test cluster: a `Node` with its fake disk, its queue of apply jobs, and its toy state machine.
 pub struct Member {
     pub node: Node<u64>,
     config: NodeOptions,
@@ -114,15 +117,18 @@ pub struct Member {
     writes: VecDeque<Persist>,
     jobs: VecDeque<Job>,
     pub state: State,
-    /// Snapshots that came in and are not known to be whole.
+    /// The received snapshots that have not been verified yet, oldest first, each with its sender and the sender's
+    /// term.
     arrived: VecDeque<(NodeId, Term, Snapshot)>,
     pub disk_held: bool,
     pub applier_held: bool,
-    /// Checkpoints are left unanswered, snapshots unbuilt, and those that come in unread.
+    /// Whether the member's fake maintenance worker is paused. If so, checkpoints don't complete, and snapshots are not
+    /// built or verified until the script says so.
     pub keeper_held: bool,
 }
 
-/// All of them.
+/// A single-threaded test cluster of `Node`s, with the messages in flight between them, a virtual clock, and a trace of
+/// their effects.
 #[derive(Default)]
 pub struct Members {
     pub all: BTreeMap<NodeId, Member>,
@@ -130,7 +136,7 @@ pub struct Members {
     pub cut: BTreeSet<NodeId>,
     pub now: Instant,
     pub trace: Vec<String>,
-    /// The states that snapshots on their way hold.
+    /// The toy state that each built snapshot holds, by snapshot index. It stands in for the snapshot's body.
     bodies: BTreeMap<Index, State>,
     asked: BTreeSet<u64>,
     answered: BTreeSet<u64>,
@@ -150,7 +156,7 @@ impl Members {
         members
     }
 
-    /// A member whose log begins at its state.
+    /// Adds and starts a member whose state machine is at `state`, and whose log has no entries after it.
     pub fn add(&mut self, id: NodeId, config: NodeOptions, state: State, hard: HardState) {
         let meta = SnapshotMeta { last: state.last, config: state.config.clone() };
         let restored = Restored {
@@ -184,7 +190,7 @@ impl Members {
         self.all.get_mut(&id).expect("the member exists")
     }
 
-    /// A member that shares the first one's configuration and has nothing.
+    /// Adds a member with an empty log and state, and with the same `NodeOptions` as the first member.
     pub fn join(&mut self, id: NodeId) {
         let mut config = self.all.values().next().expect("somebody is there").config.clone();
         config.raft.id = id;
@@ -200,7 +206,7 @@ impl Members {
         self.event(id, Event::Request(request));
     }
 
-    /// Who got no answer yet.
+    /// Returns the waiter ids of the requests that have not had a response yet.
     pub fn waiting(&self) -> Vec<u64> {
         self.asked.difference(&self.answered).copied().collect()
     }
@@ -210,7 +216,8 @@ impl Members {
         self.drain(id);
     }
 
-    /// Carries out all that a member wants done, and what comes of it there.
+    /// Executes the effects of member `id` until it is idle. That includes its disk writes and apply jobs, unless those
+    /// are paused.
     pub fn drain(&mut self, id: NodeId) {
         for _ in 0..10_000 {
             let effects = self.member(id).node.poll();
@@ -306,7 +313,8 @@ impl Members {
         }
     }
 
-    /// A snapshot of what has been applied is there for `to`, or can't be made.
+    /// Reports to member `id` that the snapshot for peer `to` has been built from its applied state, or that building
+    /// failed if `ok` is false.
     pub fn built(&mut self, id: NodeId, to: NodeId, ok: bool) {
         let state = self.member(id).state.clone();
         let meta = SnapshotMeta { last: state.last, config: state.config.clone() };
@@ -315,7 +323,8 @@ impl Members {
         self.member(id).node.step(Event::SnapshotBuilt { to, snapshot });
     }
 
-    /// The oldest snapshot that came in is whole, or of no use.
+    /// Finishes verifying the oldest snapshot that member `id` has received. The node is handed the snapshot if `whole`
+    /// is true, and is otherwise told that it is unusable.
     pub fn checked(&mut self, id: NodeId, whole: bool) {
         let Some((from, term, snapshot)) = self.member(id).arrived.pop_front() else { return };
         let received = Event::SnapshotReceived { from, term, snapshot };
@@ -331,7 +340,8 @@ impl Members {
         }
     }
 
-    /// Makes the oldest write durable.
+    /// Makes the oldest pending disk write of member `id` durable, and acknowledges it to the node. Returns `false` if
+    /// there was none.
     pub fn persist(&mut self, id: NodeId) -> bool {
         let member = self.member(id);
         let Some(write) = member.writes.pop_front() else { return false };
@@ -349,7 +359,8 @@ impl Members {
         true
     }
 
-    /// Does the applier's oldest job.
+    /// Runs the oldest job of the apply worker of member `id`, and reports the result to the node. Returns `false` if
+    /// there was none.
     pub fn apply(&mut self, id: NodeId) -> bool {
         let Self { all, bodies, .. } = self;
         let member = all.get_mut(&id).expect("the member exists");
@@ -371,7 +382,8 @@ impl Members {
         true
     }
 
-    /// Delivers the message at this place of the net.
+    /// Delivers the in-flight message at position `at` of `net`. The message is dropped if it would cross the
+    /// partition, or if its receiver does not exist.
     pub fn deliver(&mut self, at: usize) {
         let message = self.net.remove(at);
         let apart = self.cut.contains(&message.from) != self.cut.contains(&message.to);

@@ -1,5 +1,6 @@
-//! Members, their disks and the network between them, in one place and one thread, with the oracles that watch
-//! them: every invariant of Raft's figure 3, and that nothing is said, applied or read before it may be.
+//! A single-threaded cluster of Raft instances with fake disks and a fake network, for Raft's golden scripts and random
+//! tests. It asserts the invariants of figure 3 of the Raft paper, that nothing is acknowledged or applied before it is
+//! durable, and that reads are not stale.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -14,7 +15,7 @@ use kontiki::{
 
 use super::show::{Shown, show_ready};
 
-/// A write that the disk has got but not synced.
+/// A write that a member's fake disk has received, but not yet synced.
 #[derive(Clone, Debug)]
 pub struct Write {
     pub id: Option<PersistId>,
@@ -23,7 +24,8 @@ pub struct Write {
     pub entries: Vec<Entry>,
 }
 
-/// What survives a crash.
+/// The contents of a member's fake disk, which survive a crash: the hard state, the snapshot's metadata and the log
+/// entries.
 #[derive(Clone, Debug, Default)]
 pub struct Stored {
     pub hard: HardState,
@@ -58,44 +60,48 @@ impl Stored {
     }
 }
 
-/// A member, running or crashed.
+/// One member of the Raft test cluster, with its fake disk and state machine. `raft` is `None` while it is crashed.
 pub struct Node {
     pub raft: Option<Raft>,
     pub config: RaftOptions,
     pub stored: Stored,
-    /// Writes under way; acknowledged at once unless `held`.
+    /// The member's pending disk writes, oldest first. They are acknowledged at once unless `held` is set.
     pub writes: VecDeque<Write>,
     pub held: bool,
-    /// Whether snapshots are built as soon as they are asked for.
+    /// Whether the member builds a snapshot as soon as Raft requests one. Otherwise the test must call
+    /// `build_snapshots`.
     pub builds: bool,
     pub asked: Vec<NodeId>,
-    /// How far its state machine is, and the configurations that it has been through.
+    /// The index of the last entry that the member's state machine has applied.
     pub applied: Index,
     pub configs: BTreeMap<Index, Configuration>,
-    /// Reads under way, each with the commit index that it must at least see.
+    /// The member's pending reads. Each maps to the cluster's commit index when it began, below which its read index
+    /// must not be.
     pub reads: BTreeMap<ReadId, Index>,
     pub incarnation: u64,
 }
 
-/// All of it.
+/// A single-threaded cluster of Raft instances with the messages in flight between them. It checks Raft's safety
+/// invariants as the test drives it.
 #[derive(Default)]
 pub struct Cluster {
     pub nodes: BTreeMap<NodeId, Node>,
     pub net: Vec<Message>,
-    /// Pairs that can't reach each other, in this direction.
+    /// The blocked links, as (sender, receiver). Each pair blocks one direction only.
     pub cut: BTreeSet<(NodeId, NodeId)>,
     pub trace: Vec<String>,
     pub tracing: bool,
     pub reads: u64,
-    /// How many reads were answered.
+    /// The number of reads for which a member has received a read index.
     pub answered: u64,
-    /// What anybody has been given to apply, ever.
+    /// Every entry that any member has ever been given to apply, by index.
     pub committed: BTreeMap<Index, Entry>,
     leaders: BTreeMap<Term, NodeId>,
 }
 
 impl Cluster {
-    /// Members 1 to n, the last of them learners, whose logs begin with a snapshot at index 1.
+    /// Starts a cluster with member ids from 1, first the voters and then the learners. Each log begins with a snapshot
+    /// at index 1. `shape` adjusts each member's Raft options.
     pub fn new(voters: u64, learners: u64, shape: impl Fn(&mut RaftOptions)) -> Self {
         let mut cluster = Self::default();
         let config = Configuration::new(
@@ -118,7 +124,7 @@ impl Cluster {
         cluster
     }
 
-    /// A member that starts with this.
+    /// Adds and starts the member `id` with the disk contents `stored`. `shape` adjusts its Raft options.
     pub fn add(&mut self, id: NodeId, stored: Stored, shape: impl Fn(&mut RaftOptions)) {
         let mut config = RaftOptions::new(id, 0);
         shape(&mut config);
@@ -164,7 +170,8 @@ impl Cluster {
         self.drain(id);
     }
 
-    /// Stops a member; of the writes under way the first `survive` are on the disk.
+    /// Crashes member `id`. The first `survive` of its pending writes reach the disk. Its state machine rolls back to
+    /// the index `applied` if it was further, but not below the stored snapshot.
     pub fn crash(&mut self, id: NodeId, survive: usize, applied: Index) {
         let node = self.node(id);
         node.raft = None;
@@ -174,7 +181,7 @@ impl Cluster {
         }
         node.applied = node.applied.min(applied.max(node.stored.snapshot.last.index));
         node.configs.split_off(&node.applied.next());
-        // A snapshot that came through the log replaces what the state machine lacked.
+        // If the stored snapshot is ahead of the state machine, the state machine restarts from it.
         if node.applied < node.stored.snapshot.last.index {
             node.applied = node.stored.snapshot.last.index;
             node.configs.insert(node.applied, node.stored.snapshot.config.clone());
@@ -205,7 +212,8 @@ impl Cluster {
         result
     }
 
-    /// Delivers message number `at` of the network.
+    /// Delivers the in-flight message at position `at` of `net`. The message is dropped if its link is cut or its
+    /// receiver is down.
     pub fn deliver(&mut self, at: usize) {
         let message = self.net.remove(at);
         let (from, to) = (message.from, message.to);
@@ -222,7 +230,8 @@ impl Cluster {
         }
     }
 
-    /// Acknowledges the oldest write under way.
+    /// Makes the oldest pending disk write of member `id` durable, and acknowledges it to Raft. Returns `false` if
+    /// there was none.
     pub fn persist(&mut self, id: NodeId) -> bool {
         let node = self.node(id);
         let Some(write) = node.writes.pop_front() else { return false };
@@ -235,7 +244,8 @@ impl Cluster {
         true
     }
 
-    /// Does all that a member wants done.
+    /// Processes the `Ready`s of member `id` until it has no more: sends its messages, applies its entries, and syncs
+    /// its writes unless its disk is paused.
     pub fn drain(&mut self, id: NodeId) {
         let mut rounds = 0;
         while let Some(ready) = self.node(id).raft.as_mut().and_then(Raft::poll_ready) {
@@ -289,7 +299,8 @@ impl Cluster {
         }
     }
 
-    /// A durable snapshot is what the state machine goes on from.
+    /// If the durable snapshot of member `id` is ahead of its state machine, installs it there and reports that to
+    /// Raft.
     fn finish_install(&mut self, id: NodeId) {
         let node = self.node(id);
         let snapshot = node.stored.snapshot.clone();
@@ -354,7 +365,8 @@ impl Cluster {
         }
     }
 
-    /// Nothing is promised that would not survive a crash now.
+    /// Asserts that a vote, vote request or append acknowledgement from member `id` relies only on state that is
+    /// already durable on its disk.
     fn check_promise(&mut self, id: NodeId, message: &Message) {
         let stored = self.node(id).stored.clone();
         match &message.body {
@@ -390,7 +402,8 @@ impl Cluster {
         }
     }
 
-    /// Two logs that agree at an index agree at all before it.
+    /// Asserts Raft's log matching property: if two members' logs have the same term at an index, they agree at all
+    /// earlier indices.
     pub fn check_log_matching(&self) {
         let rafts: Vec<&Raft> = self.nodes.values().filter_map(|node| node.raft.as_ref()).collect();
         for (at, one) in rafts.iter().enumerate() {

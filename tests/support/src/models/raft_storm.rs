@@ -1,4 +1,5 @@
-//! A cluster under random faults, then healed: safety all the way (the oracles are in `raft_cluster`), then progress.
+//! Runs the Raft test cluster of `raft_cluster` under random faults, while that module checks safety. It then ends the
+//! faults and checks liveness. Raft's seeded test and the `raft_cluster` fuzz target use it.
 
 use kontiki::{
     membership::{Change, ChangeKind, ChangeStep, Transition},
@@ -11,7 +12,8 @@ use super::{
     show::show_raft,
 };
 
-/// Where choices come from: a seed, or bytes, one a choice, which a fuzzer can change one by one.
+/// The source of a run's random choices: a seeded generator, or fuzz input. With fuzz input each choice consumes one
+/// byte, so that the fuzzer can mutate the choices independently.
 enum Random {
     Seed(u64),
     Bytes(std::collections::VecDeque<u8>),
@@ -30,7 +32,7 @@ impl Random {
         }
     }
 
-    /// Whether all bytes are used up.
+    /// Returns whether the fuzz input is used up. A seeded generator never is.
     fn spent(&self) -> bool {
         match self {
             Self::Seed(_) => false,
@@ -47,7 +49,8 @@ impl Random {
     }
 }
 
-/// How likely is what, drawn anew for each seed, so that each seed is another kind of storm.
+/// The rates of each kind of fault and event in a random Raft run. They are drawn for each seed, so that different
+/// seeds stress different behaviour.
 struct Swarm {
     drop: u64,
     duplicate: u64,
@@ -148,7 +151,8 @@ impl Storm {
         }
     }
 
-    /// As [`Self::step`], but one thing alone happens, and nothing is unlikely.
+    /// Performs one random action on a random member, for fuzz input. Unlike in [`Self::step`], exactly one thing
+    /// happens, and no action is rare.
     fn choose(&mut self) {
         let id = self.anyone();
         match self.random.below(20) {
@@ -174,12 +178,12 @@ impl Storm {
         }
     }
 
-    /// One message arrives, or does not, or twice.
+    /// Takes one in-flight message and delivers, drops or duplicates it.
     fn carry(&mut self) {
         if self.cluster.net.is_empty() {
             return;
         }
-        // Mostly the oldest of all, now and then any.
+        // Usually take the oldest message, and sometimes a random one.
         let len = self.cluster.net.len();
         let at = if self.random.chance(70) { 0 } else { self.random.below(len) };
         if self.random.chance(self.swarm.drop) {
@@ -250,7 +254,8 @@ impl Storm {
     }
 
     fn compact(&mut self, id: NodeId) {
-        // As a node does it: what is dropped is in the state machine durably, and the stored log begins there.
+        // Compact as a node does: the dropped entries are durable in the state machine, and the stored log starts after
+        // them.
         let node = self.cluster.node(id);
         let Some(raft) = node.raft.as_mut() else { return };
         let index = Index(raft.applied().0.saturating_sub(self.random.next() % 4));
@@ -266,7 +271,8 @@ impl Storm {
         raft.step(Input::Compact(index)).expect("it is applied");
     }
 
-    /// All faults end; somebody must lead, and a proposal must reach every member of the configuration.
+    /// Ends all faults and checks liveness: a leader must be elected, its proposal must be applied by every member of
+    /// the configuration, and its read must complete.
     fn heal(&mut self) {
         self.cluster.cut.clear();
         let ids: Vec<NodeId> = self.cluster.nodes.keys().copied().collect();
@@ -338,7 +344,8 @@ fn shape(seed: u64, pre_vote: bool) -> impl Fn(&mut RaftOptions) {
     }
 }
 
-/// Runs the storm of a seed. Returns how many entries were committed and how many reads were answered.
+/// Runs `steps` steps of random faults from `seed` on a Raft cluster, and then checks liveness. Returns how many
+/// entries were committed and how many reads completed.
 pub fn run(seed: u64, steps: usize) -> (u64, u64) {
     let mut storm = Storm::new(seed);
     for step in 0..steps {
@@ -346,7 +353,7 @@ pub fn run(seed: u64, steps: usize) -> (u64, u64) {
         if step % 16 == 0 {
             storm.cluster.check_log_matching();
         }
-        // What piles up behind slow deliveries is lost.
+        // Drop random messages if too many pile up.
         while storm.cluster.net.len() > 400 {
             let at = storm.random.below(storm.cluster.net.len());
             storm.cluster.net.remove(at);
@@ -357,7 +364,8 @@ pub fn run(seed: u64, steps: usize) -> (u64, u64) {
     (storm.cluster.committed.len() as u64, storm.cluster.answered)
 }
 
-/// A storm that the bytes describe, a few of them an event.
+/// Runs a Raft cluster on the schedule that the fuzz input `bytes` describes, at a few bytes per event, and then checks
+/// liveness.
 pub fn run_bytes(bytes: &[u8]) {
     let random = Random::Bytes(bytes.iter().copied().collect());
     let mut storm = Storm::of(random, bytes.first().copied().unwrap_or(0).into());

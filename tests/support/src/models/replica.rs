@@ -1,4 +1,5 @@
-//! A replica: a machine over tables in memory, fed with entries as the log would hold them.
+//! A test replica: the real state machine on an in-memory backend, with helpers that build encoded log entries for it.
+//! The state machine's tests and fuzz targets use it.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,8 @@ impl Replica {
         Self { tables, machine }
     }
 
-    /// Applies a run of entries, as the applier does.
+    /// Applies `entries` as one apply batch, as the apply worker does: writes the changes to the backend, and then
+    /// publishes them to readers.
     pub fn apply(&mut self, entries: &[Entry]) -> Result<Applied, Fault> {
         let (batch, applied) = self.machine.apply(entries, &command::decode)?;
         self.tables.write(batch)?;
@@ -44,17 +46,18 @@ impl Replica {
         Ok(applied)
     }
 
-    /// Starts again from the tables as they are.
+    /// Reopens the state machine from its backend, as after a clean restart.
     pub fn restart(&mut self) {
         *self = Self::open(self.tables.clone());
     }
 
-    /// Starts again from what survives a crash: what was flushed, and `keep` batches more.
+    /// Reopens the state machine as after a crash. The backend keeps what was flushed, plus the first `keep` batches
+    /// written since.
     pub fn crash(&mut self, keep: usize) {
         *self = Self::open(self.tables.crash(keep));
     }
 
-    /// Runs physical compaction to its end.
+    /// Runs the MVCC store's pending physical compaction to completion.
     pub fn compact(&mut self) {
         while let Some(batch) = self.machine.store().compact_step(2).unwrap() {
             self.tables.write(batch).unwrap();
@@ -62,7 +65,7 @@ impl Replica {
     }
 }
 
-/// All rows of all tables.
+/// Returns all rows of all backend tables, keyed by table and key.
 pub fn rows(tables: &impl Tables) -> BTreeMap<(Table, Bytes), Bytes> {
     let mut rows = BTreeMap::new();
     for table in Table::ALL {
@@ -75,13 +78,14 @@ pub fn rows(tables: &impl Tables) -> BTreeMap<(Table, Bytes), Bytes> {
     rows
 }
 
-/// An entry of a command, with its index as the request's id.
+/// Returns a log entry of term 1 at `index` that holds `command` without a user. The request id equals the index.
 pub fn command_entry(index: u64, command: Command) -> Entry {
     let user = Who::default();
     entry_of(index, user, command)
 }
 
-/// The same of somebody.
+/// Returns a log entry of term 1 at `index` that holds `command` on behalf of the user `who`. The request id equals the
+/// index.
 pub fn entry_of(index: u64, who: Who, command: Command) -> Entry {
     let request = Request { id: index, user: who.user, auth_revision: who.revision, command };
     let bytes = command::encode(&request);
@@ -93,7 +97,7 @@ pub fn change_entry(index: u64, change: Change) -> Entry {
     Entry { term: Term(1), index: Index(index), payload: Payload::Change(change) }
 }
 
-/// The reply to the only request of a run.
+/// Returns the only reply in the result of an apply batch. Panics unless there is exactly one.
 pub fn only(applied: &Applied) -> &Result<Reply, Refusal> {
     assert_eq!(applied.replies.len(), 1);
     &applied.replies[0].reply

@@ -1,4 +1,5 @@
-//! Messages, entries and states as text.
+//! Formats Raft messages, entries and member states as compact text, for the output of golden scripts and for failure
+//! messages.
 
 use std::fmt;
 
@@ -81,7 +82,7 @@ impl fmt::Display for Shown<'_, Configuration> {
     }
 }
 
-/// The name of a message's kind, as scripts say it.
+/// Returns the name that golden scripts use for this kind of Raft message, such as `append` or `prevote`.
 pub fn kind(body: &Body) -> &'static str {
     match body {
         Body::Propose { .. } => "propose",
@@ -109,7 +110,8 @@ impl fmt::Display for Shown<'_, Message> {
         if term.0 > 0 {
             write!(f, " term={term}")?;
         }
-        // The low half of a read's id is its counter; the high half differs from run to run.
+        // Show only the last byte of a read's context, which is part of its counter. The high half differs between
+        // runs.
         let round = |context: &[u8]| context.last().map_or(String::new(), |last| format!(" round={last}"));
         match body {
             Body::Propose { payloads } => write!(f, " {}", list(payloads, |p| Shown(p).to_string())),
@@ -143,7 +145,8 @@ impl fmt::Display for Shown<'_, Standing> {
     }
 }
 
-/// What a member wants done, a line for each kind but messages: those show when they are delivered.
+/// Formats a `Ready` of member `id` as trace lines: role changes, writes, sent messages, applied entries, reads and
+/// snapshot requests.
 pub fn show_ready(id: NodeId, ready: &Ready) -> Vec<String> {
     let mut lines = Vec::new();
     let mut say = |line: String| lines.push(format!("{id}: {line}"));
@@ -178,7 +181,7 @@ pub fn show_ready(id: NodeId, ready: &Ready) -> Vec<String> {
     lines
 }
 
-/// A member in one line, and its peers if it leads.
+/// Formats a Raft instance's state as one line. For a leader, one more line per peer shows its replication progress.
 pub fn show_raft(raft: &Raft) -> Vec<String> {
     let hard = raft.hard_state();
     let vote = hard.vote.map_or("none".into(), |id| id.to_string());

@@ -1,4 +1,5 @@
-//! A naive model of the log: all records that were written, and how many of them are durable for sure.
+//! A naive model of the WAL: a list of all records that were written, and how many of them are certainly durable. The
+//! WAL's tests and fuzz targets check recovery against it.
 
 use std::path::PathBuf;
 
@@ -24,7 +25,8 @@ pub fn options() -> WalOptions {
     WalOptions { segment_bytes: 1500, wals_max: 1, ..WalOptions::default() }
 }
 
-/// Splitmix64: choices for a crash.
+/// Returns the function that `MemDisk::crash` uses to decide the outcome of each unsynced change. If `seed % 4` is 0
+/// all are lost, and if it is 1 all survive. Otherwise SplitMix64 decides.
 pub fn choices(seed: u64) -> impl FnMut(u64) -> u64 {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     move |n| {
@@ -32,7 +34,6 @@ pub fn choices(seed: u64) -> impl FnMut(u64) -> u64 {
         let mut z = state;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        // Often nothing, often everything, else anything.
         match seed % 4 {
             0 => 0,
             1 => n - 1,
@@ -58,7 +59,8 @@ pub fn meta(term: u64, index: u64) -> SnapshotMeta {
     SnapshotMeta { last: LogId { term: Term(term), index: Index(index) }, config }
 }
 
-/// What is asked of a log.
+/// An operation on the WAL. `Append` takes the entries, an optional hard state, and whether to sync. `Purge` releases
+/// the segments up to an index and removes them.
 #[derive(Clone, Debug)]
 pub enum Op {
     Append(Vec<Entry>, Option<HardState>, bool),
@@ -67,7 +69,7 @@ pub enum Op {
     Purge(u64),
 }
 
-/// A record as the model has it.
+/// A WAL record in the model: an entry, a hard state, or the term and index of a snapshot.
 #[derive(Clone, Debug)]
 pub enum Rec {
     Entry(Entry),
@@ -75,7 +77,7 @@ pub enum Rec {
     Snapshot(LogId),
 }
 
-/// The naive model: all records, and how many are durable for sure.
+/// A naive model of the WAL: all records that were written, of which the first `acked` are certainly durable.
 #[derive(Clone, Debug, Default)]
 pub struct Model {
     pub records: Vec<Rec>,
@@ -111,7 +113,8 @@ impl Model {
         }
     }
 
-    /// The log after the first `n` records: state, start and entries.
+    /// Returns what recovery should find if only the first `n` records exist: the hard state, the snapshot at which the
+    /// log starts, and the entries after it.
     pub fn after(&self, n: usize) -> (HardState, LogId, Vec<Entry>) {
         let records = &self.records[..n];
         let states =
@@ -142,8 +145,10 @@ impl Model {
         (hard, start, log)
     }
 
-    /// What may be left after a crash, seeing `found`: all that was acknowledged and some of what came behind it.
-    /// Several, since a snapshot's record without its state can't be seen until the commit index has reached it.
+    /// Returns a model for each prefix of the records that includes all acknowledged ones and explains the recovered
+    /// state `found`. An empty result means that recovery is wrong.
+    ///
+    /// Several prefixes can fit, because a snapshot record is invisible until the commit index has reached it.
     pub fn survivors(&self, found: &Recovered) -> Vec<Self> {
         let found = (found.hard_state, found.start.last, found.entries.clone());
         let fits = (self.acked..=self.records.len()).filter(|n| self.after(*n) == found);
@@ -155,7 +160,7 @@ impl Model {
         .collect()
     }
 
-    /// Forgets what a crash has lost.
+    /// Truncates the model to the first `n` records, which survived a crash, and marks them durable.
     fn keep(&mut self, n: usize) {
         self.records.truncate(n);
         self.acked = n;
@@ -177,7 +182,8 @@ pub fn run(wal: &mut Wal<MemDisk>, op: &Op) -> Result<(), Fault> {
     }
 }
 
-/// Turns numbers into an operation that raft could ask for.
+/// Maps three random numbers to a WAL operation that Raft could request in the state of `model`. `last` is the WAL's
+/// last index.
 pub fn operation(model: &Model, last: u64, (kind, a, b): (u8, u8, u16)) -> Op {
     let (state, start, _) = model.after(model.records.len());
     let commit = state.commit.0;
@@ -185,11 +191,11 @@ pub fn operation(model: &Model, last: u64, (kind, a, b): (u8, u8, u16)) -> Op {
     let sync = b % 3 != 0;
     match kind % 8 {
         0..5 => {
-            // Now and then over what is there, as a new leader does.
+            // Sometimes overwrite the uncommitted entries, as a new leader does.
             let first = if a < 40 { (commit + 1).max(start.index.0 + 1) } else { last + 1 };
             let term = term + u64::from(a < 40);
             let entries = (first..first + u64::from(a % 5) + 1).map(|i| entry(term, i, usize::from(b % 700)));
-            // An entry of a new term comes with the state that says so.
+            // An entry of a new term is always written with a hard state of that term.
             let begins = term > state.term.0;
             Op::Append(entries.collect(), (kind % 2 == 0 || begins).then(|| hard(term, commit)), sync)
         }
@@ -213,7 +219,7 @@ pub fn operation(model: &Model, last: u64, (kind, a, b): (u8, u8, u16)) -> Op {
     }
 }
 
-/// The end of the last frame in a segment.
+/// Returns the offset at which the last frame of the WAL segment `bytes` ends.
 pub fn used(bytes: &[u8]) -> u64 {
     let mut at = 0;
     while let Some(head) = bytes.get(at..at + 8) {

@@ -1,4 +1,5 @@
-//! A store that keeps everything, as naive as can be: what watches are compared with.
+//! A naive store that keeps every event. The watch hub's tests use it both as the hub's `History`, and as the reference
+//! for which events a watch must receive.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +11,15 @@ use kontiki::{
     watch::{Chunk, History},
 };
 
-/// One change of a request.
+/// One write to the model store: `Put(key, value)` or `Delete(key)`.
 #[derive(Clone, Debug)]
 pub enum Change {
     Put(Bytes, Bytes),
     Delete(Bytes),
 }
 
-/// Every event there ever was. Compaction only moves the mark: reads below it are then refused.
+/// A naive store that keeps every event that was ever written. Compaction only sets `compacted`, below which history
+/// reads are rejected.
 #[derive(Default)]
 pub struct Model {
     pub events: Vec<Event>,
@@ -35,7 +37,8 @@ impl Model {
         Revision(self.revision)
     }
 
-    /// Makes the changes in one revision; deletions of absent keys do nothing.
+    /// Applies `changes` in one new revision, and returns their events. Deleting an absent key has no effect, and
+    /// without any effect the revision does not advance.
     pub fn write(&mut self, changes: &[Change]) -> Vec<Event> {
         let main = Revision(self.revision + 1);
         let mut made = Vec::new();
@@ -69,7 +72,7 @@ impl Model {
         made
     }
 
-    /// What a watch of `range` is to hear of revisions `from ..= to`.
+    /// Returns the events that a watch of `range` should receive for the revisions `from..=to`.
     pub fn wanted(&self, range: &KeyRange, from: Revision, to: Revision) -> impl Iterator<Item = &Event> {
         let range = range.clone();
         self.events
@@ -77,7 +80,8 @@ impl Model {
             .filter(move |event| event.at.main >= from && event.at.main <= to && range.contains(&event.key))
     }
 
-    /// What `key` was before `before`, whether or not that is compacted.
+    /// Returns the key-value that `key` had just before the revision `before`, even if that is compacted. Returns
+    /// `None` if the key did not exist then.
     pub fn before(&self, key: &[u8], before: Revision) -> Option<KvBytes> {
         let event = self.events.iter().rev().find(|event| event.key == key && event.at.main < before)?;
         (!event.deleted).then(|| event.kv.clone())

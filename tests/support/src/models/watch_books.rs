@@ -1,5 +1,6 @@
-//! A client per stream that keeps its own books: each watch must hear of every event that it wants, once, in order,
-//! in whole revisions; and what says how far a watch is must be true.
+//! Drives the watch `Hub` with one model client per stream, which checks every frame. Each watch must receive every
+//! matching event once, in order and in whole revisions, and progress notifications must be accurate. The watch
+//! property test and fuzz target supply the steps.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,8 @@ use kontiki::{
 
 use super::watch::{Change, Model};
 
-/// What happens.
+/// One input to the watch hub's test: a client request, a change to the store, a tick, a poll of the hub, or a client
+/// consuming frames. Streams are selected by their position among the open ones.
 #[derive(Clone, Debug)]
 pub enum Step {
     Open,
@@ -28,24 +30,24 @@ pub enum Step {
     Drain(usize, usize),
 }
 
-/// What the client knows of one of its watches.
+/// A model client's record of one watch: its create request, and how far it has received events.
 struct Book {
     create: Create,
-    /// The next revision that it has not heard the whole of.
+    /// The first revision whose events the watch has not fully received yet.
     next: Revision,
-    /// The events of a response of which more is to come.
+    /// The events received so far of a fragmented response that is not complete yet.
     fragments: Vec<kontiki::watch::WatchEvent>,
 }
 
 #[derive(Default)]
 struct Client {
-    /// Creates that are not answered, in order.
+    /// The client's create requests that have no response yet, oldest first.
     asked: Vec<Create>,
     books: BTreeMap<WatchId, Book>,
     taken: usize,
 }
 
-/// A hub, its model and its clients.
+/// A test harness with a watch `Hub`, the model store that feeds it, and the model clients that check its frames.
 pub struct Storm {
     hub: Hub,
     model: Model,
@@ -137,7 +139,7 @@ impl Storm {
                 self.hub.restored(self.model.revision());
             }
             Step::Compact(back) => {
-                // Compaction is published before anything is gone.
+                // Compact only revisions that have already been published to the hub.
                 let to = self.hub.revision().0 - back;
                 if to > self.model.compacted && to > 0 {
                     self.model.compacted = to;
@@ -160,7 +162,7 @@ impl Storm {
             4 => RangeEnd::Unbounded,
             end => RangeEnd::Before(key(range.0 + end - 4)),
         };
-        // Around the newest revision, a little before or behind.
+        // Start near the newest revision, a little before or after it.
         let start = start.map_or(0, |back| (self.model.revision().0 + 3 - back).max(1));
         let create = Create {
             progress_notify: flags & 1 != 0,
@@ -217,7 +219,7 @@ impl Storm {
         }
         if frame.events.is_empty() {
             assert!(frame.revision <= published);
-            // Progress: of a watch, or of all of them.
+            // A progress notification, for one watch or for all watches of the stream.
             let all = frame.watch_id == WatchId::NONE;
             for (_, book) in client.books.iter_mut().filter(|(id, _)| all || **id == frame.watch_id) {
                 let missed = model
@@ -255,7 +257,8 @@ impl Storm {
         book.next = through.next();
     }
 
-    /// Lets everything run out: then each watch has all there is for it, and each request its answer.
+    /// Publishes all writes, and polls the hub until it is idle. Then asserts that every watch has received all its
+    /// events, and every create request its response.
     pub fn settle(&mut self) {
         self.publish();
         let mut polls = 0;
