@@ -272,6 +272,18 @@ async fn who_waits_goes_on_when_the_connection_breaks() {
 }
 
 #[tokio::test]
+async fn mirror_does_not_send_the_source_token_to_the_destination() {
+    let (source, destination) = (Server::start().await, Server::start().await);
+    assert_eq!(run(&source, &["put", "a", "1"]).await.1, "OK\n");
+    for command in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        assert_eq!(run(&destination, &command.split(' ').collect::<Vec<_>>()).await.0, Some(0), "{command}");
+    }
+    // The error shows whether the destination saw a token: it would reject this one as invalid.
+    let (code, _, error) = run(&source, &["make-mirror", "--auth-jwt-token=for-the-source", destination.address()]).await;
+    assert!(code == Some(1) && error.contains("user name is empty"), "{error}");
+}
+
+#[tokio::test]
 async fn a_mirror_copies_and_follows() {
     let (source, destination) = (Server::start().await, Server::start().await);
     for key in ["a/1", "a/2", "b"] {

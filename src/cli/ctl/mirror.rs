@@ -82,7 +82,8 @@ pub async fn make_mirror(context: Context) -> Outcome {
     let endpoints = vec![destination.clone()];
     let (ops_max, revision) = (flags.int("max-txn-ops").max(1), flags.int("rev"));
     let source = context.connect().await?;
-    let settings = super::Settings { endpoints, security, user, ..source.settings.clone() };
+    // `--auth-jwt-token` is a credential for the source, which the destination must not see.
+    let settings = super::Settings { endpoints, security, user, token: None, ..source.settings.clone() };
     let destination = Client::connect(&settings, Logger::Command).await?;
     let ops_max = usize::try_from(ops_max).unwrap_or(usize::MAX);
     let (revision, mirrored) = ((revision - 1).max(0), Arc::<AtomicU64>::default());
