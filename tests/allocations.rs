@@ -24,7 +24,7 @@ thread_local! {
 
 /// The number of allocations and the allocated bytes of all threads but the tests' own, that is, of the embedded
 /// member. RocksDB's allocations are not counted.
-static OF_MEMBER: [AtomicUsize; 2] = [const { AtomicUsize::new(0) }; 2];
+static MEMBER_ALLOCATIONS: [AtomicUsize; 2] = [const { AtomicUsize::new(0) }; 2];
 
 #[global_allocator]
 static COUNTING: Counting = Counting;
@@ -34,8 +34,8 @@ unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
         if !IS_TEST.get() {
-            OF_MEMBER[0].fetch_add(1, Relaxed);
-            OF_MEMBER[1].fetch_add(layout.size(), Relaxed);
+            MEMBER_ALLOCATIONS[0].fetch_add(1, Relaxed);
+            MEMBER_ALLOCATIONS[1].fetch_add(layout.size(), Relaxed);
         }
         // SAFETY: the caller keeps the same contract.
         unsafe { System.alloc(layout) }
@@ -48,7 +48,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[tokio::test]
-async fn a_read_and_a_write_take_few_allocations() {
+async fn grpc_range_and_put_stay_within_allocation_budget() {
     IS_TEST.set(true);
     let mut grpc = Grpc::new(serve().await.fake);
     // The range reserves memory for its response, which accounts for some of its allocations.
@@ -97,7 +97,7 @@ async fn cost_of_a_put(value_bytes: usize, rounds: usize) -> Result<[usize; 3], 
             rand::fill(&mut value[..]);
             client.put(format!("{round}/{put}"), &value).await?;
         }
-        least = [0, 1].map(|at| least[at].min(OF_MEMBER[at].swap(0, Relaxed) / PUTS_IN_ROUND));
+        least = [0, 1].map(|at| least[at].min(MEMBER_ALLOCATIONS[at].swap(0, Relaxed) / PUTS_IN_ROUND));
     }
     // This flushes the backend.
     member.stop().await?;
@@ -106,7 +106,7 @@ async fn cost_of_a_put(value_bytes: usize, rounds: usize) -> Result<[usize; 3], 
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn a_put_through_a_member_allocates_and_writes_little() {
+async fn put_in_a_member_stays_within_allocation_and_disk_write_budgets() {
     IS_TEST.set(true);
     // Each value is written to the WAL and to a RocksDB table file. For small values, the WAL also writes zeros ahead
     // of the records.

@@ -43,30 +43,30 @@ fn handled(shared: &Shared) -> Vec<u32> {
     all
 }
 
-/// Runs two threads that submit the reports 1, 2 and 3 through `tell`, and returns the shared `Handover` when both have
+/// Runs two threads that submit the reports 1, 2 and 3 through `submit`, and returns the shared `Handover` when both have
 /// finished.
-fn workers(tell: fn(&Shared, u32)) -> Shared {
+fn workers(submit: fn(&Shared, u32)) -> Shared {
     let shared = Arc::new(Handover::new(Core::default()));
     let other = shared.clone();
-    let worker = thread::spawn(move || tell(&other, 1));
-    tell(&shared, 2);
-    tell(&shared, 3);
+    let worker = thread::spawn(move || submit(&other, 1));
+    submit(&shared, 2);
+    submit(&shared, 3);
     worker.join().expect("it ends");
     shared
 }
 
-fn tell(shared: &Shared, report: u32) {
+fn submit(shared: &Shared, report: u32) {
     shared.report(report);
     shared.turn(handle);
 }
 
 #[test]
-fn no_report_is_left() {
-    loom::model(|| assert_eq!(handled(&workers(tell)), [1, 2, 3]));
+fn every_report_from_concurrent_workers_is_handled() {
+    loom::model(|| assert_eq!(handled(&workers(submit)), [1, 2, 3]));
 }
 
 #[test]
-fn the_driver_takes_what_workers_leave_meanwhile() {
+fn driver_handles_reports_queued_while_it_holds_the_lock() {
     loom::model(|| {
         let shared: Shared = Arc::new(Handover::new(Core::default()));
         let (driver, woken) = (shared.clone(), Arc::new(loom::sync::Notify::new()));
@@ -83,7 +83,7 @@ fn the_driver_takes_what_workers_leave_meanwhile() {
         // Report 1 is left for the driver. This thread handles report 2 itself, unless the driver holds the core.
         shared.report(1);
         wake.notify();
-        tell(&shared, 2);
+        submit(&shared, 2);
         driver.join().expect("it ends");
         assert_eq!(handled(&shared), [1, 2]);
     });
@@ -93,14 +93,14 @@ fn the_driver_takes_what_workers_leave_meanwhile() {
 /// that, which shows that the other tests would detect this bug.
 #[test]
 #[should_panic(expected = "a report is left")]
-fn who_does_not_look_again_leaves_reports() {
+fn handover_without_a_recheck_leaves_reports_unhandled() {
     #[derive(Default)]
     struct Forgetful {
         core: sync::Mutex<Core>,
         reports: sync::Mutex<Vec<u32>>,
     }
     impl Forgetful {
-        fn tell(&self, report: u32) {
+        fn submit(&self, report: u32) {
             self.reports.lock().expect("no panic").push(report);
             if let Ok(mut core) = self.core.try_lock() {
                 let reports = std::mem::take(&mut *self.reports.lock().expect("no panic"));
@@ -111,8 +111,8 @@ fn who_does_not_look_again_leaves_reports() {
     loom::model(|| {
         let shared = Arc::new(Forgetful::default());
         let other = shared.clone();
-        let worker = thread::spawn(move || other.tell(1));
-        shared.tell(2);
+        let worker = thread::spawn(move || other.submit(1));
+        shared.submit(2);
         worker.join().expect("it ends");
         assert!(shared.reports.lock().expect("no panic").is_empty(), "a report is left");
     });

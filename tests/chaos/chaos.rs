@@ -10,7 +10,7 @@ use std::{env, sync::Arc, time::Duration};
 use bytes::Bytes;
 use kontiki::wire::etcdserverpb as pb;
 use rand::{Rng, SeedableRng, rngs::StdRng};
-use support::wait::PATIENCE;
+use support::wait::HANG_TIMEOUT;
 use tokio::{
     runtime,
     sync::watch,
@@ -36,16 +36,16 @@ use judge::history::{History, Micros, Settings};
 const END: &str = "the end";
 
 /// The timeout of a client's request. It is shorter than many of the injected faults.
-const PATIENCE_OF_CLIENTS: Duration = Duration::from_millis(2_500);
+const CLIENT_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// The request timeout of a client that is pinned to one member. It outlasts the longest fault.
-const PATIENCE_OF_THE_FAITHFUL: Duration = Duration::from_secs(8);
+const PINNED_CLIENT_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The parameters of one chaos run.
 struct Chaos {
     seconds: u64,
     /// How many seconds the clients keep working after the last fault.
-    calm: u64,
+    liveness_seconds: u64,
     seed: u64,
     members: usize,
 }
@@ -59,7 +59,7 @@ fn number(name: &str, default: u64) -> u64 {
 fn chaos() {
     let chaos = Chaos {
         seconds: number("KONTIKI_CHAOS_SECONDS", 10),
-        calm: number("KONTIKI_CHAOS_CALM", 1),
+        liveness_seconds: number("KONTIKI_CHAOS_CALM", 1),
         seed: number("KONTIKI_CHAOS_SEED", 3),
         members: usize::try_from(number("KONTIKI_CHAOS_MEMBERS", 3)).expect("a few members"),
     };
@@ -70,8 +70,8 @@ fn chaos() {
 
 /// The chaos run without network namespaces, so the only faults are kills and pauses.
 #[test]
-fn chaos_on_loopback() {
-    let chaos = Chaos { seconds: 6, calm: 1, seed: number("KONTIKI_CHAOS_SEED", 1), members: 3 };
+fn history_passes_the_oracles_under_kills_and_pauses_on_loopback() {
+    let chaos = Chaos { seconds: 6, liveness_seconds: 1, seed: number("KONTIKI_CHAOS_SEED", 1), members: 3 };
     judge(&chaos.on(None));
 }
 
@@ -103,7 +103,7 @@ impl Chaos {
         enter();
         let mut builder = runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(2).enable_all().on_thread_start(enter).build();
-        runtime.expect("a runtime can be made").block_on(self.storm(members, net))
+        runtime.expect("a runtime can be made").block_on(self.run_faults(members, net))
     }
 
     /// Spawns the clients (writers, lease holders, lockers, pinned readers and watchers), which run until `stop` is
@@ -120,37 +120,37 @@ impl Chaos {
         const BROWSERS: u32 = 4;
         let seed = |number: u32| StdRng::seed_from_u64(self.seed.wrapping_mul(1_000) + u64::from(number));
         let worker = |number: u32| {
-            let caller = Caller { recorder: recorder.clone(), number, patience: PATIENCE_OF_CLIENTS };
+            let caller = Caller { recorder: recorder.clone(), number, call_timeout: CLIENT_TIMEOUT };
             Worker::new(caller, contacts.to_vec(), seed(number), stop.clone())
         };
         let watcher = |number: u32| Watcher {
             number,
             recorder: recorder.clone(),
             rng: seed(number),
-            asks: number.is_multiple_of(2) && env::var("KONTIKI_CHAOS_NO_PROGRESS").is_err(),
+            requests_progress: number.is_multiple_of(2) && env::var("KONTIKI_CHAOS_NO_PROGRESS").is_err(),
         };
         let mut tasks = Vec::new();
         for number in 0..WRITERS {
             tasks.push(tokio::spawn(worker(number).work()));
         }
         for number in 20..20 + TENANTS {
-            tasks.push(tokio::spawn(worker(number).rent()));
+            tasks.push(tokio::spawn(worker(number).use_leases()));
         }
         for number in 40..40 + LOCKERS {
             tasks.push(tokio::spawn(worker(number).lock()));
         }
         for contact in contacts.iter().chain(contacts) {
             let mut worker = worker(100 + tasks.len() as u32);
-            worker.caller.patience = PATIENCE_OF_THE_FAITHFUL;
-            tasks.push(tokio::spawn(worker.stay(contact.clone())));
+            worker.caller.call_timeout = PINNED_CLIENT_TIMEOUT;
+            tasks.push(tokio::spawn(worker.read_pinned(contact.clone())));
         }
         for number in 60..60 + BROWSERS {
-            tasks.push(tokio::spawn(watcher(number).browse(contacts.to_vec(), stop.clone())));
+            tasks.push(tokio::spawn(watcher(number).watch_randomly(contacts.to_vec(), stop.clone())));
         }
         tasks
     }
 
-    async fn storm(&self, members: support::cluster::Cluster, net: Option<Arc<Net>>) -> History {
+    async fn run_faults(&self, members: support::cluster::Cluster, net: Option<Arc<Net>>) -> History {
         let recorder = Arc::new(Recorder::from_env("KONTIKI_CHAOS_HISTORY", &format!("seed{}", self.seed)));
         let mut cluster = Cluster::new(members, recorder.clone());
         cluster.start_all();
@@ -161,7 +161,7 @@ impl Chaos {
         let witness = |contact: &Contact| {
             let number = 80 + contact.number();
             let rng = StdRng::seed_from_u64(u64::from(number));
-            let watcher = Watcher { number, recorder: recorder.clone(), rng, asks: false };
+            let watcher = Watcher { number, recorder: recorder.clone(), rng, requests_progress: false };
             tokio::spawn(watcher.witness(contact.clone(), END))
         };
         let witnesses: Vec<_> = contacts.iter().map(witness).collect();
@@ -175,18 +175,21 @@ impl Chaos {
         }
         cluster.ready().await;
         let calm_from = recorder.now();
-        sleep(Duration::from_secs(self.calm)).await;
+        sleep(Duration::from_secs(self.liveness_seconds)).await;
         stop.send_replace(true);
         for task in tasks.into_iter() {
-            timeout(PATIENCE, task)
+            timeout(HANG_TIMEOUT, task)
                 .await
                 .expect("a client ends in time")
                 .expect("a client that did not panic");
         }
         let record = Record::new(recorder.clone());
-        let revision = last_words(&record, &contacts).await;
+        let revision = final_requests(&record, &contacts).await;
         for task in witnesses {
-            timeout(PATIENCE, task).await.expect("a watch sees the end in time").expect("it did not panic");
+            timeout(HANG_TIMEOUT, task)
+                .await
+                .expect("a watch sees the end in time")
+                .expect("it did not panic");
         }
         let members: Vec<usize> = (0..self.members).collect();
         verify::same_hash(&cluster, &members, revision).await;
@@ -214,7 +217,7 @@ fn options(rng: &mut StdRng) -> Vec<String> {
 
 /// Reads all keys and lists the leases at each member, then writes the key `END`, which stops the watches. Returns the
 /// revision of that write.
-async fn last_words(record: &Record, contacts: &[Contact]) -> i64 {
+async fn final_requests(record: &Record, contacts: &[Contact]) -> i64 {
     let all = Bytes::from_static(b"\0");
     for serializable in [false, true] {
         for contact in contacts {
@@ -228,7 +231,7 @@ async fn last_words(record: &Record, contacts: &[Contact]) -> i64 {
                 let mut client = contact.kv();
                 async move { client.range(request).await }
             };
-            clients::persist(record, contact, request, call).await;
+            clients::call_until_ok(record, contact, request, call).await;
             let leases = pb::LeaseLeasesRequest {};
             caller(record, 0).call(contact, leases, contact.lease().lease_leases(leases)).await;
         }
@@ -239,6 +242,6 @@ async fn last_words(record: &Record, contacts: &[Contact]) -> i64 {
         let mut client = contact.kv();
         async move { client.put(request).await }
     };
-    let answer = clients::persist(record, contact, request, call).await;
+    let answer = clients::call_until_ok(record, contact, request, call).await;
     answer.header.expect("an answer has a header").revision
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kontiki::wire::etcdserverpb::{self as pb, request_op::Request as Op, watch_request::RequestUnion};
 use prost::Message;
 use rand::{Rng, SeedableRng, rngs::StdRng};
-use support::wait::PATIENCE;
+use support::wait::HANG_TIMEOUT;
 use tokio::{sync::watch, time::timeout};
 use tonic::Status;
 
@@ -22,10 +22,10 @@ use super::{
 use judge::history::{Call, Reply};
 
 /// The timeout of a client's request.
-const CALL: Duration = Duration::from_secs(8);
+const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The pause before a client retries a failed request. The member may be running, so there is no event to wait for.
-const HOLD_BACK: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The client numbers, in the recorded history, of the clients that are not writers.
 const ABANDONS: u32 = 100;
@@ -35,25 +35,30 @@ const PERSISTS: u32 = 103;
 
 /// Returns a `Caller` that records its requests under the client number `number`.
 pub fn caller(record: &Record, number: u32) -> Caller {
-    Caller { recorder: record.recorder.clone(), number, patience: CALL }
+    Caller { recorder: record.recorder.clone(), number, call_timeout: CALL_TIMEOUT }
 }
 
-/// Retries a request until it succeeds, and panics after `PATIENCE`. Use it for requests that must succeed once the
+/// Retries a request until it succeeds, and panics after `HANG_TIMEOUT`. Use it for requests that must succeed once the
 /// faults have stopped.
-pub async fn persist<Q, A, F>(record: &Record, contact: &Contact, request: Q, call: impl Fn(Q) -> F) -> A
+pub async fn call_until_ok<Q, A, F>(
+    record: &Record,
+    contact: &Contact,
+    request: Q,
+    call: impl Fn(Q) -> F,
+) -> A
 where
     Q: Into<Call> + Clone,
     A: Into<Reply> + Clone + Message,
     F: Future<Output = Result<tonic::Response<A>, Status>>,
 {
     let caller = caller(record, PERSISTS);
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + HANG_TIMEOUT;
     loop {
         if let Some(answer) = caller.call(contact, request.clone(), call(request.clone())).await {
             return answer;
         }
         assert!(Instant::now() < until, "{} does not answer", contact.name);
-        tokio::time::sleep(HOLD_BACK).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -96,7 +101,7 @@ pub async fn write(
         let Some(revision) = revision else {
             last = None;
             record.failed.send_modify(|n| *n += 1);
-            tokio::time::sleep(HOLD_BACK).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             continue;
         };
         let written = writes.first().cloned();
@@ -217,7 +222,7 @@ pub async fn watch_all(home: Contact, recorder: Arc<Recorder>, until: &'static s
             prev_kv: true,
             ..Default::default()
         };
-        let watch = recorder.watching(WATCHES, &home, &create, last);
+        let watch = recorder.watch_started(WATCHES, &home, &create, last);
         last = Some(watch);
         let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         // Keep the request stream open, or the watch would end with it.
@@ -226,10 +231,10 @@ pub async fn watch_all(home: Contact, recorder: Arc<Recorder>, until: &'static s
             tokio_stream::pending::<pb::WatchRequest>(),
         );
         let mut client = home.watch();
-        if let Ok(Ok(stream)) = timeout(CALL, client.watch(requests)).await {
+        if let Ok(Ok(stream)) = timeout(CALL_TIMEOUT, client.watch(requests)).await {
             let mut stream = stream.into_inner();
             while let Ok(Some(response)) = stream.message().await {
-                recorder.told(watch, &response);
+                recorder.watch_response(watch, &response);
                 assert!(!response.canceled, "{}: {response:?}", home.name);
                 take(&home.name, &mut seen, response.events, next);
                 if seen.last().is_some_and(|s| s.kv.key == until) {
@@ -237,8 +242,8 @@ pub async fn watch_all(home: Contact, recorder: Arc<Recorder>, until: &'static s
                 }
             }
         }
-        recorder.watched(watch);
-        tokio::time::sleep(HOLD_BACK).await;
+        recorder.watch_ended(watch);
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 

@@ -15,7 +15,7 @@ use kontiki::wire::etcdserverpb::{
 use support::{
     process::{Program, Signal, kontiki},
     server::{Member, READY, initial_cluster},
-    wait::{PATIENCE, eventually},
+    wait::{HANG_TIMEOUT, eventually},
 };
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 use tonic::transport::{Channel, Endpoint};
@@ -62,10 +62,10 @@ impl Contact {
         *self.ready.borrow()
     }
 
-    /// Waits until the member's process serves clients. Panics after `PATIENCE`.
+    /// Waits until the member's process serves clients. Panics after `HANG_TIMEOUT`.
     pub async fn ready(&self) {
         let mut ready = self.ready.clone();
-        timeout(PATIENCE, ready.wait_for(|ready| *ready))
+        timeout(HANG_TIMEOUT, ready.wait_for(|ready| *ready))
             .await
             .unwrap_or_else(|_| panic!("{} does not get ready", self.name))
             .expect("the cluster outlives its clients");
@@ -119,7 +119,7 @@ pub fn describe(count: usize, flags: &[&str], net: Option<&Net>) -> support::clu
         let member = member.flags(flags);
         let Some(net) = net else { return member };
         let (client, peer) = net.urls(at);
-        member.client_url(client).peer_url(peer).prefix(["ip", "netns", "exec", &net.space(at)])
+        member.client_url(client).peer_url(peer).prefix(["ip", "netns", "exec", &net.namespace(at)])
     })
 }
 

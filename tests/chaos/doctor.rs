@@ -9,22 +9,22 @@ use judge::{
     history::{Call, History, Micros, Op, Outcome, Reply},
 };
 
-type Doctor = fn(&mut History);
+type Corruption = fn(&mut History);
 
 /// The ways to corrupt a history, as (description, prefix of the rule that must report a violation, function that
 /// corrupts).
-const DOCTORS: [(&str, &str, Doctor); 6] = [
+const CORRUPTIONS: [(&str, &str, Corruption); 6] = [
     ("a watch that misses an event", "watch/", miss),
     ("an event that comes twice", "watch/", repeat),
     ("a read that finds another value", "linear/read", falsify),
-    ("a read of the past", "linear/stale", age),
-    ("a write that nobody asked for", "linear/unexplained-revision", disown),
+    ("a read of the past", "linear/stale", make_read_stale),
+    ("a write that nobody asked for", "linear/unexplained-revision", forget_put),
     ("a lease that is gone while it was kept", "lease/early", expire),
 ];
 
 /// Applies each corruption to a copy of `history`, and asserts that the expected rule reports a violation.
 pub fn try_all(history: &History) {
-    for (what, rule, doctor) in DOCTORS {
+    for (what, rule, doctor) in CORRUPTIONS {
         let mut wrong = history.clone();
         doctor(&mut wrong);
         let report = check::all(&wrong);
@@ -34,7 +34,7 @@ pub fn try_all(history: &History) {
 }
 
 /// Returns the responses that contain events, from the watch that received the most responses.
-fn told(history: &mut History) -> Vec<&mut pb::WatchResponse> {
+fn event_responses(history: &mut History) -> Vec<&mut pb::WatchResponse> {
     let logs = history.watches.iter_mut();
     let log = logs.max_by_key(|log| log.responses.len()).expect("there are watches");
     let responses = log.responses.iter_mut().map(|(_, response)| response);
@@ -42,16 +42,16 @@ fn told(history: &mut History) -> Vec<&mut pb::WatchResponse> {
 }
 
 fn miss(history: &mut History) {
-    let mut told = told(history);
-    let middle = told.len() / 2;
-    told[middle].events.clear();
+    let mut event_responses = event_responses(history);
+    let middle = event_responses.len() / 2;
+    event_responses[middle].events.clear();
 }
 
 fn repeat(history: &mut History) {
-    let mut told = told(history);
-    let middle = told.len() / 2;
-    let again = told[middle].events.last().cloned().expect("it has events");
-    told[middle].events.push(again);
+    let mut event_responses = event_responses(history);
+    let middle = event_responses.len() / 2;
+    let again = event_responses[middle].events.last().cloned().expect("it has events");
+    event_responses[middle].events.push(again);
 }
 
 /// Returns the last linearizable read of a single key at the current revision that found its key.
@@ -75,14 +75,14 @@ fn falsify(history: &mut History) {
 }
 
 /// Moves a read to the end of the run without changing its result, which makes the result stale.
-fn age(history: &mut History) {
+fn make_read_stale(history: &mut History) {
     let ended = history.settings.ended;
     let read = a_read(history);
     (read.start, read.end) = (ended, Some(ended.after(Micros(1))));
 }
 
 /// Removes a successful put from the history, so that no request explains the revision that it wrote.
-fn disown(history: &mut History) {
+fn forget_put(history: &mut History) {
     let put = |op: &Op| matches!(op.outcome.reply(), Some(Reply::Put(_)));
     let puts: Vec<usize> = (0..history.ops.len()).filter(|at| put(&history.ops[*at])).collect();
     history.ops.remove(puts[puts.len() / 2]);

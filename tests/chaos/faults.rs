@@ -25,7 +25,7 @@ const LONGEST: Duration = Duration::from_secs(6);
 
 /// The direction in which a network link is cut, as seen from the affected member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum Direction {
     Both,
     In,
     Out,
@@ -39,11 +39,11 @@ enum Kind {
     /// Pauses the victims with `SIGSTOP`, and resumes them when the fault ends.
     Pause,
     /// Partitions the victims from the other members.
-    Isolate(Way),
+    Isolate(Direction),
     /// Cuts only the link between the first victim and the next member.
-    Line(Way),
+    Line(Direction),
     /// Cuts the links between the clients and the victims.
-    Clients(Way),
+    Clients(Direction),
     /// Delays the packets that the victims send, and drops some of them.
     Slow(Line),
 }
@@ -53,11 +53,11 @@ impl Kind {
         match self {
             Self::Kill => "kill -9",
             Self::Pause => "pause",
-            Self::Isolate(Way::Both) => "partition",
-            Self::Isolate(Way::In) => "partition, deaf",
-            Self::Isolate(Way::Out) => "partition, mute",
-            Self::Line(Way::Both) => "line cut",
-            Self::Line(Way::In | Way::Out) => "line cut one way",
+            Self::Isolate(Direction::Both) => "partition",
+            Self::Isolate(Direction::In) => "partition, deaf",
+            Self::Isolate(Direction::Out) => "partition, mute",
+            Self::Line(Direction::Both) => "line cut",
+            Self::Line(Direction::In | Direction::Out) => "line cut one way",
             Self::Clients(_) => "clients cut off",
             Self::Slow(_) => "slow line",
         }
@@ -98,10 +98,10 @@ pub struct Nemesis {
 /// Returns the position of the leader, according to the member with the highest term. Returns `None` if no leader is
 /// known or the leader does not respond.
 async fn leader(contacts: &[Contact]) -> Option<usize> {
-    const PATIENCE: Duration = Duration::from_millis(300);
+    const STATUS_TIMEOUT: Duration = Duration::from_millis(300);
     let ask = |contact: &Contact| {
         let mut client = contact.maintenance();
-        async move { timeout(PATIENCE, client.status(pb::StatusRequest {})).await.ok()?.ok() }
+        async move { timeout(STATUS_TIMEOUT, client.status(pb::StatusRequest {})).await.ok()?.ok() }
     };
     let answers = futures_util::future::join_all(contacts.iter().map(ask)).await;
     let answers: Vec<_> = answers.into_iter().map(|answer| answer.map(|a| a.into_inner())).collect();
@@ -124,8 +124,10 @@ impl Nemesis {
         }
     }
 
-    fn way(&mut self) -> Way {
-        *[Way::Both, Way::Both, Way::In, Way::Out].choose(&mut self.rng).expect("there are some")
+    fn direction(&mut self) -> Direction {
+        *[Direction::Both, Direction::Both, Direction::In, Direction::Out]
+            .choose(&mut self.rng)
+            .expect("there are some")
     }
 
     fn kind(&mut self) -> Kind {
@@ -133,9 +135,9 @@ impl Nemesis {
         match self.rng.random_range(0..all) {
             0..3 => Kind::Kill,
             3..5 => Kind::Pause,
-            5..8 => Kind::Isolate(self.way()),
-            8 => Kind::Line(self.way()),
-            9 => Kind::Clients(self.way()),
+            5..8 => Kind::Isolate(self.direction()),
+            8 => Kind::Line(self.direction()),
+            9 => Kind::Clients(self.direction()),
             _ => Kind::Slow(Line {
                 delay_ms: self.rng.random_range(10..300),
                 loss_percent: self.rng.random_range(0..25),
@@ -166,12 +168,12 @@ impl Nemesis {
     /// Returns the directed links that a fault cuts, as (sender, receiver).
     fn lines(&self, strike: &Strike) -> Vec<(usize, usize)> {
         let first = strike.victims[0];
-        let (others, way): (Vec<usize>, Way) = match strike.kind {
-            Kind::Isolate(way) => {
-                ((0..self.members).filter(|other| !strike.victims.contains(other)).collect(), way)
+        let (others, direction): (Vec<usize>, Direction) = match strike.kind {
+            Kind::Isolate(direction) => {
+                ((0..self.members).filter(|other| !strike.victims.contains(other)).collect(), direction)
             }
-            Kind::Line(way) => (vec![(first + 1) % self.members], way),
-            Kind::Clients(way) => (vec![self.members], way),
+            Kind::Line(direction) => (vec![(first + 1) % self.members], direction),
+            Kind::Clients(direction) => (vec![self.members], direction),
             Kind::Kill | Kind::Pause | Kind::Slow(_) => return Vec::new(),
         };
         let victims =
@@ -179,8 +181,8 @@ impl Nemesis {
         let mut lines = Vec::new();
         for victim in victims {
             for other in others.iter().filter(|other| *other != victim) {
-                lines.extend((way != Way::In).then_some((*victim, *other)));
-                lines.extend((way != Way::Out).then_some((*other, *victim)));
+                lines.extend((direction != Direction::In).then_some((*victim, *other)));
+                lines.extend((direction != Direction::Out).then_some((*other, *victim)));
             }
         }
         lines
@@ -224,7 +226,7 @@ impl Nemesis {
             Kind::Pause => strike.victims.iter().for_each(|victim| cluster.resume(*victim)),
             Kind::Isolate(_) | Kind::Line(_) | Kind::Clients(_) => {
                 if let Some(net) = &self.net {
-                    self.lines(strike).into_iter().for_each(|(from, to)| net.mend(from, to));
+                    self.lines(strike).into_iter().for_each(|(from, to)| net.restore(from, to));
                 }
             }
             Kind::Slow(_) => {
@@ -239,7 +241,7 @@ impl Nemesis {
     /// its successors.
     async fn leaders_in_turn(&mut self, cluster: &mut Cluster, contacts: &[Contact]) {
         let cut = self.net.is_some() && self.rng.random_bool(0.4);
-        let kind = if cut { Kind::Isolate(Way::Both) } else { Kind::Pause };
+        let kind = if cut { Kind::Isolate(Direction::Both) } else { Kind::Pause };
         for _ in 0..self.rng.random_range(2..5) {
             let span = Duration::from_millis(self.rng.random_range(800..2_800)).min(self.span_max);
             let between = Duration::from_millis(self.rng.random_range(100..700));

@@ -17,7 +17,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use super::{cluster::Contact, record::Recorder, work::prefix};
 
 /// The timeout for opening a watch stream.
-const CREATED: Duration = Duration::from_secs(3);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A client that watches, on one stream at a time.
 pub struct Watcher {
@@ -25,7 +25,7 @@ pub struct Watcher {
     pub recorder: Arc<Recorder>,
     pub rng: StdRng,
     /// Whether the watcher sends a progress request when its stream is idle.
-    pub asks: bool,
+    pub requests_progress: bool,
 }
 
 /// The reason why a watcher stopped reading a watch stream.
@@ -39,7 +39,7 @@ enum End {
 
 /// The state that a client needs to resume a watch on a new stream.
 #[derive(Default)]
-struct Place {
+struct ResumePoint {
     /// The revision at which the watch resumes. `None` if it starts at the current revision and has not been created
     /// yet.
     next: Option<i64>,
@@ -74,7 +74,7 @@ impl Watcher {
         let all = Bytes::from_static(b"\0");
         let create =
             pb::WatchCreateRequest { key: all.clone(), range_end: all, prev_kv: true, ..Default::default() };
-        let mut place = Place { next: Some(1), last: None };
+        let mut resume = ResumePoint { next: Some(1), last: None };
         let is_last = |response: &pb::WatchResponse| {
             response.events.iter().any(|event| {
                 event.kv.as_ref().is_some_and(|kv| kv.decode_kv().is_ok_and(|kv| kv.key == last))
@@ -82,9 +82,9 @@ impl Watcher {
         };
         loop {
             home.ready().await;
-            match self.stream(&home, &create, &mut place, is_last).await {
+            match self.stream(&home, &create, &mut resume, is_last).await {
                 End::Done => return,
-                End::Compacted(to) => place.next = Some(to),
+                End::Compacted(to) => resume.next = Some(to),
                 End::Broken => {}
             }
             sleep(Duration::from_millis(20)).await;
@@ -93,24 +93,24 @@ impl Watcher {
 
     /// Runs one random watch after another until `stop` is set. Each starts at the current revision, lasts a few
     /// seconds, and resumes at a random member after a disconnect.
-    pub async fn browse(mut self, contacts: Vec<Contact>, stop: watch::Receiver<bool>) {
+    pub async fn watch_randomly(mut self, contacts: Vec<Contact>, stop: watch::Receiver<bool>) {
         while !*stop.borrow() {
             let create = self.draw();
             let until = Instant::now() + Duration::from_millis(self.rng.random_range(500..8_000));
-            let mut place = Place::default();
+            let mut resume = ResumePoint::default();
             while Instant::now() < until && !*stop.borrow() {
                 let contact = &contacts[self.rng.random_range(0..contacts.len())];
                 let left = until.saturating_duration_since(Instant::now());
-                let reading = self.stream(contact, &create, &mut place, |_| false);
+                let reading = self.stream(contact, &create, &mut resume, |_| false);
                 match timeout(left, reading).await {
                     Err(_) => break,
-                    Ok(End::Compacted(to)) => place.next = Some(to),
+                    Ok(End::Compacted(to)) => resume.next = Some(to),
                     Ok(End::Done | End::Broken) => {}
                 }
                 sleep(Duration::from_millis(50)).await;
             }
-            if let Some(watch) = place.last {
-                self.recorder.watched(watch);
+            if let Some(watch) = resume.last {
+                self.recorder.watch_ended(watch);
             }
         }
     }
@@ -132,34 +132,34 @@ impl Watcher {
     }
 
     /// Creates a watch on a new stream and records its responses, until the stream breaks, the watch is canceled, or
-    /// `done` accepts a response. Keeps `place` up to date for resuming.
+    /// `done` accepts a response. Keeps `resume` up to date for resuming.
     async fn stream(
         &mut self,
         contact: &Contact,
         create: &pb::WatchCreateRequest,
-        place: &mut Place,
+        resume: &mut ResumePoint,
         done: impl Fn(&pb::WatchResponse) -> bool,
     ) -> End {
-        let from_now = place.next.is_none();
-        let create = pb::WatchCreateRequest { start_revision: place.next.unwrap_or(0), ..create.clone() };
-        let resumes = if from_now { None } else { place.last };
-        let watch = self.recorder.watching(self.number, contact, &create, resumes);
-        place.last = Some(watch);
+        let from_now = resume.next.is_none();
+        let create = pb::WatchCreateRequest { start_revision: resume.next.unwrap_or(0), ..create.clone() };
+        let resumes = if from_now { None } else { resume.last };
+        let watch = self.recorder.watch_started(self.number, contact, &create, resumes);
+        resume.last = Some(watch);
         let (requests, asked) = mpsc::unbounded_channel();
         let _ = requests.send(request(RequestUnion::CreateRequest(create)));
         let mut client = contact.watch();
-        let opened = timeout(CREATED, client.watch(UnboundedReceiverStream::new(asked))).await;
+        let opened = timeout(OPEN_TIMEOUT, client.watch(UnboundedReceiverStream::new(asked))).await;
         let end = match opened {
             Ok(Ok(stream)) => {
                 let progress = move || {
                     let ask = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
                     let _ = requests.send(request(ask));
                 };
-                self.read(watch, stream.into_inner(), (place, from_now), progress, done).await
+                self.read(watch, stream.into_inner(), (resume, from_now), progress, done).await
             }
             Ok(Err(_)) | Err(_) => End::Broken,
         };
-        self.recorder.watched(watch);
+        self.recorder.watch_ended(watch);
         end
     }
 
@@ -167,7 +167,7 @@ impl Watcher {
         &mut self,
         watch: u64,
         mut stream: tonic::Streaming<pb::WatchResponse>,
-        (place, from_now): (&mut Place, bool),
+        (resume, from_now): (&mut ResumePoint, bool),
         progress: impl Fn(),
         done: impl Fn(&pb::WatchResponse) -> bool,
     ) -> End {
@@ -177,13 +177,13 @@ impl Watcher {
                 Ok(Ok(Some(response))) => response,
                 Ok(Ok(None) | Err(_)) => return End::Broken,
                 Err(_) => {
-                    if self.asks {
+                    if self.requests_progress {
                         progress();
                     }
                     continue;
                 }
             };
-            self.recorder.told(watch, &response);
+            self.recorder.watch_response(watch, &response);
             if response.canceled {
                 return match response.compact_revision {
                     0 => End::Broken,
@@ -191,7 +191,7 @@ impl Watcher {
                 };
             }
             if let Some(next) = next_revision(&response, from_now) {
-                place.next = Some(place.next.map_or(next, |before| before.max(next)));
+                resume.next = Some(resume.next.map_or(next, |before| before.max(next)));
             }
             if done(&response) {
                 return End::Done;

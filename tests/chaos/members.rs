@@ -76,7 +76,7 @@ async fn caught_up(contact: &Contact, revision: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_fall_behind_are_replaced_and_promoted() {
+async fn data_survives_catch_up_replacement_promotion_and_forced_restart() {
     let mut cluster = Cluster::new(describe(3, &OPTIONS, None), Arc::default());
     cluster.start_all();
     cluster.ready().await;
@@ -104,8 +104,8 @@ async fn members_fall_behind_are_replaced_and_promoted() {
     caught_up(&contacts[2], revision).await;
     verify::same_hash(&cluster, &[0, 1, 2], revision).await;
 
-    without_tables(&mut cluster).await;
-    learn(&mut cluster).await;
+    lose_backend(&mut cluster).await;
+    add_and_promote_learner(&mut cluster).await;
     cluster.kill(0).await;
     let revision = write_many(&contacts[2], "fifth").await;
     cluster.start(0, &[0, 1, 2], &[]);
@@ -113,13 +113,13 @@ async fn members_fall_behind_are_replaced_and_promoted() {
     caught_up(&contacts[0], revision).await;
     verify::same_hash(&cluster, &[0, 1, 2, 3], revision).await;
     assert_eq!(count(&contacts[0]).await, 5 * MANY as i64);
-    left_alone(&mut cluster).await;
+    force_new_cluster(&mut cluster).await;
     cluster.assert_no_panic();
 }
 
 /// Checks a member that joined by snapshot and then loses its backend. Its log begins at the snapshot, so it can't
 /// rebuild the backend and must fetch it from a peer.
-async fn without_tables(cluster: &mut Cluster) {
+async fn lose_backend(cluster: &mut Cluster) {
     cluster.kill(2).await;
     let dir = cluster.data_dir(2).to_owned();
     let (tables, aside) = (dir.join("member/kontiki"), dir.join("aside"));
@@ -142,7 +142,7 @@ async fn without_tables(cluster: &mut Cluster) {
 }
 
 /// Adds a fourth member as a learner, kills and restarts it, and promotes it to a voter.
-async fn learn(cluster: &mut Cluster) {
+async fn add_and_promote_learner(cluster: &mut Cluster) {
     let at = cluster.add_member(&OPTIONS);
     let contact = cluster.members[at].contact.clone();
     let id = add(&cluster.members[0].contact, &contact.peer_url, true).await;
@@ -164,7 +164,7 @@ async fn learn(cluster: &mut Cluster) {
 
 /// Kills all members, and checks that `--force-new-cluster` on a copy of the leader's data directory keeps every
 /// acknowledged write.
-async fn left_alone(cluster: &mut Cluster) {
+async fn force_new_cluster(cluster: &mut Cluster) {
     let leader = cluster.processes.leader().await;
     write_many(&cluster.members[leader].contact, "last").await;
     // Kill the leader before its next tick, which would write the commit index to disk.

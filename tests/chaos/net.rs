@@ -60,7 +60,7 @@ fn mac(at: usize) -> String {
 }
 
 /// Deletes the network namespaces left behind by test processes that no longer exist.
-fn sweep() {
+fn delete_stale_namespaces() {
     for entry in fs::read_dir(NAMES).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         let pid = name.strip_prefix("kontiki-").and_then(|rest| rest.split('-').next());
@@ -74,13 +74,13 @@ impl Net {
     /// Creates the namespaces for `members` members and the clients. Returns the reason if that fails: it needs root,
     /// iproute2 and kernel support.
     pub fn new(members: usize) -> Result<Self, String> {
-        sweep();
+        delete_stale_namespaces();
         let mut net = Self { prefix: format!("kontiki-{}", process::id()), members, netem: false };
         net.build()?;
         net.netem = net.tc(0, &["qdisc add dev eth0 root netem delay 1ms".to_owned()]).is_ok();
         net.fast();
         // If slow links are unsupported, fail here and not in the middle of a run.
-        net.tc(0, &net.how(&Line { delay_ms: 1, loss_percent: 1, kbit: 1_000 }))?;
+        net.tc(0, &net.tc_commands(&Line { delay_ms: 1, loss_percent: 1, kbit: 1_000 }))?;
         net.fast();
         Ok(net)
     }
@@ -93,14 +93,14 @@ impl Net {
         run("ip", &format!("-n {hub} addr add {}/24 dev eth0", address(self.members)))?;
         run("ip", &format!("-n {hub} link set eth0 up"))?;
         for at in 0..self.members {
-            let space = self.space(at);
-            run("ip", &format!("netns add {space}"))?;
-            run("ip", &format!("-n {space} link set lo up"))?;
-            let pair = format!("type veth peer name eth0 address {} netns {space}", mac(at));
+            let namespace = self.namespace(at);
+            run("ip", &format!("netns add {namespace}"))?;
+            run("ip", &format!("-n {namespace} link set lo up"))?;
+            let pair = format!("type veth peer name eth0 address {} netns {namespace}", mac(at));
             run("ip", &format!("-n {hub} link add v{at} {pair}"))?;
             run("ip", &format!("-n {hub} link set v{at} master eth0 up"))?;
-            run("ip", &format!("-n {space} addr add {}/24 dev eth0", address(at)))?;
-            run("ip", &format!("-n {space} link set eth0 up"))?;
+            run("ip", &format!("-n {namespace} addr add {}/24 dev eth0", address(at)))?;
+            run("ip", &format!("-n {namespace} link set eth0 up"))?;
         }
         for from in 0..=self.members {
             for to in (0..=self.members).filter(|to| *to != from) {
@@ -116,7 +116,7 @@ impl Net {
 
     /// Returns the name of the namespace of member `at`, or of the clients' namespace if `at` equals the number of
     /// members.
-    pub fn space(&self, at: usize) -> String {
+    pub fn namespace(&self, at: usize) -> String {
         if at == self.members { self.hub() } else { format!("{}-m{at}", self.prefix) }
     }
 
@@ -132,8 +132,8 @@ impl Net {
     }
 
     fn send(&self, from: usize, to: usize, mac: &str) -> Result<(), String> {
-        let (space, to) = (self.space(from), address(to));
-        run("ip", &format!("-n {space} neigh replace {to} lladdr {mac} dev eth0 nud permanent"))
+        let (namespace, to) = (self.namespace(from), address(to));
+        run("ip", &format!("-n {namespace} neigh replace {to} lladdr {mac} dev eth0 nud permanent"))
     }
 
     /// Drops all packets from member `from` to member `to`. The position after the last member stands for the clients.
@@ -142,15 +142,15 @@ impl Net {
     }
 
     /// Restores the link from `from` to `to`, in that direction only.
-    pub fn mend(&self, from: usize, to: usize) {
+    pub fn restore(&self, from: usize, to: usize) {
         self.send(from, to, &mac(to)).expect("a line can be mended");
     }
 
     fn tc(&self, at: usize, commands: &[String]) -> Result<(), String> {
-        commands.iter().try_for_each(|command| run("tc", &format!("-n {} {command}", self.space(at))))
+        commands.iter().try_for_each(|command| run("tc", &format!("-n {} {command}", self.namespace(at))))
     }
 
-    fn how(&self, line: &Line) -> Vec<String> {
+    fn tc_commands(&self, line: &Line) -> Vec<String> {
         if self.netem { line.netem() } else { line.htb() }
     }
 
@@ -158,7 +158,7 @@ impl Net {
     pub fn slow(&self, at: usize, line: &Line) {
         // It may be slow already.
         let _ = self.tc(at, &["qdisc del dev eth0 root".to_owned()]);
-        self.tc(at, &self.how(line)).expect("the queue can be set");
+        self.tc(at, &self.tc_commands(line)).expect("the queue can be set");
     }
 
     /// Removes the injected delay and packet loss from all members' links. Links that are cut stay cut.
@@ -173,7 +173,7 @@ impl Net {
 impl Drop for Net {
     fn drop(&mut self) {
         for at in 0..=self.members {
-            let _ = run("ip", &format!("netns del {}", self.space(at)));
+            let _ = run("ip", &format!("netns del {}", self.namespace(at)));
         }
     }
 }

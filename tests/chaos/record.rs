@@ -82,7 +82,7 @@ impl Recorder {
 
     /// Records a watch that is about to be created on its own stream, and returns its id. `resumes` is the id of the
     /// earlier watch that it continues.
-    pub fn watching(
+    pub fn watch_started(
         &self,
         client: u32,
         contact: &Contact,
@@ -103,12 +103,12 @@ impl Recorder {
     }
 
     /// Records that the watch with the id `watch` has just received `response`.
-    pub fn told(&self, watch: u64, response: &pb::WatchResponse) {
+    pub fn watch_response(&self, watch: u64, response: &pb::WatchResponse) {
         self.watch(watch, |log, now| log.responses.push((now, response.clone())));
     }
 
     /// Records that the stream of the watch with the id `watch` has ended.
-    pub fn watched(&self, watch: u64) {
+    pub fn watch_ended(&self, watch: u64) {
         self.watch(watch, |log, now| log.ended = Some(now));
     }
 
@@ -187,7 +187,7 @@ pub struct Caller {
     pub recorder: Arc<Recorder>,
     pub number: u32,
     /// How long the client waits for a response.
-    pub patience: Duration,
+    pub call_timeout: Duration,
 }
 
 impl Caller {
@@ -204,7 +204,7 @@ impl Caller {
         A: Into<Reply> + Clone + Message,
     {
         let place = self.recorder.asked(self.number, contact, request.into());
-        let (outcome, answer) = match timeout(self.patience, answer).await {
+        let (outcome, answer) = match timeout(self.call_timeout, answer).await {
             Ok(Ok(answer)) => {
                 let answer = answer.into_inner();
                 (Outcome::Ok(answer.clone().into()), Some(answer))

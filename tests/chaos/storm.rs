@@ -5,7 +5,7 @@ use std::{env, sync::Arc, time::Duration};
 
 use kontiki::wire::etcdserverpb as pb;
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::SliceRandom};
-use support::wait::{PATIENCE, eventually, until};
+use support::wait::{HANG_TIMEOUT, eventually, until};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -29,19 +29,19 @@ fn number(name: &str, default: u64) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_acknowledged_is_lost() {
-    storm(0, &[]).await;
+async fn no_acknowledged_write_is_lost_when_members_are_killed() {
+    run_with_kills(0, &[]).await;
 }
 
 /// Snapshots are so frequent that killed members often need one from the leader, and restart from their own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_acknowledged_is_lost_with_snapshots_all_the_time() {
-    storm(1, &["--snapshot-count", "50", "--experimental-snapshot-catchup-entries", "10"]).await;
+    run_with_kills(1, &["--snapshot-count", "50", "--experimental-snapshot-catchup-entries", "10"]).await;
 }
 
 /// Runs one `SIGKILL` test on three members with the server flags `options`, and checks all invariants. `variant` gives
 /// each test its own seed and history file.
-async fn storm(variant: u16, options: &[&str]) {
+async fn run_with_kills(variant: u16, options: &[&str]) {
     let seconds = number("KONTIKI_KILL9_SECONDS", 12);
     let seed = number("KONTIKI_KILL9_SEED", 1) + u64::from(variant);
     let recorder = Arc::new(Recorder::from_env("KONTIKI_KILL9_HISTORY", &variant.to_string()));
@@ -69,27 +69,27 @@ async fn storm(variant: u16, options: &[&str]) {
     let end = Instant::now() + Duration::from_secs(seconds);
     let mut kills = 0;
     while Instant::now() < end {
-        kills += fell_some(&mut cluster, &mut rng, &record).await;
+        kills += kill_and_restart_some(&mut cluster, &mut rng, &record).await;
     }
     stop.send_replace(true);
     for task in busy {
-        timeout(PATIENCE, task)
+        timeout(HANG_TIMEOUT, task)
             .await
             .expect("a client ends in time")
             .expect("a client that saw nothing wrong");
     }
 
-    await_ends(&contacts[0], &record).await;
+    await_lease_expiry(&contacts[0], &record).await;
     let revision = write_once(&record, &contacts[2], END, 0).await;
     let mut watches = Vec::new();
     for task in watching {
-        let seen = timeout(PATIENCE, task).await.expect("a watch sees the end in time");
+        let seen = timeout(HANG_TIMEOUT, task).await.expect("a watch sees the end in time");
         watches.push(seen.expect("a watch that saw nothing wrong"));
     }
     judge(&recorder.finish(settings()));
     let events = verify::same_events(&watches);
     verify::acknowledged_are_there(events, &record);
-    verify::abandoned_have_ended(events, &record);
+    verify::abandoned_leases_expired(events, &record);
     verify::ranges_agree(events, &contacts).await;
     assert!(time_to_live(&contacts[1], kept).await > 0, "a lease that was kept alive has ended");
     let hash = verify::same_hash(&cluster, &[0, 1, 2], revision).await;
@@ -132,7 +132,7 @@ async fn published(cluster: &Cluster) -> Vec<pb::Member> {
 
 /// Kills one, two or all three members, restarts them, and waits until writes succeed again. Returns the number of
 /// members killed.
-async fn fell_some(cluster: &mut Cluster, rng: &mut StdRng, record: &Record) -> usize {
+async fn kill_and_restart_some(cluster: &mut Cluster, rng: &mut StdRng, record: &Record) -> usize {
     let mut victims = vec![0, 1, 2];
     victims.shuffle(rng);
     victims.truncate(match rng.random_range(0..10) {
@@ -158,7 +158,7 @@ async fn fell_some(cluster: &mut Cluster, rng: &mut StdRng, record: &Record) -> 
     // The cluster must acknowledge writes again.
     let mut count = record.count.subscribe();
     let goal = *count.borrow() + rng.random_range(1..300);
-    let written = timeout(PATIENCE, count.wait_for(|n| *n >= goal)).await;
+    let written = timeout(HANG_TIMEOUT, count.wait_for(|n| *n >= goal)).await;
     assert!(written.is_ok(), "no writes get through any more\n{}", cluster.processes.tails());
     victims.len()
 }
@@ -169,7 +169,7 @@ async fn grant(record: &Record, contact: &Contact, ttl: i64) -> i64 {
         let mut client = contact.lease();
         async move { client.lease_grant(request).await }
     };
-    clients::persist(record, contact, grant, call).await.id
+    clients::call_until_ok(record, contact, grant, call).await.id
 }
 
 async fn time_to_live(contact: &Contact, id: i64) -> i64 {
@@ -188,12 +188,12 @@ async fn write_once(record: &Record, contact: &Contact, key: &'static str, lease
         let mut client = contact.kv();
         async move { client.put(request).await }
     };
-    let answer = clients::persist(record, contact, request, call).await;
+    let answer = clients::call_until_ok(record, contact, request, call).await;
     answer.header.expect("an answer has a header").revision
 }
 
 /// Waits until all leases that no client renews have expired.
-async fn await_ends(contact: &Contact, record: &Record) {
+async fn await_lease_expiry(contact: &Contact, record: &Record) {
     let keys: Vec<String> =
         record.abandoned.lock().expect("no client panics with it").iter().map(|l| l.key.clone()).collect();
     for key in keys {

@@ -15,7 +15,7 @@ use super::{
 };
 
 /// The approximate number of past revisions at which all keys are read back.
-const MOMENTS: usize = 40;
+const SAMPLED_REVISIONS: usize = 40;
 
 /// Asserts that the watches at all members received the same events, and returns those events.
 pub fn same_events(watches: &[Vec<Seen>]) -> &[Seen] {
@@ -58,7 +58,7 @@ pub fn acknowledged_are_there(events: &[Seen], record: &Record) {
 /// Asserts that reading all keys returns the state that `events` produce, at the last revision and at a sample of
 /// earlier ones.
 pub async fn ranges_agree(events: &[Seen], contacts: &[Contact]) {
-    let step = events.len().div_ceil(MOMENTS).max(1);
+    let step = events.len().div_ceil(SAMPLED_REVISIONS).max(1);
     let mut state = State::new();
     let mut moment = 0;
     for (at, seen) in events.iter().enumerate() {
@@ -92,7 +92,7 @@ async fn read_all(contact: &Contact, revision: i64) -> State {
 }
 
 /// Asserts that each lease that no client renewed has expired, and not before its TTL.
-pub fn abandoned_have_ended(events: &[Seen], record: &Record) {
+pub fn abandoned_leases_expired(events: &[Seen], record: &Record) {
     let ends: BTreeMap<&[u8], &Seen> =
         events.iter().filter(|s| s.deletes).map(|s| (s.kv.key.as_ref(), s)).collect();
     for lease in record.abandoned.lock().expect("no client panics with it").iter() {

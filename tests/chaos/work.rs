@@ -99,7 +99,7 @@ impl Worker {
     }
 
     /// Notes the revision of a response. If the request failed (`None`), switches to a random member.
-    fn heard(&mut self, header: Option<&pb::ResponseHeader>) {
+    fn note_response(&mut self, header: Option<&pb::ResponseHeader>) {
         match header {
             Some(header) => self.seen = self.seen.max(header.revision),
             None => self.elsewhere(),
@@ -128,7 +128,7 @@ impl Worker {
 
     /// Sends linearizable reads to the member `home` until `stop` is set. With a long timeout, this checks that the
     /// first responses of a former leader after a fault are not stale.
-    pub async fn stay(mut self, home: Contact) {
+    pub async fn read_pinned(mut self, home: Contact) {
         while !self.pause(5..60).await {
             home.ready().await;
             let request = pb::RangeRequest { key: self.a_key().into(), ..Default::default() };
@@ -156,7 +156,7 @@ impl Worker {
         let request = self.a_put(key.clone(), lease);
         let contact = self.contact().await;
         let answer = self.caller.call(&contact, request.clone(), contact.kv().put(request)).await;
-        self.heard(answer.as_ref().and_then(|a| a.header.as_ref()));
+        self.note_response(answer.as_ref().and_then(|a| a.header.as_ref()));
         if let Some(header) = answer.and_then(|a| a.header) {
             self.known.insert(key, header.revision);
         }
@@ -180,7 +180,7 @@ impl Worker {
         let now = request.revision == 0 && request.range_end.is_empty();
         let contact = self.contact().await;
         let answer = self.caller.call(&contact, request.clone(), contact.kv().range(request.clone())).await;
-        self.heard(answer.as_ref().and_then(|a| a.header.as_ref()));
+        self.note_response(answer.as_ref().and_then(|a| a.header.as_ref()));
         let Some(answer) = answer.filter(|_| now) else { return };
         let modified = answer.kvs.first().map_or(0, |kv| decoded(kv).modified.0);
         self.known.insert(String::from_utf8_lossy(&request.key).into_owned(), modified);
@@ -194,7 +194,7 @@ impl Worker {
         let request = pb::DeleteRangeRequest { key: key(number).into(), range_end, prev_kv };
         let contact = self.contact().await;
         let answer = self.caller.call(&contact, request.clone(), contact.kv().delete_range(request)).await;
-        self.heard(answer.and_then(|a| a.header).as_ref());
+        self.note_response(answer.and_then(|a| a.header).as_ref());
     }
 
     /// Sends a compare-and-swap: writes a random key if its mod revision is the one last seen, and otherwise reads it.
@@ -219,7 +219,7 @@ impl Worker {
     async fn txn(&mut self, request: pb::TxnRequest) -> Option<pb::TxnResponse> {
         let contact = self.contact().await;
         let answer = self.caller.call(&contact, request.clone(), contact.kv().txn(request)).await;
-        self.heard(answer.as_ref().and_then(|a| a.header.as_ref()));
+        self.note_response(answer.as_ref().and_then(|a| a.header.as_ref()));
         answer
     }
 
@@ -247,14 +247,14 @@ impl Worker {
         let contact = self.contact().await;
         let request = pb::CompactionRequest { revision, physical: false };
         let answer = self.caller.call(&contact, request, contact.kv().compact(request)).await;
-        self.heard(answer.and_then(|a| a.header).as_ref());
+        self.note_response(answer.and_then(|a| a.header).as_ref());
     }
 
     async fn grant(&mut self, ttl: i64) -> Option<pb::LeaseGrantResponse> {
         let contact = self.contact().await;
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
         let answer = self.caller.call(&contact, request, contact.lease().lease_grant(request)).await;
-        self.heard(answer.as_ref().and_then(|a| a.header.as_ref()));
+        self.note_response(answer.as_ref().and_then(|a| a.header.as_ref()));
         answer
     }
 
@@ -262,11 +262,11 @@ impl Worker {
         let contact = self.contact().await;
         let request = pb::LeaseRevokeRequest { id };
         let answer = self.caller.call(&contact, request, contact.lease().lease_revoke(request)).await;
-        self.heard(answer.and_then(|a| a.header).as_ref());
+        self.note_response(answer.and_then(|a| a.header).as_ref());
     }
 
     /// Repeatedly grants a lease, attaches keys, renews it for a while, and then revokes it or lets it expire.
-    pub async fn rent(mut self) {
+    pub async fn use_leases(mut self) {
         while !self.pause(50..500).await {
             let ttl = self.rng.random_range(1..4);
             let Some(granted) = self.grant(ttl).await else { continue };
@@ -275,7 +275,7 @@ impl Worker {
                 let request = self.a_put(format!("l/{id:x}/{number}"), id);
                 let contact = self.contact().await;
                 let answer = self.caller.call(&contact, request.clone(), contact.kv().put(request)).await;
-                self.heard(answer.and_then(|a| a.header).as_ref());
+                self.note_response(answer.and_then(|a| a.header).as_ref());
             }
             for _ in 0..self.rng.random_range(0..16) {
                 if self.pause(200..900).await || !self.renew(id).await {
@@ -341,7 +341,7 @@ impl Worker {
         while Instant::now() < expires {
             let contact = self.contact().await;
             let answer = self.caller.call(&contact, oldest.clone(), contact.kv().range(oldest.clone())).await;
-            self.heard(answer.as_ref().and_then(|a| a.header.as_ref()));
+            self.note_response(answer.as_ref().and_then(|a| a.header.as_ref()));
             let first = answer.and_then(|answer| answer.kvs.first().map(decoded));
             if first.is_some_and(|kv| kv.key == own) && Instant::now() < expires {
                 return self.held(own, created, lease, expires).await;

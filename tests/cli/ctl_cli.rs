@@ -36,7 +36,7 @@ async fn run(words: &[&str]) -> (Option<i32>, String, String) {
 }
 
 #[tokio::test]
-async fn scripts_of_etcdctl_complete_words() {
+async fn hidden_completion_commands_complete_words_as_in_etcdctl() {
     assert_eq!(run(&["__completeNoDesc", "member", "pro"]).await.1, "promote\n:4\n");
     assert_eq!(run(&["__completeNoDesc", "get", "a", "--keys"]).await.1, "--keys-only\n:4\n");
     assert_eq!(run(&["__complete", "snapshot", "save", ""]).await.1, ":0\n");
@@ -44,14 +44,14 @@ async fn scripts_of_etcdctl_complete_words() {
 }
 
 #[tokio::test]
-async fn added_commands_leave_etcds_abbreviations_alone() {
+async fn kontiki_only_commands_do_not_shadow_etcdctl_abbreviations() {
     for (short, whole) in [("u", "user"), ("un", "undo"), ("t", "txn"), ("to", "top")] {
         assert_eq!(run(&[short, "--help"]).await, run(&[whole, "--help"]).await);
     }
 }
 
 #[tokio::test]
-async fn lines_that_need_no_server() {
+async fn version_and_usage_errors_have_etcdctl_output_and_exit_codes() {
     assert_eq!(
         run(&["version"]).await,
         (Some(0), "etcdctl version: 3.5.1\nAPI version: 3.5\n".into(), "".into())
@@ -86,7 +86,7 @@ async fn lines_that_need_no_server() {
 }
 
 #[tokio::test]
-async fn a_variable_and_its_flag_conflict() {
+async fn setting_both_a_flag_and_its_environment_variable_is_an_error() {
     let output =
         ctl(&["--endpoints=127.0.0.1:1", "get", "a"]).env("ETCDCTL_ENDPOINTS", "127.0.0.1:2").output().await;
     let output = output.expect("the binary runs");
@@ -207,7 +207,7 @@ async fn serve(refuse: u32) -> (Arc<Script>, SocketAddr) {
 }
 
 #[tokio::test]
-async fn reads_are_tried_again_and_writes_are_not() {
+async fn unavailable_server_makes_ctl_retry_reads_but_not_writes() {
     let (script, address) = serve(3).await;
     let endpoints = format!("--endpoints={address}");
     let (code, _, stderr) = run(&[&endpoints, "get", "a"]).await;
@@ -222,7 +222,7 @@ async fn reads_are_tried_again_and_writes_are_not() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_does_not_serve_is_passed_over() {
+async fn closed_or_silent_endpoint_is_skipped() {
     // The kernel accepts connections on this listener, but nothing responds, as with a server that is still starting.
     let mute = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let starting = mute.local_addr().expect("it is bound").to_string();
@@ -239,7 +239,7 @@ async fn an_endpoint_that_does_not_serve_is_passed_over() {
 
 /// Health checks parse this JSON output, so it must be printed even when the login gets no response.
 #[tokio::test]
-async fn an_endpoint_that_takes_no_login_is_unhealthy() {
+async fn endpoint_health_reports_unhealthy_when_the_login_times_out() {
     let flags =
         ["--endpoints=127.0.0.1:1", "--user=root:x", "--dial-timeout=300ms", "--command-timeout=300ms"];
     let (code, stdout, stderr) = run(&[&flags[..], &["endpoint", "health", "-w", "json"]].concat()).await;
@@ -250,7 +250,7 @@ async fn an_endpoint_that_takes_no_login_is_unhealthy() {
 }
 
 #[tokio::test]
-async fn a_server_that_does_not_answer_is_given_up_in_time() {
+async fn request_without_a_response_fails_at_the_command_timeout() {
     let (_, address) = serve(0).await;
     let (code, _, stderr) =
         run(&[&format!("--endpoints={address}"), "--command-timeout=300ms", "compaction", "5"]).await;
@@ -259,7 +259,7 @@ async fn a_server_that_does_not_answer_is_given_up_in_time() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_where_it_broke_off() {
+async fn broken_watch_resumes_after_its_last_progress_notification() {
     let (script, address) = serve(0).await;
     let mut child = ctl(&[&format!("--endpoints={address}"), "watch", "a"])
         .stdout(Stdio::piped())

@@ -9,7 +9,7 @@ use support::{
     ports::free_address,
     process::{Output, Process, Program, Signal, kontiki, send_signal},
     server::Server,
-    wait::{PATIENCE, until, within},
+    wait::{HANG_TIMEOUT, until, within},
 };
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
@@ -35,7 +35,7 @@ async fn hold(server: &Server, words: &[&str], lines: usize) -> (Child, Vec<Stri
     let mut out = BufReader::new(child.stdout.take().expect("it is piped")).lines();
     let mut said = Vec::new();
     while said.len() < lines {
-        let line = timeout(PATIENCE, out.next_line()).await.expect("in time").expect("it can be read");
+        let line = timeout(HANG_TIMEOUT, out.next_line()).await.expect("in time").expect("it can be read");
         said.push(line.expect("it goes on"));
     }
     (child, said)
@@ -43,11 +43,11 @@ async fn hold(server: &Server, words: &[&str], lines: usize) -> (Child, Vec<Stri
 
 async fn interrupt(mut child: Child) -> Option<i32> {
     send_signal(child.id().expect("it runs"), Signal::INT);
-    timeout(PATIENCE, child.wait()).await.expect("in time").expect("it ends").code()
+    timeout(HANG_TIMEOUT, child.wait()).await.expect("in time").expect("it ends").code()
 }
 
 #[tokio::test]
-async fn a_holder_closes_the_streams_that_it_replaces() {
+async fn lock_holder_closes_the_watch_and_keep_alive_streams_it_replaces() {
     let server = Server::start().await;
     let _holder = hold(&server, &["lock", "a", "--ttl=9"], 2).await;
     for method in ["Watch", "LeaseKeepAlive"].map(|name| format!(r#"grpc_method="{name}""#)) {
@@ -60,7 +60,7 @@ async fn a_holder_closes_the_streams_that_it_replaces() {
 }
 
 #[tokio::test]
-async fn places_are_held_and_given_back() {
+async fn lock_and_elect_release_their_keys_and_leases_on_exit() {
     let server = Server::start().await;
     let command = ["lock", "a", "--", "sh", "-c", "echo $ETCD_LOCK_KEY; exit 17"];
     let (code, out, error) = run(&server, &command).await;
@@ -105,7 +105,7 @@ async fn a_lock_is_held_for_as_long_as_its_command_runs() {
 }
 
 #[tokio::test]
-async fn a_holder_fails_when_its_key_is_deleted() {
+async fn lock_and_elect_fail_when_their_key_is_deleted() {
     let server = Server::start().await;
     for words in [&["lock", "a", "--ttl=600"], &["elect", "e", "me"]] {
         let (holder, said) = hold(&server, words, 2).await;
@@ -117,7 +117,7 @@ async fn a_holder_fails_when_its_key_is_deleted() {
 }
 
 #[tokio::test]
-async fn a_lost_lock_ends_the_command_and_its_descendants() {
+async fn losing_the_lock_kills_the_command_and_its_descendants() {
     let server = Server::start().await;
     // One descendant ignores SIGTERM, and another is started by the SIGTERM handler.
     let script = "trap 'sleep 600 & exit' TERM; (trap '' TERM; echo $ETCD_LOCK_KEY; sleep 600; true) & wait";
@@ -136,7 +136,7 @@ async fn a_lost_lock_ends_the_command_and_its_descendants() {
 }
 
 #[tokio::test]
-async fn a_full_standard_error_does_not_keep_the_command_running() {
+async fn losing_the_lock_kills_the_command_even_if_stderr_is_full() {
     let server = Server::start().await;
     let script = "yes >&2 & sleep 0.2; echo $ETCD_LOCK_KEY; echo $$; exec sleep 600";
     let (_holder, said) = hold(&server, &["lock", "a", "--ttl=600", "--", "sh", "-c", script], 2).await;
@@ -145,7 +145,7 @@ async fn a_full_standard_error_does_not_keep_the_command_running() {
 }
 
 #[tokio::test]
-async fn an_observer_logs_in_when_it_has_to_and_fails_when_it_is_refused() {
+async fn election_observer_logs_in_once_auth_is_enabled_and_fails_if_denied() {
     let server = Server::start().await;
     for line in ["user add root:r", "user grant-role root root", "user add bob:b", "put e/1 first"] {
         server.ctl().line(line).succeed().await;
@@ -165,7 +165,7 @@ async fn an_observer_logs_in_when_it_has_to_and_fails_when_it_is_refused() {
 }
 
 #[tokio::test]
-async fn a_frozen_endpoint_costs_no_lease_and_no_turn() {
+async fn lock_holder_waiter_and_keep_alive_survive_a_frozen_endpoint() {
     let server = Server::start().await;
     let listen = free_address();
     let between = relay(&server, &listen).await;
@@ -190,11 +190,11 @@ async fn a_frozen_endpoint_costs_no_lease_and_no_turn() {
 /// A script may read a list from its standard input and take a lock for each line. The locked command must not consume
 /// that input.
 #[tokio::test]
-async fn a_command_does_not_read_what_ctl_could_read() {
+async fn command_run_under_a_lock_does_not_inherit_stdin() {
     let server = Server::start().await;
     let mut locks = ctl(&server, &["lock", "a", "cat"]).stdin(Stdio::piped()).spawn().expect("it runs");
     locks.stdin.take().expect("it is piped").write_all(b"the next line\n").await.expect("it is open");
-    let output = timeout(PATIENCE, locks.wait_with_output()).await.expect("in time").expect("it ends");
+    let output = timeout(HANG_TIMEOUT, locks.wait_with_output()).await.expect("in time").expect("it ends");
     assert_eq!((output.status.code(), &output.stdout[..]), (Some(0), &b""[..]));
 }
 
@@ -209,7 +209,7 @@ async fn called(server: &Server, method: &str) {
 /// Only the leader knows a lease's remaining TTL. A keep-alive that is sent while there is no leader gets its response
 /// from the next leader.
 #[tokio::test]
-async fn a_lease_is_renewed_by_the_next_leader() {
+async fn keep_alive_sent_without_a_leader_succeeds_after_the_election() {
     let cluster = Cluster::new(2, |_, member| member).start().await;
     let (one, two) = (&cluster[0], &cluster[1]);
     let (_, granted, _) = run(one, &["lease", "grant", "600"]).await;
@@ -235,7 +235,7 @@ async fn relay(server: &Server, listen: &str) -> Process {
 }
 
 #[tokio::test]
-async fn who_waits_goes_on_when_the_connection_breaks() {
+async fn lock_and_election_waiters_survive_a_broken_connection() {
     let server = Server::start().await;
     let listen = free_address();
     let between = relay(&server, &listen).await;
@@ -247,7 +247,7 @@ async fn who_waits_goes_on_when_the_connection_breaks() {
     let mut observer = waits(&["elect", "-l", "e"]);
     let mut seen = BufReader::new(observer.stdout.take().expect("it is piped")).lines();
     let mut see = async || {
-        timeout(PATIENCE, seen.next_line())
+        timeout(HANG_TIMEOUT, seen.next_line())
             .await
             .expect("in time")
             .expect("it can be read")
@@ -261,13 +261,13 @@ async fn who_waits_goes_on_when_the_connection_breaks() {
     between.kill();
     let _between = relay(&server, &listen).await;
     assert_eq!((interrupt(holder).await, interrupt(leader).await), (Some(0), Some(0)));
-    let locked = timeout(PATIENCE, lock.wait_with_output()).await.expect("in time").expect("it runs");
+    let locked = timeout(HANG_TIMEOUT, lock.wait_with_output()).await.expect("in time").expect("it runs");
     assert_eq!(String::from_utf8_lossy(&locked.stdout), "mine\n", "{locked:?}");
     assert!(see().await.starts_with("e/") && see().await == "two", "it shows each leader once");
     // Wait for the candidate's own output: the observer may see the result first, and a candidate that is interrupted
     // while it waits exits with 1.
     let mut said = BufReader::new(elect.stdout.take().expect("it is piped")).lines();
-    assert!(matches!(timeout(PATIENCE, said.next_line()).await, Ok(Ok(Some(_)))), "it is elected");
+    assert!(matches!(timeout(HANG_TIMEOUT, said.next_line()).await, Ok(Ok(Some(_)))), "it is elected");
     assert_eq!((interrupt(observer).await, interrupt(elect).await), (Some(0), Some(0)));
 }
 
@@ -279,12 +279,13 @@ async fn mirror_does_not_send_the_source_token_to_the_destination() {
         assert_eq!(run(&destination, &command.split(' ').collect::<Vec<_>>()).await.0, Some(0), "{command}");
     }
     // The error shows whether the destination saw a token: it would reject this one as invalid.
-    let (code, _, error) = run(&source, &["make-mirror", "--auth-jwt-token=for-the-source", destination.address()]).await;
+    let (code, _, error) =
+        run(&source, &["make-mirror", "--auth-jwt-token=for-the-source", destination.address()]).await;
     assert!(code == Some(1) && error.contains("user name is empty"), "{error}");
 }
 
 #[tokio::test]
-async fn a_mirror_copies_and_follows() {
+async fn make_mirror_copies_existing_keys_and_later_changes() {
     let (source, destination) = (Server::start().await, Server::start().await);
     for key in ["a/1", "a/2", "b"] {
         assert_eq!(run(&source, &["put", key, key]).await.1, "OK\n");

@@ -44,7 +44,7 @@ async fn assert_restored(terminal: &mut Terminal, code: i32) {
 }
 
 #[tokio::test]
-async fn top_answers_the_three_questions_once() {
+async fn one_time_report_shows_sizes_load_and_slow_requests() {
     let server = Server::start_with(&["--warning-unary-request-duration=1ns"]).await;
     let (ctl, big) = (server.ctl(), format!("put /app/big {}", "v".repeat(20_000)));
     run_all(&ctl, &[&big, &big, &format!("put /app/small {}", "v".repeat(5000))]).await;
@@ -114,7 +114,7 @@ async fn top_needs_root_by_password_or_certificate() {
 }
 
 #[tokio::test]
-async fn top_says_what_is_wrong_with_its_line_or_endpoint() {
+async fn top_explains_invalid_arguments_and_unsupported_endpoints() {
     let server = Server::start().await;
     let top = async |flags: &str| server.ctl().arg("top").line(flags).run().await;
     assert_fails(&top("a b").await, 128, "at most one argument");
@@ -137,13 +137,13 @@ async fn top_says_what_is_wrong_with_its_line_or_endpoint() {
 
 #[tokio::test]
 #[ignore = "needs a real etcd"]
-async fn top_says_that_etcd_has_no_figures() {
+async fn top_reports_that_an_etcd_server_is_unsupported() {
     let server = Member::new().binary(etcd("etcd")).start().await;
     assert_fails(&server.ctl().arg("top").run().await, 1, "it is etcd, an older Kontiki or a proxy");
 }
 
 #[tokio::test]
-async fn the_live_view_follows_keys_and_restores_the_terminal() {
+async fn live_view_handles_key_presses_and_restores_the_terminal_on_exit() {
     let server = Server::start().await;
     put_hostile(&server.ctl()).await;
     let mut terminal = live(&server.ctl());
@@ -166,7 +166,7 @@ async fn the_live_view_follows_keys_and_restores_the_terminal() {
 }
 
 #[tokio::test]
-async fn the_live_view_outlives_members() {
+async fn live_view_keeps_running_while_members_fail_and_restart() {
     let mut cluster = Cluster::new(3, |_, member| member).start().await;
     let terminal = live(&support::process::ctl(&cluster.endpoints()).line("--command-timeout=20s"));
     terminal.shows(&["m0", "m1", "m2", "leader"]).await;
@@ -187,7 +187,7 @@ async fn the_live_view_outlives_members() {
 }
 
 #[tokio::test]
-async fn flat_keys_have_a_row_and_long_names_differ_in_a_narrow_terminal() {
+async fn keys_without_a_prefix_get_a_row_and_truncated_names_stay_distinct() {
     let server = Server::start().await;
     let (ctl, long) = (server.ctl(), "a-long-name-".repeat(6));
     for n in 0..4 {

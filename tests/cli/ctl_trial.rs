@@ -25,14 +25,14 @@ async fn is_clean(ctl: Program, dir: &Path, voters: usize) -> bool {
 }
 
 /// Waits until the cluster has decided its version.
-async fn settled(trial: Program) {
+async fn await_cluster_version(trial: Program) {
     let dry_run = trial.arg("--dry-run");
     eventually("a plan", async || dry_run.run().await.result()).await;
 }
 
 /// Starts a long trial. Returns the command, the learner's process id, and its fields in the member list.
 async fn running(server: &Server, dir: &Path, url: &str) -> (Process, u32, Vec<String>) {
-    settled(trial(server.ctl(), dir, url)).await;
+    await_cluster_version(trial(server.ctl(), dir, url)).await;
     let command = trial(server.ctl(), dir, url).line("--yes --duration 1h").spawn();
     command.logged("caught up").await;
     let child =
@@ -80,7 +80,7 @@ async fn a_promoted_learner_runs_until_it_is_removed() {
 }
 
 #[tokio::test]
-async fn a_learner_cleans_up_if_the_command_dies_while_it_leaves() {
+async fn learner_finishes_its_cleanup_if_the_trial_command_is_killed() {
     let (server, dir, url) = (Server::start().await, tempfile::tempdir().unwrap(), free_url("http"));
     let (command, child, _) = running(&server, dir.path(), &url).await;
     server.signal(Signal::STOP);
@@ -98,7 +98,7 @@ async fn a_hangup_interrupts_a_trial_unless_it_is_ignored() {
     {
         let (server, dir) = (Server::start().await, tempfile::tempdir().unwrap());
         let trial = trial(server.ctl(), dir.path(), &free_url("http"));
-        settled(trial.clone()).await;
+        await_cluster_version(trial.clone()).await;
         let command = trial.prefix(["env", handling]).line("--yes --duration").arg(duration).spawn();
         command.logged("Added learner").await;
         command.signal(Signal::HUP);
@@ -109,7 +109,7 @@ async fn a_hangup_interrupts_a_trial_unless_it_is_ignored() {
 }
 
 #[tokio::test]
-async fn a_frozen_learner_does_not_hold_the_command() {
+async fn interrupted_trial_exits_and_cleans_up_despite_a_frozen_learner() {
     let (server, dir, url) = (Server::start().await, tempfile::tempdir().unwrap(), free_url("http"));
     let (command, child, _) = running(&server, dir.path(), &url).await;
     send_signal(child, Signal::STOP);
@@ -120,7 +120,7 @@ async fn a_frozen_learner_does_not_hold_the_command() {
 
 #[tokio::test]
 #[ignore = "needs a real etcd"]
-async fn a_dry_run_refuses_all_users_but_root() {
+async fn dry_run_requires_root_when_auth_is_enabled() {
     let (server, dir) = (Member::new().binary(etcd("etcd")).start().await, tempfile::tempdir().unwrap());
     for line in ["user add root:pw", "user grant-role root root", "user add ann:pw", "auth enable"] {
         server.ctl().line(line).succeed().await;
@@ -132,18 +132,18 @@ async fn a_dry_run_refuses_all_users_but_root() {
 }
 
 #[tokio::test]
-async fn nothing_is_left_behind() {
+async fn aborted_trial_removes_its_learner_and_files() {
     every_ending_cleans_up(Server::start().await).await;
 }
 
 #[tokio::test]
 #[ignore = "needs a real etcd"]
-async fn nothing_is_left_behind_in_etcd() {
+async fn aborted_trial_against_etcd_removes_its_learner_and_files() {
     every_ending_cleans_up(Member::new().binary(etcd("etcd")).start().await).await;
 }
 
 #[tokio::test]
-async fn the_learner_serves_no_data_and_the_next_trial_finds_what_a_crash_has_left() {
+async fn learner_serves_no_data_and_next_trial_reports_a_leftover_learner() {
     let (server, dir, url) = (Server::start().await, tempfile::tempdir().unwrap(), free_url("http"));
     let (command, child, fields) = running(&server, dir.path(), &url).await;
     assert!(
@@ -168,9 +168,9 @@ async fn the_learner_serves_no_data_and_the_next_trial_finds_what_a_crash_has_le
 }
 
 #[tokio::test]
-async fn a_refusal_changes_nothing() {
+async fn rejected_trial_adds_no_member_and_no_files() {
     let (server, dir, url) = (Server::start().await, tempfile::tempdir().unwrap(), free_url("http"));
-    settled(trial(server.ctl(), dir.path(), &url)).await;
+    await_cluster_version(trial(server.ctl(), dir.path(), &url)).await;
     for (url, line, cause) in [
         (&*url, "--duration 1s", "add --yes or --dry-run"),
         (&url, "-y --duration 0s", "at least 1s"),
@@ -242,7 +242,7 @@ async fn hashes_agree_with_etcd_over_tls_with_auth() {
 
 #[tokio::test]
 #[ignore = "needs a real etcd"]
-async fn a_difference_is_reported_and_raises_no_alarm() {
+async fn hash_mismatch_is_reported_without_raising_an_alarm() {
     let member = Member::new().binary(etcd("etcd-3.5.1")).flag("--experimental-corrupt-check-time=200ms");
     let (server, dir, url) = (member.start().await, tempfile::tempdir().unwrap(), free_url("http"));
     server.ctl().line("put key original").succeed().await;
@@ -252,7 +252,7 @@ async fn a_difference_is_reported_and_raises_no_alarm() {
     let original = regex::bytes::Regex::new("original").unwrap();
     fs::write(&file, original.replace_all(&fs::read(&file).unwrap(), b"tampered")).unwrap();
     let server = member.start().await;
-    settled(trial(server.ctl(), dir.path(), &url)).await;
+    await_cluster_version(trial(server.ctl(), dir.path(), &url)).await;
     let output = trial(server.ctl(), dir.path(), &url).line("-y --duration 2s").run().await;
     assert!(output.code == Some(1) && output.out.contains("DIFFER at revision 2"), "{output:?}");
     assert_eq!(server.ctl().line("alarm list").succeed().await, "");

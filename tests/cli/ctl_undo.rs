@@ -120,7 +120,7 @@ Plan:
 
 /// Checks that `undo` splits its writes for a server that accepts 7 operations and 20 kB per transaction. One value
 /// fits only in a request without a comparison, so it is reported as not written.
-async fn adapts_to_the_limits(member: Member) {
+async fn splits_writes_to_fit_the_server_limits(member: Member) {
     let server = member.line("--max-txn-ops=7 --max-request-bytes=20000").start().await;
     let mut sizes = vec![10; 60];
     sizes[20..30].fill(9_000);
@@ -140,7 +140,7 @@ async fn adapts_to_the_limits(member: Member) {
     assert_eq!(succeed(&server, "get k --prefix").await, expected);
 }
 
-async fn reads_a_snapshot(member: Member) {
+async fn restores_keys_from_a_snapshot_file(member: Member) {
     let server = member.start().await;
     let file = member.dir().join("backup.db");
     let save = format!("snapshot save {}", file.display());
@@ -179,23 +179,23 @@ macro_rules! with_both_servers {
             use super::*;
 
             #[tokio::test]
-            async fn of_kontiki() {
+            async fn against_kontiki() {
                 $test(Member::new()).await;
             }
 
             #[tokio::test]
             #[ignore = "needs etcd"]
-            async fn of_etcd() {
+            async fn against_etcd() {
                 $test(Member::new().binary(etcd("etcd"))).await;
             }
         }
     )*};
 }
 
-with_both_servers! { undoes_a_deletion adapts_to_the_limits reads_a_snapshot }
+with_both_servers! { undoes_a_deletion splits_writes_to_fit_the_server_limits restores_keys_from_a_snapshot_file }
 
 #[tokio::test]
-async fn a_bad_snapshot_is_refused_and_a_foreign_one_is_pointed_out() {
+async fn undo_rejects_corrupt_snapshot_and_warns_if_from_another_cluster() {
     let server = Server::start().await;
     let (file, other) = (server.member.dir().join("backup.db"), Server::start().await);
     run_all(&other.ctl(), &["put k precious", &format!("snapshot save {}", file.display())]).await;
@@ -221,7 +221,7 @@ async fn a_bad_snapshot_is_refused_and_a_foreign_one_is_pointed_out() {
 
 /// The first revisions are only in the history of the archive's first snapshot.
 #[tokio::test]
-async fn the_archive_has_what_was_compacted() {
+async fn undo_restores_compacted_revisions_from_the_backup_archive() {
     let member = Member::new();
     let (archive, temp) = (member.dir().join("archive"), tempfile::tempdir().unwrap());
     let server = member.start().await;
@@ -270,7 +270,7 @@ async fn the_archive_has_what_was_compacted() {
 }
 
 #[tokio::test]
-async fn bad_lines_are_refused_before_anything_is_sent() {
+async fn invalid_arguments_are_rejected_without_contacting_a_server() {
     let ctl = Member::new().ctl().arg("undo");
     for (line, text) in [
         ("", "needs one argument"),
@@ -290,7 +290,7 @@ async fn bad_lines_are_refused_before_anything_is_sent() {
 }
 
 #[tokio::test]
-async fn a_plan_that_would_fill_the_store_writes_nothing() {
+async fn undo_that_would_exceed_the_quota_writes_nothing() {
     let member = Member::new();
     let server = member.start().await;
     let revision = fill(&server, &[1_000; 3_000], 100).await;
@@ -324,7 +324,7 @@ async fn large_values_are_read_in_smaller_pages() {
 }
 
 #[tokio::test]
-async fn keys_are_shown_safely_and_permissions_apply_to_each() {
+async fn undo_escapes_keys_in_output_and_honours_per_key_permissions() {
     let ca = Authority::new();
     ca.issue("server", &["127.0.0.1"]);
     let member = Member::new().client_scheme("https").flags(ca.server("", "server")).flag("--bcrypt-cost=4");
@@ -360,7 +360,7 @@ async fn keys_are_shown_safely_and_permissions_apply_to_each() {
 
 #[tokio::test]
 #[ignore = "needs script, from util-linux"]
-async fn what_changes_while_the_operator_reads_the_plan_is_not_overwritten() {
+async fn keys_changed_during_the_confirmation_prompt_are_not_overwritten() {
     let server = Server::start().await;
     let lease = grant(&server).await;
     fill(&server, &[1; 200], 100).await;

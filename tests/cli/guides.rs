@@ -34,7 +34,8 @@ const MARK: &str = "=== next block";
 
 /// The shell commands that set up a guide's namespaces: the loopback interface, and an empty `/usr/local` and
 /// `/var/lib`.
-const FURNISH: &str = "ip link set lo up && mount -t tmpfs none /usr/local && mount -t tmpfs none /var/lib";
+const NAMESPACE_SETUP: &str =
+    "ip link set lo up && mount -t tmpfs none /usr/local && mount -t tmpfs none /var/lib";
 
 /// The shell commands that run before each guide. `-m` turns on job control, as in an interactive shell.
 const PRELUDE: &str = r#"
@@ -102,10 +103,10 @@ fn matches(pattern: &str, text: &str) -> bool {
 }
 
 /// Returns a command that runs `commands` in bash, in new user, network, mount and PID namespaces.
-fn apart(commands: &str) -> Command {
+fn isolated_shell(commands: &str) -> Command {
     let mut process = Command::new("unshare");
     process.args(["--map-root-user", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]);
-    process.args(["bash", "-c", &format!("{FURNISH} || exit\n{commands}")]).stdin(Stdio::null());
+    process.args(["bash", "-c", &format!("{NAMESPACE_SETUP} || exit\n{commands}")]).stdin(Stdio::null());
     process
 }
 
@@ -114,14 +115,14 @@ fn real_etcd() -> PathBuf {
     process::etcd("etcd").parent().expect("it is the path of a file").to_owned()
 }
 
-fn follow(name: &str) {
-    follow_with(name, None, None);
+fn run_guide(name: &str) {
+    run_guide_with(name, None, None);
 }
 
 /// Runs the guide `name` and checks its output. If `server` is set, `etcd` and `etcdutl` come from that directory
 /// instead of Kontiki; if `client` is set, `etcdctl` does.
-fn follow_with(name: &str, server: Option<&Path>, client: Option<&Path>) {
-    let tried = apart("").output();
+fn run_guide_with(name: &str, server: Option<&Path>, client: Option<&Path>) {
+    let tried = isolated_shell("").output();
     assert!(
         tried.as_ref().is_ok_and(|output| output.status.success()),
         "{name} takes root or user namespaces, `unshare` and `ip`: {tried:?}"
@@ -157,7 +158,7 @@ fn follow_with(name: &str, server: Option<&Path>, client: Option<&Path>) {
     let commands: String =
         blocks.iter().map(|block| format!("{}\necho '{MARK}'\n", block.commands)).collect();
     let log = fs::File::create(dir.path().join("log")).expect("a file");
-    let mut process = apart(&format!("{PRELUDE}{commands}"));
+    let mut process = isolated_shell(&format!("{PRELUDE}{commands}"));
     let output = process.env("GUIDE", dir.path()).stderr(log).output().expect("unshare runs");
     let printed = String::from_utf8_lossy(&output.stdout);
     let log = fs::read_to_string(dir.path().join("log")).unwrap_or_default();
@@ -171,7 +172,7 @@ fn follow_with(name: &str, server: Option<&Path>, client: Option<&Path>) {
 
 /// A guide installs the file `$(make build)`, so that command must print only the binary's path.
 #[test]
-fn a_build_prints_where_the_binary_is_and_nothing_else() {
+fn make_build_prints_only_the_path_of_the_binary() {
     let dir = tempfile::tempdir().expect("a directory");
     symlink("/bin/true", dir.path().join("cargo")).expect("a link");
     fs::create_dir(dir.path().join("quick")).expect("a directory");
@@ -197,11 +198,11 @@ macro_rules! guides {
         $(#[test]
         #[ignore = "needs root or user namespaces, unshare and ip"]
         fn $name() {
-            follow(&file(stringify!($name)));
+            run_guide(&file(stringify!($name)));
         })*
 
         #[test]
-        fn each_guide_is_run() {
+        fn every_guide_with_commands_has_a_test() {
             let mut names = vec![$(file(stringify!($name))),*];
             assert!(blocks(&guide(EMBEDDING), None).is_empty(), "{EMBEDDING} has commands: run it, too");
             names.push(EMBEDDING.into());
@@ -220,13 +221,13 @@ guides! { backup console continuous_backup disaster etcd install kubernetes memb
 #[test]
 #[ignore = "needs root or user namespaces, unshare and ip"]
 fn errors() {
-    follow(ERRORS);
+    run_guide(ERRORS);
 }
 
 #[test]
 #[ignore = "needs root or user namespaces, unshare and ip"]
 fn scenarios() {
-    follow(SCENARIOS);
+    run_guide(SCENARIOS);
 }
 
 /// Defines three tests for each guide: with etcd's server in place of Kontiki's, with etcd's client, and with both.
@@ -244,7 +245,7 @@ macro_rules! with_etcd {
         #[test]
         #[ignore = "needs a real etcd, root or user namespaces, unshare and ip"]
         fn $name() {
-            follow_with($guide, $server, $client);
+            run_guide_with($guide, $server, $client);
         }
     };
 }
@@ -257,7 +258,7 @@ with_etcd! {
 }
 
 #[test]
-fn each_refusal_is_explained() {
+fn error_reference_lists_every_error_response() {
     let source = include_str!("../../src/error.rs");
     let refusals =
         source.split_once("\nrefusals! {").expect("the list").1.split_once("\n}").expect("its end").0;

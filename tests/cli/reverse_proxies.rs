@@ -117,7 +117,7 @@ async fn printed(mode: Mode, process: &Process, text: &str) {
 
 #[tokio::test]
 #[ignore = "needs nginx, HAProxy and etcdctl"]
-async fn every_kind_of_command_works() {
+async fn unary_and_streaming_commands_work_through_each_proxy() {
     let server = Server::start_with(&["--bcrypt-cost=4"]).await;
     for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
         server.ctl().line(line).succeed().await;
@@ -141,7 +141,7 @@ async fn every_kind_of_command_works() {
 
 #[tokio::test]
 #[ignore = "needs nginx, HAProxy and curl"]
-async fn json_events_of_any_size_arrive_whole() {
+async fn json_watch_events_of_any_size_pass_through_each_proxy() {
     let server = Server::start_with(&["--enable-v2"]).await;
     let defaults = [NginxHttp, NginxStream, HaproxyH2, HaproxyHttp, HaproxyTcp].map(|mode| (mode, ""));
     for (mode, settings) in defaults.into_iter().chain([(NginxHttp, "proxy_http_version 1.1;")]) {
@@ -167,7 +167,7 @@ async fn json_events_of_any_size_arrive_whole() {
 
 #[tokio::test]
 #[ignore = "needs nginx and HAProxy"]
-async fn a_watch_outlives_the_idle_timeout() {
+async fn watch_resumes_after_the_idle_timeout_of_the_proxy() {
     const STREAMS: &str = r#"grpc_server_started_total{grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"}"#;
     let timeouts = [
         (NginxGrpc, "grpc_read_timeout 1s;"),
@@ -193,7 +193,7 @@ async fn a_watch_outlives_the_idle_timeout() {
 
 #[tokio::test]
 #[ignore = "needs nginx"]
-async fn a_retired_connection_fails_no_request() {
+async fn requests_succeed_when_nginx_closes_connections_after_one_use() {
     let server = Server::start().await;
     let proxy = Proxy::start(NginxGrpc, server.address(), "keepalive_requests 1;").await;
     for _ in 0..10 {
@@ -207,7 +207,7 @@ async fn a_retired_connection_fails_no_request() {
 
 #[tokio::test]
 #[ignore = "needs nginx and HAProxy"]
-async fn error_pages_are_named_and_reads_are_retried() {
+async fn proxy_http_errors_are_reported_and_only_reads_are_retried() {
     for (mode, settings, page) in
         [(NginxGrpc, "", "502 (Bad Gateway)"), (HaproxyH2, "retries 0", "503 (Service Unavailable)")]
     {

@@ -169,7 +169,7 @@ async fn txn_reads_a_malformed_line_as_etcdctl_does_or_refuses_it() {
 
 #[tokio::test]
 #[ignore = "needs a real etcd"]
-async fn arguments_name_the_same_keys_and_ranges() {
+async fn binary_arguments_select_the_same_keys_and_ranges_as_in_etcdctl() {
     let ((server, tools), mut input) = (start().await, Input::new());
     let mut auth = AuthClient::new(server.channel());
     auth.role_add(pb::AuthRoleAddRequest { name: "r".into() }).await.unwrap();

@@ -57,8 +57,8 @@ scenarios! {
     a_removed_member_leaves_the_list_and_exits: "/etcdserverpb.Cluster/MemberRemove";
     leadership_moves_to_the_transferee: "/etcdserverpb.Maintenance/MoveLeader";
     the_hash_changes_with_a_write_and_not_with_a_read: "/etcdserverpb.Maintenance/Hash";
-    the_hash_at_a_compacted_revision_is_that_from_before: "/etcdserverpb.Maintenance/HashKV";
-    a_revocation_takes_away_only_what_it_names:
+    hash_kv_at_a_compaction_revision_is_the_hash_before_compacting: "/etcdserverpb.Maintenance/HashKV";
+    revoking_a_permission_or_role_leaves_the_others_in_force:
         "/etcdserverpb.Auth/RoleRevokePermission",
         "/etcdserverpb.Auth/UserRevokeRole";
     a_proclaimed_value_is_read_and_observed:
@@ -192,7 +192,7 @@ async fn the_hash_changes_with_a_write_and_not_with_a_read(binary: &Path) -> Clu
     cluster
 }
 
-async fn the_hash_at_a_compacted_revision_is_that_from_before(binary: &Path) -> Cluster {
+async fn hash_kv_at_a_compaction_revision_is_the_hash_before_compacting(binary: &Path) -> Cluster {
     let cluster = start(binary, 1).await;
     let writes =
         ["put a 1", "put b 1", "put a 2", "del b", "put c 1", "put a 3", "del a", "del c", "put d 1"];
@@ -213,7 +213,7 @@ async fn the_hash_at_a_compacted_revision_is_that_from_before(binary: &Path) -> 
     cluster
 }
 
-async fn a_revocation_takes_away_only_what_it_names(binary: &Path) -> Cluster {
+async fn revoking_a_permission_or_role_leaves_the_others_in_force(binary: &Path) -> Cluster {
     let cluster = start(binary, 1).await;
     let ctl = |line: &str| cluster[0].ctl().line(line);
     for line in [

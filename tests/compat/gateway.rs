@@ -13,11 +13,11 @@ use hyper_util::rt::TokioIo;
 use support::{
     ports::port_of,
     server::{Member, Server},
-    wait::PATIENCE,
+    wait::HANG_TIMEOUT,
 };
 use tokio::{net::TcpStream, time::timeout};
 
-use crate::own::OWN;
+use crate::own::VARYING_FIELDS;
 
 /// One case of `fixtures/gateway.txt`: a request's head (`METHOD PATH | HEADER: VALUE`) and body, and etcd's response.
 struct Case<'f> {
@@ -50,12 +50,12 @@ fn case(text: &str) -> Case<'_> {
 }
 
 /// Returns `line` with the values masked that differ between clusters: long numbers such as ids, hashes, and the fields
-/// in `OWN`.
+/// in `VARYING_FIELDS`.
 fn masked(line: &str) -> String {
     // The recordings are of etcd 3.5, whose status lacks these fields.
     let mut text =
         line.replace(r#","storageVersion":"3.5.0","dbSizeQuota":"2147483648","downgradeInfo":{}"#, "");
-    for field in OWN {
+    for field in VARYING_FIELDS {
         let name = format!("\"{field}\":\"");
         if let Some((before, rest)) = line.split_once(&name)
             && let Some((_, after)) = rest.split_once('"')
@@ -78,7 +78,7 @@ fn masked(line: &str) -> String {
 
 /// Sends one HTTP/1.1 request on a new connection, and returns the response. Each placeholder in `saved` is replaced by
 /// its value in the headers and the body.
-async fn ask(
+async fn send(
     server: &Server,
     head: &str,
     body: &str,
@@ -99,7 +99,7 @@ async fn ask(
         request = request.header(name, value);
     }
     let request = request.body(Full::new(Bytes::from(filled(body)))).expect("a request");
-    timeout(PATIENCE, sender.send_request(request)).await.expect("in time").expect("an answer")
+    timeout(HANG_TIMEOUT, sender.send_request(request)).await.expect("in time").expect("an answer")
 }
 
 /// Returns the next line of a response body, or `None` at its end. `buffer` keeps the unread bytes between calls.
@@ -109,21 +109,21 @@ async fn next_line(body: &mut Incoming, buffer: &mut Vec<u8>) -> Option<String> 
             let line: Vec<u8> = buffer.drain(..=end).collect();
             return Some(String::from_utf8_lossy(&line[..end]).into_owned());
         }
-        let Some(frame) = timeout(PATIENCE, body.frame()).await.expect("in time") else { break };
+        let Some(frame) = timeout(HANG_TIMEOUT, body.frame()).await.expect("in time") else { break };
         buffer.extend_from_slice(frame.expect("the body is whole").data_ref().map_or(&[][..], |data| data));
     }
     (!buffer.is_empty()).then(|| String::from_utf8_lossy(&std::mem::take(buffer)).into_owned())
 }
 
 #[tokio::test]
-async fn answers_are_etcds() {
+async fn json_gateway_responses_match_those_recorded_from_etcd() {
     let file = include_str!("../fixtures/gateway.txt");
     let server = Member::new().name("g1").flag("--bcrypt-cost=4").start().await;
     // Placeholders for later requests: `$1`, `$2`, ... for the tokens, and `$m` for the id of the added member.
     let mut saved = Vec::new();
     let mut differ = Vec::new();
     for case in cases(file) {
-        let response = ask(&server, case.head, case.body, &saved).await;
+        let response = send(&server, case.head, case.body, &saved).await;
         let status = response.status().as_u16().to_string();
         let (mut body, mut buffer, mut lines) = (response.into_body(), Vec::new(), Vec::new());
         let stream = case.expected.ends_with("lines");
@@ -143,7 +143,7 @@ async fn answers_are_etcds() {
             }
             if lines.is_empty() {
                 for (head, body) in &case.meanwhile {
-                    ask(&server, head, body, &saved).await;
+                    send(&server, head, body, &saved).await;
                 }
             }
             lines.push(line);

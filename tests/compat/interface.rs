@@ -57,7 +57,7 @@ fn methods() -> impl Iterator<Item = (&'static str, Vec<&'static str>)> {
 }
 
 #[tokio::test]
-async fn each_method_answers() {
+async fn every_grpc_method_and_json_path_of_etcd_has_a_route() {
     let server = Server::start().await;
     let mut missing = Vec::new();
     for (method, paths) in methods() {
@@ -113,7 +113,7 @@ fn values(numbers: &EnumDescriptor) -> Vec<String> {
 }
 
 #[test]
-fn each_field_is_etcds() {
+fn every_protobuf_field_has_the_same_number_and_type_as_in_etcd() {
     let pool = DescriptorPool::decode(DESCRIPTORS).expect("the build has written it");
     for line in INTERFACE.lines() {
         let Some((kind, rest)) = line.split_once(' ') else { continue };

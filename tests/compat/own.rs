@@ -3,7 +3,7 @@
 
 /// The JSON response fields that are not compared with etcd's: database sizes, Raft terms and indices, versions, tokens
 /// and snapshot contents.
-pub const OWN: [&str; 15] = [
+pub const VARYING_FIELDS: [&str; 15] = [
     "raft_term",
     "raftTerm",
     "raftIndex",

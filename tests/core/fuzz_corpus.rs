@@ -38,7 +38,7 @@ fn corpus(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[test]
-fn the_corpus_breaks_nothing() {
+fn every_fuzz_target_passes_on_its_corpus() {
     for target in fuzz::TARGETS {
         for (path, data) in corpus(target) {
             let run = catch_unwind(|| fuzz::run(target, &data));
@@ -99,7 +99,7 @@ fn mutated(corpus: &[(PathBuf, Vec<u8>)], target: usize, seed: u64, n: u64) -> V
 
 /// Runs mutated inputs through the fuzz target `fuzz::TARGETS[at]` for `span`, and returns how many ran. If an input
 /// fails, saves it to a temporary file and panics.
-fn slice(at: usize, seed: u64, span: Duration) -> u64 {
+fn fuzz_for(at: usize, seed: u64, span: Duration) -> u64 {
     let target = fuzz::TARGETS[at];
     let corpus = corpus(target);
     let until = Instant::now() + span;
@@ -117,7 +117,7 @@ fn slice(at: usize, seed: u64, span: Duration) -> u64 {
 }
 
 #[test]
-fn mutations_of_the_corpus_break_nothing() {
+fn every_fuzz_target_passes_on_mutations_of_its_corpus() {
     let (seed, span) =
         (number("KONTIKI_FUZZ_SEED", 1), Duration::from_millis(number("KONTIKI_FUZZ_MILLIS", 1_000)));
     let next = AtomicUsize::new(0);
@@ -127,7 +127,7 @@ fn mutations_of_the_corpus_break_nothing() {
                 loop {
                     let at = next.fetch_add(1, Ordering::Relaxed);
                     let Some(target) = fuzz::TARGETS.get(at) else { return };
-                    let inputs = slice(at, seed, span);
+                    let inputs = fuzz_for(at, seed, span);
                     assert!(inputs > 0, "{target} took no input");
                     println!("{target}: {inputs} inputs");
                 }
@@ -137,7 +137,7 @@ fn mutations_of_the_corpus_break_nothing() {
 }
 
 #[test]
-fn a_seed_gives_the_same_inputs() {
+fn mutated_inputs_are_reproducible_from_the_seed() {
     let corpus = corpus("mvcc");
     let inputs = |seed| (0..50).map(|n| mutated(&corpus, 6, seed, n)).collect::<Vec<_>>();
     assert_eq!(inputs(1), inputs(1));

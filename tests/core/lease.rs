@@ -29,20 +29,20 @@ fn ids(leases: Vec<LeaseId>) -> Vec<i64> {
     leases.into_iter().map(|id| id.0).collect()
 }
 
-fn plain(book: &Book, now: u64) -> Expirer {
+fn default_expirer(book: &Book, now: u64) -> Expirer {
     Expirer::new(ExpirerOptions::default(), book.seconds(), 1000, Instant(now))
 }
 
 #[test]
-fn the_least_ttl_is_one_and_a_half_election_timeouts() {
+fn minimum_ttl_is_one_and_a_half_election_timeouts() {
     for (timeout, ttl) in [(1000, 2), (100, 1), (666, 1), (667, 2), (1334, 3), (5000, 8)] {
         assert_eq!(ttl_min(timeout), ttl, "{timeout} ms");
     }
 }
 
 #[test]
-fn a_new_leader_adds_an_election_timeout() {
-    let mut expirer = plain(&book(&[(1, 5), (2, 10)]), 100);
+fn new_leader_extends_leases_by_an_election_timeout() {
+    let mut expirer = default_expirer(&book(&[(1, 5), (2, 10)]), 100);
     assert_eq!(expirer.next_wake(), Some(Instant(6100)));
     assert_eq!(expirer.due(Instant(6099), 9), vec![]);
     assert_eq!(ids(expirer.due(Instant(6100), 9)), [1]);
@@ -50,10 +50,10 @@ fn a_new_leader_adds_an_election_timeout() {
 }
 
 #[test]
-fn what_is_checkpointed_is_left_to_the_next_leader() {
+fn new_leader_uses_the_checkpointed_remaining_ttl() {
     let mut book = book(&[(1, 100), (2, 100)]);
     assert!(book.checkpoint(LeaseId(1), 7, &mut Batch::default()));
-    let mut expirer = plain(&book, 0);
+    let mut expirer = default_expirer(&book, 0);
     assert_eq!(expirer.remaining(LeaseId(1), Instant(0)), Some(8));
     assert_eq!(ids(expirer.by_remaining()), [1, 2]);
     // The next leader would not see the renewal until the lease checkpoint has been cleared.
@@ -64,8 +64,8 @@ fn what_is_checkpointed_is_left_to_the_next_leader() {
 }
 
 #[test]
-fn a_renewal_gives_the_whole_ttl_unless_it_is_over() {
-    let mut expirer = plain(&Book::default(), 0);
+fn renewal_restores_the_full_ttl_unless_the_lease_has_expired() {
+    let mut expirer = default_expirer(&Book::default(), 0);
     assert_eq!(expirer.renew(LeaseId(1), Instant(0)), Renewal::NotFound);
     expirer.applied(LeaseChange::Granted(LeaseId(1), 2), Instant(0));
     assert_eq!(expirer.remaining(LeaseId(1), Instant(1)), Some(1));
@@ -84,7 +84,7 @@ fn a_renewal_gives_the_whole_ttl_unless_it_is_over() {
 /// The expirer's clock advances only with each tick, so it can lag by 99 ms. A lease that is granted or renewed then
 /// must still last for its full TTL.
 #[test]
-fn a_lease_outlasts_the_clock_s_coarseness() {
+fn lease_lasts_its_full_ttl_despite_a_coarse_clock() {
     let options = ExpirerOptions { slack_ms: 100, ..Default::default() };
     let mut expirer = Expirer::new(options, Book::default().seconds(), 0, Instant(0));
     expirer.applied(LeaseChange::Granted(LeaseId(1), 3), Instant(0));
@@ -97,8 +97,8 @@ fn a_lease_outlasts_the_clock_s_coarseness() {
 }
 
 #[test]
-fn a_revocation_comes_again_until_it_is_applied() {
-    let mut expirer = plain(&Book::default(), 0);
+fn revocation_is_retried_until_it_is_applied() {
+    let mut expirer = default_expirer(&Book::default(), 0);
     expirer.applied(LeaseChange::Granted(LeaseId(1), 1), Instant(0));
     assert_eq!(ids(expirer.due(Instant(1000), 9)), [1]);
     assert_eq!(expirer.due(Instant(3999), 9), vec![]);
@@ -112,8 +112,8 @@ fn a_revocation_comes_again_until_it_is_applied() {
 }
 
 #[test]
-fn a_storm_of_expiries_is_paced() {
-    let mut expirer = plain(&Book::default(), 0);
+fn revocations_are_rate_limited_when_many_leases_expire() {
+    let mut expirer = default_expirer(&Book::default(), 0);
     for id in 1..=1200 {
         expirer.applied(LeaseChange::Granted(LeaseId(id), 1), Instant(0));
     }
@@ -129,8 +129,8 @@ fn a_storm_of_expiries_is_paced() {
 /// A caller that sleeps until `Expirer::next_wake` must neither wake while the rate limit forbids revocations, nor miss
 /// a revocation that is due.
 #[test]
-fn the_next_wake_is_when_a_window_has_room() {
-    let mut expirer = plain(&Book::default(), 0);
+fn next_wakeup_respects_the_revocation_rate_limit() {
+    let mut expirer = default_expirer(&Book::default(), 0);
     for id in 1..=700 {
         expirer.applied(LeaseChange::Granted(LeaseId(id), 1), Instant(0));
     }
@@ -144,28 +144,28 @@ fn the_next_wake_is_when_a_window_has_room() {
 /// An expired lease must stay expired, because its revocation may already be in the Raft log.
 #[test]
 fn a_clock_that_goes_back_does_not_revive_a_lease() {
-    let mut expirer = plain(&Book::default(), 0);
+    let mut expirer = default_expirer(&Book::default(), 0);
     expirer.applied(LeaseChange::Granted(LeaseId(1), 1), Instant(0));
     assert_eq!(ids(expirer.due(Instant(1000), 9)), [1]);
     assert_eq!(expirer.renew(LeaseId(1), Instant(999)), Renewal::Ending);
 }
 
 #[test]
-fn a_new_leader_spreads_many_leases() {
+fn new_leader_spreads_the_expiry_times_of_many_leases() {
     let leases: Vec<(i64, i64)> = (1..=3000).map(|id| (id, 10)).collect();
-    let expirer = plain(&book(&leases), 0);
+    let expirer = default_expirer(&book(&leases), 0);
     let mut per_second = BTreeMap::new();
     for (id, _) in &leases {
         *per_second.entry(expirer.remaining(LeaseId(*id), Instant(0)).unwrap()).or_insert(0) += 1;
     }
     assert_eq!(per_second, BTreeMap::from([(11, 750), (12, 750), (13, 750), (14, 750)]));
     // Fewer than 1000 leases are not spread.
-    let expirer = plain(&book(&leases[..999]), 0);
+    let expirer = default_expirer(&book(&leases[..999]), 0);
     assert!(leases[..999].iter().all(|(id, _)| expirer.remaining(LeaseId(*id), Instant(0)) == Some(11)));
 }
 
 #[test]
-fn long_leases_are_checkpointed() {
+fn long_leases_are_checkpointed_at_each_interval() {
     let options =
         ExpirerOptions { checkpoint_ms: Some(300_000), checkpoint_leases_max: 2, ..Default::default() };
     let mut expirer = Expirer::new(options, book(&[(1, 10)]).seconds(), 0, Instant(0));
@@ -189,7 +189,7 @@ fn long_leases_are_checkpointed() {
 }
 
 #[test]
-fn only_what_is_left_of_a_lease_is_checkpointed() {
+fn lease_with_full_or_no_ttl_left_is_not_checkpointed() {
     let options = ExpirerOptions { checkpoint_ms: Some(300_000), slack_ms: 100, ..Default::default() };
     let mut expirer = Expirer::new(options, Book::default().seconds(), 0, Instant(0));
     for (id, ttl) in [(1, 300), (2, 400)] {
@@ -218,19 +218,19 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
     #[test]
-    fn leases_never_end_early_and_always_end(steps in prop::collection::vec(step(), 1..80)) {
+    fn leases_always_expire_but_never_early(steps in prop::collection::vec(step(), 1..80)) {
         check(steps);
     }
 }
 
 #[test]
 fn the_largest_ttl_does_not_overflow() {
-    let expirer = plain(&book(&[(1, TTL_MAX)]), 1 << 50);
+    let expirer = default_expirer(&book(&[(1, TTL_MAX)]), 1 << 50);
     assert_eq!(expirer.remaining(LeaseId(1), Instant(1 << 50)), Some(TTL_MAX + 1));
 }
 
 #[test]
-fn the_book_is_what_the_tables_hold() {
+fn leases_loaded_from_the_backend_match_those_in_memory() {
     let (mut book, mut batch) = (Book::default(), Batch::default());
     assert!(book.is_empty());
     for (id, ttl, granted) in [
@@ -271,7 +271,7 @@ fn the_book_is_what_the_tables_hold() {
 }
 
 #[test]
-fn rows_that_are_no_leases_are_corrupt() {
+fn malformed_lease_rows_are_reported_as_corruption() {
     let row = [8, 1, 16, 5];
     for (key, value) in [
         (vec![0, 0, 0, 0, 0, 0, 0, 2], &row[..]),
@@ -291,7 +291,7 @@ fn rows_that_are_no_leases_are_corrupt() {
 }
 
 #[test]
-fn fields_of_later_versions_are_skipped() {
+fn unknown_protobuf_fields_in_a_lease_row_are_skipped() {
     let (tables, mut batch) = (MapTables::default(), Batch::default());
     let row = [
         &[8, 1, 0x20, 9][..],
@@ -307,7 +307,7 @@ fn fields_of_later_versions_are_skipped() {
 }
 
 #[test]
-fn a_ttl_that_etcd_logged_as_it_was_asked_for_is_raised() {
+fn too_short_ttl_logged_by_etcd_is_raised_to_the_minimum() {
     let options = ExpirerOptions { ttl_min: 8, ..ExpirerOptions::default() };
     let (old, new) = (LeaseId(1), LeaseId(2));
     let mut expirer = Expirer::new(options, [(old, 2, 0)].into_iter(), 0, Instant(0));

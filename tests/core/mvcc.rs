@@ -16,12 +16,12 @@ use kontiki::{
     table::{Batch, Table, Tables as _},
     types::{KeyRange, LeaseId, Revision, SubRevision},
 };
-use support::models::mvcc_tables::{Granted, MapTables};
+use support::models::mvcc_tables::{FakeLeases, MapTables};
 
 struct Member {
     store: Store<MapTables>,
     tables: MapTables,
-    leases: Granted,
+    leases: FakeLeases,
 }
 
 fn bytes(text: &str) -> Bytes {
@@ -52,7 +52,7 @@ impl Member {
     fn new() -> Self {
         let tables = MapTables::default();
         let store = Store::open(tables.clone(), StoreOptions::default()).expect("empty tables open");
-        Self { store, tables, leases: Granted::default() }
+        Self { store, tables, leases: FakeLeases::default() }
     }
 
     /// Validates a transaction with `ops` as its success branch, executes it, and makes its writes visible to readers.
@@ -82,7 +82,7 @@ impl Member {
         self.store = Store::open(self.tables.clone(), StoreOptions::default()).expect("they open");
     }
 
-    fn clean(&mut self) {
+    fn finish_compaction(&mut self) {
         while let Some(batch) = self.store.compact_step(3).expect("no fault") {
             self.tables.write(batch);
         }
@@ -133,7 +133,7 @@ fn recorded() -> Member {
 }
 
 #[test]
-fn the_recorded_hash_comes_out() {
+fn hash_kv_matches_the_hash_recorded_from_etcd() {
     let mut member = recorded();
     assert_eq!(member.compact(0), Ok(()));
     assert_eq!(member.compact(27), Err(Refusal::FutureRevision));
@@ -145,14 +145,14 @@ fn the_recorded_hash_comes_out() {
     assert_eq!(member.compact(26), Ok(()));
     assert!(matches!(member.txn(vec![Op::Range(old(25))]), Err(Refusal::Compacted)));
     assert_eq!(member.hash(0), Ok((2_179_250_240, 26)));
-    member.clean();
+    member.finish_compaction();
     assert_eq!(member.hash(0), Ok((2_179_250_240, 26)));
     assert_eq!(member.hash(25), Err(Refusal::Compacted));
     assert_eq!(member.hash(35), Err(Refusal::FutureRevision));
 }
 
 #[test]
-fn a_compaction_keeps_the_hash_from_before_it() {
+fn hash_kv_returns_the_hash_computed_before_a_compaction() {
     let mut member = recorded();
     // The large values make the hash take several compaction steps.
     let large = "v".repeat(600 << 10);
@@ -161,7 +161,7 @@ fn a_compaction_keeps_the_hash_from_before_it() {
     for revision in (5..15).chain([last]) {
         before.push((revision, member.hash(revision)));
         member.compact(revision).expect("it is newer");
-        member.clean();
+        member.finish_compaction();
     }
     assert_eq!(member.hash(5), Err(Refusal::Compacted), "ten are remembered");
     for (revision, hash) in &before[1..] {
@@ -171,7 +171,7 @@ fn a_compaction_keeps_the_hash_from_before_it() {
 }
 
 #[test]
-fn a_compaction_that_finds_history_partly_removed_keeps_no_hash() {
+fn compaction_after_an_unfinished_one_records_no_hash() {
     for restarts in [false, true] {
         let mut member = recorded();
         member.compact(20).expect("the first");
@@ -181,7 +181,7 @@ fn a_compaction_that_finds_history_partly_removed_keeps_no_hash() {
         }
         member.compact(24).expect("it is newer");
         let during = member.hash(24);
-        member.clean();
+        member.finish_compaction();
         assert_eq!((member.hash(24), during.map(|(_, compacted)| compacted)), (during, Ok(24)));
     }
 }
@@ -189,7 +189,7 @@ fn a_compaction_that_finds_history_partly_removed_keeps_no_hash() {
 /// The expected results come from running the same transactions on etcd 3.5.1. Its `endpoint hashkv` reported
 /// 2986785052, and 611342098 after the compaction.
 #[test]
-fn odd_transactions_are_etcds() {
+fn edge_case_transactions_match_etcd() {
     let mut member = Member::new();
     for (key, value) in [("c", "1"), ("b", "2"), ("a", "3"), ("d", "4")] {
         member.put(key, value);
@@ -214,14 +214,14 @@ fn odd_transactions_are_etcds() {
     assert_eq!(member.hash(0), Ok((2_986_785_052, -1)));
     assert_eq!(member.compact(5), Ok(()));
     assert_eq!(member.hash(0), Ok((611_342_098, 5)));
-    member.clean();
+    member.finish_compaction();
     assert_eq!(member.hash(0), Ok((611_342_098, 5)));
 }
 
 /// The expected hashes come from etcd 3.5.1, and from etcd 3.7.4 for a hash at the compacted revision. `HashKV` omits a
 /// revision that a later write replaced once it is at or below the compacted revision.
 #[test]
-fn hashes_of_compacted_stores_are_etcds() {
+fn hashes_of_compacted_stores_match_etcd() {
     let mut member = Member::new();
     for (key, value) in [("d", "1"), ("d", "2"), ("e", "3")] {
         member.put(key, value);
@@ -237,7 +237,7 @@ fn hashes_of_compacted_stores_are_etcds() {
     ] {
         assert_eq!(member.compact(revision), Ok(()));
         assert_eq!([member.hash(0), member.hash(revision)], [Ok((hash, revision)), Ok((there, revision))]);
-        member.clean();
+        member.finish_compaction();
         // Reopening discards the hash that was recorded before the compaction.
         member.reopen();
         assert_eq!([member.hash(0), member.hash(revision)], [Ok((hash, revision)), Ok((there, revision))]);
@@ -250,7 +250,7 @@ fn hashes_of_compacted_stores_are_etcds() {
     for (revision, hash) in [(3, 2_282_463_989), (4, 1_084_519_789)] {
         assert_eq!(member.compact(revision), Ok(()));
         assert_eq!(member.hash(0), Ok((hash, revision)));
-        member.clean();
+        member.finish_compaction();
         assert_eq!(member.hash(0), Ok((hash, revision)));
     }
 }
@@ -258,7 +258,7 @@ fn hashes_of_compacted_stores_are_etcds() {
 /// If the newest change was a deletion, a compaction in etcd 3.5.1 removes its tombstone, so no row has the newest
 /// revision. The store must still open at the compacted revision.
 #[test]
-fn revisions_do_not_go_back_behind_a_compaction() {
+fn store_never_opens_below_its_compacted_revision() {
     for (scheduled, finished) in [(7, 7), (7, 3), (7, -1)] {
         let tables = MapTables::default();
         let mut batch = Batch::default();
@@ -278,7 +278,7 @@ fn revisions_do_not_go_back_behind_a_compaction() {
 }
 
 #[test]
-fn no_key_is_written_twice() {
+fn txn_that_writes_a_key_twice_is_rejected() {
     let both = |a: Op, b: Op| check_txn(&all(vec![a, b]), 128);
     let twice = Err(Refusal::DuplicateKey);
     let d = || put("d", "v");
@@ -299,7 +299,7 @@ fn no_key_is_written_twice() {
 }
 
 #[test]
-fn what_etcd_lets_pass_passes() {
+fn duplicate_key_check_accepts_the_txns_that_etcd_accepts() {
     let both = |a: Op, b: Op| check_txn(&all(vec![a, b]), 128);
     assert_eq!(both(put("q", "v"), delete("a", "\0")), Ok(()));
     assert_eq!(both(put("q", "v"), delete("z", "a")), Ok(()));
@@ -311,14 +311,14 @@ fn what_etcd_lets_pass_passes() {
 }
 
 #[test]
-fn a_sort_target_has_to_exist() {
+fn unknown_sort_target_is_rejected() {
     let by = |sort_target| RangeRequest { sort_target, ..RangeRequest::of(KeyRange::single("k".into())) };
     assert_eq!(check_range(&by(SortTarget::Value)), Ok(()));
     assert_eq!(check_range(&by(SortTarget::Unknown)), Err(Refusal::InvalidSortOption));
 }
 
 #[test]
-fn a_transaction_has_so_many_operations() {
+fn txn_with_too_many_or_empty_operations_is_rejected() {
     let many = |n| all((0..n).map(|n| put(&format!("k{n}"), "v")).collect());
     assert_eq!(check_txn(&many(128), 128), Ok(()));
     assert_eq!(check_txn(&many(129), 128), Err(Refusal::TooManyOps));
@@ -338,7 +338,7 @@ impl Wake for Woken {
 }
 
 #[test]
-fn a_cursor_keeps_its_moment_and_holds_compaction_back() {
+fn range_cursor_reads_at_a_fixed_revision_and_delays_compaction() {
     let mut member = Member::new();
     let options =
         StoreOptions { chunk_keys_max: 2, chunk_bytes_max: 1, cache_bytes_max: 0, unread_bytes_max: 0 };
@@ -388,12 +388,12 @@ fn a_cursor_keeps_its_moment_and_holds_compaction_back() {
 }
 
 #[test]
-fn a_deletion_names_a_key() {
+fn delete_with_an_empty_key_is_rejected() {
     assert_eq!(check_txn(&all(vec![delete("", "")]), 128), Err(Refusal::EmptyKey));
 }
 
 #[test]
-fn the_newest_revision_has_a_hash() {
+fn hash_kv_at_revision_zero_equals_hash_at_the_newest_revision() {
     let mut member = Member::new();
     let newest = member.put("d", "1");
     assert_eq!(member.hash(newest.0), member.hash(0));
@@ -402,7 +402,7 @@ fn the_newest_revision_has_a_hash() {
 /// Each compaction starts again at the first key. A cursor that reads at the compacted revision does not block the
 /// compaction.
 #[test]
-fn what_is_compacted_goes_wherever_the_last_compaction_ended() {
+fn each_compaction_removes_old_revisions_of_all_keys() {
     let mut member = Member::new();
     let options = StoreOptions { chunk_keys_max: 1, ..StoreOptions::default() };
     member.store = Store::open(member.tables.clone(), options).expect("empty tables open");
@@ -410,7 +410,7 @@ fn what_is_compacted_goes_wherever_the_last_compaction_ended() {
         let newest = ["a", "b", "c", "d"].map(|key| member.put(key, "v"))[3];
         assert_eq!(member.compact(newest.0), Ok(()));
         assert_eq!(member.store.writer().compacted(), newest);
-        member.clean();
+        member.finish_compaction();
         assert_eq!(member.tables.rows(Table::Rev), 4, "round {round}");
     }
     let newest = member.put("a", "v");
@@ -426,7 +426,7 @@ fn what_is_compacted_goes_wherever_the_last_compaction_ended() {
 /// A client may take arbitrarily long between the chunks of a range, so compaction must not wait for a cursor that is
 /// paused with `rest`.
 #[test]
-fn a_cursor_that_rests_is_in_nobodys_way() {
+fn paused_range_cursor_does_not_block_compaction() {
     let mut member = Member::new();
     let options = StoreOptions { chunk_keys_max: 1, ..StoreOptions::default() };
     member.store = Store::open(member.tables.clone(), options).expect("empty tables open");
@@ -448,7 +448,7 @@ fn a_cursor_that_rests_is_in_nobodys_way() {
 }
 
 #[test]
-fn history_comes_in_whole_revisions() {
+fn event_history_reads_never_split_a_revision() {
     let mut member = Member::new();
     member.txn(vec![put("a", "1"), put("b", "1"), put("c", "1")]).expect("taken");
     member.put("a", "2");
@@ -471,7 +471,7 @@ fn history_comes_in_whole_revisions() {
 }
 
 #[test]
-fn a_transaction_that_reads_sees_what_is_published() {
+fn read_only_txn_sees_only_published_writes() {
     let mut member = Member::new();
     member.put("a", "1");
     member.put("b", "2");
@@ -510,7 +510,7 @@ fn a_transaction_that_reads_sees_what_is_published() {
 }
 
 #[test]
-fn the_keys_of_a_lease_are_counted() {
+fn deleting_lease_keys_counts_only_existing_keys() {
     let mut member = Member::new();
     member.put("a", "1");
     member.put("b", "1");
@@ -522,7 +522,7 @@ fn the_keys_of_a_lease_are_counted() {
 
 /// As in etcd, a range with a sort target but no sort order sorts only the first `limit + 1` keys.
 #[test]
-fn a_limit_takes_one_key_more_where_no_order_is_asked_for() {
+fn range_without_sort_order_sorts_only_limit_plus_one_keys() {
     let mut member = Member::new();
     for (key, value) in [("a", "3"), ("b", "2"), ("c", "1")] {
         member.put(key, value);
@@ -536,7 +536,7 @@ fn a_limit_takes_one_key_more_where_no_order_is_asked_for() {
 /// A chunk of a range ends once it has `chunk_bytes_max` bytes. The chunk with the last key also carries the tail
 /// (revision, count and `more`).
 #[test]
-fn chunks_are_filled() {
+fn range_chunks_are_filled_up_to_the_byte_limit() {
     let mut member = Member::new();
     for key in ["a", "b", "c"] {
         member.put(key, "1");
@@ -556,7 +556,7 @@ fn chunks_are_filled() {
 }
 
 #[test]
-fn a_keys_only_range_reads_long_keys_from_the_index() {
+fn keys_only_range_reads_long_keys_from_the_index_not_the_backend() {
     let mut member = Member::new();
     let options = StoreOptions { cache_bytes_max: 0, chunk_bytes_max: 10_000, ..StoreOptions::default() };
     member.store = Store::open(member.tables.clone(), options).expect("empty tables open");
@@ -580,7 +580,7 @@ fn a_keys_only_range_reads_long_keys_from_the_index() {
 /// A chunk of a range visits a bounded number of keys (`chunk_keys_max`), even for a count or a sort, so that a large
 /// read does not block other requests.
 #[test]
-fn a_chunk_visits_few_keys_whatever_is_asked() {
+fn count_and_sorted_ranges_respect_the_key_limit_per_chunk() {
     let mut member = Member::new();
     let options = StoreOptions {
         chunk_keys_max: 4,
@@ -616,7 +616,7 @@ fn a_chunk_visits_few_keys_whatever_is_asked() {
 
 /// A range fails with a fatal error if a revision is in the key index but its row is missing from the backend.
 #[test]
-fn a_row_that_is_gone_is_corruption() {
+fn indexed_row_missing_from_the_backend_is_reported_as_corruption() {
     let options = StoreOptions { cache_bytes_max: 0, chunk_bytes_max: 1, ..StoreOptions::default() };
     let mut member = Member::new();
     member.store = Store::open(member.tables.clone(), options).expect("empty tables open");
@@ -635,7 +635,7 @@ fn a_row_that_is_gone_is_corruption() {
 /// Opening a store whose backend has the same revision in two rows must return an error, not panic on an assertion
 /// about the order of the key index.
 #[test]
-fn a_revision_that_is_there_twice_is_corruption() {
+fn duplicate_revision_in_the_backend_is_reported_as_corruption() {
     let mut member = Member::new();
     let at = SubRevision { main: member.put("a", "1"), sub: 0 };
     let stored = member.tables.get(Table::Rev, &at.to_key(false)).expect("no fault").expect("it is there");
@@ -655,7 +655,7 @@ fn a_revision_that_is_there_twice_is_corruption() {
 /// When a cursor at an older revision reads a value from the backend, the cache must not store that value as the key's
 /// newest.
 #[test]
-fn a_value_is_kept_beside_its_own_revision() {
+fn reading_an_old_revision_does_not_cache_a_stale_value() {
     let mut member = Member::new();
     let options = StoreOptions {
         cache_bytes_max: 100,
@@ -671,7 +671,7 @@ fn a_value_is_kept_beside_its_own_revision() {
     }
     let Member { store, tables, mut leases } = member;
     let store = std::sync::Arc::new(store);
-    let write = |key: &str, value: &str, leases: &mut Granted| {
+    let write = |key: &str, value: &str, leases: &mut FakeLeases| {
         let (mut batch, mut events) = (Batch::default(), Vec::new());
         store.writer().txn(&all(vec![put(key, value)]), leases, &mut batch, &mut events).expect("taken");
         tables.write(batch);
@@ -693,7 +693,7 @@ fn a_value_is_kept_beside_its_own_revision() {
 }
 
 #[test]
-fn numbers_of_any_size_are_read_back() {
+fn key_value_encoding_round_trips_integers_of_any_size() {
     for number in [0, 1, 127, 128, 129, 16_383, 16_384, 1 << 56, i64::MAX, -1, i64::MIN] {
         let kv = kontiki::types::KeyValue {
             key: bytes(&"k".repeat(128)),
@@ -711,7 +711,7 @@ fn numbers_of_any_size_are_read_back() {
 }
 
 #[test]
-fn a_compare_sees_the_lease_of_a_key() {
+fn txn_compare_on_lease_matches_the_keys_lease_id() {
     let mut member = Member::new();
     let leased = PutRequest { key: bytes("a"), lease: LeaseId(1), ..PutRequest::default() };
     member.txn(vec![Op::Put(leased)]).expect("taken");

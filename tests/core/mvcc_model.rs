@@ -124,7 +124,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_store_is_its_model(
+    fn store_matches_the_reference_model_for_random_requests(
         actions in vec(action(), 1..80),
         cache_bytes_max in prop_oneof![Just(0), Just(60), Just(1 << 20)],
         chunk_keys_max in 1..5_usize,

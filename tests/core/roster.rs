@@ -74,11 +74,11 @@ impl Store {
             }
         }
         self.tables.write(batch).unwrap();
-        self.same();
+        self.assert_round_trips();
         result
     }
 
-    fn same(&self) {
+    fn assert_round_trips(&self) {
         assert_eq!(Roster::load(&self.tables).unwrap(), self.roster);
         assert_eq!(Roster::from_snapshot(&self.roster.to_snapshot()).unwrap(), self.roster);
     }
@@ -105,7 +105,7 @@ fn context(change: &Change) -> &str {
 }
 
 #[test]
-fn ids_are_etcds() {
+fn member_and_cluster_ids_match_etcd() {
     let one = |name: &str, url: &str| Roster::initial(&cluster(&[(name, &[url])]), "etcd-cluster").unwrap();
     let localhost = one("default", "http://localhost:2380");
     assert_eq!(id_of(&localhost, "default"), NodeId(0x8e9e_05c5_2164_694d));
@@ -131,7 +131,7 @@ fn ids_are_etcds() {
 }
 
 #[test]
-fn a_new_cluster_starts_with_a_change_for_each_member() {
+fn bootstrap_adds_each_member_with_one_configuration_change() {
     let url = "http://127.0.0.1:33380";
     let fixture =
         Member { id: NodeId(13_766_589_838_651_673_404), ..Member::initial("n1", &strings(&[url]), "") };
@@ -163,7 +163,7 @@ fn a_new_cluster_starts_with_a_change_for_each_member() {
 }
 
 #[test]
-fn a_member_lives_and_dies() {
+fn member_add_update_promote_and_remove_are_stored_as_in_etcd() {
     let mut store = Store::new(three());
     let id = store.add("http://d:1", 100, true).unwrap();
     let hex = id.to_string();
@@ -178,7 +178,7 @@ fn a_member_lives_and_dies() {
     let mut batch = Batch::default();
     assert!(store.roster.set_attributes(id, "d<&>", &strings(&["http://d:3"]), &mut batch));
     store.tables.write(batch).unwrap();
-    store.same();
+    store.assert_round_trips();
     let name = r#""name":"d\u003c\u0026\u003e","clientURLs":["http://d:3"]"#;
     assert_eq!(store.text(Table::Members, &hex), json(&format!(r#"["http://d:2"],"isLearner":true,{name}"#)));
 
@@ -204,12 +204,12 @@ fn a_member_lives_and_dies() {
     let mut batch = Batch::default();
     store.roster.set_version("3.5.0", &mut batch);
     store.tables.write(batch).unwrap();
-    store.same();
+    store.assert_round_trips();
     assert_eq!(store.text(Table::Cluster, "clusterVersion").as_deref(), Some("3.5.0"));
 }
 
 #[test]
-fn changes_carry_etcds_context() {
+fn membership_change_context_matches_etcd_json() {
     // Written by etcd 3.5.1 for a learner's addition and promotion.
     let learner = Member {
         id: NodeId(16_906_565_937_697_036_494),
@@ -227,7 +227,7 @@ fn changes_carry_etcds_context() {
 }
 
 #[test]
-fn each_refusal_has_its_reason() {
+fn invalid_membership_changes_get_the_matching_error() {
     let mut store = Store::new(three());
     let (a, b) = (id_of(&store.roster, "a"), id_of(&store.roster, "b"));
     let learner = store.add("http://l:1", 1, true).unwrap();
@@ -307,7 +307,7 @@ fn each_refusal_has_its_reason() {
 ///
 /// A plain name is a started voter that is not connected. `-` marks a member that has not started, and `*` a learner.
 /// The suffix `+` marks a healthy connection, and `~` one that is too recent to count as healthy.
-fn scene(text: &str) -> (Roster, Connectivity, Vec<NodeId>) {
+fn roster_from_text(text: &str) -> (Roster, Connectivity, Vec<NodeId>) {
     let mut roster = Roster::default();
     let mut connectivity = Connectivity::default();
     let mut ids = Vec::new();
@@ -336,7 +336,7 @@ fn scene(text: &str) -> (Roster, Connectivity, Vec<NodeId>) {
 }
 
 #[test]
-fn additions_must_keep_a_quorum() {
+fn adding_a_member_must_keep_a_quorum() {
     use Refusal::{NotEnoughStartedMembers as TooFew, Unhealthy};
     for (members, learner, expected) in [
         ("a", false, Ok(())),
@@ -359,13 +359,13 @@ fn additions_must_keep_a_quorum() {
         ("a b+ -c", true, Err(Unhealthy)),
         ("a", true, Ok(())),
     ] {
-        let (roster, connectivity, _) = scene(members);
+        let (roster, connectivity, _) = roster_from_text(members);
         assert_eq!(roster.may_add(learner, &connectivity), expected, "{members}, learner {learner}");
     }
 }
 
 #[test]
-fn removals_must_keep_a_quorum() {
+fn removing_a_member_must_keep_a_quorum() {
     use Refusal::{NotEnoughStartedMembers as TooFew, Unhealthy};
     for (members, removed, expected) in [
         ("a", 0, Err(TooFew)),
@@ -385,16 +385,16 @@ fn removals_must_keep_a_quorum() {
         ("a b d*", 2, Ok(())),
         ("a d*+", 0, Err(TooFew)),
     ] {
-        let (roster, connectivity, ids) = scene(members);
+        let (roster, connectivity, ids) = roster_from_text(members);
         assert_eq!(roster.may_remove(ids[removed], &connectivity), expected, "{members}, removing {removed}");
     }
     // An unknown id passes this check. Applying the change reports that there is no such member.
-    let (roster, connectivity, _) = scene("a");
+    let (roster, connectivity, _) = roster_from_text("a");
     assert_eq!(roster.may_remove(NodeId(77), &connectivity), Ok(()));
 }
 
 #[test]
-fn promotions_must_keep_a_quorum() {
+fn promoting_a_learner_must_keep_a_quorum() {
     for (members, expected) in [
         ("a l*", Ok(())),
         ("-a l*", Err(Refusal::NotEnoughStartedMembers)),
@@ -402,12 +402,12 @@ fn promotions_must_keep_a_quorum() {
         ("a -b -c l*", Err(Refusal::NotEnoughStartedMembers)),
         ("a b -c l*", Ok(())),
     ] {
-        assert_eq!(scene(members).0.may_promote(), expected, "{members}");
+        assert_eq!(roster_from_text(members).0.may_promote(), expected, "{members}");
     }
 }
 
 #[test]
-fn a_learner_is_ready_with_nine_tenths_of_the_log() {
+fn learner_is_caught_up_at_90_percent_of_the_leaders_log() {
     let (learner, leader) = (NodeId(2), NodeId(1));
     for (has, of, ready) in
         [(0, 0, true), (0, 1, false), (8, 10, false), (9, 10, true), (89, 99, false), (90, 99, true)]
@@ -419,7 +419,7 @@ fn a_learner_is_ready_with_nine_tenths_of_the_log() {
 }
 
 #[test]
-fn urls_are_read_as_etcd_reads_them() {
+fn member_urls_are_parsed_as_in_etcd() {
     for (text, expected) in [
         ("http://127.0.0.1:2380", Ok("http://127.0.0.1:2380")),
         (" HTTPS://[::1]:1 ", Ok("https://[::1]:1")),
@@ -466,7 +466,7 @@ fn urls_are_read_as_etcd_reads_them() {
 }
 
 #[test]
-fn a_snapshot_of_etcd_is_read() {
+fn members_are_read_from_an_etcd_v2_store_snapshot() {
     // The tree that etcd 3.5.1 wrote into a .snap file, without its events and statistics.
     let node = |path: &str, value: &str, children: &str| {
         let value = value.replace('"', "\\\"");
@@ -534,7 +534,7 @@ fn a_snapshot_of_etcd_is_read() {
 }
 
 #[test]
-fn a_snapshot_has_what_etcd_puts_there() {
+fn membership_snapshot_has_the_fields_that_etcd_writes() {
     let mut roster = three();
     let mut batch = Batch::default();
     let [a, b] = ["a", "b"].map(|name| id_of(&roster, name));
@@ -551,7 +551,7 @@ fn a_snapshot_has_what_etcd_puts_there() {
 }
 
 #[test]
-fn members_are_found_by_their_urls_in_any_order() {
+fn members_are_found_by_peer_urls_in_any_order() {
     let roster =
         Roster::initial(&cluster(&[("a", &["http://a:1", "http://a:2"]), ("b", &["http://b:1"])]), "t");
     let roster = roster.unwrap();
@@ -563,7 +563,7 @@ fn members_are_found_by_their_urls_in_any_order() {
 }
 
 #[test]
-fn tables_that_make_no_sense_are_corrupt() {
+fn malformed_member_rows_are_reported_as_corruption() {
     for (table, key, value) in [
         (Table::Members, "1", "not JSON"),
         (Table::Members, "2", r#"{"id":1,"peerURLs":[]}"#),

@@ -54,7 +54,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_kept_is_what_is_known(changes in prop::collection::vec(any_change(), 1..40)) {
+    fn random_changes_keep_membership_valid_and_equal_to_its_stored_form(changes in prop::collection::vec(any_change(), 1..40)) {
         let (mut roster, tables) = (Roster::default(), MemBackend::new());
         for change in &changes {
             let before = roster.clone();
@@ -76,7 +76,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_snapshot_is_read_or_refused(at in any::<prop::sample::Index>(), byte in any::<u8>(), cut in any::<bool>()) {
+    fn damaged_membership_snapshot_never_causes_a_panic(at in any::<prop::sample::Index>(), byte in any::<u8>(), cut in any::<bool>()) {
         let cluster = [("n1".to_owned(), vec!["http://a:1".to_owned()])].into();
         let mut bytes = Roster::initial(&cluster, "t").unwrap().to_snapshot();
         let at = at.index(bytes.len());

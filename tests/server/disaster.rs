@@ -56,7 +56,7 @@ fn restore(tool: &str, file: &Path, to: &Member) -> Program {
 }
 
 #[tokio::test]
-async fn a_learner_becomes_a_cluster_that_restarts_and_grows() {
+async fn cluster_forced_from_a_learner_can_restart_and_add_members() {
     let voter = member("voter").start().await;
     ctl(&voter, "put a 1").await;
     let (mut learner, _) = add_learner(&voter, "learner").await;
@@ -83,7 +83,7 @@ async fn a_learner_becomes_a_cluster_that_restarts_and_grows() {
 }
 
 #[tokio::test]
-async fn inherited_alarms_are_reported_and_can_be_disarmed() {
+async fn alarms_in_restored_data_are_reported_and_can_be_disarmed() {
     let old = member("old");
     let (server, file) = (old.start().await, old.dir().join("backup.db"));
     let own_id = async |server: &Server| {

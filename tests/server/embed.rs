@@ -72,7 +72,7 @@ fn cluster_configs(dir: &Path) -> Vec<Config> {
 }
 
 #[tokio::test]
-async fn a_member_serves_and_its_stop_frees_all_that_it_held() {
+async fn embedded_member_serves_and_frees_its_resources_on_stop() {
     let _serial = SERIAL.lock().await;
     let (dir, before) = (tempfile::tempdir().unwrap(), process_state());
     let member = ready(Config::loopback(dir.path())).await;
@@ -104,7 +104,7 @@ async fn a_member_serves_and_its_stop_frees_all_that_it_held() {
 }
 
 #[tokio::test]
-async fn a_failed_start_says_why_and_harms_no_other_member() {
+async fn failed_start_reports_the_cause_and_leaves_other_members_running() {
     let _serial = SERIAL.lock().await;
     let dir = tempfile::tempdir().unwrap();
     let (data, other) = (dir.path().join("data"), dir.path().join("other"));
@@ -138,7 +138,7 @@ async fn a_failed_start_says_why_and_harms_no_other_member() {
 
 #[tokio::test]
 #[allow(deprecated, reason = "sets `Discovery::falls_back`")]
-async fn a_v2_proxy_runs_as_a_process() {
+async fn v2_proxy_cannot_be_embedded_but_runs_as_a_separate_process() {
     let _serial = SERIAL.lock().await;
     let dir = tempfile::tempdir().unwrap();
     let (mut config, mut extensions) =
@@ -170,7 +170,7 @@ async fn a_v2_proxy_runs_as_a_process() {
 }
 
 #[tokio::test]
-async fn three_members_survive_a_stop_and_report_a_removal() {
+async fn embedded_cluster_survives_a_stopped_member_and_reports_a_removal() {
     let _serial = SERIAL.lock().await;
     let dir = tempfile::tempdir().unwrap();
     let configs = cluster_configs(dir.path());
@@ -203,7 +203,7 @@ async fn three_members_survive_a_stop_and_report_a_removal() {
 }
 
 #[tokio::test]
-async fn a_fault_stops_the_member_and_not_the_program() {
+async fn fatal_error_stops_the_embedded_member_but_not_the_host_program() {
     let _serial = SERIAL.lock().await;
     let dir = tempfile::tempdir().unwrap();
     let member = ready(Config::loopback(dir.path())).await;
@@ -214,7 +214,7 @@ async fn a_fault_stops_the_member_and_not_the_program() {
 }
 
 #[tokio::test]
-async fn users_apply_to_the_client_in_the_process() {
+async fn authentication_applies_to_the_in_process_client() {
     let _serial = SERIAL.lock().await;
     let dir = tempfile::tempdir().unwrap();
     let member =

@@ -16,7 +16,7 @@ async fn put(server: &Server) -> i64 {
 
 /// Sends `signal` to the leader while clients write through the followers, and asserts that each write is applied
 /// exactly once.
-async fn write_across(cluster: &Cluster, leader: usize, signal: Signal) {
+async fn write_during_failover(cluster: &Cluster, leader: usize, signal: Signal) {
     let writers = (0..8).map(async |writer| {
         for round in 0..10 {
             put(&cluster[(leader + 1 + writer % 2) % 3]).await;
@@ -30,7 +30,7 @@ async fn write_across(cluster: &Cluster, leader: usize, signal: Signal) {
 }
 
 #[tokio::test]
-async fn a_killed_leader_is_replaced_without_a_timeout() {
+async fn killed_leader_is_replaced_before_the_election_timeout() {
     // Only member 0 ever times out within the test.
     let timeout = |n| if n == 0 { "--election-timeout=2000" } else { "--election-timeout=50000" };
     let cluster = Cluster::new(3, |n, member| member.flag(timeout(n))).start().await;
@@ -38,19 +38,21 @@ async fn a_killed_leader_is_replaced_without_a_timeout() {
     for n in 1..3 {
         cluster[n].logged_all(&["peer became active", &cluster.members[0].peer_url]).await;
     }
-    let written =
-        tokio::time::timeout(std::time::Duration::from_secs(45), write_across(&cluster, 0, Signal::KILL));
+    let written = tokio::time::timeout(
+        std::time::Duration::from_secs(45),
+        write_during_failover(&cluster, 0, Signal::KILL),
+    );
     written.await.expect("no follower waits for its election timeout");
 }
 
 #[tokio::test]
 async fn writes_that_a_stopped_leader_has_lost_are_proposed_again() {
     let cluster = Cluster::new(3, |_, member| member).start().await;
-    write_across(&cluster, cluster.leader().await, Signal::TERM).await;
+    write_during_failover(&cluster, cluster.leader().await, Signal::TERM).await;
 }
 
 #[tokio::test]
-async fn leadership_moves_to_the_highest_priority() {
+async fn leadership_moves_to_the_member_with_the_highest_priority() {
     let flags = [
         "--leader-priority=-1 --election-timeout=500",
         "--leader-priority=-1 --election-timeout=9000",

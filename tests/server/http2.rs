@@ -100,7 +100,7 @@ impl Client {
 }
 
 #[tokio::test]
-async fn any_authority_is_served_on_every_kind_of_port() {
+async fn any_authority_header_is_accepted_on_every_kind_of_listener() {
     let ca = Authority::new();
     ca.issue("server", &["127.0.0.1"]);
     let member = Member::new();
@@ -147,7 +147,7 @@ fn create(key: Vec<u8>) -> WatchRequest {
 /// The client starts with a flow-control window of zero, so the server's handlers block on their responses and stop
 /// reading requests.
 #[tokio::test]
-async fn thousands_of_small_messages_may_wait_unread() {
+async fn connection_survives_thousands_of_small_unread_messages() {
     const MESSAGES: usize = 8_000;
     let member = Server::start().await;
     let proxy = proxy(&member, "grpc-proxy start", member.url()).await;
@@ -169,7 +169,7 @@ async fn thousands_of_small_messages_may_wait_unread() {
 }
 
 #[tokio::test]
-async fn a_stream_of_requests_may_be_longer_than_the_windows() {
+async fn request_stream_may_exceed_the_flow_control_windows() {
     const REQUESTS: usize = 40;
     let member = Server::start().await;
     let proxy = proxy(&member, "grpc-proxy start", member.url()).await;
@@ -191,7 +191,7 @@ async fn until_canceled(server: &Server, count: f64) {
 }
 
 #[tokio::test]
-async fn a_stream_ends_at_its_reset_or_its_deadline_and_is_no_failure() {
+async fn watch_stream_counts_as_canceled_after_a_reset_or_its_deadline() {
     let server = Server::start().await;
     let mut client = Client::connect(&Security::default(), server.url()).await;
     client.send(&[call(1, WATCH, b""), frame(DATA, 0, 1, b"").repeat(200), message(1, 0, WATCH_KEY_A)]).await;
@@ -214,7 +214,7 @@ async fn a_write_whose_deadline_has_passed_is_not_applied() {
 }
 
 #[tokio::test]
-async fn the_keepalive_takes_any_frame_for_life_and_closes_a_full_socket() {
+async fn keepalive_counts_any_frame_as_activity_and_closes_a_stalled_socket() {
     let server = Server::start_with(&["--grpc-keepalive-interval=1s", "--grpc-keepalive-timeout=3s"]).await;
     for _ in 0..16 {
         server.ctl().line("put a").stdin(vec![b'v'; 1 << 20]).succeed().await;
@@ -233,7 +233,7 @@ async fn the_keepalive_takes_any_frame_for_life_and_closes_a_full_socket() {
 }
 
 #[tokio::test]
-async fn a_ping_is_acknowledged_beside_a_request_that_gets_no_response() {
+async fn ping_is_acknowledged_while_a_request_is_still_incomplete() {
     let member = Server::start().await;
     let mut client = Client::connect(&Security::default(), member.url()).await;
     for (stream, pongs) in [(1, 1), (3, 2)] {
@@ -244,7 +244,7 @@ async fn a_ping_is_acknowledged_beside_a_request_that_gets_no_response() {
 }
 
 #[tokio::test]
-async fn pings_have_no_limit_where_tls_shares_its_port_with_http() {
+async fn pings_are_not_rate_limited_on_a_tls_port_serving_grpc_and_http() {
     let server = Member::new().client_scheme("https").flag("--auto-tls").start().await;
     let trusting = Security::new(["", "", ""], true, true).expect("no files are read");
     let mut client = Client::connect(&trusting, server.url()).await;
@@ -255,7 +255,7 @@ async fn pings_have_no_limit_where_tls_shares_its_port_with_http() {
 }
 
 #[tokio::test]
-async fn a_watch_stream_without_watches_ends_when_its_client_has_closed_its_side() {
+async fn half_closed_watch_stream_ends_after_its_last_watch_is_canceled() {
     let server = Server::start().await;
     let cancel = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 1 });
     let requests = stream::iter([create(b"k".to_vec()), WatchRequest { request_union: Some(cancel) }]);
@@ -298,7 +298,7 @@ async fn a_connection_at_its_limit_of_streams_is_logged_and_counted() {
 }
 
 #[tokio::test]
-async fn a_stopping_member_closes_a_connection_only_after_its_client_has() {
+async fn stopping_member_waits_for_the_client_to_close_the_connection() {
     let server = Server::start().await;
     let mut client = Client::connect(&Security::default(), server.url()).await;
     let status = [call(1, "/etcdserverpb.Maintenance/Status", b"\x01\x01a"), message(1, END_STREAM, &[])];

@@ -22,13 +22,13 @@ async fn three_members(kind: fn(Member) -> Member) -> Cluster {
     Cluster::new(3, |_, member| kind(member).flag("--strict-reconfig-check=false")).start().await
 }
 
-async fn takes_a_write(member: &Member) {
+async fn wait_until_writable(member: &Member) {
     eventually("a write", async || member.ctl().line("put k v").run().await.result()).await;
 }
 
 /// Adds a fourth member through member 1 without starting it, and returns its member id.
 async fn add(cluster: &mut Cluster) -> u64 {
-    takes_a_write(&cluster.members[1]).await;
+    wait_until_writable(&cluster.members[1]).await;
     cluster.add(|member| member.flag("--initial-cluster-state=existing"));
     let add = cluster[1].ctl().line("--command-timeout=30s member add m3 -w json --peer-urls");
     let added = add.arg(&cluster.members[NEW].peer_url).succeed().await;
@@ -56,12 +56,12 @@ async fn missed_addition(mut cluster: Cluster) {
     add(&mut cluster).await;
     restart_two(&mut cluster, &[]).await;
     cluster.spawn(NEW).ready().await;
-    takes_a_write(&cluster.members[0]).await;
+    wait_until_writable(&cluster.members[0]).await;
 }
 
 async fn missed_removal(mut cluster: Cluster) {
     let id = add(&mut cluster).await;
-    takes_a_write(&cluster.members[0]).await;
+    wait_until_writable(&cluster.members[0]).await;
     cluster[0].stop().await;
     cluster.spawn(NEW).ready().await;
     cluster[1].ctl().line(&format!("--command-timeout=30s member remove {id:x}")).succeed().await;
@@ -73,18 +73,18 @@ async fn missed_removal(mut cluster: Cluster) {
 }
 
 #[tokio::test]
-async fn a_member_restores_the_quorum_beside_a_peer_that_has_missed_its_addition() {
+async fn new_member_joins_and_restores_quorum_although_a_peer_missed_its_addition() {
     missed_addition(three_members(identity).await).await;
 }
 
 #[tokio::test]
-async fn a_removed_member_does_not_join_through_a_peer_that_has_missed_its_removal() {
+async fn removed_member_cannot_rejoin_through_a_peer_that_missed_its_removal() {
     missed_removal(three_members(identity).await).await;
 }
 
 #[tokio::test]
 #[ignore = "needs a real etcd"]
-async fn peers_that_run_etcd_tell_a_missed_addition_from_a_removal() {
+async fn joining_member_distinguishes_missed_addition_from_removal_with_etcd_peers() {
     missed_addition(three_members(as_etcd).await).await;
     missed_removal(three_members(as_etcd).await).await;
 }

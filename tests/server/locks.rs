@@ -78,7 +78,7 @@ async fn wait_twice(servers: [&Server; 2], name: &'static str) -> [Call; 2] {
 }
 
 #[tokio::test]
-async fn the_end_of_the_earlier_call_leaves_the_place_to_the_later() {
+async fn later_call_keeps_the_queue_position_when_the_earlier_is_canceled() {
     let server = Server::start().await;
     occupy(&server).await;
     for name in NAMES {
@@ -92,7 +92,7 @@ async fn the_end_of_the_earlier_call_leaves_the_place_to_the_later() {
 }
 
 #[tokio::test]
-async fn the_earlier_call_claims_the_place_back_and_can_give_it_up() {
+async fn earlier_call_keeps_the_shared_key_until_it_is_canceled_too() {
     let server = Server::start().await;
     occupy(&server).await;
     for name in NAMES {
@@ -105,7 +105,7 @@ async fn the_earlier_call_claims_the_place_back_and_can_give_it_up() {
 }
 
 #[tokio::test]
-async fn a_call_on_a_crashed_member_keeps_nobody_in_the_queue() {
+async fn call_on_a_crashed_member_does_not_keep_the_shared_key_alive() {
     let cluster = Cluster::new(3, |_, member| member).start().await;
     occupy(&cluster[1]).await;
     let [_earlier, later] = wait_twice([&cluster[0], &cluster[1]], "lock").await;

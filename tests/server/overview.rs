@@ -13,7 +13,7 @@ use support::{
 };
 
 /// Flags that keep a busy test machine from causing slow-disk problems or leader elections.
-const CALM: &str = "--unsafe-no-fsync --election-timeout=2000";
+const STABLE_FLAGS: &str = "--unsafe-no-fsync --election-timeout=2000";
 
 async fn post(server: &Server, path: &str, token: &str, body: Value) -> Value {
     let headers = if token.is_empty() { vec![] } else { vec![("Authorization", token)] };
@@ -68,8 +68,8 @@ async fn move_leader(server: &Server, token: &str, to: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn a_member_shows_its_work_its_backup_and_its_checks() {
-    let member = Member::new().line(CALM).line("--backup-max-lag=200ms --corrupt-check-time=200ms");
+async fn overview_reports_a_members_load_backup_and_scrubber_status() {
+    let member = Member::new().line(STABLE_FLAGS).line("--backup-max-lag=200ms --corrupt-check-time=200ms");
     let archive = member.dir().join("archive");
     let server = member.flag(format!("--backup-url={}", archive.display())).start().await;
     let overview = eventually("a sample with reads and writes", async || {
@@ -108,8 +108,8 @@ async fn a_member_shows_its_work_its_backup_and_its_checks() {
 }
 
 #[tokio::test]
-async fn a_full_store_is_critical() {
-    let server = Member::new().line(CALM).line("--quota-backend-bytes=65536").start().await;
+async fn nospace_alarm_is_reported_as_a_critical_problem() {
+    let server = Member::new().line(STABLE_FLAGS).line("--quota-backend-bytes=65536").start().await;
     server.ctl().line("put a").stdin(vec![b'x'; 100_000]).run().await.result().expect_err("it is too large");
     let overview = overview_with(&server, "", &["no_space"]).await;
     assert_eq!(overview["members"][0]["alarms"], json!(["NOSPACE"]));
@@ -117,8 +117,8 @@ async fn a_full_store_is_critical() {
 }
 
 #[tokio::test]
-async fn members_that_hang_or_are_down_are_named_also_without_a_quorum() {
-    let cluster = Cluster::new(3, |_, member| member.line(CALM)).start().await;
+async fn overview_names_hung_and_stopped_members_even_without_a_quorum() {
+    let cluster = Cluster::new(3, |_, member| member.line(STABLE_FLAGS)).start().await;
     let healthy = overview_with(&cluster[0], "", &[]).await;
     for member in items(&healthy["members"]) {
         assert!(member["report"]["requests"].is_null(), "its own requests do not count: {member}");
@@ -141,9 +141,9 @@ async fn members_that_hang_or_are_down_are_named_also_without_a_quorum() {
 }
 
 #[tokio::test]
-async fn a_learner_is_followed_until_it_can_lead_and_a_follower_moves_the_leader() {
-    let mut cluster = Cluster::new(1, |_, member| member.line(CALM)).start().await;
-    cluster.add(|member| member.line(CALM).line("--initial-cluster-state=existing"));
+async fn overview_tracks_a_learner_and_any_member_can_transfer_leadership() {
+    let mut cluster = Cluster::new(1, |_, member| member.line(STABLE_FLAGS)).start().await;
+    cluster.add(|member| member.line(STABLE_FLAGS).line("--initial-cluster-state=existing"));
     let add = format!("member add m1 --learner --peer-urls={}", cluster.members[1].peer_url);
     cluster[0].ctl().line(&add).succeed().await;
     overview_with(&cluster[0], "", &["never_started"]).await;
@@ -175,10 +175,10 @@ async fn a_learner_is_followed_until_it_can_lead_and_a_follower_moves_the_leader
 }
 
 #[tokio::test]
-async fn certificates_are_those_in_use() {
+async fn overview_lists_the_current_certificates_and_reports_expiry() {
     let authority = Authority::new();
     authority.issue("peer", &["127.0.0.1"]);
-    let member = Member::new().line(CALM).peer_scheme("https");
+    let member = Member::new().line(STABLE_FLAGS).peer_scheme("https");
     let server = member.flags(authority.server("peer-", "peer")).start().await;
     let overview = overview_with(&server, "", &[]).await;
     let certificates = items(&overview["members"][0]["report"]["certificates"]).iter();
@@ -198,11 +198,11 @@ async fn certificates_are_those_in_use() {
 }
 
 #[tokio::test]
-async fn only_root_gets_names_and_urls_and_anybody_learns_of_a_lost_quorum() {
+async fn overview_shows_names_and_urls_only_to_root_but_a_lost_quorum_to_all() {
     let authority = Authority::new();
     authority.issue("secret", &["127.0.0.1"]);
     let cluster = Cluster::new(3, |n, member| {
-        let member = member.name(format!("secret{n}")).line(CALM).line("--bcrypt-cost=4");
+        let member = member.name(format!("secret{n}")).line(STABLE_FLAGS).line("--bcrypt-cost=4");
         member.peer_scheme("https").flags(authority.server("peer-", "secret"))
     });
     let cluster = cluster.start().await;
@@ -239,9 +239,9 @@ async fn only_root_gets_names_and_urls_and_anybody_learns_of_a_lost_quorum() {
 
 #[tokio::test]
 #[ignore = "needs a real etcd"]
-async fn a_member_that_runs_etcd_is_shown_and_hands_over_the_leadership() {
+async fn overview_shows_an_etcd_member_and_moves_leadership_to_and_from_it() {
     let cluster = Cluster::new(3, |n, member| {
-        let member = member.line(CALM);
+        let member = member.line(STABLE_FLAGS);
         if n == 2 { member.binary(process::etcd("etcd")) } else { member }
     });
     let cluster = cluster.start().await;

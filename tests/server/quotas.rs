@@ -19,7 +19,7 @@ use support::{
 use tokio::task::JoinSet;
 use tonic::Code;
 
-async fn listed(server: &Server) -> Value {
+async fn list_quotas(server: &Server) -> Value {
     serde_json::from_str(&server.ctl().line("quota list -w json").succeed().await).expect("JSON")
 }
 
@@ -35,12 +35,12 @@ async fn fails(command: Program, text: &str) {
 }
 
 #[tokio::test]
-async fn writers_on_all_members_stop_within_a_twentieth_of_the_quota_and_others_go_on() {
+async fn concurrent_writers_stop_within_5_percent_and_other_prefixes_stay_writable() {
     let cluster = Cluster::new(3, |_, member| member).start().await;
     run(&cluster[0], &["quota set /a/ --keys 600", "quota set /b/ --bytes 1MB"]).await;
     let flood = async |n: usize| {
         let (mut kv, prefix) = (KvClient::new(cluster[n % 3].channel()), ["/a/", "/b/"][n % 2]);
-        listed(&cluster[n % 3]).await;
+        list_quotas(&cluster[n % 3]).await;
         for round in 0.. {
             let put = PutRequest {
                 key: format!("{prefix}{n}/{round}").into(),
@@ -59,7 +59,7 @@ async fn writers_on_all_members_stop_within_a_twentieth_of_the_quota_and_others_
         }
     };
     join_all((0..90).map(flood)).await;
-    let quotas = listed(&cluster[1]).await;
+    let quotas = list_quotas(&cluster[1]).await;
     assert!(
         matches!(
             (quotas[0]["usedKeys"].as_u64(), quotas[1]["usedBytes"].as_u64()),
@@ -72,7 +72,7 @@ async fn writers_on_all_members_stop_within_a_twentieth_of_the_quota_and_others_
 }
 
 #[tokio::test]
-async fn history_counts_until_it_is_compacted_and_each_way_to_write_names_the_prefix() {
+async fn old_revisions_count_until_compacted_and_quota_errors_name_the_prefix() {
     let server = Server::start().await;
     let large = format!("put /a/k {}", "v".repeat(375));
     run(
@@ -131,7 +131,7 @@ async fn restored(restore: Program, binary: &Path) -> Server {
 }
 
 #[tokio::test]
-async fn quotas_outlive_a_crash_a_backup_and_the_archive() {
+async fn quotas_survive_a_crash_and_restores_from_snapshot_and_archive() {
     let member = Member::new();
     let [archive, file] = ["archive", "backup.db"].map(|name| member.dir().join(name));
     let server = member.flag("--backup-url").flag(&archive).start().await;
@@ -154,13 +154,13 @@ async fn quotas_outlive_a_crash_a_backup_and_the_archive() {
     for restore in [utl(["snapshot", "restore"]).arg(&file), utl(["archive", "restore"]).arg(&archive)] {
         let copy = restored(restore, &kontiki()).await;
         copy.kill();
-        assert_eq!(listed(&copy.member.start().await).await, expected);
+        assert_eq!(list_quotas(&copy.member.start().await).await, expected);
     }
 }
 
 #[tokio::test]
 #[ignore = "needs real etcd: ETCD_BIN"]
-async fn etcd_opens_a_backup_with_quotas_and_none_is_set_beside_it() {
+async fn etcd_restores_a_backup_with_quotas_and_mixed_cluster_rejects_quotas() {
     let server = Server::start().await;
     let file = server.member.dir().join("backup.db");
     run(&server, &["put /a/1 v", "quota set /a/ --keys 1"]).await;
@@ -177,7 +177,7 @@ async fn etcd_opens_a_backup_with_quotas_and_none_is_set_beside_it() {
 }
 
 #[tokio::test]
-async fn writes_that_grow_while_they_wait_count_for_what_they_become() {
+async fn quota_holds_when_concurrent_writes_increase_a_queued_writes_size() {
     let server = Server::start().await;
     run(
         &server,
@@ -203,7 +203,7 @@ async fn writes_that_grow_while_they_wait_count_for_what_they_become() {
         run(&server, &["del /b/ --prefix"]).await;
         all("new", 1).await
     });
-    let quotas = listed(&server).await;
+    let quotas = list_quotas(&server).await;
     assert!(
         matches!(
             (quotas[1]["usedBytes"].as_u64(), quotas[2]["usedKeys"].as_u64()),
@@ -214,7 +214,7 @@ async fn writes_that_grow_while_they_wait_count_for_what_they_become() {
 }
 
 #[tokio::test]
-async fn a_quota_that_is_far_from_full_holds_no_write_back() {
+async fn nearly_empty_quota_does_not_limit_concurrent_proposals() {
     let timeouts = ["--election-timeout=5000", "--election-timeout=50000"];
     let cluster = Cluster::new(2, |n, member| member.flag(timeouts[n])).start().await;
     run(&cluster[0], &["quota set / --bytes 1MB --keys 1000", "put /k v"]).await;
@@ -231,7 +231,7 @@ async fn a_quota_that_is_far_from_full_holds_no_write_back() {
 }
 
 #[tokio::test]
-async fn a_quota_counts_as_the_store_does_and_its_advice_frees_all() {
+async fn quota_usage_matches_db_size_and_delete_plus_compact_frees_it() {
     let server = Server::start().await;
     run(&server, &["quota set /a/ --bytes 20kB"]).await;
     let (mut kv, mut maintenance) =
@@ -243,12 +243,12 @@ async fn a_quota_counts_as_the_store_does_and_its_advice_frees_all() {
         keys += 1;
     }
     run(&server, &["del /a/ --prefix"]).await;
-    assert_eq!(listed(&server).await[0]["usedBytes"], stored().await - before);
+    assert_eq!(list_quotas(&server).await[0]["usedBytes"], stored().await - before);
     run(&server, &[&format!("compact {}", keys + 2), &format!("put /a/k {}", "v".repeat(19_900))]).await;
 }
 
 #[tokio::test]
-async fn a_light_client_passes_the_queue_of_a_heavy_one() {
+async fn light_client_overtakes_a_heavy_clients_writes_queued_on_a_quota() {
     let server = Server::start().await;
     run(&server, &["quota set / --keys 2"]).await;
     // Each transaction could create both keys, so it reserves the whole available quota. None actually creates them.
@@ -272,7 +272,7 @@ async fn a_light_client_passes_the_queue_of_a_heavy_one() {
 }
 
 #[tokio::test]
-async fn one_busy_terminating_object_leaves_the_clean_up_to_the_others() {
+async fn one_terminating_object_cannot_use_up_the_over_quota_allowance() {
     let server = Server::start().await;
     run(&server, &["quota set /a/ --bytes 50kB"]).await;
     let mut kv = KvClient::new(server.channel());
@@ -296,7 +296,7 @@ async fn one_busy_terminating_object_leaves_the_clean_up_to_the_others() {
 }
 
 #[tokio::test]
-async fn set_takes_what_list_prints_and_keeps_the_other_limit() {
+async fn quota_set_accepts_printed_values_and_keeps_the_other_limit() {
     let server = Server::start().await;
     let set = async |flag, limit| server.ctl().args(["quota", "set", "/a/", flag, limit]).succeed().await;
     assert_eq!(set("--bytes", "1.5 GB").await, "/a/, 0 B, 1.5 GB, 0, -\n");
@@ -306,7 +306,7 @@ async fn set_takes_what_list_prints_and_keeps_the_other_limit() {
 }
 
 #[tokio::test]
-async fn the_emulation_of_v2_names_the_prefix_and_deletes() {
+async fn v2_emulation_reports_an_exceeded_quota_and_still_allows_deletes() {
     let server = Server::start_with(&["--enable-v2", "--experimental-enable-v2v3=/old"]).await;
     let request = async |line| http::request(server.url(), line, b"").await.expect("a response");
     request("PUT /v2/keys/k?value=v").await;

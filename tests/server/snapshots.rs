@@ -155,7 +155,7 @@ fn backend(member: &Member) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_broken_transfer_resumes_after_a_restart_and_a_later_snapshot_reuses_the_files() {
+async fn interrupted_transfer_resumes_and_a_later_snapshot_reuses_its_files() {
     let mut pair = Pair::new().await;
     let link = pair.link.clone();
     link.stall_at.store(STORE_BYTES * 3 / 4, SeqCst);
@@ -202,7 +202,7 @@ async fn a_restarted_member_is_not_ready_until_it_has_caught_up() {
 }
 
 #[tokio::test]
-async fn a_damaged_file_is_sent_again_and_a_start_finishes_an_install() {
+async fn corrupted_file_is_resent_and_startup_completes_an_interrupted_install() {
     let pair = Pair::new().await;
     pair.link.flip_at.store(STORE_BYTES / 2, SeqCst);
     let learner = pair.learner.start().await;
@@ -229,7 +229,7 @@ async fn a_damaged_file_is_sent_again_and_a_start_finishes_an_install() {
 }
 
 #[tokio::test]
-async fn a_peer_that_refuses_table_files_gets_rows() {
+async fn snapshot_falls_back_to_backend_rows_if_the_peer_rejects_table_files() {
     let pair = Pair::new().await;
     pair.link.not_found.store(true, SeqCst);
     let _learner = pair.learner.start().await;
@@ -239,7 +239,7 @@ async fn a_peer_that_refuses_table_files_gets_rows() {
 }
 
 #[tokio::test]
-async fn bad_requests_are_refused_and_write_nothing() {
+async fn invalid_snapshot_transfer_requests_are_rejected_and_write_no_files() {
     let server = Server::start().await;
     let status = MaintenanceClient::new(server.channel()).status(pb::StatusRequest {}).await;
     let header = status.expect("it answers").into_inner().header.expect("a header");

@@ -17,13 +17,13 @@ use crate::ctl;
 
 const CHECKPOINTS: &str = "etcd_debugging_snap_save_total_duration_seconds_count";
 
-const ENDED: &str = "etcdserver: invalid auth token";
+const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
 
 /// A test fixture for one member's configuration, with helpers to start the member and to send it an operator's
 /// requests.
-struct Site(Member);
+struct Fixture(Member);
 
-impl Site {
+impl Fixture {
     fn new() -> Self {
         Self(Member::new())
     }
@@ -81,49 +81,49 @@ impl Site {
 }
 
 #[tokio::test]
-async fn a_restart_counts_the_keys_and_begins_a_term() {
-    let site = Site::new();
-    let server = site.start("--snapshot-count=5").await;
-    site.fill(30).await;
-    let before = site.status().await;
+async fn restart_restores_the_key_count_metric_and_starts_a_new_term() {
+    let fixture = Fixture::new();
+    let server = fixture.start("--snapshot-count=5").await;
+    fixture.fill(30).await;
+    let before = fixture.status().await;
     server.kill();
-    let _server = site.start("").await;
-    site.fill(1).await;
-    let status = site.status().await;
+    let _server = fixture.start("").await;
+    fixture.fill(1).await;
+    let status = fixture.status().await;
     assert!(status.raft_term > before.raft_term && status.raft_index > before.raft_index, "{status:?}");
     assert_eq!(status.header.expect("a header").raft_term, status.raft_term);
-    assert_eq!(site.metric("etcd_debugging_mvcc_keys_total").await, 30);
-    assert_eq!(site.metric("etcd_server_leader_changes_seen_total").await, 1);
+    assert_eq!(fixture.metric("etcd_debugging_mvcc_keys_total").await, 30);
+    assert_eq!(fixture.metric("etcd_server_leader_changes_seen_total").await, 1);
 }
 
 /// The member changes its client URL and then changes it back, at a time when the backend still has the original URL
 /// and only the Raft log has the other one.
 #[tokio::test]
-async fn a_client_url_can_be_taken_back() {
-    let site = Site::new();
-    let server = site.start("--snapshot-count=5").await;
-    site.fill(30).await;
+async fn advertised_client_url_can_be_changed_and_changed_back() {
+    let fixture = Fixture::new();
+    let server = fixture.start("--snapshot-count=5").await;
+    fixture.fill(30).await;
     server.kill();
-    for url in ["http://other:1", &site.0.client_url] {
-        let server = site.start(&format!("--advertise-client-urls={url}")).await;
-        site.fill(1).await;
-        until("the URL is listed", async || site.ctl("member list").await.contains(url)).await;
+    for url in ["http://other:1", &fixture.0.client_url] {
+        let server = fixture.start(&format!("--advertise-client-urls={url}")).await;
+        fixture.fill(1).await;
+        until("the URL is listed", async || fixture.ctl("member list").await.contains(url)).await;
         server.kill();
     }
 }
 
 #[tokio::test]
-async fn old_checkpoints_and_leftovers_are_removed() {
-    let site = Site::new();
-    let _server = site.start("--snapshot-count=5 --max-snapshots=2").await;
-    let dir = site.0.data_dir.join("member/snap");
+async fn old_checkpoints_and_stale_received_snapshots_are_removed() {
+    let fixture = Fixture::new();
+    let _server = fixture.start("--snapshot-count=5 --max-snapshots=2").await;
+    let dir = fixture.0.data_dir.join("member/snap");
     let [old, awaited] = [1, u64::MAX].map(|index| dir.join(format!("{index:016x}.snap.kontiki")));
     for body in [&old, &awaited] {
         fs::write(body, "a body that was received").expect("a file");
     }
     until("there were five checkpoints", async || {
-        site.fill(5).await;
-        site.metric(CHECKPOINTS).await >= 5
+        fixture.fill(5).await;
+        fixture.metric(CHECKPOINTS).await >= 5
     })
     .await;
     until("two, a body and db are left", async || fs::read_dir(&dir).expect("a folder").count() == 4).await;
@@ -131,26 +131,26 @@ async fn old_checkpoints_and_leftovers_are_removed() {
 }
 
 #[tokio::test]
-async fn a_physical_compaction_is_done_when_it_is_answered() {
-    let site = Site::new();
-    let _server = site.start("--compaction-batch-limit=1 --compaction-sleep-interval=20ms").await;
+async fn physical_compaction_is_complete_when_it_returns() {
+    let fixture = Fixture::new();
+    let _server = fixture.start("--compaction-batch-limit=1 --compaction-sleep-interval=20ms").await;
     let hash = async || {
-        let answer = MaintenanceClient::new(site.channel()).hash(pb::HashRequest {}).await;
+        let answer = MaintenanceClient::new(fixture.channel()).hash(pb::HashRequest {}).await;
         answer.expect("it answers").into_inner().hash
     };
-    site.fill(20).await;
-    site.fill(20).await;
+    fixture.fill(20).await;
+    fixture.fill(20).await;
     let before = hash().await;
-    site.ctl("--command-timeout=60s compaction --physical 41").await;
-    assert_eq!(site.metric("etcd_debugging_mvcc_db_compaction_keys_total").await, 20);
+    fixture.ctl("--command-timeout=60s compaction --physical 41").await;
+    assert_eq!(fixture.metric("etcd_debugging_mvcc_db_compaction_keys_total").await, 20);
     assert_ne!(hash().await, before);
 }
 
 #[tokio::test]
-async fn a_store_that_grows_meets_its_quota() {
-    let site = Site::new();
-    let _server = site.start("--quota-backend-bytes=3000000").await;
-    let mut kv = KvClient::new(site.channel());
+async fn puts_are_rejected_once_the_backend_quota_is_reached() {
+    let fixture = Fixture::new();
+    let _server = fixture.start("--quota-backend-bytes=3000000").await;
+    let mut kv = KvClient::new(fixture.channel());
     let put = pb::PutRequest { key: "k".into(), value: vec![7; 500_000].into(), ..Default::default() };
     kv.put(put.clone()).await.expect("there is room");
     for _ in 0..10 {
@@ -162,24 +162,24 @@ async fn a_store_that_grows_meets_its_quota() {
 }
 
 #[tokio::test]
-async fn tokens_differ_and_end_with_authorization() {
-    let site = Site::new();
-    let _server = site.start("--bcrypt-cost=4").await;
-    site.ctl("user add root:secret").await;
-    site.ctl("auth enable").await;
-    let (token, other) = (site.log_in().await, site.log_in().await);
+async fn tokens_are_unique_and_invalidated_when_auth_is_disabled() {
+    let fixture = Fixture::new();
+    let _server = fixture.start("--bcrypt-cost=4").await;
+    fixture.ctl("user add root:secret").await;
+    fixture.ctl("auth enable").await;
+    let (token, other) = (fixture.log_in().await, fixture.log_in().await);
     // The part after the dot is predictable, so compare the part before it.
     assert_ne!(token.split('.').next(), other.split('.').next());
-    assert_eq!(site.read(&token).await, Ok(()));
-    site.ctl("--user=root:secret auth disable").await;
-    site.ctl("auth enable").await;
-    assert_eq!(site.read(&token).await, Err(ENDED.into()));
+    assert_eq!(fixture.read(&token).await, Ok(()));
+    fixture.ctl("--user=root:secret auth disable").await;
+    fixture.ctl("auth enable").await;
+    assert_eq!(fixture.read(&token).await, Err(INVALID_TOKEN.into()));
 }
 
 /// The learner learns the token from the Raft log, but receives the password change only through a snapshot.
 #[tokio::test]
-async fn a_token_does_not_outlive_its_password_in_a_member_that_was_behind() {
-    let (voter, learner) = (Site::new(), Site::new());
+async fn password_change_received_by_snapshot_invalidates_old_tokens() {
+    let (voter, learner) = (Fixture::new(), Fixture::new());
     let leader = voter.start("--bcrypt-cost=4 --snapshot-count=20").await;
     let flags = voter.add(&learner).await;
     let behind = learner.start(&flags).await;
@@ -204,12 +204,12 @@ async fn a_token_does_not_outlive_its_password_in_a_member_that_was_behind() {
     leader.kill();
     let _voter = voter.start("").await;
     let _learner = learner.start(&flags).await;
-    until("the token has ended", async || learner.read(&token).await == Err(ENDED.into())).await;
+    until("the token has ended", async || learner.read(&token).await == Err(INVALID_TOKEN.into())).await;
 }
 
 #[tokio::test]
-async fn a_learner_says_so_and_takes_no_write() {
-    let (voter, learner) = (Site::new(), Site::new());
+async fn learner_reports_its_role_and_rejects_writes() {
+    let (voter, learner) = (Fixture::new(), Fixture::new());
     let _voter = voter.start("").await;
     let _learner = learner.start(&voter.add(&learner).await).await;
     assert!(learner.status().await.is_learner && !voter.status().await.is_learner);
@@ -219,8 +219,8 @@ async fn a_learner_says_so_and_takes_no_write() {
 }
 
 #[tokio::test]
-async fn a_founder_that_waits_says_for_whom() {
-    let (founder, stranger, silent) = (Site::new(), Site::new(), Site::new());
+async fn waiting_initial_member_logs_which_peers_are_missing() {
+    let (founder, stranger, silent) = (Fixture::new(), Fixture::new(), Fixture::new());
     let _stranger = stranger.start("").await;
     let cluster = format!(
         "default={},stranger={},silent={}",
@@ -239,7 +239,7 @@ async fn a_founder_that_waits_says_for_whom() {
 }
 
 #[tokio::test]
-async fn a_stop_does_not_bring_a_deleted_data_directory_back() {
+async fn shutdown_does_not_recreate_a_deleted_data_directory() {
     let member = Member::new();
     let server = member.start().await;
     // This fails if the member creates a file at the same moment.

@@ -52,7 +52,7 @@ async fn rest_of(mut stream: TcpStream) -> String {
 }
 
 #[tokio::test]
-async fn without_the_flag_there_is_none_of_it() {
+async fn v2_api_and_its_metrics_are_absent_without_enable_v2() {
     let server = Server::start().await;
     for path in ["keys", "members", "machines", "stats/self", "auth/enable"] {
         assert_eq!(http::get(server.url(), &format!("/v2/{path}")).await, "404 page not found\n");
@@ -61,7 +61,7 @@ async fn without_the_flag_there_is_none_of_it() {
 }
 
 #[tokio::test]
-async fn a_wait_ends_with_its_event_its_client_or_the_server() {
+async fn v2_wait_ends_on_its_event_client_disconnect_or_server_stop() {
     let server = Server::start_with(&FLAGS).await;
     let watchers = async || call(&server, "GET /v2/stats/store").await.1["watchers"].clone();
     let (leaves, stays) = (
@@ -94,7 +94,7 @@ async fn a_wait_ends_with_its_event_its_client_or_the_server() {
 }
 
 #[tokio::test]
-async fn bodies_are_limited() {
+async fn oversized_v2_request_bodies_are_rejected() {
     let server = Server::start_with(&FLAGS).await;
     let form = "application/x-www-form-urlencoded";
     let (status, error) = send(&server, "PUT /v2/keys/a", form, &"v".repeat((10 << 20) + 1)).await;
@@ -145,12 +145,12 @@ async fn check_cluster(binary: &Path) {
 }
 
 #[tokio::test]
-async fn members_change_and_report_their_traffic() {
+async fn v2_api_changes_members_and_reports_raft_statistics() {
     check_cluster(&kontiki()).await;
 }
 
 #[tokio::test]
 #[ignore = "needs a real etcd, with etcd-3.5.1 beside it"]
-async fn members_of_etcd_do_the_same() {
+async fn etcd_v2_api_changes_members_and_reports_raft_statistics() {
     check_cluster(&etcd("etcd-3.5.1")).await;
 }

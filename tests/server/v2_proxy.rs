@@ -67,7 +67,7 @@ fn error(status: u16, text: &str) -> (u16, String) {
 
 /// A fake member for the v2 proxy to forward to, with one URL for both peers and clients. It serves `/members`, a
 /// streaming `/wait` and a `/hang` that never responds, and echoes all other requests.
-struct StandIn {
+struct FakeMember {
     url: String,
     /// The client URLs that the fake member advertises in its `/members` response.
     listed: Arc<Mutex<Vec<String>>>,
@@ -75,7 +75,7 @@ struct StandIn {
     waits: mpsc::UnboundedReceiver<mpsc::UnboundedSender<&'static str>>,
 }
 
-impl StandIn {
+impl FakeMember {
     async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!("http://{}", listener.local_addr().expect("it is bound"));
@@ -115,8 +115,8 @@ impl StandIn {
 }
 
 #[tokio::test]
-async fn requests_are_forwarded_without_the_headers_of_one_hop() {
-    let member = StandIn::start().await;
+async fn proxy_forwards_requests_without_hop_by_hop_headers() {
+    let member = FakeMember::start().await;
     let proxy = start(proxy_of(&member.url).flag("--cors=http://page.test:8080")).await;
     let headers = [
         ("Authorization", "Basic eDp5"),
@@ -152,8 +152,8 @@ async fn requests_are_forwarded_without_the_headers_of_one_hop() {
 }
 
 #[tokio::test]
-async fn a_readonly_proxy_streams_a_wait_until_its_client_leaves() {
-    let mut member = StandIn::start().await;
+async fn readonly_proxy_rejects_writes_and_streams_a_wait_until_disconnect() {
+    let mut member = FakeMember::start().await;
     let proxy = start(proxy_of(&member.url).flag("--proxy=readonly")).await;
     for method in ["PUT", "POST", "DELETE", "HEAD"] {
         assert_eq!(send(&proxy, &format!("{method} /v2/keys/a"), "").await, (501, String::new()));
@@ -170,8 +170,8 @@ async fn a_readonly_proxy_streams_a_wait_until_its_client_leaves() {
 }
 
 #[tokio::test]
-async fn requests_fail_over_unless_a_write_may_have_arrived() {
-    let (first, second, down) = (StandIn::start().await, StandIn::start().await, free_url("http"));
+async fn proxy_tries_another_endpoint_unless_a_write_may_have_arrived() {
+    let (first, second, down) = (FakeMember::start().await, FakeMember::start().await, free_url("http"));
     first.list(&[&first.url, &second.url, &down]);
     let flags = "--proxy-read-timeout=1000 --proxy-failure-wait=600000 --proxy-refresh-interval=600000";
     let proxy = start(proxy_of(&first.url).line(flags)).await;
@@ -187,8 +187,8 @@ async fn requests_fail_over_unless_a_write_may_have_arrived() {
 }
 
 #[tokio::test]
-async fn endpoints_follow_the_cluster_and_a_loop_ends() {
-    let member = StandIn::start().await;
+async fn proxy_refreshes_its_endpoints_and_detects_a_forwarding_loop() {
+    let member = FakeMember::start().await;
     member.list(&[]);
     let proxy = start(proxy_of(&member.url).flag("--proxy-refresh-interval=20")).await;
     assert_eq!(send(&proxy, "GET /v2/keys", "").await, error(503, "zero endpoints currently available"));
@@ -200,8 +200,8 @@ async fn endpoints_follow_the_cluster_and_a_loop_ends() {
 }
 
 #[tokio::test]
-async fn the_data_directory_remembers_the_role_and_the_peers() {
-    let member = StandIn::start().await;
+async fn proxy_role_and_peer_urls_persist_in_the_data_directory() {
+    let member = FakeMember::start().await;
     let first = proxy_of(&member.url);
     let (data, socket) = (first.data_dir.clone(), first.dir().join("notify"));
     let manager = UnixDatagram::bind(&socket).unwrap();
@@ -227,15 +227,15 @@ async fn the_data_directory_remembers_the_role_and_the_peers() {
 }
 
 #[tokio::test]
-async fn srv_records_name_the_peers() {
-    let member = StandIn::start().await;
+async fn proxy_discovers_peers_through_srv_records() {
+    let member = FakeMember::start().await;
     let dns = dns::serve(vec![("_etcd-server._tcp.example.test", "localhost", port_of(&member.url))]).await;
     let proxy = proxy_of("").without("--initial-cluster").flag("--discovery-srv=example.test");
     assert_eq!(endpoints(&start(proxy.env("KONTIKI_DNS", &dns)).await).await, json!([member.url]));
 }
 
 #[tokio::test]
-async fn a_member_that_comes_too_late_becomes_a_proxy_or_exits() {
+async fn member_that_finds_the_discovery_cluster_full_becomes_a_proxy_or_exits() {
     let discovery = format!("--discovery=http://{}/token", directory::serve("1").await);
     let seeker = |name: &str| Member::new().name(name).without("--initial-cluster").flag(&discovery);
     // An explicit proxy waits for the members, and does not register as one.
@@ -261,7 +261,7 @@ async fn a_member_that_comes_too_late_becomes_a_proxy_or_exits() {
 }
 
 #[tokio::test]
-async fn all_three_sides_have_certificates() {
+async fn proxy_uses_tls_towards_clients_and_the_members_client_and_peer_ports() {
     let ca = Authority::new();
     for name in ["member", "proxy", "client"] {
         ca.issue(name, &["127.0.0.1"]);

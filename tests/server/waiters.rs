@@ -31,7 +31,7 @@ async fn wait_for_lock(cluster: &Cluster, end: impl Future<Output = ()>) {
 }
 
 #[tokio::test]
-async fn a_lock_that_waits_at_a_removed_member_gets_a_response() {
+async fn waiting_lock_call_fails_when_its_member_is_removed() {
     let cluster = three().await;
     let status = cluster[2].ctl().line("endpoint status").succeed().await;
     let id = status.split(", ").nth(1).expect("an id");
@@ -40,14 +40,14 @@ async fn a_lock_that_waits_at_a_removed_member_gets_a_response() {
 }
 
 #[tokio::test]
-async fn a_lock_that_waits_at_a_stopping_member_leaves_no_key() {
+async fn waiting_lock_call_at_a_stopping_member_leaves_no_key() {
     let cluster = three().await;
     wait_for_lock(&cluster, async { cluster[2].signal(Signal::TERM) }).await;
     assert_eq!(queued(&cluster).await, 1);
 }
 
 #[tokio::test]
-async fn a_stop_waits_until_abandoned_calls_have_deleted_their_key() {
+async fn shutdown_waits_until_abandoned_lock_calls_have_deleted_their_key() {
     let cluster = three().await;
     let url = &cluster.members[2].client_url;
     let post = async |line, body: &str| http::request(url, line, body.as_bytes()).await.expect("a response");
@@ -65,7 +65,7 @@ async fn a_stop_waits_until_abandoned_calls_have_deleted_their_key() {
 }
 
 #[tokio::test]
-async fn a_stopping_member_sends_the_deletions_of_its_waiters_over_its_streams() {
+async fn stopping_member_deletes_waiter_keys_before_closing_its_peer_port() {
     let cluster = three().await;
     let url = &cluster.members[2].client_url;
     let lock = async |_| http::request(url, "POST /v3/lock/lock", br#"{"name":"bA=="}"#).await;
@@ -118,13 +118,13 @@ async fn wait_as_alice(meanwhile: &[&str], pause: std::time::Duration) -> (Optio
 }
 
 #[tokio::test]
-async fn a_lock_outlives_its_token() {
+async fn waiting_lock_call_succeeds_after_its_token_expires() {
     let (error, keys) = wait_as_alice(&["del l/holder"], std::time::Duration::from_secs(5)).await;
     assert_eq!((error, keys.matches("l/").count()), (None, 1));
 }
 
 #[tokio::test]
-async fn a_waiter_that_loses_its_permission_leaves_no_key() {
+async fn lock_waiter_that_loses_its_permission_fails_and_leaves_no_key() {
     for change in ["user revoke-role alice locker", "user delete alice"] {
         let (error, keys) = wait_as_alice(&[change, "del l/holder"], std::time::Duration::ZERO).await;
         assert!(error.is_some() && !keys.contains("l/"), "{change}: {error:?}, {keys}");

@@ -33,14 +33,14 @@ fn all(tables: &impl Tables) -> Vec<(Table, Vec<Row>)> {
 }
 
 /// Calls `check` twice: with a factory for an empty in-memory backend, and with one for an empty RocksDB backend.
-fn on_both(check: impl Fn(&dyn Fn() -> Kind)) {
-    check(&|| Kind::Mem(MemBackend::new()));
+fn on_both(check: impl Fn(&dyn Fn() -> AnyBackend)) {
+    check(&|| AnyBackend::Mem(MemBackend::new()));
     let dir = tempfile::tempdir().unwrap();
-    check(&|| Kind::Rocks(open(&dir.path().join("tables"))));
+    check(&|| AnyBackend::Rocks(open(&dir.path().join("tables"))));
 }
 
 /// An in-memory or a RocksDB backend. It is an enum because `Backend` can't be used as a trait object.
-enum Kind {
+enum AnyBackend {
     Mem(MemBackend),
     Rocks(RocksBackend),
 }
@@ -48,8 +48,8 @@ enum Kind {
 macro_rules! with {
     ($kind:expr, $backend:ident => $body:expr) => {
         match $kind {
-            Kind::Mem($backend) => $body,
-            Kind::Rocks($backend) => $body,
+            AnyBackend::Mem($backend) => $body,
+            AnyBackend::Rocks($backend) => $body,
         }
     };
 }
@@ -67,7 +67,7 @@ fn pairs(rows: &[(&'static str, &'static str)]) -> Vec<Row> {
 }
 
 #[test]
-fn reads_see_writes_in_order() {
+fn reads_reflect_the_writes_of_a_batch_in_order() {
     on_both(|make| {
         with!(make(), backend => {
             backend
@@ -97,7 +97,7 @@ fn reads_see_writes_in_order() {
 }
 
 #[test]
-fn range_deletes_leave_their_end() {
+fn range_delete_excludes_its_end_key() {
     on_both(|make| {
         with!(make(), backend => {
             let keys = ["a", "b", "c", "d"].map(|key| put(Table::Lease, key, "1"));
@@ -113,7 +113,7 @@ fn range_deletes_leave_their_end() {
 }
 
 #[test]
-fn snapshots_stand_still() {
+fn snapshot_does_not_see_later_writes() {
     on_both(|make| {
         with!(make(), backend => {
             backend.write(batch(&[put(Table::Rev, "a", "1"), put(Table::Meta, "m", "1")])).unwrap();
@@ -130,7 +130,7 @@ fn snapshots_stand_still() {
 }
 
 #[test]
-fn a_scan_may_write() {
+fn scan_callback_may_write_without_affecting_the_scan() {
     on_both(|make| {
         with!(make(), backend => {
             backend.write(batch(&[put(Table::Rev, "a", "1"), put(Table::Rev, "b", "1")])).unwrap();
@@ -147,7 +147,7 @@ fn a_scan_may_write() {
 }
 
 #[test]
-fn who_holds_replaced_tables_finishes_on_them() {
+fn reader_of_a_replaced_backend_still_sees_the_old_rows() {
     on_both(|make| {
         with!(make(), backend => {
             backend.write(batch(&[put(Table::Rev, "a", "1"), put(Table::Rev, "b", "1")])).unwrap();
@@ -172,7 +172,7 @@ fn who_holds_replaced_tables_finishes_on_them() {
 }
 
 #[test]
-fn replace_leaves_nothing_of_before() {
+fn replace_removes_all_old_rows() {
     on_both(|make| {
         with!(make(), backend => {
             for table in Table::ALL {
@@ -189,7 +189,7 @@ fn replace_leaves_nothing_of_before() {
 }
 
 #[test]
-fn a_replace_that_fails_leaves_all_as_it_was() {
+fn failed_replace_leaves_the_backend_unchanged() {
     on_both(|make| {
         with!(make(), backend => {
             backend.write(batch(&[put(Table::Meta, "applied", "1"), put(Table::Rev, "old", "1")])).unwrap();
@@ -205,7 +205,7 @@ fn a_replace_that_fails_leaves_all_as_it_was() {
 }
 
 #[test]
-fn size_follows_the_data() {
+fn reported_size_grows_and_shrinks_with_the_data() {
     on_both(|make| {
         with!(make(), backend => {
             let before = backend.size().unwrap();
@@ -240,7 +240,7 @@ fn size_follows_the_data() {
 }
 
 #[test]
-fn a_crash_in_memory_keeps_the_chosen_prefix() {
+fn simulated_crash_keeps_the_chosen_prefix_of_unflushed_batches() {
     let backend = MemBackend::new();
     let write = |n: u8| {
         let value = Bytes::copy_from_slice(&[n]);
@@ -283,7 +283,7 @@ fn a_crash_in_memory_keeps_the_chosen_prefix() {
 }
 
 #[test]
-fn rocks_keeps_what_was_written_over_a_close() {
+fn rocksdb_keeps_its_rows_across_close_and_reopen() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path());
     backend.write(batch(&[put(Table::Rev, "a", "1"), put(Table::Meta, "applied", "1")])).unwrap();
@@ -294,7 +294,7 @@ fn rocks_keeps_what_was_written_over_a_close() {
 }
 
 #[test]
-fn rocks_removes_replaced_tables_after_their_last_reader() {
+fn rocksdb_removes_a_replaced_backend_after_its_last_reader() {
     let dir = tempfile::tempdir().unwrap();
     let old = open(dir.path()).replace(&mut std::iter::empty()).unwrap();
     let (path, reader) = (old.path().to_owned(), old.snapshot().unwrap());
@@ -311,7 +311,7 @@ fn rocks_removes_replaced_tables_after_their_last_reader() {
 }
 
 #[test]
-fn rocks_leaves_no_files_of_a_replacement_that_failed() {
+fn rocksdb_leaves_no_files_after_a_failed_replace() {
     let dir = tempfile::tempdir().unwrap();
     let mut batches = [Err(Fault::corrupt("it is cut off"))].into_iter();
     assert!(open(dir.path()).replace(&mut batches).is_err());
@@ -321,7 +321,7 @@ fn rocks_leaves_no_files_of_a_replacement_that_failed() {
 /// The files of a replaced backend are removed when its last reader is dropped, or at the next start if the process was
 /// killed first.
 #[test]
-fn rocks_keeps_one_of_the_tables_that_replaced_each_other() {
+fn rocksdb_removes_leftovers_of_replaced_backends_on_open() {
     let dir = tempfile::tempdir().unwrap();
     let mut backend = open(dir.path());
     backend.write(batch(&[put(Table::Meta, "applied", "0")])).unwrap();
@@ -345,7 +345,7 @@ fn rocks_keeps_one_of_the_tables_that_replaced_each_other() {
 }
 
 #[test]
-fn rocks_refuses_a_directory_in_use() {
+fn rocksdb_refuses_to_open_a_directory_in_use() {
     let dir = tempfile::tempdir().unwrap();
     let _first = open(dir.path());
     let Err(Fault::Refused(text)) = RocksBackend::open(dir.path(), &RocksOptions::default()) else {
@@ -364,7 +364,7 @@ fn file_ending(dir: &Path, ending: &str) -> std::path::PathBuf {
 }
 
 #[test]
-fn rocks_names_a_damaged_file() {
+fn rocksdb_corruption_error_names_the_damaged_or_missing_file() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path());
     for n in 0..1000u32 {
@@ -403,7 +403,7 @@ fn bytes_in_use(tables: &impl Tables) -> u64 {
 }
 
 #[test]
-fn rocks_creates_no_database_over_table_files() {
+fn rocksdb_does_not_create_a_new_database_over_existing_sst_files() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path());
     backend.write(batch(&[put(Table::Rev, "key", "value")])).unwrap();
@@ -449,7 +449,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 12, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn both_backends_are_one(steps in prop::collection::vec(any_step(), 1..40)) {
+    fn memory_and_rocksdb_backends_agree_on_random_writes(steps in prop::collection::vec(any_step(), 1..40)) {
         let dir = tempfile::tempdir().unwrap();
         let (mut mem, mut rocks) = (MemBackend::new(), open(dir.path()));
         for step in steps {

@@ -174,7 +174,7 @@ fn run_and_kill(test: &str, variable: &str, dir: &Path, flushes: usize, spin: u3
 }
 
 #[test]
-fn a_killed_process_leaves_a_prefix() {
+fn killed_process_leaves_a_prefix_with_all_flushed_batches() {
     let dir = tempfile::tempdir().unwrap();
     let mut ahead_of_flush = 0;
     for round in 0..8u32 {
@@ -191,7 +191,7 @@ fn a_killed_process_leaves_a_prefix() {
 }
 
 #[test]
-fn a_replace_that_was_cut_short_leaves_the_tables_of_before() {
+fn kill_during_replace_leaves_a_complete_backend() {
     let dir = tempfile::tempdir().unwrap();
     for round in 0..8u32 {
         let said = run_and_kill("backend_crash::replacer", REPLACER, dir.path(), 1, round * 150_000);

@@ -43,7 +43,7 @@ fn any_step() -> impl Strategy<Value = (&'static str, Step)> {
 
 /// Performs `step` on the file `name` in `dir`. Returns a description of the bytes read and of the resulting directory
 /// listing and file lengths, for comparison between disks.
-fn take(disk: &impl Disk, dir: &Path, (name, step): &(&str, Step)) -> io::Result<String> {
+fn run_step(disk: &impl Disk, dir: &Path, (name, step): &(&str, Step)) -> io::Result<String> {
     let (path, mut read) = (dir.join(name), Vec::new());
     match step {
         Step::Write(mode, at, bytes) => disk.open(&path, *mode)?.write_at(*at, bytes)?,
@@ -62,7 +62,7 @@ fn take(disk: &impl Disk, dir: &Path, (name, step): &(&str, Step)) -> io::Result
 }
 
 #[test]
-fn the_last_byte_before_the_zeros_is_found_wherever_it_is() -> io::Result<()> {
+fn used_len_finds_the_last_nonzero_byte_at_any_offset() -> io::Result<()> {
     const LEN: u64 = (1 << 20) + 5;
     fn check(mut file: impl DiskFile) -> io::Result<()> {
         file.allocate(LEN)?;
@@ -86,20 +86,20 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn the_simulated_disk_does_what_the_real_one_does(steps in prop::collection::vec(any_step(), 1..40)) {
+    fn simulated_disk_matches_the_real_disk_on_random_operations(steps in prop::collection::vec(any_step(), 1..40)) {
         let (home, simulated) = (tempfile::tempdir()?, MemDisk::new());
         let dir = home.path().join("one/two");
         real().create_dir_all(&dir)?;
         simulated.create_dir_all(&dir)?;
         for step in &steps {
             let kind = |error: io::Error| error.kind();
-            prop_assert_eq!(take(&simulated, &dir, step).map_err(kind), take(&real(), &dir, step).map_err(kind));
+            prop_assert_eq!(run_step(&simulated, &dir, step).map_err(kind), run_step(&real(), &dir, step).map_err(kind));
         }
     }
 }
 
 #[test]
-fn the_simulated_disk_refuses_the_renames_that_the_real_one_does() -> io::Result<()> {
+fn simulated_disk_rejects_the_same_renames_as_the_real_disk() -> io::Result<()> {
     const PATHS: [&str; 6] = ["a/file", "a/empty", "a/full", "b/file", "b/empty", "b/full"];
     fn rename(disk: &impl Disk, home: &Path, from: &str, to: &str) -> io::Result<(bool, bool)> {
         for dir in [home.join("a"), home.join("b")] {
@@ -127,14 +127,14 @@ fn syncs_reach_the_kernel() {
 }
 
 #[test]
-fn a_file_is_not_taken_for_a_directory() {
+fn create_dir_all_fails_if_the_path_is_a_file() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     let made = real().create_dir_all(file.path());
     assert_eq!(made.map_err(|error| error.kind()), Err(io::ErrorKind::AlreadyExists));
 }
 
 #[test]
-fn room_is_counted_in_bytes() {
+fn free_disk_space_is_reported_in_bytes() {
     let dir = tempfile::tempdir().expect("a directory");
     assert!(real().room(dir.path()).expect("it is there") > 1 << 20);
     assert_eq!(real().room(Path::new("/proc")).expect("it is there"), 0);
@@ -157,7 +157,7 @@ fn old_and_half_written_snapshots_are_removed() {
 }
 
 #[test]
-fn zeros_written_ahead_do_not_vouch_for_the_last_batch() -> io::Result<()> {
+fn zeros_written_ahead_do_not_prove_that_the_last_write_was_synced() -> io::Result<()> {
     let (disk, path) = (MemDisk::new(), Path::new("log"));
     let mut file = disk.open(path, OpenMode::Create)?;
     for (offset, bytes) in [(0, [1; 8]), (8, [2; 8]), (16, [0; 8]), (24, [0; 8])] {

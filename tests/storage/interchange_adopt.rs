@@ -48,7 +48,7 @@ fn installed(disk: &MemDisk) -> MemBackend {
 }
 
 #[test]
-fn keys_and_users_come_from_the_database_and_members_from_the_snapshot() {
+fn conversion_takes_keys_from_etcd_database_and_members_from_snapshot() {
     let (disk, snapshot) = (disk(SAVED), snapshot(100));
     adopt(&disk, Path::new(DATABASE), &snapshot, Path::new(BODY)).expect("it is sound");
     let tables = installed(&disk);
@@ -65,7 +65,7 @@ fn keys_and_users_come_from_the_database_and_members_from_the_snapshot() {
 /// A corrupt database from etcd must not produce a snapshot body, because installing the body replaces the member's
 /// backend.
 #[test]
-fn a_broken_database_makes_no_body() {
+fn corrupt_etcd_database_produces_no_snapshot_body() {
     let told = |database: &[u8], snapshot: &Snapshot| {
         let disk = disk(database);
         let fault = adopt(&disk, Path::new(DATABASE), snapshot, Path::new(BODY)).expect_err("it is broken");
@@ -84,7 +84,7 @@ fn a_broken_database_makes_no_body() {
 }
 
 #[test]
-fn the_body_is_there_whole_or_not_at_all() {
+fn converted_snapshot_is_complete_or_absent_after_a_disk_error() {
     for step in 0.. {
         let disk = disk(SAVED);
         disk.fail_at(disk.operations() + step, EIO);

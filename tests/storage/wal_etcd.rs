@@ -51,7 +51,7 @@ fn put(key: &str, value: &str, id: u64) -> Payload {
 
 #[tokio::test]
 #[ignore = "needs a real etcd"]
-async fn etcd_starts_on_our_log() {
+async fn etcd_starts_on_a_wal_written_by_kontiki() {
     let member = etcd();
     let dir = member.data_dir.join("member/wal");
     // Small segments make etcd read across segment boundaries that Kontiki wrote.
@@ -89,7 +89,7 @@ async fn etcd_starts_on_our_log() {
 
 #[tokio::test]
 #[ignore = "needs a real etcd"]
-async fn we_open_etcds_log() {
+async fn kontiki_opens_and_extends_a_wal_written_by_etcd() {
     let member = etcd();
     let server = member.start().await;
     for i in 0..50 {

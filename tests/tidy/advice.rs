@@ -24,7 +24,7 @@ const IMPERATIVES: &str = "add|allow|ask|bring|change|check|choose|compact|compa
 
 /// Path fragments of the source files that the advice check skips. Their strings are help texts of commands, flags and
 /// metrics, or belong to unit tests.
-const NO_MESSAGES: [&str; 6] =
+const SKIPPED_PATHS: [&str; 6] =
     ["/help.rs", "/metrics/", "/tree.rs", "/ctl/tree/", "/server_flags", "tests.rs"];
 
 fn pattern(text: &str) -> Regex {
@@ -108,7 +108,7 @@ fn quotes() -> Vec<(String, String)> {
 fn each_message_with_advice_has_a_test_that_follows_it() {
     let mut messages = Vec::new();
     for (path, source) in sources("src", "rs") {
-        if !NO_MESSAGES.iter().any(|part| path.contains(part)) {
+        if !SKIPPED_PATHS.iter().any(|part| path.contains(part)) {
             messages.extend(literals(&source).into_iter().map(|message| (path.clone(), message)));
         }
     }
@@ -129,7 +129,7 @@ fn each_message_with_advice_has_a_test_that_follows_it() {
 }
 
 #[test]
-fn advice_is_found_in_messages_and_nowhere_else() {
+fn advice_detector_matches_only_operator_messages() {
     let source = r#"
         // "a comment: delete it"
         let quote = '"';

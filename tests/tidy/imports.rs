@@ -187,7 +187,7 @@ impl<'a> Crate<'a> {
 }
 
 /// Returns the imports that are part of an import cycle between files.
-pub fn circles(imports: &BTreeSet<Import>) -> Vec<&Import> {
+pub fn cycles(imports: &BTreeSet<Import>) -> Vec<&Import> {
     let mut reach: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for import in imports {
         reach.entry(&import.from).or_default().insert(&import.to);
@@ -211,7 +211,7 @@ pub fn circles(imports: &BTreeSet<Import>) -> Vec<&Import> {
 
 /// Returns the imports that go from a lower layer to a higher one. `layers` lists the directories and files from the
 /// lowest layer to the highest.
-pub fn upwards<'i>(imports: &'i BTreeSet<Import>, layers: &[&str]) -> Vec<&'i Import> {
+pub fn upward_imports<'i>(imports: &'i BTreeSet<Import>, layers: &[&str]) -> Vec<&'i Import> {
     let layer = |path: &str| {
         layers
             .iter()
@@ -221,7 +221,7 @@ pub fn upwards<'i>(imports: &'i BTreeSet<Import>, layers: &[&str]) -> Vec<&'i Im
 }
 
 #[test]
-fn imports_are_followed() {
+fn import_graph_resolves_reexports_and_finds_violations() {
     let sources = [
         ("lib.rs", "pub mod low;\npub mod high;\n"),
         ("low.rs", "use crate::high::{Tower, self};\nfn f() {}\n"),
@@ -243,8 +243,8 @@ fn imports_are_followed() {
             "low.rs:1 high/tower.rs"
         ]
     );
-    let circle: Vec<_> = circles(&imports).iter().map(|i| i.from.as_str()).collect();
+    let circle: Vec<_> = cycles(&imports).iter().map(|i| i.from.as_str()).collect();
     assert_eq!(circle, ["high/base.rs", "high/tower.rs", "low.rs"]);
-    let up: Vec<_> = upwards(&imports, &["low", "high"]).iter().map(|i| i.line).collect();
+    let up: Vec<_> = upward_imports(&imports, &["low", "high"]).iter().map(|i| i.line).collect();
     assert_eq!(up, [1, 1]);
 }

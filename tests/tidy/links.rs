@@ -95,7 +95,7 @@ fn broken_links(page: &Path) -> Vec<String> {
 }
 
 #[test]
-fn each_relative_link_resolves() {
+fn every_relative_markdown_link_resolves() {
     let pages = pages();
     assert!(pages.contains(&Path::new(ROOT).join("README.md")), "{pages:?}");
     let mut broken = Vec::new();
@@ -106,7 +106,7 @@ fn each_relative_link_resolves() {
 }
 
 #[test]
-fn missing_files_and_headings_are_found() {
+fn link_checker_reports_missing_files_and_headings() {
     let dir = tempfile::tempdir().expect("a directory");
     let (page, other) = (dir.path().join("page.md"), dir.path().join("other.md"));
     fs::write(other, "# `--wal-dir`, again\n## Twice\n## Twice\n```sh\n# comment\n```\n").expect("a file");

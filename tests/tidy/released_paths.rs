@@ -86,7 +86,7 @@ fn config(dir: &tempfile::TempDir, peer: &str, client: &str) -> Config {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn serve_takes_a_config_alone() {
+async fn deprecated_serve_runs_a_server_from_only_a_config() {
     let dir = tempfile::tempdir().expect("a directory");
     let ((peer_port, peer), (client_port, client)) = (listener(), listener());
     let ended = server::serve(config(&dir, &peer, &client)).await;
@@ -137,7 +137,7 @@ async fn members_on_the_production_runtime_form_a_cluster() {
 }
 
 #[test]
-fn settings_and_formats_keep_their_values() {
+fn deprecated_settings_and_parsers_keep_their_values() {
     let config = Config { auto_compaction_retention: "2".into(), ..Config::default() };
     assert_eq!(config.auto_compaction(), Ok(AutoCompaction::Periodic(Duration::from_secs(7_200))));
     assert!(matches!(Config::default().auto_compaction(), Ok(AutoCompaction::Off)));
@@ -151,7 +151,7 @@ fn settings_and_formats_keep_their_values() {
 }
 
 #[test]
-fn the_pure_modules_and_the_wal_take_the_old_names() {
+fn deprecated_names_in_raft_state_watch_and_wal_still_work() {
     let id = NodeId(1);
     let config = raft::ConfState::from(&Configuration::of_voters([id]));
     assert_eq!(walpb::ConfState::from(&config).voters, [1]);
@@ -175,7 +175,7 @@ fn the_pure_modules_and_the_wal_take_the_old_names() {
 }
 
 #[test]
-fn changed_says_when_to_save_the_index() {
+fn deprecated_changed_type_decides_when_to_save_the_key_index() {
     use mvcc::Occasion::{Checkpoint, Compaction, Stop};
     let due = |saved: Option<i64>, now, compacted| {
         let (saved, now, compacted) = (saved.map(Revision), Revision(now), Revision(compacted));

@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::imports::{Crate, Import, circles, upwards};
+use crate::imports::{Crate, Import, cycles, upward_imports};
 
 /// The maximum number of lines in a source file of the product or the simulator. A longer file usually has more than
 /// one responsibility.
@@ -98,7 +98,7 @@ const LAYERS: &[&str] = &[
 ];
 
 /// The layers of `src` that are exempt from the ban on import cycles between files.
-const TANGLED: &[&str] = &[];
+const LAYERS_WITH_CYCLES: &[&str] = &[];
 
 /// The only files of the product and the simulator that may use `cfg(madsim)`. All other code is identical in
 /// production and in simulation.
@@ -180,12 +180,12 @@ fn product() -> Vec<Source> {
 }
 
 #[track_caller]
-fn none(rule: &str, broken: Vec<String>) {
+fn assert_no_violations(rule: &str, broken: Vec<String>) {
     assert!(broken.is_empty(), "{rule}:\n  {}", broken.join("\n  "));
 }
 
 /// Returns whether `line` contains `word` as a whole word, with no letter, digit or underscore next to it.
-fn names(line: &str, word: &str) -> bool {
+fn has_word(line: &str, word: &str) -> bool {
     let part = |c: char| c.is_alphanumeric() || c == '_';
     line.match_indices(word)
         .any(|(at, _)| !line[..at].ends_with(part) && !line[at + word.len()..].starts_with(part))
@@ -221,16 +221,20 @@ fn functions(text: &str) -> Vec<(usize, &str, usize)> {
 }
 
 #[test]
-fn functions_are_measured() {
+fn function_length_and_whole_word_helpers_are_correct() {
     let text = "fn a() {\n    1;\n}\npub(crate) async fn b(\n    c: u8,\n) -> u8 {\n    c\n}\nfn d();\nfn e() {}\n\
                 impl F {\n    const fn g() {\n    }\n}\ntrait H {\n    fn i(\n        j: u8,\n    );\n}\n";
     let lengths: Vec<_> = functions(text).iter().map(|(begin, _, lines)| (*begin, *lines)).collect();
     assert_eq!(lengths, [(1, 3), (4, 5), (9, 1), (10, 1), (12, 2), (16, 3)]);
-    assert!(names("use rand::Rng;", "rand") && !names("operand()", "rand") && !names("rand_core", "rand"));
+    assert!(
+        has_word("use rand::Rng;", "rand")
+            && !has_word("operand()", "rand")
+            && !has_word("rand_core", "rand")
+    );
 }
 
 #[test]
-fn files_and_functions_are_short() {
+fn files_and_functions_stay_within_their_line_limits() {
     let mut broken = Vec::new();
     for source in product() {
         let lines = source.text.lines().count();
@@ -243,11 +247,11 @@ fn files_and_functions_are_short() {
             }
         }
     }
-    none("too long: split it by what it knows", broken);
+    assert_no_violations("too long: split it by what it knows", broken);
 }
 
 #[test]
-fn pure_modules_decide_and_do_no_io() {
+fn pure_modules_use_no_io_clocks_threads_or_randomness() {
     let mut broken = Vec::new();
     for module in PURE {
         let files = sources(&[&format!("src/{module}")]);
@@ -257,10 +261,10 @@ fn pure_modules_decide_and_do_no_io() {
             let stored = ["src/lease/codec.rs", "src/auth/codec.rs"].contains(&source.path.as_str());
             for (line, code) in source.code() {
                 let impure =
-                    IMPURE.iter().chain((!stored).then_some(&"prost")).find(|word| names(code, word));
+                    IMPURE.iter().chain((!stored).then_some(&"prost")).find(|word| has_word(code, word));
                 // A grouped `use std::{...}` can import these modules without spelling out `std::fs`.
                 let grouped = code.contains("use std::{")
-                    && ["fs", "net", "thread"].iter().any(|word| names(code, word));
+                    && ["fs", "net", "thread"].iter().any(|word| has_word(code, word));
                 if let Some(word) = impure {
                     broken.push(format!("{}:{line}: {word}", source.path));
                 } else if grouped || code.contains("Instant::now") {
@@ -272,19 +276,19 @@ fn pure_modules_decide_and_do_no_io() {
             }
         }
     }
-    none("a pure module names what is not pure", broken);
+    assert_no_violations("a pure module names what is not pure", broken);
 }
 
 #[test]
-fn the_simulator_shows_only_at_the_seams() {
+fn cfg_madsim_appears_only_in_the_listed_files() {
     let knows =
-        |source: &Source| source.code().any(|(_, code)| code.contains("cfg") && names(code, "madsim"));
+        |source: &Source| source.code().any(|(_, code)| code.contains("cfg") && has_word(code, "madsim"));
     let found: BTreeSet<_> = product().into_iter().filter(knows).map(|source| source.path).collect();
     assert_eq!(found, MADSIM_FILES.iter().map(|path| path.to_string()).collect());
 }
 
 #[test]
-fn nothing_is_left_for_later() {
+fn source_has_no_markers_of_unfinished_work() {
     // The markers are split in two, or this file would break its own rule.
     let marks = [("TO", "DO"), ("FIX", "ME"), ("XX", "X"), ("todo", "!("), ("unimplemented", "!(")];
     let marks = marks.map(|(a, b)| format!("{a}{b}"));
@@ -296,18 +300,18 @@ fn nothing_is_left_for_later() {
             }
         }
     }
-    none("an issue is the place for what is left", broken);
+    assert_no_violations("an issue is the place for what is left", broken);
 }
 
 #[test]
-fn modules_say_what_they_are() {
+fn every_file_begins_with_a_module_comment() {
     let mut broken = Vec::new();
     for source in sources(&["src", "sim", "tests"]) {
         if !source.text.starts_with("//!") {
             broken.push(source.path);
         }
     }
-    none("a file begins with what it is, after `//!`", broken);
+    assert_no_violations("a file begins with what it is, after `//!`", broken);
 }
 
 #[test]
@@ -319,11 +323,11 @@ fn tests_share_code_through_the_support_crate() {
             broken.push(format!("{}:{line}", source.path));
         }
     }
-    none("a test includes a file by its path: move the file to tests/support", broken);
+    assert_no_violations("a test includes a file by its path: move the file to tests/support", broken);
 }
 
 #[test]
-fn locks_are_those_that_the_simulator_sees() {
+fn product_uses_crate_sync_locks_instead_of_std_locks() {
     let mut broken = Vec::new();
     // The released API `MemStore::objects` returns the standard library's guard.
     let exempt = ["src/sync.rs", "src/archive/mem_store.rs", "tests.rs"];
@@ -335,14 +339,15 @@ fn locks_are_those_that_the_simulator_sees() {
             let statement = statement.trim_start();
             ["Mutex", "RwLock"].iter().any(|lock| {
                 statement.contains(&format!("std::sync::{lock}"))
-                    || statement.lines().any(|line| line.starts_with("use std::")) && names(statement, lock)
+                    || statement.lines().any(|line| line.starts_with("use std::"))
+                        && has_word(statement, lock)
             })
         };
         if code.split(";\n").any(of_std) {
             broken.push(source.path.clone());
         }
     }
-    none("a lock of the standard library: use `crate::sync`", broken);
+    assert_no_violations("a lock of the standard library: use `crate::sync`", broken);
 }
 
 /// Returns the lines of the first top-level item whose first line satisfies `begins`, up to its unindented closing
@@ -361,7 +366,7 @@ fn methods<'t>(lines: &[&'t str]) -> BTreeSet<&'t str> {
 /// A released trait can gain only methods with a default, and such a default usually disables a feature. So every
 /// `Runtime` and `PeerNet` in this repository must implement all methods explicitly.
 #[test]
-fn runtimes_implement_every_method() {
+fn runtime_implementations_override_every_default_method() {
     let (traits, mut broken, mut count) = (sources(&["src/runtime"]), Vec::new(), 0);
     let traits = &traits.iter().find(|source| source.path.ends_with("mod.rs")).expect("the traits").text;
     for name in ["Runtime", "PeerNet"] {
@@ -381,11 +386,11 @@ fn runtimes_implement_every_method() {
         }
     }
     assert!(count >= 6, "only {count} implementations were found");
-    none("a default method turns a feature off in silence: implement it", broken);
+    assert_no_violations("a default method turns a feature off in silence: implement it", broken);
 }
 
 #[test]
-fn selects_are_biased() {
+fn every_select_macro_is_biased() {
     let mut broken = Vec::new();
     for source in product() {
         let lines: Vec<_> = source.code().collect();
@@ -397,11 +402,11 @@ fn selects_are_biased() {
             }
         }
     }
-    none("a select! without `biased;` draws lots that no seed knows", broken);
+    assert_no_violations("a select! without `biased;` draws lots that no seed knows", broken);
 }
 
 #[test]
-fn imports_go_down_and_never_in_a_circle() {
+fn imports_respect_the_layers_and_have_no_cycles() {
     let mut sources = sources(&["src"]);
     // Unit tests may import from higher layers.
     sources.retain(|source| !source.path.ends_with("tests.rs"));
@@ -412,8 +417,12 @@ fn imports_go_down_and_never_in_a_circle() {
     let imports = Crate::new(&files).imports();
     assert!(imports.len() > 500, "only {} imports were found", imports.len());
     let say = |import: &&Import| format!("src/{}:{}: {}", import.from, import.line, import.to);
-    none("a file imports from a higher layer", upwards(&imports, LAYERS).iter().map(say).collect());
-    let circles =
-        circles(&imports).into_iter().filter(|i| !TANGLED.iter().any(|layer| i.from.starts_with(layer)));
-    none("files import each other in a circle", circles.map(|import| say(&import)).collect());
+    assert_no_violations(
+        "a file imports from a higher layer",
+        upward_imports(&imports, LAYERS).iter().map(say).collect(),
+    );
+    let cycles = cycles(&imports)
+        .into_iter()
+        .filter(|i| !LAYERS_WITH_CYCLES.iter().any(|layer| i.from.starts_with(layer)));
+    assert_no_violations("files import each other in a circle", cycles.map(|import| say(&import)).collect());
 }

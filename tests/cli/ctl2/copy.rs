@@ -35,7 +35,7 @@ fn summary([created, overwritten, unchanged, conflicting, refused]: [usize; 5]) 
 }
 
 #[tokio::test]
-async fn keys_are_copied_once_with_their_ttls() {
+async fn copy_v2_keeps_ttls_and_overwrites_only_on_request() {
     let server = Server::start_with(&["--enable-v2"]).await;
     let (v2, copy) = (ctl2(server.url()), server.ctl().arg("copy-v2"));
     let keys = [
@@ -79,7 +79,7 @@ async fn keys_are_copied_once_with_their_ttls() {
 }
 
 #[tokio::test]
-async fn the_source_has_its_own_endpoints_certificates_and_users() {
+async fn copy_v2_uses_separate_endpoints_tls_and_user_for_the_source() {
     let ca = Authority::new();
     ca.issue("source", &["127.0.0.1"]);
     let source = Member::new().client_scheme("https").flags(ca.server("", "source")).flag("--enable-v2");
@@ -114,7 +114,7 @@ async fn the_source_has_its_own_endpoints_certificates_and_users() {
 
 #[tokio::test]
 #[ignore = "needs etcd"]
-async fn the_hidden_keys_of_etcd_are_copied_by_name() {
+async fn copy_v2_copies_hidden_keys_from_etcd_only_if_named() {
     let server = Member::new().binary(etcd("etcd-3.5.1")).flag("--enable-v2").start().await;
     run_all(&ctl2(server.url()), &["set /k v --ttl 1000", "set /_a/k v", "set /_b/k v"]).await;
     let copied = server.ctl().line("copy-v2 / /_a").run().await;

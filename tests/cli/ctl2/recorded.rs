@@ -92,18 +92,18 @@ fn replay(script: &str, server: PathBuf) {
 }
 
 #[test]
-fn keys_flags_and_endpoints() {
+fn key_commands_and_flags_match_etcdctl_v2() {
     replay("keys", kontiki());
 }
 
 #[test]
-fn members_users_and_roles() {
+fn member_user_and_role_commands_match_etcdctl_v2() {
     replay("cluster", kontiki());
 }
 
 #[test]
 #[ignore = "needs etcd"]
-fn the_same_with_etcd() {
+fn v2_ctl_matches_the_recordings_against_an_etcd_server() {
     replay("keys", etcd("etcd-3.5.1"));
     replay("cluster", etcd("etcd-3.5.1"));
 }

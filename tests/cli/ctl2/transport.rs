@@ -36,7 +36,7 @@ async fn mock(responses: Vec<String>, requests: &Requests) -> String {
 }
 
 #[tokio::test]
-async fn a_read_goes_to_each_endpoint_and_a_delete_to_one() {
+async fn server_error_retries_a_read_at_the_next_endpoint_but_not_a_delete() {
     let requests = Requests::default();
     let no_leader = mock(vec!["503 Unavailable\r\n\r\n".into(); 2], &requests).await;
     let gateway = mock(vec!["502 Bad Gateway\r\n\r\n".into(); 2], &requests).await;
@@ -52,7 +52,7 @@ async fn a_read_goes_to_each_endpoint_and_a_delete_to_one() {
 }
 
 #[tokio::test]
-async fn a_silent_endpoint_runs_into_either_timeout() {
+async fn silent_endpoint_hits_the_header_timeout_or_the_total_timeout() {
     let silent = mock(Vec::new(), &Requests::default()).await;
     let late = ctl2(&silent).line("--no-sync --timeout=10ms ls").run().await;
     assert!(late.err.contains(&format!("client: endpoint {silent} exceeded header timeout")), "{late:?}");

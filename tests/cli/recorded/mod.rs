@@ -33,7 +33,7 @@ const LATER: &str = "as later versions do it";
 const PORTS: &str = "it takes the ports 2379 and 2380, which somebody else may have";
 
 #[test]
-fn keys() {
+fn key_value_commands_match_etcdctl() {
     let different = &[("023", "arguments after the value get a warning")];
     // This replaces the write of record 023, which is skipped.
     let before = &[("024", "etcdctl put a b c")];
@@ -41,7 +41,7 @@ fn keys() {
 }
 
 #[test]
-fn transactions() {
+fn txn_command_matches_etcdctl() {
     let different = &[
         ("032-034", CRASH),
         ("049", "a bad operation prints no usage"),
@@ -53,7 +53,7 @@ fn transactions() {
 }
 
 #[test]
-fn leases() {
+fn lease_commands_match_etcdctl() {
     let before = &[
         ("019", "6a6ca1fb4667b41a: etcdctl lease grant 100"),
         ("019", "etcdctl put lk1 a --lease=6a6ca1fb4667b41a"),
@@ -70,7 +70,7 @@ fn leases() {
 }
 
 #[test]
-fn maintenance() {
+fn maintenance_commands_match_etcdctl() {
     let before = &[("001", "for n in 1 2 3; do etcdctl put a $n; done")];
     let different = &[("037", CRASH), ("049", CRASH)];
     replay(&Recording {
@@ -83,7 +83,7 @@ fn maintenance() {
 }
 
 #[test]
-fn members() {
+fn member_commands_match_etcdctl() {
     // Some output formats don't show the id of an added member, so look it up.
     let before = &[
         ("010", "b0fc9743d8418906: etcdctl member list | grep unstarted | cut -d, -f1"),
@@ -96,13 +96,13 @@ fn members() {
 }
 
 #[test]
-fn versions() {
+fn version_output_matches_etcdctl() {
     let different = &[("005", "it is another program"), ("007", "completion came with 3.6")];
     replay(&Recording { records: records!("version"), different, ..PLAIN });
 }
 
 #[test]
-fn users_and_roles() {
+fn user_and_role_commands_match_etcdctl() {
     let before = &[
         ("194", "6a6ca1fb4826f125: etcdctl --user root:rootpw lease grant 100"),
         ("194", "etcdctl --user root:rootpw put other x --lease=6a6ca1fb4826f125"),
@@ -133,7 +133,7 @@ fn users_and_roles() {
 }
 
 #[test]
-fn watches() {
+fn watch_command_matches_etcdctl() {
     const PAD: &str = "revision() { etcdctl get x -w json | grep -o '\"revision\":[0-9]*' | cut -d: -f2; }; \
                  until [ \"$(revision)\" = 76 ]; do etcdctl put pad x; done";
     let before = &[
@@ -175,7 +175,7 @@ fn watches() {
 }
 
 #[test]
-fn locks_and_elections() {
+fn lock_and_elect_commands_match_etcdctl() {
     const SEVERAL: &str = "tests/cli/ctl_lock.rs has several at a time";
     let different = &[
         ("014", "etcdctl leaves its leases to their end; ours are revoked"),
@@ -186,7 +186,7 @@ fn locks_and_elections() {
 }
 
 #[test]
-fn checks_and_mirrors() {
+fn check_and_make_mirror_commands_match_etcdctl() {
     let first = &[
         "serve default 2379 2380",
         "serve copy 3379 3380",
@@ -214,13 +214,13 @@ fn checks_and_mirrors() {
 const GLOBAL: Recording = Recording { records: records!("errors_global"), ..PLAIN };
 
 #[test]
-fn without_a_server() {
+fn errors_without_a_server_match_etcdctl() {
     let different = &[("014", "etcdctl logs a failed stream with its stack")];
     replay(&Recording { range: ("001", "025"), first: &[], different, ..GLOBAL });
 }
 
 #[test]
-fn flags_and_variables() {
+fn global_flags_and_environment_variables_match_etcdctl() {
     const PLAINTEXT: &str = "our server answers that it speaks no TLS";
     let different = &[
         ("034", "it shows what Go's client has inside"),
@@ -232,19 +232,19 @@ fn flags_and_variables() {
 }
 
 #[test]
-fn a_full_store() {
+fn output_with_an_exceeded_quota_matches_etcdctl() {
     let first = &["serve default 2379 2380 --quota-backend-bytes=65536"];
     replay(&Recording { range: ("048", "069"), first, different: &[("061-062", LATER)], ..GLOBAL });
 }
 
 #[test]
-fn large_requests() {
+fn errors_for_oversized_requests_match_etcdctl() {
     let first = &["serve default 2379 2380 --max-request-bytes=1000 --max-txn-ops=2"];
     replay(&Recording { range: ("070", "072"), first, ..GLOBAL });
 }
 
 #[test]
-fn servers_that_do_not_start() {
+fn server_startup_errors_match_etcd() {
     const LOG: &str = "the log gives the same reason in other words";
     let different = &[
         ("082", PORTS),
@@ -278,7 +278,7 @@ macro_rules! three {
 }
 
 #[test]
-fn three_members() {
+fn commands_on_a_three_member_cluster_match_etcdctl() {
     const DEADLINE: &str = "etcd's server answers at the client's own deadline";
     let first = &[
         concat!("serve infra1 12379 12380 ", three!()),
@@ -349,7 +349,7 @@ macro_rules! secure {
 }
 
 #[test]
-fn tls() {
+fn commands_over_tls_match_etcdctl() {
     let first = &[CERTIFICATES, secure!("--cert-file tls/server.pem --key-file tls/server.key")];
     const PLAINTEXT: &str = "our server answers that it speaks TLS";
     let different =
@@ -358,7 +358,7 @@ fn tls() {
 }
 
 #[test]
-fn clients_with_certificates() {
+fn client_certificate_auth_matches_etcdctl() {
     const SERVE: &str = secure!(
         "--cert-file tls/server.pem --key-file tls/server.key --client-cert-auth --trusted-ca-file tls/ca.pem \
          --bcrypt-cost 4"
@@ -372,7 +372,7 @@ fn clients_with_certificates() {
 }
 
 #[test]
-fn signed_tokens() {
+fn jwt_auth_matches_etcdctl() {
     const SERVE: &str = "serve default 2379 2380 \
          --auth-token jwt,pub-key=tls/jwt.pub,priv-key=tls/jwt.key,sign-method=RS256,ttl=6s --bcrypt-cost 4";
     let before = &[
@@ -391,7 +391,7 @@ fn signed_tokens() {
 }
 
 #[test]
-fn certificates_of_its_own() {
+fn commands_with_auto_tls_match_etcdctl() {
     let different = &[("065", LATER), ("067", "what the certificate says has another order")];
     replay(&Recording { range: ("065", "067"), first: &[secure!("--auto-tls")], different, ..TLS });
 }

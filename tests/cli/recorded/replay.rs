@@ -13,7 +13,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::Value;
 use support::{
     process::{Signal, send_signal},
-    wait::PATIENCE,
+    wait::HANG_TIMEOUT,
 };
 
 use super::{
@@ -145,19 +145,19 @@ fn compare(stage: &mut Stage, recording: &Recording, id: &str, record: &Value) -
     }
     lines(recording.during, id).for_each(|line| stage.prepare(line));
     // Allow more time for a command that exits by itself.
-    let patience = if stopped_by.is_some() { PATIENCE } else { 5 * PATIENCE };
+    let line_timeout = if stopped_by.is_some() { HANG_TIMEOUT } else { 5 * HANG_TIMEOUT };
     let stopped = stopped_by.is_some();
-    let out = gather(&out, patience, |out| stopped && mask(&shown(out)) == wanted.out);
+    let out = gather(&out, line_timeout, |out| stopped && mask(&shown(out)) == wanted.out);
     let mut errors = Vec::new();
     if let Some(stopped_by) = stopped_by {
-        errors = gather(&err, PATIENCE, |err| mask(&String::from_utf8_lossy(err)) == wanted.err);
+        errors = gather(&err, HANG_TIMEOUT, |err| mask(&String::from_utf8_lossy(err)) == wanted.err);
         send_signal(child.id(), stopped_by);
     }
     let code = end(&mut child);
     drop(input);
-    errors.extend(gather(&err, PATIENCE, |_| false));
+    errors.extend(gather(&err, HANG_TIMEOUT, |_| false));
     let err = String::from_utf8_lossy(&errors).into_owned();
-    stage.learn(&format!("{recorded}\n{}", field("stderr")), &format!("{}\n{err}", shown(&out)));
+    stage.map_ids(&format!("{recorded}\n{}", field("stderr")), &format!("{}\n{err}", shown(&out)));
 
     let mut found = Done { code, out: mask(&shown(&out)), err: mask(&err) };
     if field("note").contains("run on a pty") {
@@ -187,11 +187,11 @@ fn printed(pipe: Option<impl std::io::Read + Send + 'static>) -> Receiver<Vec<u8
 }
 
 /// Collects output from `lines` until the pipe closes, `enough` accepts the output so far, or no line arrives within
-/// `patience`.
-fn gather(lines: &Receiver<Vec<u8>>, patience: Duration, enough: impl Fn(&[u8]) -> bool) -> Vec<u8> {
+/// `line_timeout`.
+fn gather(lines: &Receiver<Vec<u8>>, line_timeout: Duration, enough: impl Fn(&[u8]) -> bool) -> Vec<u8> {
     let mut all = Vec::new();
     while !enough(&all) {
-        match lines.recv_timeout(patience) {
+        match lines.recv_timeout(line_timeout) {
             Ok(line) => all.extend(line),
             Err(_) => break,
         }

@@ -66,7 +66,7 @@ impl Stage {
 
     /// Maps the ids in the `recorded` output to the ids at the same positions in this run's output, `here`. Does
     /// nothing if their counts differ.
-    pub fn learn(&mut self, recorded: &str, here: &str) {
+    pub fn map_ids(&mut self, recorded: &str, here: &str) {
         let ids = |text: &str| -> Vec<String> {
             let found = NAME.captures_iter(text).filter(|found| found.get(1).is_none());
             found.map(|found| found[0].to_owned()).collect()
@@ -74,7 +74,7 @@ impl Stage {
         let (recorded, here) = (ids(recorded), ids(here));
         for (recorded, here) in recorded.iter().zip(&here).filter(|_| recorded.len() == here.len()) {
             self.ids.entry(recorded.clone()).or_insert_with(|| here.clone());
-            if let (Some(recorded), Some(here)) = (other_form(recorded), other_form(here)) {
+            if let (Some(recorded), Some(here)) = (other_radix(recorded), other_radix(here)) {
                 self.ids.entry(recorded).or_insert(here);
             }
         }
@@ -97,7 +97,7 @@ impl Stage {
         let (id, line) = line.split_once(": ").filter(|(id, _)| NAME.is_match(id)).unwrap_or(("", line));
         let output = self.command(line, true).output().expect("it runs");
         assert!(output.status.success(), "{line}: {output:?}");
-        self.learn(id, &String::from_utf8_lossy(&output.stdout));
+        self.map_ids(id, &String::from_utf8_lossy(&output.stdout));
     }
 
     fn serve(&mut self, line: &str) {
@@ -147,7 +147,7 @@ impl Stage {
 }
 
 /// Converts a decimal id to hexadecimal, or a hexadecimal id to decimal.
-fn other_form(id: &str) -> Option<String> {
+fn other_radix(id: &str) -> Option<String> {
     match id.parse::<u64>() {
         Ok(number) if id.len() > 16 => Some(format!("{number:x}")),
         _ => u64::from_str_radix(id, 16).ok().map(|number| number.to_string()),

@@ -34,7 +34,7 @@ fn ctl(server: &Server, lines: &[&str]) {
 
 /// Returns the keys, leases, users, roles and hash that `server` serves, as text. Returns `None` if a request fails, as
 /// when the server exits on reading damaged data.
-fn answers(server: &Server) -> Option<String> {
+fn served(server: &Server) -> Option<String> {
     let questions = ["get --from-key a -w fields", "lease list", "user list", "role list", "endpoint hashkv"];
     let mut all = String::new();
     for question in questions {
@@ -76,16 +76,16 @@ fn used(bytes: &[u8]) -> usize {
 }
 
 /// An undamaged data directory, with the results that the server and the `utl` commands give for it.
-struct Sound {
+struct Intact {
     data: PathBuf,
-    answers: String,
+    served: String,
     rows: Vec<(Table, Vec<u8>, Vec<u8>)>,
     hash: String,
     keys: String,
     log: String,
 }
 
-impl Sound {
+impl Intact {
     /// Creates the data directory of a member that was killed, with some data in its backend and more only in its WAL.
     /// If `restored` is true, the member came from a backup, so its WAL alone can't rebuild the backend.
     fn new(dir: &Path, restored: bool) -> Self {
@@ -110,7 +110,7 @@ impl Sound {
         // The WAL records that the last write is committed only when another entry follows it.
         ctl(&server, &["alarm list", "alarm list"]);
         server.ctl(&["snapshot", "save", text(&backup)]);
-        let answers = answers(&server).expect("it serves");
+        let served = served(&server).expect("it serves");
         drop(server);
         // The kill may have interrupted a refresh of member/snap/db. Every start deletes such a leftover, even a start
         // that fails.
@@ -125,12 +125,12 @@ impl Sound {
             file.set_len(256 << 10).expect("it gets shorter");
         }
         let [hash, keys] = ["hashkv", "keys"].map(|command| utl(&[command, text(&backup)]));
-        Self { log: utl(&["log", text(&data)]), data, answers, rows: rows_of_backup(&backup), hash, keys }
+        Self { log: utl(&["log", text(&data)]), data, served, rows: rows_of_backup(&backup), hash, keys }
     }
 
     /// Runs the `utl` commands and a server on the damaged directory `data`, and asserts that each returns the right
     /// data or fails without destroying any. Returns whether `salvage` recovered all rows.
-    fn judge(&self, data: &Path, what: &str) -> bool {
+    fn check_commands(&self, data: &Path, what: &str) -> bool {
         let (out, before) = (tempdir().expect("a directory"), contents(data));
         let [copy, exported, saved] = ["copy", "exported", "saved.db"].map(|name| out.path().join(name));
         let (dir, mut refused) = (text(data), false);
@@ -145,7 +145,7 @@ impl Sound {
         // Damage to the backend may hide revisions, but changes none.
         check(&["log", dir], &|out| {
             let fits =
-                |(line, sound): (&str, &str)| line == sound || sound.split(" => ").next() == Some(line);
+                |(line, intact): (&str, &str)| line == intact || intact.split(" => ").next() == Some(line);
             out.lines().count() == self.log.lines().count() && out.lines().zip(self.log.lines()).all(fits)
         });
         check(&["backup", "--data-dir", dir, "--backup-dir", text(&copy)], &|_| {
@@ -179,17 +179,17 @@ impl Sound {
         }
 
         let server = Server::begin(&kontiki(), data, &[]);
-        match server.try_wait().map(|_| answers(&server)) {
-            Ok(Some(answers)) => assert_eq!(answers, self.answers, "{what}"),
+        match server.try_wait().map(|_| served(&server)) {
+            Ok(Some(served)) => assert_eq!(served, self.served, "{what}"),
             // The server started, and found the damage in a later read.
             Ok(None) => {
-                assert!(!good && server.ends() == Some(1), "{what}: it does not answer");
+                assert!(!good && server.await_exit() == Some(1), "{what}: it does not answer");
                 let tables =
                     before.keys().filter(|file| file.extension().is_some_and(|ending| ending == "sst"));
                 assert!(tables.clone().all(|file| file.exists()), "{what}: a table file is gone");
             }
             Err(log) => {
-                assert!(!good && server.ends() == Some(1), "{what}: verify finds nothing, but: {log}");
+                assert!(!good && server.await_exit() == Some(1), "{what}: verify finds nothing, but: {log}");
                 assert!(
                     contents(data) == before,
                     "{what}: the start refuses, and has changed the directory: {log}"
@@ -229,7 +229,7 @@ impl Sound {
                     .map_or_else(|| fs::remove_file(&file), |bytes| fs::write(&file, bytes))
                     .expect("it is ours");
                 let what = format!("{} {kind} ({n})", name.display());
-                losses.extend((!self.judge(&data, &what)).then_some(what));
+                losses.extend((!self.check_commands(&data, &what)).then_some(what));
                 cases += 1;
             }
         }
@@ -238,9 +238,9 @@ impl Sound {
     }
 }
 
-fn damage_a_member_whose_log_has_all(kind: &str) {
+fn damage_a_member_with_its_whole_wal(kind: &str) {
     let dir = tempdir().expect("a directory");
-    let losses = Sound::new(dir.path(), false).try_all(kind);
+    let losses = Intact::new(dir.path(), false).try_all(kind);
     assert!(losses.iter().all(|what| what.contains(".wal")), "the log had all: {losses:?}");
     let flipped = losses.iter().filter(|what| what.contains("flipped"));
     assert!(
@@ -251,7 +251,7 @@ fn damage_a_member_whose_log_has_all(kind: &str) {
 
 fn damage_a_restored_member(kind: &str) {
     let dir = tempdir().expect("a directory");
-    let losses = Sound::new(dir.path(), true).try_all(kind);
+    let losses = Intact::new(dir.path(), true).try_all(kind);
     assert!(losses.iter().all(|what| what.contains(".wal") || what.contains(".sst")), "{losses:?}");
 }
 
@@ -259,12 +259,12 @@ macro_rules! kinds {
     ($($kind:ident)*) => {
         $(mod $kind {
             #[test]
-            fn no_damage_of_a_member_whose_log_has_all_gives_wrong_data() {
-                super::damage_a_member_whose_log_has_all(stringify!($kind));
+            fn damaged_file_never_yields_wrong_data_in_a_member_with_its_whole_wal() {
+                super::damage_a_member_with_its_whole_wal(stringify!($kind));
             }
 
             #[test]
-            fn no_damage_of_a_restored_member_gives_wrong_data() {
+            fn damaged_file_never_yields_wrong_data_in_a_restored_member() {
                 super::damage_a_restored_member(stringify!($kind));
             }
         })*
@@ -316,10 +316,10 @@ fn salvage_stops_at_a_gap_in_the_log_and_lists_what_follows() {
 }
 
 #[test]
-fn salvage_reads_around_a_damaged_block_of_the_tables() {
+fn salvage_skips_a_damaged_backend_block_and_reports_the_loss() {
     let dir = tempdir().expect("a directory");
-    let sound = Sound::new(dir.path(), true);
-    let value = sound
+    let intact = Intact::new(dir.path(), true);
+    let value = intact
         .rows
         .iter()
         .map(|(.., value)| value)
@@ -327,12 +327,12 @@ fn salvage_reads_around_a_damaged_block_of_the_tables() {
         .nth(1)
         .expect("large1");
     let largest =
-        files(&sound.data.join("member/kontiki")).into_iter().filter(|file| text(file).ends_with(".sst"));
+        files(&intact.data.join("member/kontiki")).into_iter().filter(|file| text(file).ends_with(".sst"));
     flip(
         &largest.max_by_key(|file| file.metadata().expect("a file").len()).expect("a file"),
         &value[9_000..9_016],
     );
-    let (server, report) = salvaged(&sound.data);
+    let (server, report) = salvaged(&intact.data);
     assert!(report.contains("Lost: changes of keys after revision 6 and before revision 8\n"), "{report}");
     let keys = server.ctl(&["get", "--from-key", "a", "--keys-only"]);
     assert_eq!(
@@ -342,7 +342,7 @@ fn salvage_reads_around_a_damaged_block_of_the_tables() {
 }
 
 #[test]
-fn a_log_without_its_newest_segment_is_refused() {
+fn server_does_not_start_if_the_newest_wal_segment_is_missing() {
     let dir = tempdir().expect("a directory");
     let data = dir.path().join("data");
     let server = Server::start(&kontiki(), &data, &[]);
@@ -381,7 +381,7 @@ fn commands_refuse_the_directory_of_a_running_member() {
 #[ignore = "needs root, to mount"]
 fn commands_that_read_work_on_a_read_only_mount() {
     let dir = tempdir().expect("a directory");
-    let sound = Sound::new(dir.path(), false);
+    let intact = Intact::new(dir.path(), false);
     let script = r#"
         mount --bind -o ro "$1" "$1"; if touch "$1/file" 2>/dev/null; then exit 1; fi
         { "$0" utl verify "$1"; "$0" utl keys "$1"; "$0" utl log "$1"
@@ -391,7 +391,7 @@ fn commands_that_read_work_on_a_read_only_mount() {
         for source in "$1" "$2/copy" "$2/saved.db"; do "$0" utl hashkv "$source"; done"#;
     let hashes = succeed(
         "unshare",
-        ["-m", "sh", "-ec", script, text(&kontiki()), text(&sound.data), text(dir.path())],
+        ["-m", "sh", "-ec", script, text(&kontiki()), text(&intact.data), text(dir.path())],
     );
-    assert_eq!(hashes, sound.hash.repeat(3));
+    assert_eq!(hashes, intact.hash.repeat(3));
 }

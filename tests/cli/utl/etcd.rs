@@ -65,7 +65,7 @@ pub fn resume(program: &Path, data: &Path, flags: &[&str]) -> Server {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn a_snapshot_of_etcd_is_restored_here() {
+fn etcd_snapshot_is_restored_by_kontiki() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = |name: &str| dir.path().join(name);
     let server = Server::start(&etcd("etcd"), &path("theirs"), &[]);
@@ -93,7 +93,7 @@ fn a_snapshot_of_etcd_is_restored_here() {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn a_snapshot_from_here_is_restored_by_etcd() {
+fn kontiki_snapshot_is_restored_by_etcd() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = |name: &str| dir.path().join(name);
     let server = Server::start(&kontiki(), &path("ours"), &[]);
@@ -123,7 +123,7 @@ fn assert_compacts(program: &Path, data: &Path) {
 }
 
 #[test]
-fn an_old_backup_that_would_crash_etcd_is_warned_of_and_restored_here() {
+fn old_backup_that_would_crash_etcd_gets_a_warning_and_restores() {
     let dir = tempfile::tempdir().expect("a directory");
     let (backup, data) = (old_backup(dir.path()), dir.path().join("data"));
     for command in [&["verify"][..], &["snapshot", "status"]] {
@@ -136,7 +136,7 @@ fn an_old_backup_that_would_crash_etcd_is_warned_of_and_restored_here() {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn etcd_compacts_such_a_backup_if_it_is_defragmented_or_written_anew() {
+fn etcd_compacts_an_old_kontiki_backup_after_defrag_or_a_new_snapshot() {
     let dir = tempfile::tempdir().expect("a directory");
     let (backup, path) = (old_backup(dir.path()), |name: &str| dir.path().join(name));
     succeed(etcd("etcdutl"), ["snapshot", "restore", text(&backup), "--data-dir", text(&path("old"))]);
@@ -155,7 +155,7 @@ fn etcd_compacts_such_a_backup_if_it_is_defragmented_or_written_anew() {
 
 /// Tests both directions without a real etcd: `utl import` takes over the directory that `utl export` wrote for etcd.
 #[test]
-fn a_data_directory_goes_over_and_comes_back() {
+fn export_then_import_preserves_a_data_directory() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = |name: &str| dir.path().join(name);
     let (ours, theirs) = (path("ours"), path("theirs"));
@@ -188,7 +188,7 @@ pub fn exported(dir: &Path) -> (PathBuf, Vec<String>) {
 }
 
 #[test]
-fn a_server_takes_over_a_directory_of_etcd_if_it_is_asked_to() {
+fn take_over_etcd_flag_converts_the_directory_and_keeps_the_original() {
     let dir = tempfile::tempdir().expect("a directory");
     let (data, before) = exported(dir.path());
     // The WAL is in a separate directory, and stays there.
@@ -210,7 +210,7 @@ fn a_server_takes_over_a_directory_of_etcd_if_it_is_asked_to() {
 }
 
 #[test]
-fn a_directory_that_can_not_be_taken_over_stays_as_it_is() {
+fn failed_takeover_leaves_the_etcd_directory_unchanged() {
     let dir = tempfile::tempdir().expect("a directory");
     let (data, _) = exported(dir.path());
     let database = data.join("member/snap/db");
@@ -229,7 +229,7 @@ fn a_directory_that_can_not_be_taken_over_stays_as_it_is() {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn etcd_is_taken_over_and_given_back() {
+fn directory_of_a_killed_etcd_is_imported_and_exported_back() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = |name: &str| dir.path().join(name);
     // Snapshot early, so that etcd's log does not begin at the first entry.

@@ -63,12 +63,12 @@ fn shows_revisions(program: &Path) {
 }
 
 #[test]
-fn entries_have_the_revisions_of_their_responses() {
+fn log_shows_the_revisions_that_kontiki_returned() {
     shows_revisions(&kontiki());
 }
 
 #[test]
 #[ignore = "needs etcd"]
-fn so_have_those_of_etcd() {
+fn log_shows_the_revisions_that_etcd_returned() {
     shows_revisions(&etcd("etcd"));
 }

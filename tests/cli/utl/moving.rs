@@ -199,7 +199,7 @@ fn agreed(cluster: &Cluster) -> Vec<String> {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn members_of_one_kind_replace_those_of_the_other_under_load() {
+fn migration_from_etcd_and_back_by_replacing_members_loses_no_write() {
     let mut cluster = Cluster::start();
     let load = Load::start(cluster.clients());
     let snapshot_came = [
@@ -221,7 +221,7 @@ fn members_of_one_kind_replace_those_of_the_other_under_load() {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn moving_in_by_directories_and_out_again_under_load() {
+fn migration_from_etcd_and_back_by_converting_data_dirs_loses_no_write() {
     let mut cluster = Cluster::start();
     let load = Load::start(cluster.clients());
     load.wait_for(2_000);
@@ -248,7 +248,7 @@ fn moving_in_by_directories_and_out_again_under_load() {
 /// own client library uses it. `KONTIKI_BIN` selects a different Kontiki binary.
 #[test]
 #[ignore = "needs a real etcd and Go"]
-fn clients_of_etcd_lose_nothing_while_the_cluster_moves_in_and_out() {
+fn go_clients_lose_nothing_during_a_migration_from_etcd_and_back() {
     let absolute = |path: PathBuf| std::path::absolute(path).expect("a path");
     let mut go = std::process::Command::new("go");
     go.args(["test", "-count=1", "-timeout=30m", "-v", "./migration"])

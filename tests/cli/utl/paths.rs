@@ -91,7 +91,7 @@ impl Inputs {
 
 /// A temporary working directory that is prepared with one `Layout`. The tests that need root also give it its own
 /// mount namespace.
-struct Place<'i> {
+struct Sandbox<'i> {
     inputs: &'i Inputs,
     layout: Layout,
     /// The command prefix that runs a command in the working directory, and in its mount namespace if it has one.
@@ -100,7 +100,7 @@ struct Place<'i> {
     _dir: TempDir,
 }
 
-impl<'i> Place<'i> {
+impl<'i> Sandbox<'i> {
     fn new(inputs: &'i Inputs, layout: Layout) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let work = dir.path().join("work");
@@ -119,14 +119,14 @@ impl<'i> Place<'i> {
             }
             None => vec!["env".into(), format!("--chdir={}", work.display())],
         };
-        let place = Self { inputs, layout, enter, _mount_namespace: namespace, _dir: dir };
+        let sandbox = Self { inputs, layout, enter, _mount_namespace: namespace, _dir: dir };
         if inputs.as_root {
             // `USER` may lack permission to reach the build directory.
-            let mount = Program::new("mount").prefix(&place.enter).arg("--bind").arg(kontiki());
+            let mount = Program::new("mount").prefix(&sandbox.enter).arg("--bind").arg(kontiki());
             mount.arg(inputs.path("kontiki")).succeed_blocking();
         }
-        place.shell(&format!("{FUNCTIONS}{}", layout[0]));
-        place
+        sandbox.shell(&format!("{FUNCTIONS}{}", layout[0]));
+        sandbox
     }
 
     fn shell(&self, script: &str) -> String {
@@ -185,51 +185,51 @@ fn last_line(command: &str, log: &str) -> String {
     format!("{command}: {}", log.lines().last().unwrap_or_default())
 }
 
-fn serve(place: &Place<'_>) -> Result<(), String> {
-    let server = place.member("--peer-auto-tls").peer_scheme("https").spawn();
+fn serve(sandbox: &Sandbox<'_>) -> Result<(), String> {
+    let server = sandbox.member("--peer-auto-tls").peer_scheme("https").spawn();
     block_on(server.try_logged(&[READY])).map_err(|log| last_line("the server", &log))?;
     server.ctl().line("put key value").succeed_blocking();
-    place.run(&format!("ctl --endpoints {} --dial-timeout 30s snapshot save FILE", server.url()))?;
+    sandbox.run(&format!("ctl --endpoints {} --dial-timeout 30s snapshot save FILE", server.url()))?;
     block_on(server.stop());
-    place.shell(SHORTEN);
-    place.run("utl defrag --data-dir DATA --wal-dir WAL")?;
-    assert_eq!(place.hash()?, place.run("utl hashkv FILE")?);
+    sandbox.shell(SHORTEN);
+    sandbox.run("utl defrag --data-dir DATA --wal-dir WAL")?;
+    assert_eq!(sandbox.hash()?, sandbox.run("utl hashkv FILE")?);
     Ok(())
 }
 
-fn restore(place: &Place<'_>) -> Result<(), String> {
-    place.run(RESTORE)?;
-    assert_eq!(place.hash()?, place.inputs.hash);
-    assert!(place.run(RESTORE).is_err_and(|error| error.contains("not empty")));
-    place.run("utl salvage --data-dir DATA --wal-dir WAL --output FILE")?;
-    assert_eq!(place.run("utl hashkv FILE")?, place.inputs.hash);
+fn restore(sandbox: &Sandbox<'_>) -> Result<(), String> {
+    sandbox.run(RESTORE)?;
+    assert_eq!(sandbox.hash()?, sandbox.inputs.hash);
+    assert!(sandbox.run(RESTORE).is_err_and(|error| error.contains("not empty")));
+    sandbox.run("utl salvage --data-dir DATA --wal-dir WAL --output FILE")?;
+    assert_eq!(sandbox.run("utl hashkv FILE")?, sandbox.inputs.hash);
     Ok(())
 }
 
-fn back_up_and_move_aside(place: &Place<'_>) -> Result<(), String> {
-    place.run("utl backup --data-dir SOURCE --backup-dir DATA --backup-wal-dir WAL")?;
-    place.shell(SHORTEN);
-    let data = place.layout[1];
-    place.shell(&format!("touch {data}/member/kontiki-removed"));
-    let server = place.member("managed").flag("--initial-cluster-state=existing").spawn();
+fn back_up_and_move_aside(sandbox: &Sandbox<'_>) -> Result<(), String> {
+    sandbox.run("utl backup --data-dir SOURCE --backup-dir DATA --backup-wal-dir WAL")?;
+    sandbox.shell(SHORTEN);
+    let data = sandbox.layout[1];
+    sandbox.shell(&format!("touch {data}/member/kontiki-removed"));
+    let server = sandbox.member("managed").flag("--initial-cluster-state=existing").spawn();
     block_on(server.try_logged(&["was moved aside"])).map_err(|log| last_line("managed", &log))?;
-    assert_eq!(place.run(&format!("utl hashkv {data}/removed-1"))?, place.inputs.hash);
-    assert!(place.run("utl log DATA --wal-dir WAL").is_err(), "the WAL has stayed");
+    assert_eq!(sandbox.run(&format!("utl hashkv {data}/removed-1"))?, sandbox.inputs.hash);
+    assert!(sandbox.run("utl log DATA --wal-dir WAL").is_err(), "the WAL has stayed");
     Ok(())
 }
 
-fn export_and_import(place: &Place<'_>) -> Result<(), String> {
-    place.run("utl export --data-dir SOURCE --output-dir DATA")?;
-    let [_, data, wal, _] = place.layout;
+fn export_and_import(sandbox: &Sandbox<'_>) -> Result<(), String> {
+    sandbox.run("utl export --data-dir SOURCE --output-dir DATA")?;
+    let [_, data, wal, _] = sandbox.layout;
     if !wal.is_empty() {
-        place.shell(&format!(
+        sandbox.shell(&format!(
             "[ {wal} -ef {data}/member/wal ] && exit; mkdir -p $(realpath -m {wal}); mv {data}/member/wal/*.wal {wal}
              chown --reference={data}/member/snap/db {wal}"
         ));
     }
-    place.run("utl import --data-dir DATA --wal-dir WAL")?;
-    assert_eq!(place.run(&format!("utl hashkv {data}/etcd.old"))?, place.inputs.hash);
-    assert_eq!(place.hash()?, place.inputs.hash);
+    sandbox.run("utl import --data-dir DATA --wal-dir WAL")?;
+    assert_eq!(sandbox.run(&format!("utl hashkv {data}/etcd.old"))?, sandbox.inputs.hash);
+    assert_eq!(sandbox.hash()?, sandbox.inputs.hash);
     Ok(())
 }
 
@@ -239,10 +239,10 @@ fn check(layouts: &[Layout], inputs: &Inputs) {
     let mut failures = Vec::new();
     for layout in layouts {
         for commands in [serve, restore, back_up_and_move_aside, export_and_import] {
-            let place = Place::new(inputs, *layout);
-            let before = place.entries();
-            let mut problems = Vec::from_iter(commands(&place).err());
-            let after = place.entries();
+            let sandbox = Sandbox::new(inputs, *layout);
+            let before = sandbox.entries();
+            let mut problems = Vec::from_iter(commands(&sandbox).err());
+            let after = sandbox.entries();
             problems.extend(
                 before.iter().filter(|entry| !after.contains(entry)).map(|entry| format!("lost {entry}")),
             );
@@ -256,18 +256,18 @@ fn check(layouts: &[Layout], inputs: &Inputs) {
 }
 
 #[test]
-fn links_relative_paths_and_prepared_directories_work() {
+fn commands_accept_symlinks_relative_paths_and_existing_directories() {
     check(&ANY_USER, &Inputs::new(false));
 }
 
 #[test]
 #[ignore = "needs root"]
-fn mount_points_and_closed_parents_work() {
+fn commands_accept_mount_points_and_inaccessible_parent_directories() {
     check(&ROOT, &Inputs::new(true));
 }
 
 #[test]
-fn a_path_that_cannot_be_used_changes_nothing() {
+fn restore_to_an_unusable_path_fails_and_changes_nothing() {
     let inputs = Inputs::new(false);
     for (layout, expected) in [
         (["ln -s data data", "data", "", ""], "too many levels of symbolic links"),
@@ -275,11 +275,11 @@ fn a_path_that_cannot_be_used_changes_nothing() {
         (["mkdir data; touch data/file", "data/new/..", "", ""], "not empty"),
         (["mkdir d; ln -s d data; touch wal", "data", "wal", ""], "wal-dir \"wal\" exists"),
     ] {
-        let place = Place::new(&inputs, layout);
-        let before = place.entries();
-        let error = place.run(RESTORE).unwrap_err();
+        let sandbox = Sandbox::new(&inputs, layout);
+        let before = sandbox.entries();
+        let error = sandbox.run(RESTORE).unwrap_err();
         assert!(error.to_lowercase().contains(expected), "{layout:?}: {error}");
-        assert_eq!(place.entries(), before, "{layout:?}");
+        assert_eq!(sandbox.entries(), before, "{layout:?}");
     }
 }
 
@@ -295,24 +295,24 @@ fn a_dangling_link_is_refused_and_its_target_not_created() {
         ["mkdir -p data/member; ln -s gone data/member/snap", "data", "", "file"],
         ["mkdir -p data/member; ln -s gone data/member/kontiki", "data", "", "file"],
     ] {
-        let place = Place::new(&inputs, layout);
-        let before = place.entries();
+        let sandbox = Sandbox::new(&inputs, layout);
+        let before = sandbox.entries();
         let lines = [RESTORE, "utl verify DATA --wal-dir WAL", "utl import --data-dir DATA --wal-dir WAL"];
-        let errors = lines.map(|line| place.run(line).unwrap_err());
-        for error in errors.into_iter().chain([serve(&place).unwrap_err()]) {
+        let errors = lines.map(|line| sandbox.run(line).unwrap_err());
+        for error in errors.into_iter().chain([serve(&sandbox).unwrap_err()]) {
             assert!(error.contains("gone, which does not exist: mount its disk"), "{layout:?}: {error}");
         }
-        assert_eq!(place.entries(), before, "{layout:?}");
+        assert_eq!(sandbox.entries(), before, "{layout:?}");
     }
 }
 
 #[test]
-fn log_notices_that_a_separate_wal_has_lost_its_end() {
+fn utl_log_detects_a_truncated_wal_in_a_separate_directory() {
     let inputs = Inputs::new(false);
-    let place = Place::new(&inputs, ["", "data", "wal", "file"]);
-    serve(&place).unwrap();
-    assert!(place.run("utl log DATA --wal-dir WAL").unwrap().contains("put \"key\""));
-    assert!(place.run("utl log DATA").unwrap_err().contains("use --wal-dir"));
-    place.shell("truncate -s 128 wal/*.wal");
-    assert!(place.run("utl log DATA --wal-dir WAL").unwrap_err().contains("is truncated"));
+    let sandbox = Sandbox::new(&inputs, ["", "data", "wal", "file"]);
+    serve(&sandbox).unwrap();
+    assert!(sandbox.run("utl log DATA --wal-dir WAL").unwrap().contains("put \"key\""));
+    assert!(sandbox.run("utl log DATA").unwrap_err().contains("use --wal-dir"));
+    sandbox.shell("truncate -s 128 wal/*.wal");
+    assert!(sandbox.run("utl log DATA --wal-dir WAL").unwrap_err().contains("is truncated"));
 }

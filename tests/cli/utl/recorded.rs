@@ -72,7 +72,7 @@ fn masked_status(text: &str) -> String {
 }
 
 #[test]
-fn commands_print_what_etcds_print() {
+fn snapshot_and_utl_commands_match_etcdctl_and_etcdutl() {
     let dir = tempfile::tempdir().expect("a directory");
     for name in ["etcdctl", "etcdutl"] {
         symlink(kontiki(), dir.path().join(name)).expect("a link");
@@ -133,7 +133,7 @@ fn commands_print_what_etcds_print() {
 }
 
 #[test]
-fn lines_that_need_no_server() {
+fn version_help_and_usage_errors_match_etcdutl() {
     let done = |words: &[&str]| process::utl(words).run_blocking();
     assert_eq!(utl(&["vers"]), "etcdutl version: 3.5.1\nAPI version: 3.5\n");
     let unknown = done(&["nosuchcmd"]);

@@ -164,7 +164,7 @@ fn the_v2_data_and_the_saved_index_of_format_3_are_read() {
 }
 
 #[test]
-fn a_member_of_format_3_goes_on_in_its_archive() {
+fn member_upgraded_from_format_3_continues_its_backup_archive() {
     let dir = unpack(&archives().join("format-3-v2.tar.gz"));
     let continuous = dir.path().join("archive");
     let flags = ["--enable-v2", "--backup-max-lag=250ms", "--backup-url", text(&continuous)];

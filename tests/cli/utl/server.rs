@@ -81,7 +81,7 @@ impl Server {
     }
 
     /// Waits until the server exits by itself, and returns its exit code.
-    pub fn ends(&self) -> Option<i32> {
+    pub fn await_exit(&self) -> Option<i32> {
         block_on(self.exited()).code()
     }
 

@@ -38,7 +38,7 @@ fn refreshed(server: &Server) {
 }
 
 #[test]
-fn the_backup_follows_the_member_and_is_restored_with_or_without_its_hash() {
+fn backup_is_refreshed_and_restores_with_or_without_the_hash_check() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().join("data");
     let server = Server::start(&kontiki(), &data, &[FLAG]);
@@ -65,7 +65,7 @@ fn the_backup_follows_the_member_and_is_restored_with_or_without_its_hash() {
 }
 
 #[test]
-fn the_backup_is_never_taken_for_data_of_etcd() {
+fn backup_is_never_mistaken_for_an_etcd_database() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().join("data");
     let server = Server::start(&kontiki(), &data, &[FLAG]);
@@ -122,7 +122,7 @@ fn a_database_of_etcd_is_kept_and_a_damaged_backup_is_replaced() {
 
 #[test]
 #[ignore = "needs root or user namespaces, and unshare"]
-fn neither_kind_of_backup_takes_the_last_room_on_the_members_disk() {
+fn snap_db_and_continuous_backup_do_not_fill_the_members_disk() {
     let dir = tempfile::tempdir().expect("a directory");
     // The WAL uses 64 MB of this 180 MB file system.
     let small = [
@@ -145,7 +145,7 @@ fn neither_kind_of_backup_takes_the_last_room_on_the_members_disk() {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn etcd_restores_the_backup_and_then_owns_it() {
+fn etcdutl_restores_the_backup_to_an_ordinary_etcd_data_directory() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().join("data");
     let server = Server::start(&kontiki(), &data, &[FLAG]);

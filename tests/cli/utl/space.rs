@@ -38,7 +38,7 @@ fn table_bytes(data: &Path) -> usize {
 }
 
 #[test]
-fn compacted_revisions_do_not_count() {
+fn compacted_revisions_do_not_count_towards_the_quota() {
     let dir = tempdir().expect("a directory");
     let server = Server::start(&kontiki(), dir.path(), &QUOTA);
     for _ in 0..6 {
@@ -49,7 +49,7 @@ fn compacted_revisions_do_not_count() {
 }
 
 #[test]
-fn the_quota_bounds_a_backup_of_values_that_compress() {
+fn quota_limits_the_backup_size_even_for_compressible_values() {
     let dir = tempdir().expect("a directory");
     let (data, backup) = (dir.path().join("data"), dir.path().join("backup.db"));
     let server = Server::start(&kontiki(), &data, &QUOTA);
@@ -105,7 +105,7 @@ fn status_has_the_fields_of_etcd_3_6() {
 /// The fixture was written by a release that counted compressed bytes. It holds 6 MiB of uncompressed data under a
 /// quota of 4 MiB.
 #[test]
-fn an_upgrade_alone_does_not_fill_the_quota() {
+fn upgrade_to_uncompressed_size_accounting_does_not_block_writes() {
     let dir = tempdir().expect("a directory");
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/over-quota.tar.gz");
     succeed("tar", ["-xzf", text(&archive), "--no-same-owner", "-C", text(dir.path())]);
@@ -125,7 +125,7 @@ fn an_upgrade_alone_does_not_fill_the_quota() {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn the_size_in_use_is_near_etcds() {
+fn db_size_in_use_is_within_ten_percent_of_etcds() {
     let sizes = [etcd("etcd"), kontiki()].map(|program| {
         let dir = tempdir().expect("a directory");
         let server = Server::start(&program, dir.path(), &[]);

@@ -75,7 +75,7 @@ fn assert_refused(data: &Path, flags: &[&str], expected: &str) {
 }
 
 #[test]
-fn the_check_takes_flags_variables_and_a_file_and_changes_nothing() {
+fn check_takeover_reads_flags_env_and_config_file_and_changes_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = etcds_directory(dir.path());
     let (file, log) = (dir.path().join("etcd.yml"), dir.path().join("etcd.log"));
@@ -102,7 +102,7 @@ fn the_check_takes_flags_variables_and_a_file_and_changes_nothing() {
 }
 
 #[test]
-fn the_check_lists_all_problems_at_once() {
+fn check_takeover_lists_all_problems_at_once() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = etcds_directory(dir.path());
     fs::create_dir(data.join("proxy")).expect("a directory");
@@ -138,7 +138,7 @@ fn the_check_lists_all_problems_at_once() {
 }
 
 #[test]
-fn a_takeover_that_could_not_serve_converts_nothing() {
+fn takeover_converts_nothing_if_the_server_could_not_start_afterwards() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = etcds_directory(dir.path());
     let port = TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -158,7 +158,7 @@ fn a_takeover_that_could_not_serve_converts_nothing() {
 }
 
 #[test]
-fn another_name_for_the_usual_place_of_the_log_is_that_place() {
+fn takeover_accepts_a_wal_dir_that_is_an_alias_of_the_default() {
     let dir = tempfile::tempdir().expect("a directory");
     let (data, before) = exported(dir.path());
     let wal = data.join("../theirs/member/wal");
@@ -167,7 +167,7 @@ fn another_name_for_the_usual_place_of_the_log_is_that_place() {
 }
 
 #[test]
-fn data_that_the_server_would_stop_at_is_found_first() {
+fn unknown_entries_and_corrupt_rows_are_found_before_the_conversion() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = etcds_directory(dir.path());
     let (mut wal, log) = Wal::open(OsDisk, &data.join("member/wal"), WalOptions::default()).expect("a log");
@@ -194,7 +194,7 @@ fn data_that_the_server_would_stop_at_is_found_first() {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn the_check_runs_beside_an_etcd_that_writes_and_compacts() {
+fn check_takeover_passes_while_etcd_writes_and_compacts() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().join("data");
     let server = Server::start(&etcd("etcd"), &data, &["--snapshot-count=20", "--backend-batch-limit=1"]);
@@ -222,7 +222,7 @@ fn the_check_runs_beside_an_etcd_that_writes_and_compacts() {
 
 #[test]
 #[ignore = "needs a real etcd, with etcd-3.5.1 beside it"]
-fn keys_of_the_v2_api_are_kept_unless_the_stage_forbids_them() {
+fn takeover_keeps_v2_keys_or_fails_if_v2_deprecation_forbids_them() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().join("data");
     let flags = ["--enable-v2", "--snapshot-count=30"];
@@ -250,7 +250,7 @@ fn keys_of_the_v2_api_are_kept_unless_the_stage_forbids_them() {
 
 #[test]
 #[ignore = "needs root"]
-fn disks_that_are_small_or_read_only_are_found() {
+fn check_takeover_and_import_report_a_small_or_read_only_disk() {
     let dir = tempfile::tempdir().expect("a directory");
     etcds_directory(dir.path());
     for (mounts, expected) in [
@@ -272,7 +272,7 @@ fn disks_that_are_small_or_read_only_are_found() {
 
 #[test]
 #[ignore = "needs root"]
-fn what_root_imports_belongs_to_the_user_of_etcd() {
+fn import_run_as_root_keeps_the_owner_of_etcds_files() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = etcds_directory(dir.path());
     succeed("chown", ["-R", "4321:4322", text(&data)]);

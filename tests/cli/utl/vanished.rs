@@ -9,7 +9,7 @@ use tempfile::tempdir;
 use super::server::{Server, files, noise, succeed, text};
 
 #[test]
-fn a_member_stops_when_its_files_are_taken_away() {
+fn member_exits_when_its_files_are_deleted_or_moved() {
     let scripts = [
         "rm -r data",
         "mv data moved",
@@ -30,7 +30,7 @@ fn a_member_stops_when_its_files_are_taken_away() {
         (dir, server, script)
     };
     for (dir, server, script) in scripts.map(start) {
-        assert_eq!(server.ends(), Some(1), "{script}");
+        assert_eq!(server.await_exit(), Some(1), "{script}");
         let why =
             if script.contains("kontiki") { "CURRENT is missing" } else { "was deleted, moved or unmounted" };
         server.logs(&[text(dir.path()), why]);
@@ -57,7 +57,7 @@ fn largest_table(data: &Path) -> std::path::PathBuf {
 }
 
 #[test]
-fn a_defragmentation_that_fails_says_so() {
+fn defrag_of_a_corrupt_backend_fails_and_the_member_exits() {
     let dir = tempdir().expect("a directory");
     let server = Server::start(&kontiki(), dir.path(), &[]);
     (0..4).for_each(|n| assert!(server.put(&format!("key{n}"), &noise(200_000))));
@@ -66,6 +66,6 @@ fn a_defragmentation_that_fails_says_so() {
     let file = fs::File::options().write(true).open(&table).expect("it is ours");
     std::os::unix::fs::FileExt::write_all_at(&file, b"damage", 300_000).expect("it is so long");
     assert_ne!(server.try_ctl(&["defrag"]).code, Some(0));
-    assert_eq!(server.ends(), Some(1));
+    assert_eq!(server.await_exit(), Some(1));
     server.logs(&["the backend is corrupt", text(&table)]);
 }

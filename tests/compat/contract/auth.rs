@@ -12,7 +12,7 @@ use kontiki::wire::{
 use tokio_stream::StreamExt;
 
 use super::{
-    call::{Ask, Call, plain, told, unary},
+    call::{Call, Rpc, normalize, render, unary},
     kv::{bytes, compact, delete, delete_of, get, p, put, put_of, range, then},
     lock::Turns,
     replay,
@@ -21,7 +21,7 @@ use super::{
 
 /// A request of a contract session to the Auth service, or a watch that tests permissions.
 #[derive(Clone, Copy, Debug)]
-pub enum AuthAsk {
+pub enum AuthRpc {
     Status,
     Enable,
     Disable,
@@ -50,63 +50,63 @@ const READ: i32 = 0;
 const WRITE: i32 = 1;
 const READ_WRITE: i32 = 2;
 
-pub async fn run(server: &mut Server, ask: AuthAsk) -> String {
+pub async fn run(server: &mut Server, rpc: AuthRpc) -> String {
     macro_rules! auth {
         ($method:ident, $request:expr) => {
             unary!(server, AuthClient, $method, $request)
         };
     }
     let own = str::to_owned;
-    match ask {
-        AuthAsk::Status => auth!(auth_status, pb::AuthStatusRequest {}),
-        AuthAsk::Enable => auth!(auth_enable, pb::AuthEnableRequest {}),
-        AuthAsk::Disable => auth!(auth_disable, pb::AuthDisableRequest {}),
-        AuthAsk::Authenticate(name, password) => {
+    match rpc {
+        AuthRpc::Status => auth!(auth_status, pb::AuthStatusRequest {}),
+        AuthRpc::Enable => auth!(auth_enable, pb::AuthEnableRequest {}),
+        AuthRpc::Disable => auth!(auth_disable, pb::AuthDisableRequest {}),
+        AuthRpc::Authenticate(name, password) => {
             let request = pb::AuthenticateRequest { name: own(name), password: own(password) };
             unary!(server, AuthClient, authenticate, request, |answer| answer.token = shape(&answer.token))
         }
-        AuthAsk::UserAdd(name, password) => {
+        AuthRpc::UserAdd(name, password) => {
             let request =
                 pb::AuthUserAddRequest { name: own(name), password: own(password), ..Default::default() };
             auth!(user_add, request)
         }
-        AuthAsk::UserAddBare(name) => {
+        AuthRpc::UserAddBare(name) => {
             let options = Some(UserAddOptions { no_password: true });
             auth!(user_add, pb::AuthUserAddRequest { name: own(name), options, ..Default::default() })
         }
-        AuthAsk::UserGet(name) => auth!(user_get, pb::AuthUserGetRequest { name: own(name) }),
-        AuthAsk::UserList => auth!(user_list, pb::AuthUserListRequest {}),
-        AuthAsk::UserDelete(name) => auth!(user_delete, pb::AuthUserDeleteRequest { name: own(name) }),
-        AuthAsk::UserChangePassword(name, password) => {
+        AuthRpc::UserGet(name) => auth!(user_get, pb::AuthUserGetRequest { name: own(name) }),
+        AuthRpc::UserList => auth!(user_list, pb::AuthUserListRequest {}),
+        AuthRpc::UserDelete(name) => auth!(user_delete, pb::AuthUserDeleteRequest { name: own(name) }),
+        AuthRpc::UserChangePassword(name, password) => {
             let (name, password) = (own(name), own(password));
             let request = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
             auth!(user_change_password, request)
         }
-        AuthAsk::UserGrantRole(user, role) => {
+        AuthRpc::UserGrantRole(user, role) => {
             auth!(user_grant_role, pb::AuthUserGrantRoleRequest { user: own(user), role: own(role) })
         }
-        AuthAsk::UserRevokeRole(name, role) => {
+        AuthRpc::UserRevokeRole(name, role) => {
             auth!(user_revoke_role, pb::AuthUserRevokeRoleRequest { name: own(name), role: own(role) })
         }
-        AuthAsk::RoleAdd(name) => auth!(role_add, pb::AuthRoleAddRequest { name: own(name) }),
-        AuthAsk::RoleGet(role) => auth!(role_get, pb::AuthRoleGetRequest { role: own(role) }),
-        AuthAsk::RoleList => auth!(role_list, pb::AuthRoleListRequest {}),
-        AuthAsk::RoleDelete(role) => auth!(role_delete, pb::AuthRoleDeleteRequest { role: own(role) }),
-        AuthAsk::RoleGrant(name, perm_type, key, end) => {
+        AuthRpc::RoleAdd(name) => auth!(role_add, pb::AuthRoleAddRequest { name: own(name) }),
+        AuthRpc::RoleGet(role) => auth!(role_get, pb::AuthRoleGetRequest { role: own(role) }),
+        AuthRpc::RoleList => auth!(role_list, pb::AuthRoleListRequest {}),
+        AuthRpc::RoleDelete(role) => auth!(role_delete, pb::AuthRoleDeleteRequest { role: own(role) }),
+        AuthRpc::RoleGrant(name, perm_type, key, end) => {
             let perm = Some(Permission { perm_type, key: bytes(key), range_end: bytes(end) });
             auth!(role_grant_permission, pb::AuthRoleGrantPermissionRequest { name: own(name), perm })
         }
-        AuthAsk::RoleGrantNothing(name) => {
+        AuthRpc::RoleGrantNothing(name) => {
             auth!(role_grant_permission, pb::AuthRoleGrantPermissionRequest { name: own(name), perm: None })
         }
-        AuthAsk::RoleRevoke(role, key, end) => {
+        AuthRpc::RoleRevoke(role, key, end) => {
             let (key, range_end) = (bytes(key), bytes(end));
             auth!(
                 role_revoke_permission,
                 pb::AuthRoleRevokePermissionRequest { role: own(role), key, range_end }
             )
         }
-        AuthAsk::Watch(key, end) => watch(server, key, end).await,
+        AuthRpc::Watch(key, end) => watch(server, key, end).await,
     }
 }
 
@@ -127,7 +127,7 @@ pub async fn login(server: &mut Server, name: &str, password: &str) -> String {
             server.token = answer.into_inner().token;
             shape(&server.token)
         }
-        Err(status) => told::<()>(Err(status)),
+        Err(status) => render::<()>(Err(status)),
     }
 }
 
@@ -137,11 +137,11 @@ async fn watch(server: &mut Server, key: &str, end: &str) -> String {
     let requests = tokio_stream::iter([request]).chain(tokio_stream::pending());
     let frames = WatchClient::new(server.channel.clone()).watch(server.request(requests)).await;
     match frames {
-        Err(status) => told::<()>(Err(status)),
+        Err(status) => render::<()>(Err(status)),
         Ok(frames) => {
             let first = frames.into_inner().next().await.expect("a frame");
-            told(first.map(|mut frame| {
-                plain(server, &mut frame.header);
+            render(first.map(|mut frame| {
+                normalize(server, &mut frame.header);
                 frame
             }))
         }
@@ -150,8 +150,8 @@ async fn watch(server: &mut Server, key: &str, end: &str) -> String {
 
 #[tokio::test]
 async fn authorization_off() {
-    use AuthAsk::*;
-    let asks = [
+    use AuthRpc::*;
+    let rpcs = [
         Status,
         Enable,
         Disable,
@@ -208,11 +208,11 @@ async fn authorization_off() {
         Enable,
         Status,
     ];
-    replay("authorization_off", asks.map(|ask| Ask::Auth(ask).into()).to_vec()).await;
+    replay("authorization_off", rpcs.map(|rpc| Rpc::Auth(rpc).into()).to_vec()).await;
 }
 
-fn reads(key: &str, end: &str) -> Ask {
-    Ask::Range(range(key, end))
+fn reads(key: &str, end: &str) -> Rpc {
+    Rpc::Range(range(key, end))
 }
 
 fn op(request: Op) -> RequestOp {
@@ -222,8 +222,8 @@ fn op(request: Op) -> RequestOp {
 /// Returns the calls that put some keys, create users and enable auth. Besides `root`, the user `u` may read `[a, e)`
 /// and all keys from `z`, write `[b, d)`, and read and write `k`.
 fn users() -> Vec<Call> {
-    use AuthAsk::*;
-    let asks = [
+    use AuthRpc::*;
+    let rpcs = [
         UserAdd("root", "pw"),
         UserGrantRole("root", "root"),
         UserAdd("u", "p"),
@@ -239,30 +239,30 @@ fn users() -> Vec<Call> {
         Enable,
     ];
     let puts = [put("a", "1"), put("q", "1"), put("z", "1")].map(Call::from);
-    puts.into_iter().chain(asks.map(|ask| Ask::Auth(ask).into())).collect()
+    puts.into_iter().chain(rpcs.map(|rpc| Rpc::Auth(rpc).into())).collect()
 }
 
 #[tokio::test]
 async fn what_users_may_do_with_keys() {
-    let prev = |key: &str| Ask::Put(pb::PutRequest { prev_kv: true, ..put_of(key, "2") });
+    let prev = |key: &str| Rpc::Put(pb::PutRequest { prev_kv: true, ..put_of(key, "2") });
     let prev_delete =
-        |key: &str, end: &str| Ask::Delete(pb::DeleteRangeRequest { prev_kv: true, ..delete_of(key, end) });
-    let leased = |key: &str, lease| Ask::Put(pb::PutRequest { lease, ..put_of(key, "2") });
-    let serializable = |key: &str| Ask::Range(RangeRequest { serializable: true, ..range(key, "") });
+        |key: &str, end: &str| Rpc::Delete(pb::DeleteRangeRequest { prev_kv: true, ..delete_of(key, end) });
+    let leased = |key: &str, lease| Rpc::Put(pb::PutRequest { lease, ..put_of(key, "2") });
+    let serializable = |key: &str| Rpc::Range(RangeRequest { serializable: true, ..range(key, "") });
     let denied = "ERR PermissionDenied \"etcdserver: permission denied\"";
     let nested = |key: &str| {
         let inner = TxnRequest { success: vec![p(key, "5")], ..Default::default() };
         then(vec![op(Op::RequestTxn(inner))])
     };
-    let txn = |success, failure| Ask::Txn(TxnRequest { success, failure, ..Default::default() });
+    let txn = |success, failure| Rpc::Txn(TxnRequest { success, failure, ..Default::default() });
     let read = |key: &str| op(Op::RequestRange(range(key, "")));
     let mut calls = users();
     calls.extend([
         get("a").note("nobody"),
         put("a", "2").note("nobody"),
         serializable("a").note("nobody"),
-        Ask::Login("u", "wrong").into(),
-        Ask::Login("u", "p").into(),
+        Rpc::Login("u", "wrong").into(),
+        Rpc::Login("u", "p").into(),
         reads("a", "e").note("two that touch"),
         reads("a", "f").into(),
         reads("zz", "").into(),
@@ -282,29 +282,29 @@ async fn what_users_may_do_with_keys() {
         txn(vec![p("b", "3")], vec![p("q", "3")]).note("the branch that is not taken"),
         txn(vec![read("a")], vec![read("q")]).note("reads alone"),
         nested("b").into(),
-        Ask::Auth(AuthAsk::Watch("a", "e")).into(),
-        Ask::Auth(AuthAsk::Watch("z", "\0")).into(),
-        Ask::Grant(LeaseGrantRequest { id: 7, ttl: 100 }).into(),
+        Rpc::Auth(AuthRpc::Watch("a", "e")).into(),
+        Rpc::Auth(AuthRpc::Watch("z", "\0")).into(),
+        Rpc::Grant(LeaseGrantRequest { id: 7, ttl: 100 }).into(),
         leased("b", 7).into(),
-        Ask::TimeToLive(LeaseTimeToLiveRequest { id: 7, keys: true }).into(),
-        Ask::KeepAlive(vec![7]).into(),
-        Ask::Login("root", "pw").into(),
+        Rpc::TimeToLive(LeaseTimeToLiveRequest { id: 7, keys: true }).into(),
+        Rpc::KeepAlive(vec![7]).into(),
+        Rpc::Login("root", "pw").into(),
         leased("q", 7).into(),
-        Ask::Leases.into(),
-        Ask::Login("u", "p").into(),
+        Rpc::Leases.into(),
+        Rpc::Login("u", "p").into(),
         leased("b", 7).note("it holds q"),
-        Ask::Revoke(7).into(),
-        Ask::TimeToLive(LeaseTimeToLiveRequest { id: 7, keys: false }).into(),
-        Ask::TimeToLive(LeaseTimeToLiveRequest { id: 7, keys: true }).late("since 3.5.8", denied),
-        Ask::KeepAlive(vec![7]).late("since 3.5.29", denied),
-        Ask::Turns(Turns::Lock("k", 7)).note("a key beside k"),
-        Ask::Token("nonsense").into(),
+        Rpc::Revoke(7).into(),
+        Rpc::TimeToLive(LeaseTimeToLiveRequest { id: 7, keys: false }).into(),
+        Rpc::TimeToLive(LeaseTimeToLiveRequest { id: 7, keys: true }).newer("since 3.5.8", denied),
+        Rpc::KeepAlive(vec![7]).newer("since 3.5.29", denied),
+        Rpc::Turns(Turns::Lock("k", 7)).note("a key beside k"),
+        Rpc::Token("nonsense").into(),
         get("a").into(),
         put("b", "1").into(),
-        Ask::Login("root", "pw").into(),
-        Ask::Revoke(7).into(),
+        Rpc::Login("root", "pw").into(),
+        Rpc::Revoke(7).into(),
         reads("\0", "\0").into(),
-        Ask::Auth(AuthAsk::Watch("\0", "\0")).into(),
+        Rpc::Auth(AuthRpc::Watch("\0", "\0")).into(),
         compact(3, false).into(),
     ]);
     replay("what_users_may_do_with_keys", calls).await;
@@ -312,37 +312,37 @@ async fn what_users_may_do_with_keys() {
 
 #[tokio::test]
 async fn what_users_may_do_with_users() {
-    use AuthAsk::*;
+    use AuthRpc::*;
     let unnamed = "ERR InvalidArgument \"etcdserver: user name is empty\"";
     let denied = "ERR PermissionDenied \"etcdserver: permission denied\"";
-    let alarm = |action| Ask::Alarm(pb::AlarmRequest { action, ..Default::default() });
+    let alarm = |action| Rpc::Alarm(pb::AlarmRequest { action, ..Default::default() });
     let mut calls = users();
     let by_nobody = [Enable, UserGet("u"), RoleGet("r"), UserList, RoleList, UserAdd("x", "x"), Disable];
-    calls.extend(by_nobody.map(|ask| Ask::Auth(ask).into()));
+    calls.extend(by_nobody.map(|rpc| Rpc::Auth(rpc).into()));
     calls.extend([
-        Ask::Status.late("since 3.5.29", unnamed),
-        Ask::MemberList(true).late("since 3.5.28", unnamed),
-        alarm(0).late("since 3.5.29", unnamed),
-        Ask::Grant(LeaseGrantRequest { id: 9, ttl: 100 }).late("since 3.5.28", unnamed),
-        Ask::Leases.late("since 3.5.28", unnamed),
-        Ask::HashKv(0).late("since 3.6", unnamed),
-        Ask::Hash.late("since 3.6", unnamed),
-        Ask::Defragment.late("since 3.6", unnamed),
-        Ask::Snapshot.late("since 3.6", unnamed),
-        Ask::MemberAdd(vec!["http://1.2.3.4:5"]).into(),
-        Ask::Login("u", "p").into(),
-        Ask::Status.into(),
-        Ask::MemberList(false).into(),
+        Rpc::Status.newer("since 3.5.29", unnamed),
+        Rpc::MemberList(true).newer("since 3.5.28", unnamed),
+        alarm(0).newer("since 3.5.29", unnamed),
+        Rpc::Grant(LeaseGrantRequest { id: 9, ttl: 100 }).newer("since 3.5.28", unnamed),
+        Rpc::Leases.newer("since 3.5.28", unnamed),
+        Rpc::HashKv(0).newer("since 3.6", unnamed),
+        Rpc::Hash.newer("since 3.6", unnamed),
+        Rpc::Defragment.newer("since 3.6", unnamed),
+        Rpc::Snapshot.newer("since 3.6", unnamed),
+        Rpc::MemberAdd(vec!["http://1.2.3.4:5"]).into(),
+        Rpc::Login("u", "p").into(),
+        Rpc::Status.into(),
+        Rpc::MemberList(false).into(),
         alarm(0).into(),
-        alarm(2).late("since 3.5.29", denied),
-        Ask::HashKv(0).late("since 3.6", denied),
-        Ask::Hash.late("since 3.6", denied),
-        Ask::Defragment.late("since 3.6", denied),
-        Ask::Snapshot.late("since 3.6", denied),
-        Ask::MemberAdd(vec!["http://1.2.3.4:5"]).into(),
-        Ask::MemberRemove(5).into(),
-        Ask::MemberUpdate(5, vec!["http://1.2.3.4:5"]).into(),
-        Ask::MemberPromote(5).into(),
+        alarm(2).newer("since 3.5.29", denied),
+        Rpc::HashKv(0).newer("since 3.6", denied),
+        Rpc::Hash.newer("since 3.6", denied),
+        Rpc::Defragment.newer("since 3.6", denied),
+        Rpc::Snapshot.newer("since 3.6", denied),
+        Rpc::MemberAdd(vec!["http://1.2.3.4:5"]).into(),
+        Rpc::MemberRemove(5).into(),
+        Rpc::MemberUpdate(5, vec!["http://1.2.3.4:5"]).into(),
+        Rpc::MemberPromote(5).into(),
     ]);
     let by_user = [
         Enable,
@@ -362,8 +362,8 @@ async fn what_users_may_do_with_users() {
         Authenticate("nosuch", "x"),
         Authenticate("", ""),
     ];
-    calls.extend(by_user.map(|ask| Ask::Auth(ask).into()));
-    calls.push(Ask::Login("root", "pw").into());
+    calls.extend(by_user.map(|rpc| Rpc::Auth(rpc).into()));
+    calls.push(Rpc::Login("root", "pw").into());
     let by_root = [
         Enable,
         Status,
@@ -378,36 +378,36 @@ async fn what_users_may_do_with_users() {
         UserAdd("later", "x"),
         Status,
     ];
-    calls.extend(by_root.map(|ask| Ask::Auth(ask).into()));
+    calls.extend(by_root.map(|rpc| Rpc::Auth(rpc).into()));
     let invalid = "ERR InvalidArgument \"etcdserver: invalid auth management\"";
     calls.extend([
         get("a").note("the token outlives a change"),
-        Ask::Login("u", "p").into(),
+        Rpc::Login("u", "p").into(),
         get("q").note("not yet"),
-        Ask::Auth(UserChangePassword("u", "p2")).into(),
-        Ask::Login("root", "pw").into(),
-        Ask::Auth(RoleGrant("r", READ, "q", "")).into(),
-        Ask::Auth(UserChangePassword("u", "p3")).into(),
-        Ask::Login("u", "p").note("its old password"),
-        Ask::Login("u", "p3").into(),
+        Rpc::Auth(UserChangePassword("u", "p2")).into(),
+        Rpc::Login("root", "pw").into(),
+        Rpc::Auth(RoleGrant("r", READ, "q", "")).into(),
+        Rpc::Auth(UserChangePassword("u", "p3")).into(),
+        Rpc::Login("u", "p").note("its old password"),
+        Rpc::Login("u", "p3").into(),
         get("q").note("since it was granted"),
-        Ask::Login("root", "pw").into(),
-        Ask::Auth(RoleDelete("r")).into(),
-        Ask::Auth(UserGet("u")).into(),
-        Ask::Login("u", "p3").into(),
+        Rpc::Login("root", "pw").into(),
+        Rpc::Auth(RoleDelete("r")).into(),
+        Rpc::Auth(UserGet("u")).into(),
+        Rpc::Login("u", "p3").into(),
         get("q").into(),
-        Ask::Login("root", "pw").into(),
-        Ask::Auth(UserDelete("u")).into(),
-        Ask::Auth(Status).into(),
-        Ask::Auth(Disable).into(),
-        Ask::Token("").into(),
-        Ask::Auth(Disable).into(),
-        Ask::Auth(Status).into(),
-        Ask::Auth(Authenticate("u", "p")).into(),
+        Rpc::Login("root", "pw").into(),
+        Rpc::Auth(UserDelete("u")).into(),
+        Rpc::Auth(Status).into(),
+        Rpc::Auth(Disable).into(),
+        Rpc::Token("").into(),
+        Rpc::Auth(Disable).into(),
+        Rpc::Auth(Status).into(),
+        Rpc::Auth(Authenticate("u", "p")).into(),
         get("q").into(),
-        Ask::Auth(RoleAdd("s")).into(),
-        Ask::Auth(RoleGrant("s", READ, "b", "a")).late("since 3.5.8", invalid),
-        Ask::Auth(RoleGrant("s", READ, "", "")).late("since 3.5.8", invalid),
+        Rpc::Auth(RoleAdd("s")).into(),
+        Rpc::Auth(RoleGrant("s", READ, "b", "a")).newer("since 3.5.8", invalid),
+        Rpc::Auth(RoleGrant("s", READ, "", "")).newer("since 3.5.8", invalid),
     ]);
     replay("what_users_may_do_with_users", calls).await;
 }

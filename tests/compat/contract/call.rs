@@ -7,12 +7,12 @@ use kontiki::wire::etcdserverpb::{
     self as pb, ResponseHeader, cluster_client::ClusterClient, kv_client::KvClient,
     lease_client::LeaseClient, maintenance_client::MaintenanceClient, response_op::Response,
 };
-use support::wait::{PATIENCE, until};
+use support::wait::{HANG_TIMEOUT, until};
 use tokio_stream::StreamExt;
 use tonic::Status;
 
 use super::{
-    auth::{self, AuthAsk},
+    auth::{self, AuthRpc},
     lock::{self, Turns},
     server::Server,
 };
@@ -26,7 +26,7 @@ pub const PICKED: i64 = i64::MAX;
 /// One step of a contract session, usually a single gRPC request.
 #[derive(Clone, Debug)]
 #[allow(clippy::large_enum_variant)]
-pub enum Ask {
+pub enum Rpc {
     Range(pb::RangeRequest),
     Put(pb::PutRequest),
     Delete(pb::DeleteRangeRequest),
@@ -53,7 +53,7 @@ pub enum Ask {
     MemberRemove(u64),
     MemberUpdate(u64, Vec<&'static str>),
     MemberPromote(u64),
-    Auth(AuthAsk),
+    Auth(AuthRpc),
     /// Authenticates with (user, password), and uses the token for all later requests. Only the token's format is
     /// compared.
     Login(&'static str, &'static str),
@@ -62,36 +62,36 @@ pub enum Ask {
     /// A request to the Lock or Election service.
     Turns(Turns),
     /// Makes two requests in sequence, as a single step.
-    Both(Box<[Ask; 2]>),
+    Both(Box<[Rpc; 2]>),
 }
 
 /// One request of a contract session, with a note for the failure report and an optional override of the expected
 /// response.
 #[derive(Clone, Debug)]
 pub struct Call {
-    pub ask: Ask,
+    pub rpc: Rpc,
     pub note: &'static str,
     /// The expected response, if Kontiki follows a later etcd that differs from 3.5.1. `None` expects the response of
     /// 3.5.1.
-    pub late: Option<&'static str>,
+    pub newer: Option<&'static str>,
 }
 
-impl From<Ask> for Call {
-    fn from(ask: Ask) -> Self {
-        Self { ask, note: "", late: None }
+impl From<Rpc> for Call {
+    fn from(rpc: Rpc) -> Self {
+        Self { rpc, note: "", newer: None }
     }
 }
 
-impl Ask {
+impl Rpc {
     /// Returns this request as a `Call` with `note`, which describes the case in a failure report.
     pub fn note(self, note: &'static str) -> Call {
-        Call { ask: self, note, late: None }
+        Call { rpc: self, note, newer: None }
     }
 
-    /// Returns this request as a `Call` that expects the response `late` of a later etcd instead of that of 3.5.1.
+    /// Returns this request as a `Call` that expects the response `newer` of a later etcd instead of that of 3.5.1.
     /// `note` describes the case in a failure report.
-    pub fn late(self, note: &'static str, late: &'static str) -> Call {
-        Call { ask: self, note, late: Some(late) }
+    pub fn newer(self, note: &'static str, newer: &'static str) -> Call {
+        Call { rpc: self, note, newer: Some(newer) }
     }
 }
 
@@ -107,7 +107,7 @@ pub fn short(text: &str) -> String {
     }
 }
 
-pub fn told<T: Debug>(answer: Result<T, Status>) -> String {
+pub fn render<T: Debug>(answer: Result<T, Status>) -> String {
     match answer {
         Ok(answer) => format!("OK {answer:?}"),
         Err(status) => format!("ERR {:?} {:?}", status.code(), status.message()),
@@ -116,7 +116,7 @@ pub fn told<T: Debug>(answer: Result<T, Status>) -> String {
 
 /// Normalizes a response header: a non-zero cluster id or term becomes 1, and the member's own id becomes `SELF`. The
 /// revision is kept.
-pub fn plain(server: &Server, header: &mut Option<ResponseHeader>) {
+pub fn normalize(server: &Server, header: &mut Option<ResponseHeader>) {
     if let Some(header) = header {
         header.cluster_id = u64::from(header.cluster_id != 0);
         header.member_id = own(server, header.member_id);
@@ -128,11 +128,11 @@ fn own(server: &Server, id: u64) -> u64 {
     if id == server.member { SELF } else { id }
 }
 
-fn asked(server: &Server, id: u64) -> u64 {
+fn resolve_self(server: &Server, id: u64) -> u64 {
     if id == SELF { server.member } else { id }
 }
 
-fn plain_members(server: &Server, members: &mut [pb::Member]) {
+fn normalize_members(server: &Server, members: &mut [pb::Member]) {
     for member in members {
         member.id = own(server, member.id);
         for url in member.peer_ur_ls.iter_mut().chain(&mut member.client_ur_ls) {
@@ -143,26 +143,26 @@ fn plain_members(server: &Server, members: &mut [pb::Member]) {
 
 /// Normalizes the outer header of a transaction's response. The inner headers have no ids, so they are compared
 /// unchanged.
-fn plain_txn(server: &Server, response: &mut pb::TxnResponse) {
-    plain(server, &mut response.header);
+fn normalize_txn(server: &Server, response: &mut pb::TxnResponse) {
+    normalize(server, &mut response.header);
     for op in &response.responses {
         assert!(!matches!(op.response, Some(Response::ResponseTxn(ref txn)) if txn.header.is_none()));
     }
 }
 
 macro_rules! unary {
-    ($server:ident, $client:ident, $method:ident, $request:expr, |$answer:ident| $plain:expr) => {{
+    ($server:ident, $client:ident, $method:ident, $request:expr, |$answer:ident| $normalize:expr) => {{
         let answer = $client::new($server.channel.clone())
             .max_decoding_message_size(64 << 20)
             .$method($server.request($request))
             .await
             .map(|answer| {
                 let mut $answer = answer.into_inner();
-                plain($server, &mut $answer.header);
-                $plain;
+                normalize($server, &mut $answer.header);
+                $normalize;
                 $answer
             });
-        told(answer)
+        render(answer)
     }};
     ($server:ident, $client:ident, $method:ident, $request:expr) => {
         unary!($server, $client, $method, $request, |_answer| ())
@@ -171,30 +171,30 @@ macro_rules! unary {
 
 pub(crate) use unary;
 
-/// Sends the request `ask`, and returns its normalized response as text, or `no answer` after a timeout.
-pub async fn run(server: &mut Server, ask: &Ask) -> String {
-    match tokio::time::timeout(PATIENCE, make(server, ask)).await {
+/// Sends the request `rpc`, and returns its normalized response as text, or `no answer` after a timeout.
+pub async fn run(server: &mut Server, rpc: &Rpc) -> String {
+    match tokio::time::timeout(HANG_TIMEOUT, make(server, rpc)).await {
         Ok(answer) => answer,
         Err(_) => "no answer".to_owned(),
     }
 }
 
-async fn make(server: &mut Server, ask: &Ask) -> String {
-    match ask.clone() {
-        Ask::Range(request) => unary!(server, KvClient, range, request),
-        Ask::Put(request) => unary!(server, KvClient, put, request),
-        Ask::Delete(request) => unary!(server, KvClient, delete_range, request),
-        Ask::Txn(request) => unary!(server, KvClient, txn, request, |txn| plain_txn(server, &mut txn)),
-        Ask::Compact(request) => unary!(server, KvClient, compact, request),
-        Ask::Grant(request) => {
+async fn make(server: &mut Server, rpc: &Rpc) -> String {
+    match rpc.clone() {
+        Rpc::Range(request) => unary!(server, KvClient, range, request),
+        Rpc::Put(request) => unary!(server, KvClient, put, request),
+        Rpc::Delete(request) => unary!(server, KvClient, delete_range, request),
+        Rpc::Txn(request) => unary!(server, KvClient, txn, request, |txn| normalize_txn(server, &mut txn)),
+        Rpc::Compact(request) => unary!(server, KvClient, compact, request),
+        Rpc::Grant(request) => {
             let picked = request.id == 0;
             unary!(server, LeaseClient, lease_grant, request, |lease| if picked && lease.id > 0 {
                 lease.id = PICKED;
             })
         }
-        Ask::Revoke(id) => unary!(server, LeaseClient, lease_revoke, pb::LeaseRevokeRequest { id }),
-        Ask::KeepAlive(ids) => keep_alive(server, ids).await,
-        Ask::TimeToLive(request) => {
+        Rpc::Revoke(id) => unary!(server, LeaseClient, lease_revoke, pb::LeaseRevokeRequest { id }),
+        Rpc::KeepAlive(ids) => keep_alive(server, ids).await,
+        Rpc::TimeToLive(request) => {
             // Some seconds may have passed on a busy machine.
             unary!(server, LeaseClient, lease_time_to_live, request, |lease| {
                 if lease.granted_ttl > 0 && (1..=15).contains(&(lease.granted_ttl - lease.ttl)) {
@@ -202,7 +202,7 @@ async fn make(server: &mut Server, ask: &Ask) -> String {
                 }
             })
         }
-        Ask::Leases => {
+        Rpc::Leases => {
             unary!(server, LeaseClient, lease_leases, pb::LeaseLeasesRequest {}, |leases| {
                 for lease in &mut leases.leases {
                     // Only ids that the server chose are this large.
@@ -210,9 +210,9 @@ async fn make(server: &mut Server, ask: &Ask) -> String {
                 }
             })
         }
-        Ask::Expired(key) => expired(server, key).await,
-        Ask::Alarm(mut request) => {
-            request.member_id = asked(server, request.member_id);
+        Rpc::Expired(key) => expired(server, key).await,
+        Rpc::Alarm(mut request) => {
+            request.member_id = resolve_self(server, request.member_id);
             unary!(server, MaintenanceClient, alarm, request, |alarms| {
                 for alarm in &mut alarms.alarms {
                     alarm.member_id = own(server, alarm.member_id);
@@ -220,7 +220,7 @@ async fn make(server: &mut Server, ask: &Ask) -> String {
                 alarms.alarms.sort_by_key(|alarm| (alarm.member_id, alarm.alarm));
             })
         }
-        Ask::Status => unary!(server, MaintenanceClient, status, pb::StatusRequest {}, |status| {
+        Rpc::Status => unary!(server, MaintenanceClient, status, pb::StatusRequest {}, |status| {
             status.leader = own(server, status.leader);
             status.version = status.version.split('.').next().unwrap_or_default().to_owned();
             status.db_size = i64::from(status.db_size > 0);
@@ -236,34 +236,34 @@ async fn make(server: &mut Server, ask: &Ask) -> String {
             // The server orders the alarms by a hash of their member ids.
             status.errors.sort();
         }),
-        Ask::Defragment => unary!(server, MaintenanceClient, defragment, pb::DefragmentRequest {}),
-        Ask::Hash => unary!(server, MaintenanceClient, hash, pb::HashRequest {}, |hash| hash.hash = 0),
-        Ask::HashKv(revision) => {
+        Rpc::Defragment => unary!(server, MaintenanceClient, defragment, pb::DefragmentRequest {}),
+        Rpc::Hash => unary!(server, MaintenanceClient, hash, pb::HashRequest {}, |hash| hash.hash = 0),
+        Rpc::HashKv(revision) => {
             unary!(server, MaintenanceClient, hash_kv, pb::HashKvRequest { revision }, |hash| {
                 // etcd 3.6 added this field.
                 hash.hash_revision = 0;
             })
         }
-        Ask::Snapshot => snapshot(server).await,
-        Ask::MoveLeader(target_id) => {
-            let request = pb::MoveLeaderRequest { target_id: asked(server, target_id) };
+        Rpc::Snapshot => snapshot(server).await,
+        Rpc::MoveLeader(target_id) => {
+            let request = pb::MoveLeaderRequest { target_id: resolve_self(server, target_id) };
             unary!(server, MaintenanceClient, move_leader, request)
         }
-        Ask::Downgrade(request) => unary!(server, MaintenanceClient, downgrade, request),
-        Ask::MemberList(_)
-        | Ask::MemberAdd(_)
-        | Ask::MemberRemove(_)
-        | Ask::MemberUpdate(..)
-        | Ask::MemberPromote(_) => members(server, ask).await,
-        Ask::Login(name, password) => auth::login(server, name, password).await,
-        Ask::Token(token) => {
+        Rpc::Downgrade(request) => unary!(server, MaintenanceClient, downgrade, request),
+        Rpc::MemberList(_)
+        | Rpc::MemberAdd(_)
+        | Rpc::MemberRemove(_)
+        | Rpc::MemberUpdate(..)
+        | Rpc::MemberPromote(_) => members(server, rpc).await,
+        Rpc::Login(name, password) => auth::login(server, name, password).await,
+        Rpc::Token(token) => {
             server.token = token.to_owned();
             String::new()
         }
-        Ask::Auth(ask) => auth::run(server, ask).await,
-        Ask::Turns(ask) => Box::pin(lock::run(server, ask)).await,
-        Ask::Both(asks) => {
-            let [first, second] = &*asks;
+        Rpc::Auth(rpc) => auth::run(server, rpc).await,
+        Rpc::Turns(rpc) => Box::pin(lock::run(server, rpc)).await,
+        Rpc::Both(rpcs) => {
+            let [first, second] = &*rpcs;
             let first = Box::pin(make(server, first)).await;
             format!("{first}; {}", Box::pin(make(server, second)).await)
         }
@@ -274,10 +274,10 @@ fn owned(urls: Vec<&'static str>) -> Vec<String> {
     urls.into_iter().map(str::to_owned).collect()
 }
 
-async fn members(server: &mut Server, ask: &Ask) -> String {
+async fn members(server: &mut Server, rpc: &Rpc) -> String {
     macro_rules! members {
         ($method:ident, $request:expr) => {
-            unary!(server, ClusterClient, $method, $request, |answer| plain_members(
+            unary!(server, ClusterClient, $method, $request, |answer| normalize_members(
                 server,
                 &mut answer.members
             ))
@@ -287,20 +287,20 @@ async fn members(server: &mut Server, ask: &Ask) -> String {
     // first.
     let barrier = server.request(pb::MemberListRequest { linearizable: true });
     let _ = ClusterClient::new(server.channel.clone()).member_list(barrier).await;
-    match ask.clone() {
-        Ask::MemberList(linearizable) => members!(member_list, pb::MemberListRequest { linearizable }),
-        Ask::MemberAdd(urls) => {
+    match rpc.clone() {
+        Rpc::MemberList(linearizable) => members!(member_list, pb::MemberListRequest { linearizable }),
+        Rpc::MemberAdd(urls) => {
             members!(member_add, pb::MemberAddRequest { peer_ur_ls: owned(urls), is_learner: false })
         }
-        Ask::MemberRemove(id) => {
-            members!(member_remove, pb::MemberRemoveRequest { id: asked(server, id) })
+        Rpc::MemberRemove(id) => {
+            members!(member_remove, pb::MemberRemoveRequest { id: resolve_self(server, id) })
         }
-        Ask::MemberUpdate(id, urls) => {
-            let request = pb::MemberUpdateRequest { id: asked(server, id), peer_ur_ls: owned(urls) };
+        Rpc::MemberUpdate(id, urls) => {
+            let request = pb::MemberUpdateRequest { id: resolve_self(server, id), peer_ur_ls: owned(urls) };
             members!(member_update, request)
         }
-        Ask::MemberPromote(id) => {
-            members!(member_promote, pb::MemberPromoteRequest { id: asked(server, id) })
+        Rpc::MemberPromote(id) => {
+            members!(member_promote, pb::MemberPromoteRequest { id: resolve_self(server, id) })
         }
         other => unreachable!("{other:?} is not about members"),
     }
@@ -313,12 +313,12 @@ async fn keep_alive(server: &mut Server, ids: Vec<i64>) -> String {
         .await;
     let mut stream = match stream {
         Ok(stream) => stream.into_inner(),
-        Err(status) => return told::<()>(Err(status)),
+        Err(status) => return render::<()>(Err(status)),
     };
     let mut answers = Vec::new();
     while let Some(answer) = stream.next().await {
-        answers.push(told(answer.map(|mut answer| {
-            plain(server, &mut answer.header);
+        answers.push(render(answer.map(|mut answer| {
+            normalize(server, &mut answer.header);
             answer
         })));
     }
@@ -344,13 +344,13 @@ async fn snapshot(server: &mut Server) -> String {
         .await
     {
         Ok(stream) => stream.into_inner(),
-        Err(status) => return told::<()>(Err(status)),
+        Err(status) => return render::<()>(Err(status)),
     };
     let mut messages = Vec::new();
     while let Some(message) = stream.next().await {
         match message {
             Ok(message) => messages.push(message),
-            Err(status) => return told::<()>(Err(status)),
+            Err(status) => return render::<()>(Err(status)),
         }
     }
     let Some((hash, blobs)) = messages.split_last() else {

@@ -2,14 +2,14 @@
 //! compare the responses with those of etcd 3.5.1.
 
 use super::{
-    call::{Ask, Call, SELF},
+    call::{Call, Rpc, SELF},
     replay,
 };
 
 #[tokio::test]
 async fn members() {
-    let mut calls: Vec<Call> = vec![Ask::MemberList(false).into(), Ask::MemberList(true).into()];
-    calls.push(Ask::MemberAdd(vec![]).into());
+    let mut calls: Vec<Call> = vec![Rpc::MemberList(false).into(), Rpc::MemberList(true).into()];
+    calls.push(Rpc::MemberAdd(vec![]).into());
     calls.extend(
         [
             "x",
@@ -23,20 +23,20 @@ async fn members() {
             "http//1.2.3.4:1",
             "http://a b:1",
         ]
-        .map(|url| Ask::MemberAdd(vec![url]).note("not a peer URL")),
+        .map(|url| Rpc::MemberAdd(vec![url]).note("not a peer URL")),
     );
-    calls.push(Ask::MemberAdd(vec!["http://1.2.3.4:1", "x"]).into());
+    calls.push(Rpc::MemberAdd(vec!["http://1.2.3.4:1", "x"]).into());
     calls.extend([
-        Ask::MemberRemove(5).into(),
-        Ask::MemberUpdate(5, vec!["http://1.2.3.4:5"]).into(),
-        Ask::MemberPromote(5).into(),
-        Ask::MemberPromote(SELF).late(
+        Rpc::MemberRemove(5).into(),
+        Rpc::MemberUpdate(5, vec!["http://1.2.3.4:5"]).into(),
+        Rpc::MemberPromote(5).into(),
+        Rpc::MemberPromote(SELF).newer(
             "a voter: 3.5.1 leaves it unanswered here",
             "ERR FailedPrecondition \"etcdserver: can only promote a learner member\"",
         ),
-        Ask::MemberRemove(SELF).note("the only one"),
-        Ask::MemberList(true).into(),
-        Ask::MemberUpdate(SELF, vec![]).note("without URLs"),
+        Rpc::MemberRemove(SELF).note("the only one"),
+        Rpc::MemberList(true).into(),
+        Rpc::MemberUpdate(SELF, vec![]).note("without URLs"),
     ]);
     replay("members", calls).await;
 }

@@ -10,7 +10,7 @@ use kontiki::wire::etcdserverpb::{
 };
 
 use super::{
-    call::{Ask, Call},
+    call::{Call, Rpc},
     replay,
 };
 
@@ -22,32 +22,32 @@ pub fn range(key: &str, end: &str) -> RangeRequest {
     RangeRequest { key: bytes(key), range_end: bytes(end), ..Default::default() }
 }
 
-pub fn get(key: &str) -> Ask {
-    Ask::Range(range(key, ""))
+pub fn get(key: &str) -> Rpc {
+    Rpc::Range(range(key, ""))
 }
 
-fn get_at(key: &str, revision: i64) -> Ask {
-    Ask::Range(RangeRequest { revision, ..range(key, "") })
+fn get_at(key: &str, revision: i64) -> Rpc {
+    Rpc::Range(RangeRequest { revision, ..range(key, "") })
 }
 
 pub fn put_of(key: &str, value: &str) -> PutRequest {
     PutRequest { key: bytes(key), value: bytes(value), ..Default::default() }
 }
 
-pub fn put(key: &str, value: &str) -> Ask {
-    Ask::Put(put_of(key, value))
+pub fn put(key: &str, value: &str) -> Rpc {
+    Rpc::Put(put_of(key, value))
 }
 
 pub fn delete_of(key: &str, end: &str) -> DeleteRangeRequest {
     DeleteRangeRequest { key: bytes(key), range_end: bytes(end), prev_kv: false }
 }
 
-pub fn delete(key: &str, end: &str) -> Ask {
-    Ask::Delete(delete_of(key, end))
+pub fn delete(key: &str, end: &str) -> Rpc {
+    Rpc::Delete(delete_of(key, end))
 }
 
-pub fn compact(revision: i64, physical: bool) -> Ask {
-    Ask::Compact(CompactionRequest { revision, physical })
+pub fn compact(revision: i64, physical: bool) -> Rpc {
+    Rpc::Compact(CompactionRequest { revision, physical })
 }
 
 fn op(request: Request) -> RequestOp {
@@ -70,11 +70,11 @@ fn t(compare: Vec<Compare>, success: Vec<RequestOp>, failure: Vec<RequestOp>) ->
     op(Request::RequestTxn(TxnRequest { compare, success, failure }))
 }
 
-fn txn(compare: Vec<Compare>, success: Vec<RequestOp>, failure: Vec<RequestOp>) -> Ask {
-    Ask::Txn(TxnRequest { compare, success, failure })
+fn txn(compare: Vec<Compare>, success: Vec<RequestOp>, failure: Vec<RequestOp>) -> Rpc {
+    Rpc::Txn(TxnRequest { compare, success, failure })
 }
 
-pub fn then(success: Vec<RequestOp>) -> Ask {
+pub fn then(success: Vec<RequestOp>) -> Rpc {
     txn(vec![], success, vec![])
 }
 
@@ -94,7 +94,7 @@ fn compare_range(
     }
 }
 
-fn if_(key: &str, target: CompareTarget, result: CompareResult, operand: Option<TargetUnion>) -> Ask {
+fn if_(key: &str, target: CompareTarget, result: CompareResult, operand: Option<TargetUnion>) -> Rpc {
     txn(vec![compare_range(key, "", target, result, operand)], vec![], vec![])
 }
 
@@ -105,11 +105,11 @@ async fn reads() {
     let rr = |f: fn(&mut RangeRequest)| {
         let mut request = range("r/", "r0");
         f(&mut request);
-        Ask::Range(request)
+        Rpc::Range(request)
     };
     let sort = |order: SortOrder, target: SortTarget, limit| {
         let (sort_order, sort_target) = (order as i32, target as i32);
-        Ask::Range(RangeRequest { sort_order, sort_target, limit, keys_only: true, ..range("r/", "r0") })
+        Rpc::Range(RangeRequest { sort_order, sort_target, limit, keys_only: true, ..range("r/", "r0") })
     };
     let mut calls: Vec<Call> = vec![get("a").note("a fresh store is at revision 1")];
     for (key, value) in [("a", "1"), ("a", "2"), ("b", "1")] {
@@ -120,23 +120,23 @@ async fn reads() {
     for key in ["r/a", "r/b", "r/c", "r/d"] {
         calls.push(put(key, &key[2..]).into());
     }
-    let count = |key, end| Ask::Range(RangeRequest { count_only: true, ..range(key, end) });
+    let count = |key, end| Rpc::Range(RangeRequest { count_only: true, ..range(key, end) });
     calls.extend([
         count(ALL[0], ALL[1]).note("all keys"),
         count("r/b", "\0").note("from a key on"),
-        Ask::Range(range("r/b", "r/b")).note("an empty range"),
-        Ask::Range(range("r/c", "r/a")).note("an inverted range"),
-        Ask::Range(range("", "\0")).note("an empty key"),
-        Ask::Range(range("r/b", "\0\0")).note("an end of two zero bytes is an end"),
+        Rpc::Range(range("r/b", "r/b")).note("an empty range"),
+        Rpc::Range(range("r/c", "r/a")).note("an inverted range"),
+        Rpc::Range(range("", "\0")).note("an empty key"),
+        Rpc::Range(range("r/b", "\0\0")).note("an end of two zero bytes is an end"),
         get("\0").into(),
     ]);
     calls.extend(
         [1, 2, 3, 4, 5, 10, -1]
-            .map(|limit| Ask::Range(RangeRequest { limit, ..range("r/", "r0") }).note("limits")),
+            .map(|limit| Rpc::Range(RangeRequest { limit, ..range("r/", "r0") }).note("limits")),
     );
     calls.push(put("r/b", "zz").into());
     calls.push(rr(|r| r.keys_only = true).into());
-    calls.push(Ask::Range(RangeRequest { limit: 1, count_only: true, ..range("r/", "r0") }).into());
+    calls.push(Rpc::Range(RangeRequest { limit: 1, count_only: true, ..range("r/", "r0") }).into());
     for order in [SortOrder::None, SortOrder::Ascend, SortOrder::Descend] {
         for target in
             [SortTarget::Key, SortTarget::Version, SortTarget::Create, SortTarget::Mod, SortTarget::Value]
@@ -145,7 +145,7 @@ async fn reads() {
         }
     }
     let refused = r#"ERR InvalidArgument "etcdserver: invalid sort option""#;
-    calls.push(rr(|r| r.sort_order = 9).late("an unknown order is refused, as by 3.6", refused));
+    calls.push(rr(|r| r.sort_order = 9).newer("an unknown order is refused, as by 3.6", refused));
     calls.extend([
         rr(|r| r.min_mod_revision = 9).note("filters; the count is not filtered"),
         rr(|r| r.max_mod_revision = 9).into(),
@@ -158,9 +158,9 @@ async fn reads() {
     ]);
     calls.extend([3, 9999, -5, 2, 0].map(|revision| get_at("a", revision).note("past revisions")));
     calls.push(get_at("nosuch", 2).into());
-    calls.push(Ask::Range(RangeRequest { serializable: true, ..range("a", "") }).into());
+    calls.push(Rpc::Range(RangeRequest { serializable: true, ..range("a", "") }).into());
     calls.extend([1, 7, 9, 10].map(|revision| {
-        Ask::Range(RangeRequest { revision, ..range("r/", "r0") }).note("ranges in the past")
+        Rpc::Range(RangeRequest { revision, ..range("r/", "r0") }).note("ranges in the past")
     }));
     replay("reads", calls).await;
 }
@@ -170,7 +170,7 @@ async fn writes() {
     let with = |key: &str, value: &str, f: fn(&mut PutRequest)| {
         let mut request = put_of(key, value);
         f(&mut request);
-        Ask::Put(request)
+        Rpc::Put(request)
     };
     let calls: Vec<Call> = vec![
         put("a", "1").into(),
@@ -194,13 +194,13 @@ async fn writes() {
         get("\0").into(),
         put("r/c", "c").into(),
         put("r/d", "d").into(),
-        Ask::Delete(DeleteRangeRequest { prev_kv: true, ..delete_of("r/c", "r0") }).into(),
-        Ask::Delete(DeleteRangeRequest { prev_kv: true, ..delete_of("r/c", "r0") }).note("nothing is left"),
+        Rpc::Delete(DeleteRangeRequest { prev_kv: true, ..delete_of("r/c", "r0") }).into(),
+        Rpc::Delete(DeleteRangeRequest { prev_kv: true, ..delete_of("r/c", "r0") }).note("nothing is left"),
         delete("r/z", "r/y").into(),
         delete("", "").into(),
         delete("", "\0").into(),
         delete("\0", "\0").note("all"),
-        Ask::Range(range("\0", "\0")).into(),
+        Rpc::Range(range("\0", "\0")).into(),
     ];
     replay("writes", calls).await;
 }
@@ -213,7 +213,7 @@ async fn transactions() {
         put("a", "1").into(),
         then(vec![r("t1"), p("t1", "1"), r("t1"), p("t2", "2"), d("a", ""), r("a"), d("nosuch", "")])
             .note("inner revisions"),
-        Ask::Range(range("t", "u")).into(),
+        Rpc::Range(range("t", "u")).into(),
         then(vec![d("nosuch", ""), r("t1")]).note("without effect"),
         then(vec![]).note("empty"),
         then(vec![RequestOp { request: None }]).note("an empty operation"),
@@ -259,11 +259,11 @@ fn written_twice() -> Vec<Call> {
         vec![d("q", "\0"), p("q1", "2"), p("q2", "2"), r("q1")],
     ] {
         calls.push(then(ops).note("written and deleted"));
-        calls.push(Ask::Range(range("q", "r")).into());
+        calls.push(Rpc::Range(range("q", "r")).into());
     }
     calls.push(put("q1", "again").into());
     calls.push(get("q1").into());
-    calls.push(Ask::HashKv(0).note("the history is the same to the byte"));
+    calls.push(Rpc::HashKv(0).note("the history is the same to the byte"));
     calls.extend([p("t1", "1"), p("t2", "2")].map(|op| then(vec![op]).into()));
     calls
 }
@@ -382,8 +382,8 @@ async fn compactions() {
     calls.push(put("gone", "x").into());
     calls.push(delete("gone", "").into());
     calls.extend([put("a", "1"), delete("a", ""), then(vec![p("t2", "1"), p("t3", "1")])].map(Call::from));
-    calls.push(Ask::HashKv(0).note("the hash of all history"));
-    calls.push(Ask::HashKv(10).note("the hash of some history"));
+    calls.push(Rpc::HashKv(0).note("the hash of all history"));
+    calls.push(Rpc::HashKv(10).note("the hash of some history"));
     calls.extend([
         compact(0, false).note("0 is taken once"),
         compact(0, false).into(),
@@ -398,17 +398,17 @@ async fn compactions() {
         compact(14, true).into(),
         compact(21, true).note("past a deletion"),
         get_at("gone", 21).into(),
-        Ask::HashKv(0).note("the hash behind a compaction"),
-        Ask::HashKv(22).into(),
-        Ask::HashKv(20).note("the hash of what is compacted"),
-        Ask::HashKv(99).note("the hash of the future"),
+        Rpc::HashKv(0).note("the hash behind a compaction"),
+        Rpc::HashKv(22).into(),
+        Rpc::HashKv(20).note("the hash of what is compacted"),
+        Rpc::HashKv(99).note("the hash of the future"),
         compact(25, true).note("all"),
         get("t1").into(),
         get_at("t1", 25).into(),
-        Ask::HashKv(0).into(),
+        Rpc::HashKv(0).into(),
         put("t1", "last").into(),
-        Ask::HashKv(0).into(),
-        Ask::Range(range("\0", "\0")).into(),
+        Rpc::HashKv(0).into(),
+        Rpc::Range(range("\0", "\0")).into(),
     ]);
     replay("compactions", calls).await;
 }
@@ -420,7 +420,7 @@ async fn large_requests() {
         big(1_570_000).into(),
         big(1_572_864).note("over the limit once framed"),
         big(2_200_000).note("over what gRPC takes"),
-        Ask::Range(RangeRequest { keys_only: true, ..range("big", "") }).into(),
+        Rpc::Range(RangeRequest { keys_only: true, ..range("big", "") }).into(),
         get("big").into(),
     ];
     replay("large_requests", calls).await;

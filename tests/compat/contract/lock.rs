@@ -15,7 +15,7 @@ use tokio_stream::StreamExt;
 use tonic::Status;
 
 use super::{
-    call::{Ask, Call, PICKED, plain, told, unary},
+    call::{Call, PICKED, Rpc, normalize, render, unary},
     kv::{delete, get, put, range},
     replay,
     server::Server,
@@ -28,21 +28,21 @@ pub enum Turns {
     Unlock(&'static str),
     /// Requests a lock that is already held, as (name, lease, requests). Sends the requests while it waits, then awaits
     /// the lock's response.
-    LockBehind(&'static str, i64, Vec<Ask>),
+    LockBehind(&'static str, i64, Vec<Rpc>),
     /// Requests a lock that is already held, as (name, lease). Cancels the request while it waits, then waits until the
     /// server deletes the waiter's key.
     LockAndLeave(&'static str, i64),
     Campaign(&'static str, i64, &'static str),
-    CampaignBehind(&'static str, i64, Vec<Ask>),
+    CampaignBehind(&'static str, i64, Vec<Rpc>),
     Proclaim(Option<LeaderKey>, &'static str),
     Leader(&'static str),
     Resign(Option<LeaderKey>),
     /// Observes the named election. Sends the requests one by one, and receives one observed leader after each.
-    Observe(&'static str, Vec<Ask>),
+    Observe(&'static str, Vec<Rpc>),
 }
 
-pub async fn run(server: &mut Server, ask: Turns) -> String {
-    match ask {
+pub async fn run(server: &mut Server, rpc: Turns) -> String {
+    match rpc {
         Turns::Lock(name, lease) => locked(server, lock(server, name, lease).await),
         Turns::Unlock(key) => {
             unary!(server, LockClient, unlock, UnlockRequest { key: key.into() })
@@ -87,8 +87,8 @@ fn lock(
 }
 
 fn locked(server: &Server, answer: Result<LockResponse, Status>) -> String {
-    told(answer.map(|mut lock| {
-        plain(server, &mut lock.header);
+    render(answer.map(|mut lock| {
+        normalize(server, &mut lock.header);
         // If the server chose the lease, the key ends in its long id. Remove that.
         if lock.key.len() > 16 {
             lock.key = lock.key.split(|&c| c == b'/').next().unwrap_or_default().to_vec().into();
@@ -109,8 +109,8 @@ fn campaign(
 }
 
 fn elected(server: &Server, answer: Result<CampaignResponse, Status>) -> String {
-    told(answer.map(|mut won| {
-        plain(server, &mut won.header);
+    render(answer.map(|mut won| {
+        normalize(server, &mut won.header);
         if let Some(leader) = &mut won.leader
             && leader.lease > 1 << 40
         {
@@ -122,11 +122,11 @@ fn elected(server: &Server, answer: Result<CampaignResponse, Status>) -> String 
 
 /// Waits until the waiter with `lease` has created its key under `name`, then sends the requests `then`. Returns their
 /// responses as text.
-async fn behind(server: &mut Server, name: &str, lease: i64, then: Vec<Ask>) -> String {
+async fn behind(server: &mut Server, name: &str, lease: i64, then: Vec<Rpc>) -> String {
     until(server, &format!("{name}/{lease:x}"), 1).await;
     let mut answers = Vec::new();
-    for ask in &then {
-        answers.push(Box::pin(super::call::run(server, ask)).await);
+    for rpc in &then {
+        answers.push(Box::pin(super::call::run(server, rpc)).await);
     }
     answers.join("; ")
 }
@@ -141,7 +141,7 @@ async fn until(server: &Server, key: &str, count: i64) {
     }
 }
 
-async fn observe(server: &mut Server, name: &'static str, calls: Vec<Ask>) -> String {
+async fn observe(server: &mut Server, name: &'static str, calls: Vec<Rpc>) -> String {
     let mut client = ElectionClient::new(server.channel.clone());
     // etcd sends nothing, not even headers, before there is a leader.
     let leaders = tokio::spawn(async move { client.observe(LeaderRequest { name: name.into() }).await });
@@ -157,11 +157,11 @@ async fn observe(server: &mut Server, name: &'static str, calls: Vec<Ask>) -> St
         }
     });
     let mut seen = Vec::new();
-    for ask in &calls {
-        seen.push(Box::pin(super::call::run(server, ask)).await);
+    for rpc in &calls {
+        seen.push(Box::pin(super::call::run(server, rpc)).await);
         let next = leaders.next().await.expect("it goes on");
-        seen.push(told(next.map(|mut leader| {
-            plain(server, &mut leader.header);
+        seen.push(render(next.map(|mut leader| {
+            normalize(server, &mut leader.header);
             leader
         })));
     }
@@ -169,11 +169,11 @@ async fn observe(server: &mut Server, name: &'static str, calls: Vec<Ask>) -> St
 }
 
 fn grant(id: i64) -> Call {
-    Ask::Grant(pb::LeaseGrantRequest { id, ttl: 100 }).into()
+    Rpc::Grant(pb::LeaseGrantRequest { id, ttl: 100 }).into()
 }
 
-fn turn(ask: Turns) -> Ask {
-    Ask::Turns(ask)
+fn turn(rpc: Turns) -> Rpc {
+    Rpc::Turns(rpc)
 }
 
 fn leader(rev: i64) -> Option<LeaderKey> {
@@ -194,10 +194,10 @@ async fn locks() {
         turn(LockBehind("lock", 101, vec![unlock("lock/64")])).note("the holder lets go"),
         turn(LockBehind("lock", 100, vec![delete("lock/65", "")])).note("by hand"),
         turn(LockAndLeave("lock", 102)).note("its key goes"),
-        turn(LockBehind("lock", 101, vec![Ask::Revoke(100)])).note("the holder's lease ends"),
-        turn(LockBehind("lock", 102, vec![Ask::Revoke(102), unlock("lock/65")]))
+        turn(LockBehind("lock", 101, vec![Rpc::Revoke(100)])).note("the holder's lease ends"),
+        turn(LockBehind("lock", 102, vec![Rpc::Revoke(102), unlock("lock/65")]))
             .note("the waiter's lease ends"),
-        Ask::Range(range("lock", "locl")).into(),
+        Rpc::Range(range("lock", "locl")).into(),
         put("other/a", "").into(),
         turn(LockBehind("other", 101, vec![put("other/a", "2"), delete("other/a", "")]))
             .note("any older key holds it"),
@@ -210,7 +210,7 @@ async fn locks() {
         unlock("nosuch").into(),
         unlock("").into(),
         unlock("minus/-7").into(),
-        Ask::Range(range("lock", "o")).note("all that is left with a name of ours"),
+        Rpc::Range(range("lock", "o")).note("all that is left with a name of ours"),
     ];
     replay("locks", calls).await;
 }
@@ -240,7 +240,7 @@ async fn elections() {
         turn(Proclaim(leader(2), "v6")).note("after it resigned"),
         turn(Observe(
             "e",
-            vec![get("e/65"), Ask::Both(Box::new([delete("e/65", ""), turn(Campaign("e", 100, "w"))]))],
+            vec![get("e/65"), Rpc::Both(Box::new([delete("e/65", ""), turn(Campaign("e", 100, "w"))]))],
         ))
         .into(),
         turn(Observe("later", vec![turn(Campaign("later", 101, "w")), put("later/65", "x")]))

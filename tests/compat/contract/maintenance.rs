@@ -4,7 +4,7 @@
 use kontiki::wire::etcdserverpb::{AlarmRequest, DowngradeRequest, LeaseGrantRequest};
 
 use super::{
-    call::{Ask, Call, SELF},
+    call::{Call, Rpc, SELF},
     kv::{compact, d, delete, p, put, then},
     replay,
 };
@@ -16,8 +16,8 @@ const NONE: i32 = 0;
 const NOSPACE: i32 = 1;
 const CORRUPT: i32 = 2;
 
-fn alarm(action: i32, member_id: u64, alarm: i32) -> Ask {
-    Ask::Alarm(AlarmRequest { action, member_id, alarm })
+fn alarm(action: i32, member_id: u64, alarm: i32) -> Rpc {
+    Rpc::Alarm(AlarmRequest { action, member_id, alarm })
 }
 
 #[tokio::test]
@@ -32,12 +32,12 @@ async fn alarms() {
         alarm(GET, 0, NONE).into(),
         alarm(GET, 77, NONE).note("the member does not count"),
         alarm(GET, 0, CORRUPT).into(),
-        Ask::Status.into(),
+        Rpc::Status.into(),
         put("a", "b").into(),
         delete("x", "").into(),
         then(vec![p("q", "1")]).into(),
         then(vec![d("q", "")]).into(),
-        Ask::Grant(LeaseGrantRequest { id: 9, ttl: 5 }).into(),
+        Rpc::Grant(LeaseGrantRequest { id: 9, ttl: 5 }).into(),
         compact(3, false).into(),
         alarm(DEACTIVATE, SELF, NOSPACE).into(),
         put("a", "b").note("the other's is still up"),
@@ -50,9 +50,9 @@ async fn alarms() {
         delete("a", "").into(),
         then(vec![p("q", "1")]).into(),
         compact(4, false).into(),
-        Ask::Grant(LeaseGrantRequest { id: 9, ttl: 5 }).into(),
-        Ask::Revoke(9).into(),
-        Ask::Status.into(),
+        Rpc::Grant(LeaseGrantRequest { id: 9, ttl: 5 }).into(),
+        Rpc::Revoke(9).into(),
+        Rpc::Status.into(),
         alarm(DEACTIVATE, 77, CORRUPT).into(),
         put("a", "d").into(),
     ];
@@ -62,17 +62,17 @@ async fn alarms() {
 #[tokio::test]
 async fn upkeep() {
     let downgrade =
-        |action, version: &str| Ask::Downgrade(DowngradeRequest { action, version: version.into() });
+        |action, version: &str| Rpc::Downgrade(DowngradeRequest { action, version: version.into() });
     let calls: Vec<Call> = vec![
         put("x", "1").into(),
-        Ask::Status.into(),
-        Ask::Hash.into(),
-        Ask::HashKv(0).into(),
-        Ask::Defragment.into(),
-        Ask::Snapshot.into(),
-        Ask::MoveLeader(SELF).into(),
-        Ask::MoveLeader(0).into(),
-        Ask::MoveLeader(5).into(),
+        Rpc::Status.into(),
+        Rpc::Hash.into(),
+        Rpc::HashKv(0).into(),
+        Rpc::Defragment.into(),
+        Rpc::Snapshot.into(),
+        Rpc::MoveLeader(SELF).into(),
+        Rpc::MoveLeader(0).into(),
+        Rpc::MoveLeader(5).into(),
         // Left out: 3.4, which etcd accepts and Kontiki refuses (`tests/cli/ctl_lock.rs`).
         downgrade(0, "").into(),
         downgrade(0, "x").into(),
@@ -80,7 +80,7 @@ async fn upkeep() {
         downgrade(1, "3.3").into(),
         downgrade(2, "").into(),
         downgrade(9, "3.4").into(),
-        Ask::Status.into(),
+        Rpc::Status.into(),
     ];
     replay("upkeep", calls).await;
 }

@@ -11,7 +11,7 @@ use support::{http, wait::eventually};
 use tokio_stream::StreamExt;
 
 use super::{
-    call::{self, Ask},
+    call::{self, Rpc},
     kv::{compact, delete, get, p, put, range, then},
     server::{Answers, Server},
 };
@@ -144,35 +144,35 @@ async fn watch(server: &Server) -> tonic::Streaming<kontiki::wire::etcdserverpb:
     frames
 }
 
-async fn used(server: &mut Server) -> Vec<String> {
+async fn metrics_after_requests(server: &mut Server) -> Vec<String> {
     let mut frames = watch(server).await;
-    let grant = |id, ttl| Ask::Grant(LeaseGrantRequest { id, ttl });
-    for ask in [
+    let grant = |id, ttl| Rpc::Grant(LeaseGrantRequest { id, ttl });
+    for rpc in [
         put("a", "1"),
         put("a", "2"),
         put("b", "1"),
         put("w", "seen"),
         then(vec![p("c", "33"), p("d", "44")]),
         then(vec![p("e", "5")]),
-        Ask::Range(range("a", "z")),
+        Rpc::Range(range("a", "z")),
         get("a"),
         delete("a", "c"),
         delete("none", ""),
         put("a", "again"),
         grant(7, 100),
         grant(8, 2),
-        Ask::Grant(LeaseGrantRequest { id: 9, ttl: 50 }),
-        Ask::KeepAlive(vec![7, 7]),
-        Ask::Revoke(9),
-        Ask::Put(kontiki::wire::etcdserverpb::PutRequest { lease: 8, ..super::kv::put_of("short", "lived") }),
-        Ask::Expired("short"),
+        Rpc::Grant(LeaseGrantRequest { id: 9, ttl: 50 }),
+        Rpc::KeepAlive(vec![7, 7]),
+        Rpc::Revoke(9),
+        Rpc::Put(kontiki::wire::etcdserverpb::PutRequest { lease: 8, ..super::kv::put_of("short", "lived") }),
+        Rpc::Expired("short"),
         compact(5, true),
-        Ask::HashKv(0),
-        Ask::Snapshot,
-        Ask::Defragment,
+        Rpc::HashKv(0),
+        Rpc::Snapshot,
+        Rpc::Defragment,
     ] {
-        let answer = call::run(server, &ask).await;
-        assert!(answer.starts_with("OK"), "{ask:?}: {answer}");
+        let answer = call::run(server, &rpc).await;
+        assert!(answer.starts_with("OK"), "{rpc:?}: {answer}");
     }
     let frame = frames.message().await.expect("a frame").expect("a frame");
     assert_eq!(frame.events.len(), 1);
@@ -186,7 +186,7 @@ async fn used(server: &mut Server) -> Vec<String> {
 
 #[tokio::test]
 async fn metrics() {
-    let Answers { mut etcd, ours } = Answers::to("metrics", used).await;
+    let Answers { mut etcd, ours } = Answers::to("metrics", metrics_after_requests).await;
     // Kontiki may have more metrics: the `etcd-3.5.1` of `tools/build-etcd` lacks `etcd_disk_defrag_inflight`.
     etcd.retain(|fact| !ours.contains(fact) && fact != "etcd_disk_defrag_inflight = None");
     assert!(etcd.is_empty(), "only with etcd: {etcd:#?}");

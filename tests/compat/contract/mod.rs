@@ -36,7 +36,7 @@ async fn replay(name: &str, calls: Vec<Call>) {
     let Answers { etcd, ours } = Answers::to(name, async |server| {
         let mut answers = Vec::new();
         for call in &calls {
-            answers.push(call::run(server, &call.ask).await);
+            answers.push(call::run(server, &call.rpc).await);
         }
         answers
     })
@@ -44,11 +44,11 @@ async fn replay(name: &str, calls: Vec<Call>) {
     assert_eq!(etcd.len(), calls.len(), "the session has changed: record it again");
     let mut differences = Vec::new();
     for (i, ((call, etcd), ours)) in calls.iter().zip(&etcd).zip(&ours).enumerate() {
-        if ours != call.late.unwrap_or(etcd) {
+        if ours != call.newer.unwrap_or(etcd) {
             differences.push(format!(
                 "#{i} {}\n   asked   {}\n   etcd    {etcd}\n   kontiki {ours}",
                 call.note,
-                call::short(&format!("{:?}", call.ask)),
+                call::short(&format!("{:?}", call.rpc)),
             ));
         }
     }

@@ -102,12 +102,12 @@ async fn assert_health_is_listed(binary: PathBuf) {
 }
 
 #[tokio::test]
-async fn health_is_listed() {
+async fn health_list_reports_kontiki_as_serving() {
     assert_health_is_listed(process::kontiki()).await;
 }
 
 #[tokio::test]
 #[ignore = "needs a real etcd"]
-async fn health_is_listed_by_etcd() {
+async fn health_list_reports_etcd_as_serving() {
     assert_health_is_listed(process::etcd("etcd")).await;
 }

@@ -8,13 +8,13 @@ use kontiki::wire::etcdserverpb::{
     self as pb, PutRequest, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
     WatchResponse, kv_client::KvClient, watch_client::WatchClient, watch_request::RequestUnion,
 };
-use support::wait::PATIENCE;
+use support::wait::HANG_TIMEOUT;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Streaming;
 
 use super::{
-    call::{self, Ask, SELF},
+    call::{self, Rpc, SELF},
     kv::{bytes, compact, d, delete, p, put, put_of, then},
     server::{Answers, Server},
 };
@@ -23,23 +23,23 @@ use super::{
 #[derive(Clone, Debug)]
 enum Step {
     Send(WatchRequest),
-    Do(Ask),
+    Do(Rpc),
     /// Waits for this number of responses on the watch stream.
     Receive(usize),
 }
 
 use Step::{Do, Receive, Send};
 
-/// The steps to run on one watch stream. `late` holds the expected responses if Kontiki follows a later etcd that
+/// The steps to run on one watch stream. `newer` holds the expected responses if Kontiki follows a later etcd that
 /// differs from 3.5.1.
 struct Session {
     note: &'static str,
     steps: Vec<Step>,
-    late: Option<Vec<String>>,
+    newer: Option<Vec<String>>,
 }
 
 fn session(note: &'static str, steps: Vec<Step>) -> Session {
-    Session { note, steps, late: None }
+    Session { note, steps, newer: None }
 }
 
 fn create(key: &str, end: &str, f: fn(&mut WatchCreateRequest)) -> Step {
@@ -59,7 +59,7 @@ fn progress() -> Step {
 const BARRIER_KEY: &str = "~barrier";
 const BARRIER_ID: i64 = 7_777;
 
-fn told(server: &Server, mut frame: WatchResponse) -> String {
+fn render(server: &Server, mut frame: WatchResponse) -> String {
     if let Some(header) = &mut frame.header {
         header.cluster_id = u64::from(header.cluster_id != 0);
         header.member_id = if header.member_id == server.member { SELF } else { header.member_id };
@@ -74,7 +74,7 @@ fn key_of(event: &kontiki::wire::mvccpb::Event) -> Option<bytes::Bytes> {
 }
 
 async fn next(frames: &mut Streaming<WatchResponse>) -> Result<WatchResponse, String> {
-    match tokio::time::timeout(PATIENCE, frames.message()).await {
+    match tokio::time::timeout(HANG_TIMEOUT, frames.message()).await {
         Err(_) => Err("nothing came".to_owned()),
         Ok(Err(status)) => Err(format!("ERR {:?} {:?}", status.code(), status.message())),
         Ok(Ok(None)) => Err("the stream ended".to_owned()),
@@ -97,7 +97,7 @@ async fn play(server: &mut Server, steps: &[Step]) -> Vec<String> {
     for step in steps.iter().chain(&barrier) {
         match step {
             Send(request) => send(request.clone()),
-            Do(ask) => got.push(call::run(server, ask).await),
+            Do(rpc) => got.push(call::run(server, rpc).await),
             Receive(count) => {
                 let mut barrier_at = None;
                 if *count == usize::MAX {
@@ -127,7 +127,7 @@ async fn play(server: &mut Server, steps: &[Step]) -> Vec<String> {
                     None => {
                         for _ in 0..*count {
                             match next(frames).await {
-                                Ok(frame) => got.push(told(server, frame)),
+                                Ok(frame) => got.push(render(server, frame)),
                                 Err(error) => {
                                     got.push(error);
                                     return got;
@@ -156,7 +156,7 @@ async fn until(server: &Server, frames: &mut Streaming<WatchResponse>, revision:
                 if frame.header.is_some_and(|header| header.revision >= revision)
                     && !frame.events.is_empty()
                     && frame.events.iter().all(|e| key_of(e).as_deref() == Some(BARRIER_KEY.as_bytes())) => {}
-            Ok(frame) => got.push(told(server, frame)),
+            Ok(frame) => got.push(render(server, frame)),
         }
     }
 }
@@ -182,7 +182,7 @@ fn assert_same(route: &str, sessions: &[Session], etcd: &[String], ours: &[Strin
     assert_eq!(etcd.clone().count(), sessions.len(), "the sessions have changed: record them again");
     let mut differences = Vec::new();
     for ((session, etcd), ours) in sessions.iter().zip(etcd).zip(ours) {
-        let wanted = session.late.as_deref().unwrap_or(etcd);
+        let wanted = session.newer.as_deref().unwrap_or(etcd);
         if ours == wanted {
             continue;
         }
@@ -194,7 +194,7 @@ fn assert_same(route: &str, sessions: &[Session], etcd: &[String], ours: &[Strin
                 text += &format!("\n   #{i} etcd    {}\n   #{i} kontiki {}", show(a), show(b));
             }
         }
-        if session.late.is_some() {
+        if session.newer.is_some() {
             text += &format!("\n   3.5.1 says {}", call::short(&etcd.join("\n              ")));
         }
         differences.push(text);
@@ -324,12 +324,12 @@ async fn watches() {
         session(
             "a lease's keys go together",
             vec![
-                Do(Ask::Grant(pb::LeaseGrantRequest { id: 50, ttl: 100 })),
-                Do(Ask::Put(PutRequest { lease: 50, ..put_of("lz", "v") })),
-                Do(Ask::Put(PutRequest { lease: 50, ..put_of("la", "v") })),
+                Do(Rpc::Grant(pb::LeaseGrantRequest { id: 50, ttl: 100 })),
+                Do(Rpc::Put(PutRequest { lease: 50, ..put_of("lz", "v") })),
+                Do(Rpc::Put(PutRequest { lease: 50, ..put_of("la", "v") })),
                 create("l", "m", |w| w.prev_kv = true),
                 Receive(1),
-                Do(Ask::Revoke(50)),
+                Do(Rpc::Revoke(50)),
                 Receive(1),
             ],
         ),
@@ -338,8 +338,8 @@ async fn watches() {
             vec![
                 create("l", "m", |_| ()),
                 Receive(1),
-                Do(Ask::Grant(pb::LeaseGrantRequest { id: 51, ttl: 2 })),
-                Do(Ask::Put(PutRequest { lease: 51, ..put_of("lx", "v") })),
+                Do(Rpc::Grant(pb::LeaseGrantRequest { id: 51, ttl: 2 })),
+                Do(Rpc::Put(PutRequest { lease: 51, ..put_of("lx", "v") })),
                 Receive(2),
             ],
         ),
@@ -365,7 +365,7 @@ async fn compacted() {
         Session {
             note: "a negative start",
             steps: vec![create("a", "", |w| w.start_revision = -1), Receive(1)],
-            late: Some(vec![negative]),
+            newer: Some(vec![negative]),
         },
         session("below it", vec![create("comp", "", |w| w.start_revision = 3), Receive(2)]),
         session("at the beginning", vec![create("comp", "", |w| w.start_revision = 1), Receive(2)]),

@@ -16,7 +16,7 @@ use tokio::{net::TcpStream, time::timeout};
 use tonic::{Code, Status, client::Grpc, codec::Streaming, metadata::MetadataValue, transport::Channel};
 
 use super::{forms::Body, requests::Request};
-use crate::own::OWN;
+use crate::own::VARYING_FIELDS;
 
 type Json = http1::SendRequest<Full<Bytes>>;
 
@@ -53,8 +53,8 @@ impl Client {
     }
 
     /// Sends `request`, and returns the normalized response as text: its status, then its body or error message.
-    /// Returns `waits` if there is no response within `patience`.
-    pub async fn ask(&mut self, request: &Request, patience: Duration) -> String {
+    /// Returns `waits` if there is no response within `wait_max`.
+    pub async fn ask(&mut self, request: &Request, wait_max: Duration) -> String {
         let token = match request.user {
             Some("") | None => None,
             Some(user) => Some(self.tokens.get(user).cloned().unwrap_or_else(|| "no.1".to_owned())),
@@ -65,8 +65,8 @@ impl Client {
                 Body::Json(text) => self.json(request, text, token).await,
             }
         };
-        let answer = timeout(patience, answer).await.unwrap_or_else(|_| "waits".to_owned());
-        self.shared(request, answer)
+        let answer = timeout(wait_max, answer).await.unwrap_or_else(|_| "waits".to_owned());
+        self.normalize(request, answer)
     }
 
     async fn grpc(&mut self, request: &Request, message: Vec<u8>, token: Option<String>) -> String {
@@ -114,7 +114,7 @@ impl Client {
 
     /// Returns `answer` without the values that vary between clusters or over time, such as addresses, ids and
     /// remaining TTLs. Also saves the token from a successful login.
-    fn shared(&mut self, request: &Request, mut answer: String) -> String {
+    fn normalize(&mut self, request: &Request, mut answer: String) -> String {
         for (port, name) in self.ports.iter().zip(["CLIENT", "PEER"]) {
             answer = answer.replace(port, name);
         }
@@ -130,7 +130,7 @@ impl Client {
         if let (Some(user), Some(token)) = (&request.logs_in, value.get("token").and_then(Value::as_str)) {
             self.tokens.insert(user.clone(), token.to_owned());
         }
-        plain(&mut value);
+        mask_fields(&mut value);
         if request.method.name.ends_with("/Hash") {
             value["hash"] = Value::Null;
         }
@@ -156,12 +156,12 @@ async fn whole(request: &Request, mut answers: Streaming<Bytes>) -> Result<Vec<u
     Ok(whole)
 }
 
-fn plain(value: &mut Value) {
+fn mask_fields(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             let status = fields.contains_key("raftIndex") || fields.contains_key("blob");
-            fields.retain(|name, _| !OWN.contains(&name.as_str()) || name == "version" && !status);
-            fields.values_mut().for_each(plain);
+            fields.retain(|name, _| !VARYING_FIELDS.contains(&name.as_str()) || name == "version" && !status);
+            fields.values_mut().for_each(mask_fields);
             // etcd lists the keys of a lease in the order of a hash map.
             if let Some(Value::Array(keys)) = fields.get_mut("keys") {
                 keys.sort_by_key(|key| key.as_str().and_then(|key| STANDARD.decode(key).ok()));
@@ -172,7 +172,7 @@ fn plain(value: &mut Value) {
             }
         }
         Value::Array(values) => {
-            values.iter_mut().for_each(plain);
+            values.iter_mut().for_each(mask_fields);
             if values.iter().any(|value| value.get("peerURLs").is_some()) {
                 // They are sorted by their ids, which differ.
                 values.sort_by_key(Value::to_string);

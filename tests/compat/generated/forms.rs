@@ -61,7 +61,7 @@ fn json(requests: &mut Requests, method: &Method, message: &DynamicMessage) -> S
     match if requests.later() { 60 } else { requests.below(60) } {
         0 => text[..text.len() - 1].to_owned(),
         1 => text.replacen('{', "{\"unknown\":{\"a\":[1]},", 1).replace(",}", "}"),
-        2 | 3 if steady => confused(requests, &text),
+        2 | 3 if steady => with_mistyped_field(requests, &text),
         4 => text.replacen("\":\"", "\":\"*", 1),
         5 => text.replacen("\":\"", "\":[\"", 1),
         6 if steady => ["", "[]", "null", "{}x", " { } ", "7", "\"a\"", "true"][requests.below(8)].to_owned(),
@@ -70,7 +70,7 @@ fn json(requests: &mut Requests, method: &Method, message: &DynamicMessage) -> S
 }
 
 /// Returns the JSON object `text` with one random top-level field set to a random value, usually of the wrong type.
-fn confused(requests: &mut Requests, text: &str) -> String {
+fn with_mistyped_field(requests: &mut Requests, text: &str) -> String {
     let mut value: Value = serde_json::from_str(text).expect("it was just written");
     let fields = value.as_object_mut().expect("a message is an object");
     if !fields.is_empty() {

@@ -11,7 +11,7 @@
 //!   `HashKV` has a gateway path; a learner stays a learner when its URLs change; any user may request the auth status;
 //!   a denied request gets a specific status code.
 //!
-//! [`OURS`] lists the responses that match neither version. To see complete responses, or to record the file again, run
+//! [`EXEMPTIONS`] lists the responses that match neither version. To see complete responses, or to record the file again, run
 //! Kontiki beside both etcd versions:
 //!
 //! ```text
@@ -36,7 +36,7 @@ use serde_json::Value;
 use support::{
     process::{etcd, kontiki},
     server::{Member, Server},
-    wait::PATIENCE,
+    wait::HANG_TIMEOUT,
 };
 
 const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/generated.txt");
@@ -55,7 +55,7 @@ const SESSIONS: [Session; 6] = [
 
 /// The cases in which Kontiki's response may differ from both etcd versions, as (text in the request, start of
 /// Kontiki's response, reason).
-const OURS: [(&str, &str, &str); 4] = [
+const EXEMPTIONS: [(&str, &str, &str); 4] = [
     ("\"progressRequest\"", "OK", "a stream without watches gets its progress, as in 3.5.1; 3.7.4 is silent"),
     ("Election/Observe", "unknown", "who may not read is told so; etcd ends the stream without a word"),
     ("lease/keepalive", "40", "a stream's error in JSON has 3.5's form"),
@@ -63,14 +63,14 @@ const OURS: [(&str, &str, &str); 4] = [
 ];
 
 /// How long a request may go without a response before it is recorded as blocking (`waits`).
-const WAITS: Duration = Duration::from_secs(1);
+const BLOCKED_AFTER: Duration = Duration::from_secs(1);
 
 /// The lock that a test holds while it reads or rewrites `fixtures/generated.txt`.
 static FILE: Mutex<()> = Mutex::new(());
 
 /// Returns the form in which `answer` is recorded: a checksum of the body for a success, and the status and message for
 /// an error.
-fn kept(answer: &str) -> String {
+fn recorded_form(answer: &str) -> String {
     if let Some(body) = answer.strip_prefix("OK ").or_else(|| answer.strip_prefix("200 ")) {
         return format!("{:08x}", crc32c::crc32c(body.as_bytes()));
     }
@@ -81,9 +81,9 @@ fn kept(answer: &str) -> String {
     error.unwrap_or_else(|| answer.to_owned())
 }
 
-fn explained(request: &Request, answer: &str) -> bool {
+fn is_exempt(request: &Request, answer: &str) -> bool {
     let request = request.shown();
-    OURS.iter().any(|(has, begin, _)| request.contains(has) && answer.starts_with(begin))
+    EXEMPTIONS.iter().any(|(has, begin, _)| request.contains(has) && answer.starts_with(begin))
 }
 
 fn all_recorded() -> Vec<String> {
@@ -107,14 +107,14 @@ fn record(session: Session, answers: &[String]) {
 }
 
 /// Returns the paths of the gRPC methods whose success the sessions verify. Each has a gRPC request that succeeded on
-/// every recorded etcd version, and that [`OURS`] does not exempt.
+/// every recorded etcd version, and that [`EXEMPTIONS`] does not exempt.
 pub fn successful_methods() -> BTreeSet<String> {
     let is_checksum = |answer: &str| answer.len() == 8 && answer.bytes().all(|byte| byte.is_ascii_hexdigit());
     let calls = SESSIONS.into_iter().flat_map(|session| Requests::new(session).zip(recorded(session)));
     let mut methods = BTreeSet::new();
     for (request, wanted) in calls.filter(|(request, _)| matches!(request.body, Body::Grpc(_))) {
         let method = format!("/{}", request.method.name);
-        let excused = || OURS.iter().any(|(has, ..)| request.shown().contains(has));
+        let excused = || EXEMPTIONS.iter().any(|(has, ..)| request.shown().contains(has));
         if !methods.contains(&method) && wanted.split('\t').all(is_checksum) && !excused() {
             methods.insert(method);
         }
@@ -130,9 +130,10 @@ async fn replay(session: Session) {
     let server = start(kontiki()).await;
     let mut client = Client::connect(&server).await;
     for (i, (request, wanted)) in Requests::new(session).zip(recorded(session)).enumerate() {
-        let answer = client.ask(&request, if wanted == "waits" { WAITS / 4 } else { PATIENCE }).await;
+        let answer =
+            client.ask(&request, if wanted == "waits" { BLOCKED_AFTER / 4 } else { HANG_TIMEOUT }).await;
         assert!(
-            wanted.split('\t').any(|wanted| wanted == kept(&answer)) || explained(&request, &answer),
+            wanted.split('\t').any(|wanted| wanted == recorded_form(&answer)) || is_exempt(&request, &answer),
             "seed {}, request {i}: {}\n  etcd {wanted}\n  ours {answer}",
             session.seed,
             request.shown(),
@@ -142,9 +143,9 @@ async fn replay(session: Session) {
 
 /// Returns the timeout for a request to the `n`th etcd version. It is long if the recording has a response from that
 /// version, because a busy machine may be slow, and short otherwise.
-fn patience_with_etcd(recorded: Option<&String>, n: usize) -> Duration {
+fn etcd_timeout(recorded: Option<&String>, n: usize) -> Duration {
     let before = recorded.and_then(|line| line.split('\t').take(n + 1).last());
-    if before.is_none_or(|answer| answer == "waits") { WAITS } else { PATIENCE }
+    if before.is_none_or(|answer| answer == "waits") { BLOCKED_AFTER } else { HANG_TIMEOUT }
 }
 
 async fn compare_with_etcds(session: Session) {
@@ -159,13 +160,13 @@ async fn compare_with_etcds(session: Session) {
     let (mut lines, mut differ) = (Vec::new(), 0);
     for (i, request) in Requests::new(session).take(REQUESTS).enumerate() {
         let calls = etcds.iter_mut().enumerate();
-        let calls = calls.map(|(n, etcd)| etcd.ask(&request, patience_with_etcd(before.get(i), n)));
+        let calls = calls.map(|(n, etcd)| etcd.ask(&request, etcd_timeout(before.get(i), n)));
         let mut wanted = future::join_all(calls).await;
         wanted.dedup();
-        let patience = if wanted[0] == "waits" { WAITS } else { PATIENCE };
-        let answer = client.ask(&request, patience).await;
-        lines.push(wanted.iter().map(|answer| kept(answer)).collect::<Vec<_>>().join("\t"));
-        let known = wanted.contains(&answer) || explained(&request, &answer);
+        let wait_max = if wanted[0] == "waits" { BLOCKED_AFTER } else { HANG_TIMEOUT };
+        let answer = client.ask(&request, wait_max).await;
+        lines.push(wanted.iter().map(|answer| recorded_form(answer)).collect::<Vec<_>>().join("\t"));
+        let known = wanted.contains(&answer) || is_exempt(&request, &answer);
         if !known || wanted.len() > 1 && env::var_os("KONTIKI_SHOW").is_some() {
             differ += usize::from(!known);
             let wanted = wanted.join("\n  etcd ");
@@ -194,13 +195,13 @@ macro_rules! sessions {
 
         $(mod $name {
             #[tokio::test]
-            async fn answers_are_those_recorded() {
+            async fn responses_match_those_recorded_from_etcd() {
                 super::replay(super::session(stringify!($name))).await;
             }
 
             #[tokio::test]
             #[ignore = "needs a real etcd, with etcd-3.5.1 beside it"]
-            async fn answers_are_those_of_running_etcds() {
+            async fn responses_match_those_of_a_running_etcd() {
                 super::compare_with_etcds(super::session(stringify!($name))).await;
             }
         })*

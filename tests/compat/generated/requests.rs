@@ -179,7 +179,7 @@ impl Requests {
 
     /// Overrides the fields of `message`, a request for the method `name`, that would make later responses depend on
     /// timing or chance. Also schedules the deactivation of a raised alarm.
-    fn tame(&mut self, name: &str, message: &mut DynamicMessage) {
+    fn make_deterministic(&mut self, name: &str, message: &mut DynamicMessage) {
         let mut set = |field: &str, value| message.set_field_by_name(field, value);
         match name {
             "LeaseGrant" => {
@@ -246,7 +246,7 @@ impl Iterator for Requests {
         let (asked, answer) = self.rpc(method)?;
         let message = due.map(|(_, message)| message).unwrap_or_else(|| {
             let mut message = self.message(&asked, 0);
-            self.tame(method.name.split_once('/').map_or("", |(_, name)| name), &mut message);
+            self.make_deterministic(method.name.split_once('/').map_or("", |(_, name)| name), &mut message);
             message
         });
         let user = if self.session.later {

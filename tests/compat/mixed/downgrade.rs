@@ -50,7 +50,7 @@ fn a_downgrade_is_carried_out_and_can_be_cancelled_if_kontiki_leads() {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn a_downgrade_is_complete_when_no_newer_etcd_is_left() {
+fn downgrade_completes_once_no_member_runs_the_newer_etcd() {
     let mut cluster = from_etcd();
     cluster.ctl(0, &["downgrade", "enable", "3.6"]);
     await_version(&cluster, "3.6.0");

@@ -65,7 +65,7 @@ fn watched(cluster: &Cluster, n: usize, count: usize) -> Vec<Bytes> {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn large_entries_pass_in_both_directions_and_survive_each_conversion() {
+fn large_entries_replicate_both_ways_and_survive_takeover_and_export() {
     let flags = ["--max-request-bytes=134217728", "--election-timeout=3000"];
     let mut cluster = Cluster::start(&[etcd("etcd"), kontiki()], &flags);
     let values = [Bytes::from(vec![b'e'; 11 << 20]), Bytes::from(vec![b'k'; LARGE])];
@@ -89,7 +89,7 @@ fn large_entries_pass_in_both_directions_and_survive_each_conversion() {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn a_large_value_is_in_snapshots_and_backups() {
+fn large_value_survives_backup_restore_and_snapshot_transfer() {
     let flags = ["--max-request-bytes=33554432", "--snapshot-count=5", "--snapshot-catchup-entries=1"];
     let mut cluster = Cluster::start(&[kontiki()], &flags);
     let values = [Bytes::from(vec![b'v'; 11 << 20])];
@@ -104,7 +104,7 @@ fn a_large_value_is_in_snapshots_and_backups() {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn alarms_without_a_name_stop_nobody() {
+fn unknown_alarm_type_from_etcd_stops_neither_a_member_nor_a_takeover() {
     let mut cluster = Cluster::start(&[etcd("etcd"), kontiki()], &[]);
     cluster.lead(0);
     for body in [r#"{"action":0,"alarm":9}"#, r#"{"action":1,"alarm":9,"memberID":5}"#] {
@@ -119,7 +119,7 @@ fn alarms_without_a_name_stop_nobody() {
 
 /// The test impersonates a leader of a newer version, and sends an entry with an unknown operation.
 #[test]
-fn a_member_that_can_not_take_an_entry_is_unhealthy() {
+fn member_that_receives_an_unsupported_entry_reports_unhealthy() {
     let cluster = Cluster::start(&[kontiki(), kontiki()], &["--election-timeout=3000"]);
     cluster.lead(0);
     contains(cluster.get(1, "/health"), r#""health":"true""#).expect("it is healthy");

@@ -60,7 +60,7 @@ fn assert_renews_in_full(cluster: &Cluster, n: usize, lease: &str) {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn a_backup_has_no_checkpoint() {
+fn etcd_restored_from_a_backup_renews_a_checkpointed_lease_in_full() {
     let (mut cluster, lease) = running();
     cluster.restore_into_etcd();
     assert_renews_in_full(&cluster, 0, &lease);
@@ -68,7 +68,7 @@ fn a_backup_has_no_checkpoint() {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn an_export_has_no_checkpoint_in_the_tail_of_its_log() {
+fn export_drops_an_unapplied_lease_checkpoint_from_the_log() {
     let (mut cluster, lease) = checkpointed();
     cluster.export(0);
     cluster.resume(0, &etcd("etcd"), &[]);
@@ -77,7 +77,7 @@ fn an_export_has_no_checkpoint_in_the_tail_of_its_log() {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn an_export_has_no_checkpoint_for_members_that_join_later() {
+fn etcd_that_joins_after_an_export_renews_a_checkpointed_lease_in_full() {
     let (mut cluster, lease) = running();
     cluster.stop(0);
     cluster.export(0);
@@ -100,19 +100,19 @@ fn etcd_replays_a_checkpoint_and_leads(gate: bool) {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn a_member_of_etcd_that_replays_a_checkpoint_and_leads_renews_in_full() {
+fn etcd_leader_that_replayed_a_lease_checkpoint_renews_the_full_ttl() {
     etcd_replays_a_checkpoint_and_leads(false);
 }
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn a_member_of_etcd_with_checkpoints_enabled_renews_in_full() {
+fn etcd_leader_with_lease_checkpoints_enabled_renews_the_full_ttl() {
     etcd_replays_a_checkpoint_and_leads(true);
 }
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn a_follower_clears_the_checkpoints_that_etcd_has_inherited() {
+fn kontiki_follower_clears_lease_checkpoints_when_etcd_leads() {
     let (mut cluster, _) = running();
     cluster.join(&kontiki());
     cluster.lead(1);

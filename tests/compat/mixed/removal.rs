@@ -42,12 +42,12 @@ fn remove_the_leader(programs: &[PathBuf], asked: usize) {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn the_leader_is_asked_to_remove_itself() {
+fn leader_that_removes_itself_transfers_leadership_and_watches_resume() {
     remove_the_leader(&[kontiki(), kontiki(), kontiki()], 0);
 }
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn a_member_of_etcd_forwards_the_removal_and_takes_over() {
+fn leader_removed_via_an_etcd_follower_transfers_leadership_to_etcd() {
     remove_the_leader(&[kontiki(), etcd("etcd"), etcd("etcd")], 2);
 }

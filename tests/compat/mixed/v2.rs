@@ -125,7 +125,7 @@ fn keys_survive_a_kill_a_snapshot_and_a_backup() {
 }
 
 #[test]
-fn each_stage_of_deprecation_treats_the_keys_as_it_says() {
+fn v2_deprecation_stages_keep_reject_or_drop_existing_v2_keys() {
     let mut cluster = Cluster::start(&[kontiki()], &[]);
     let mut restart = |flag: &str| {
         cluster.stop(0);
@@ -147,7 +147,7 @@ fn each_stage_of_deprecation_treats_the_keys_as_it_says() {
 
 #[test]
 #[ignore = "needs a real etcd, with etcd-3.5.1 beside it"]
-fn members_of_etcd_3_5_agree_through_a_takeover_and_an_export() {
+fn v2_store_matches_etcd_3_5_members_across_a_takeover_and_an_export() {
     let mut cluster = Cluster::start(&[etcd_3_5(), etcd_3_5()], &["--enable-v2", "--snapshot-count=10"]);
     fill(&cluster, 0, "first");
     fill(&cluster, 1, "second");
@@ -193,7 +193,7 @@ fn snapshots_carry_the_keys_to_etcd_3_5_and_from_it() {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn writes_are_refused_beside_etcd_3_7_which_starts_on_an_export() {
+fn etcd_3_7_starts_on_an_export_and_v2_writes_are_then_rejected() {
     let mut cluster = Cluster::start(&[kontiki()], &[]);
     cluster.stop(0);
     cluster.resume(0, &kontiki(), &["--enable-v2"]);

@@ -165,7 +165,7 @@ impl Client {
             response.extend(value(name).map(|_| format!(" {name}")));
         }
         // etcd escapes a U+FFFD that replaces invalid UTF-8, but not one that was in the input.
-        let mut body = timeless(body).replace("\\ufffd", "\u{fffd}");
+        let mut body = mask_times(body).replace("\\ufffd", "\u{fffd}");
         if body.contains("\"nodes\"") && !request.target.contains("sorted=true") {
             let mut event: Value = serde_json::from_str(&body).expect("JSON");
             sort(&mut event["node"]);
@@ -178,7 +178,7 @@ impl Client {
 }
 
 /// Returns `body` without expiration times, and with each remaining TTL rounded up to a multiple of 1,000 seconds.
-fn timeless(body: &str) -> String {
+fn mask_times(body: &str) -> String {
     static TIMES: LazyLock<Regex> = LazyLock::new(|| {
         Regex::new(r#""expiration":"[0-9-]{10}T[0-9:]{8}(?:\.[0-9]*[1-9])?Z","ttl":([0-9]+)"#)
             .expect("a pattern")

@@ -136,14 +136,14 @@ macro_rules! sessions {
     ($($module:ident: $session:ident,)*) => {
         $(mod $module {
             #[tokio::test]
-            async fn responses_are_those_recorded() {
+            async fn responses_match_those_recorded_from_etcd() {
                 let session = super::$session;
                 session.assert_recorded(&session.run(super::kontiki(), session.recorded).await);
             }
 
             #[tokio::test]
             #[ignore = "needs a real etcd, with etcd-3.5.1 beside it"]
-            async fn responses_are_those_of_a_running_etcd() {
+            async fn responses_match_those_of_a_running_etcd() {
                 super::$session.compare_with_etcd().await;
             }
         })*

@@ -4,7 +4,7 @@
 mod script;
 
 #[test]
-fn scripts() {
+fn golden_scripts_match() {
     let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/core/node/scripts");
     let mut paths: Vec<_> = std::fs::read_dir(dir)
         .expect("the scripts are there")

@@ -248,9 +248,9 @@ impl Runner {
                 let held = name == "hold";
                 let member = members.member(id);
                 match next::<String>(args, "what")?.as_str() {
-                    "disk" => member.disk_held = held,
-                    "applier" => member.applier_held = held,
-                    "keeper" => member.keeper_held = held,
+                    "disk" => member.disk_paused = held,
+                    "applier" => member.apply_paused = held,
+                    "keeper" => member.maintenance_paused = held,
                     what => return Err(format!("nothing is called {what}").into()),
                 }
             }
@@ -280,7 +280,7 @@ impl Runner {
             "etcd" => members.all.values_mut().for_each(|member| member.node.set_runs_etcd(id, true)),
             "spoil" => {
                 let how = args.next_pos().map_or(Ok(1), |arg| arg.parse())?;
-                members.member(id).state.spoiled = how;
+                members.member(id).state.hash_offset = how;
             }
             "own" => {
                 let term = Term(named(args, "term")?);

@@ -5,7 +5,7 @@ use kontiki::{raft::Input, types::NodeId};
 use support::models::raft_cluster::Cluster;
 
 #[test]
-fn a_deaf_candidate_with_a_fast_clock_does_not_keep_the_others_from_electing() {
+fn send_only_candidate_with_a_fast_clock_does_not_block_elections() {
     for seed in 0..200 {
         let mut cluster = Cluster::new(3, 0, |options| (options.seed, options.pre_vote) = (seed, false));
         cluster.cut.extend([(NodeId(2), NodeId(1)), (NodeId(3), NodeId(1))]);

@@ -85,7 +85,7 @@ pub fn append(prev: LogId, entries: Vec<Entry>, commit: u64) -> Body {
 /// own entry 4, which may differ from the leader's, nor truncate it. These are the planted bugs R09 and R05 of
 /// `sim/zoo`.
 #[test]
-fn an_append_commits_what_it_verifies() {
+fn append_commits_only_entries_known_to_match_the_leader() {
     let mut raft = follower();
     let said = receive(&mut raft, 3, append(id(2, 2), vec![entry(2, 3)], 4));
     assert_eq!(said, Ok(vec![Body::AppendAccepted { matched: Index(3) }]));
@@ -98,7 +98,7 @@ fn an_append_commits_what_it_verifies() {
 /// A follower commits only entries that are known to match the leader's, even if the leader fails to limit a
 /// heartbeat's commit index to them (the planted bug R10 of `sim/zoo`).
 #[test]
-fn a_heartbeat_commits_what_was_verified() {
+fn heartbeat_commits_only_entries_known_to_match_the_leader() {
     let mut raft = follower();
     let beat = |commit| Body::Heartbeat { commit: Index(commit), context: Default::default(), state: None };
     receive(&mut raft, 3, beat(4)).expect("taken");
@@ -109,7 +109,7 @@ fn a_heartbeat_commits_what_was_verified() {
 }
 
 #[test]
-fn nonsense_is_refused_and_changes_nothing() {
+fn malformed_messages_are_rejected_and_change_no_state() {
     let nonsense = [
         (0, append(id(2, 2), Vec::new(), 2)),
         (u64::MAX, append(id(2, 2), Vec::new(), 2)),
@@ -133,7 +133,7 @@ fn nonsense_is_refused_and_changes_nothing() {
 /// Raft rejects a message with a term or index above `u64::MAX / 4`, which no cluster can reach, or with a term more
 /// than 2^32 ahead of its own. Values at these limits are accepted.
 #[test]
-fn numbers_are_in_range() {
+fn out_of_range_terms_and_indices_are_rejected() {
     const MAX: u64 = u64::MAX / 4;
     const AHEAD: u64 = 1 << 32;
     let snapshot = |last| {
@@ -161,7 +161,7 @@ fn numbers_are_in_range() {
 
 /// A follower that knows the leader of a term rejects appends from any other member in that term.
 #[test]
-fn a_term_has_one_leader() {
+fn append_from_a_second_leader_in_the_same_term_is_rejected() {
     let mut raft = follower();
     receive(&mut raft, 3, append(id(2, 4), Vec::new(), 2)).expect("taken");
     let body = append(id(2, 4), Vec::new(), 4);
@@ -173,7 +173,7 @@ fn a_term_has_one_leader() {
 /// A vote reply counts only for the request that it answers. A reply to a pre-vote neither grants nor denies a real
 /// vote, and is valid for one term only.
 #[test]
-fn answers_to_other_questions_do_not_count() {
+fn vote_replies_count_only_for_the_matching_request() {
     let reply = |pre, granted| Body::VoteReply { pre, granted };
     let asking = || {
         let mut raft = follower();
@@ -205,7 +205,7 @@ fn answers_to_other_questions_do_not_count() {
 /// A follower that has received a snapshot must not campaign until the snapshot is both durable and installed, because
 /// only then does it know its configuration.
 #[test]
-fn nobody_campaigns_from_a_snapshot_on_its_way() {
+fn follower_does_not_campaign_while_installing_a_snapshot() {
     let meta = SnapshotMeta { last: id(3, 9), config: follower().configuration().clone() };
     let snapshot = Body::Snapshot(Snapshot { meta, data: Default::default() });
     for installed_first in [true, false] {
@@ -230,7 +230,7 @@ fn nobody_campaigns_from_a_snapshot_on_its_way() {
 /// A follower forwards a proposal to the leader even if it came from the leader, which may have been elected after it
 /// sent the proposal.
 #[test]
-fn proposals_go_to_the_leader() {
+fn follower_forwards_proposals_to_the_leader() {
     let mut raft = follower();
     receive(&mut raft, 3, append(id(2, 4), Vec::new(), 2)).expect("taken");
     let proposal = Body::Propose { payloads: vec![Payload::Empty] };
@@ -242,7 +242,7 @@ fn proposals_go_to_the_leader() {
 /// A heartbeat reply confirms a read only if its context names the (term, counter) of a read index round that this
 /// leader started.
 #[test]
-fn answers_to_rounds_of_others_confirm_nothing() {
+fn heartbeat_reply_for_an_unknown_round_confirms_no_read() {
     let mut raft = leader();
     raft.step(Input::Read(ReadId(1))).expect("taken");
     let asked = |body: &Body| match body {
@@ -266,7 +266,7 @@ fn answers_to_rounds_of_others_confirm_nothing() {
 
 /// The leader rejects a built snapshot that is older than the start of its log, or newer than its commit index.
 #[test]
-fn a_snapshot_continues_in_the_log() {
+fn leader_rejects_stale_uncommitted_or_unneeded_built_snapshots() {
     let mut raft = leader();
     raft.step(Input::Compact(Index(4))).expect("applied");
     let built = |term, index| Input::SnapshotBuilt {
@@ -286,7 +286,7 @@ fn a_snapshot_continues_in_the_log() {
 /// A leadership transfer request without a term is accepted in any term. If the request has a term, Raft's usual term
 /// rules apply.
 #[test]
-fn a_wish_to_transfer_is_heard_with_and_without_a_term() {
+fn transfer_request_is_accepted_without_a_term_or_in_the_current_term() {
     let wish = Body::TransferLeader { target: NodeId(2) };
     for (term, transferee, role) in [
         (0, Some(NodeId(2)), RoleKind::Leader),
@@ -304,7 +304,7 @@ fn a_wish_to_transfer_is_heard_with_and_without_a_term() {
 /// After hearing from the leader, a follower ignores vote requests for one election timeout and no longer (Raft thesis,
 /// section 4.2.3).
 #[test]
-fn stickiness_lasts_for_an_election_timeout() {
+fn follower_ignores_candidates_for_one_timeout_after_leader_contact() {
     for (ticks, answers) in [(9, false), (10, true)] {
         let mut raft = follower();
         receive(&mut raft, 3, append(id(2, 4), Vec::new(), 2)).expect("taken");
@@ -320,7 +320,7 @@ fn stickiness_lasts_for_an_election_timeout() {
 
 /// A follower resets its election timer when it grants a vote, but not when it denies one (Raft paper, section 5.2).
 #[test]
-fn candidates_that_can_not_win_keep_nobody_from_campaigning() {
+fn denied_vote_does_not_reset_the_election_timer() {
     for (last, campaigns) in [(id(2, 3), true), (id(2, 4), false)] {
         let (mut raft, mut campaigned) = (follower(), false);
         for term in 3..7 {
@@ -338,7 +338,7 @@ fn candidates_that_can_not_win_keep_nobody_from_campaigning() {
 /// If one disk write covers two appends, the follower sends only the later acknowledgement, which implies the earlier
 /// one.
 #[test]
-fn acceptances_of_one_write_are_one_message() {
+fn appends_in_one_disk_write_get_one_acknowledgement() {
     let mut raft = follower();
     for (prev, next) in [(id(2, 4), entry(3, 5)), (id(3, 5), entry(3, 6))] {
         let body = append(prev, vec![next], 2);
@@ -349,7 +349,7 @@ fn acceptances_of_one_write_are_one_message() {
 }
 
 #[test]
-fn the_log_counts_its_bytes() {
+fn log_byte_count_tracks_appends_truncation_and_compaction() {
     let change = |steps: usize, context: &'static [u8]| {
         let step = ChangeStep { kind: ChangeKind::AddVoter, node: NodeId(4) };
         let context = context.into();
@@ -378,7 +378,7 @@ fn the_log_counts_its_bytes() {
 
 /// Entries that a later leader has overwritten do not count toward `uncommitted_bytes_max`.
 #[test]
-fn what_was_replaced_is_not_on_its_way() {
+fn overwritten_entries_do_not_count_toward_the_uncommitted_limit() {
     let mut raft = follower_with(|config| config.uncommitted_bytes_max = 40);
     receive(&mut raft, 3, append(id(2, 2), vec![entry(3, 3)], 3)).expect("taken");
     assert_eq!((raft.last(), raft.commit()), (id(3, 3), Index(3)));
@@ -396,7 +396,7 @@ fn what_was_replaced_is_not_on_its_way() {
 
 /// The leader fills an append up to `append_bytes_max`, and sends the remaining entries in the next one.
 #[test]
-fn an_append_is_filled() {
+fn appends_are_filled_up_to_the_byte_limit() {
     let mut raft = leader_with(|config| config.append_bytes_max = 2 * 25);
     receive(&mut raft, 3, Body::AppendAccepted { matched: Index(5) }).expect("taken");
     let one = || Payload::Command(b"a".as_slice().into());
@@ -412,7 +412,7 @@ fn an_append_is_filled() {
 /// `Input::Applied` must name an index that Raft has handed out for application, and must not go backwards. Repeating
 /// the last index is harmless.
 #[test]
-fn what_is_applied_was_handed_out() {
+fn applied_index_must_not_decrease_or_exceed_the_commit_index() {
     let mut raft = leader();
     for (index, taken) in [(4, true), (3, false), (6, false), (5, true), (5, true), (4, false)] {
         assert_eq!(raft.step(Input::Applied(Index(index))).is_ok(), taken, "{index}");
@@ -422,7 +422,7 @@ fn what_is_applied_was_handed_out() {
 /// A leader steps down when a single disk write is pending for more than `persist_ticks_max`. The ticks count from the
 /// start of that write, not from the start of the member.
 #[test]
-fn a_write_is_under_way_since_it_was_asked_for() {
+fn leader_steps_down_when_one_disk_write_takes_too_long() {
     let mut raft = leader_with(|config| (config.check_quorum, config.persist_ticks_max) = (false, 5));
     let tick =
         |raft: &mut Raft, ticks: usize| (0..ticks).for_each(|_| raft.step(Input::Tick).expect("taken"));
@@ -438,14 +438,14 @@ fn a_write_is_under_way_since_it_was_asked_for() {
 }
 
 /// Returns the context of the first `ReadIndex` request among the sent messages `said`, if there is one.
-fn question(said: &[Body]) -> Option<bytes::Bytes> {
+fn read_index_context(said: &[Body]) -> Option<bytes::Bytes> {
     said.iter()
         .find_map(|body| if let Body::ReadIndex { context } = body { Some(context.clone()) } else { None })
 }
 
 /// Advances a follower by five ticks and delivers a heartbeat from the leader, so that the follower is due to resend a
 /// pending `ReadIndex` request.
-fn wait_for_an_answer(raft: &mut Raft) {
+fn wait_until_resend_is_due(raft: &mut Raft) {
     for _ in 0..5 {
         raft.step(Input::Tick).expect("taken");
     }
@@ -457,15 +457,15 @@ fn wait_for_an_answer(raft: &mut Raft) {
 /// A follower accepts a reply to any of its last 16 unanswered `ReadIndex` requests. When it forgets an older request,
 /// that request's reads move to the next one.
 #[test]
-fn an_answer_counts_for_some_questions_back() {
+fn follower_accepts_replies_to_its_last_16_read_index_requests() {
     for (asked, of, counts) in [(16, 0, true), (17, 0, false), (17, 1, true)] {
         let mut raft = follower();
         receive(&mut raft, 3, append(id(2, 4), Vec::new(), 2)).expect("taken");
         raft.step(Input::Read(ReadId(1))).expect("taken");
         let mut questions = Vec::new();
         while questions.len() < asked {
-            questions.push(question(&settle(&mut raft)).expect("a question is due"));
-            wait_for_an_answer(&mut raft);
+            questions.push(read_index_context(&settle(&mut raft)).expect("a question is due"));
+            wait_until_resend_is_due(&mut raft);
         }
         let body = Body::ReadIndexReply { index: Index(2), context: questions[of].clone() };
         let message = Message { from: NodeId(2), to: NodeId(1), term: Term(3), body };
@@ -477,20 +477,20 @@ fn an_answer_counts_for_some_questions_back() {
 
 /// A `ReadIndexReply` that arrives just when the request is due to be resent completes the read, so nothing is resent.
 #[test]
-fn nothing_is_asked_for_no_read() {
+fn read_index_request_is_not_resent_after_a_late_reply() {
     let mut raft = follower();
     receive(&mut raft, 3, append(id(2, 4), Vec::new(), 2)).expect("taken");
     raft.step(Input::Read(ReadId(1))).expect("taken");
-    let context = question(&settle(&mut raft)).expect("it is asked for");
-    wait_for_an_answer(&mut raft);
+    let context = read_index_context(&settle(&mut raft)).expect("it is asked for");
+    wait_until_resend_is_due(&mut raft);
     let said = receive(&mut raft, 3, Body::ReadIndexReply { index: Index(2), context }).expect("taken");
-    assert_eq!(question(&said), None);
+    assert_eq!(read_index_context(&said), None);
 }
 
 /// A follower does not install a snapshot at or below its commit index, nor one whose configuration does not include
 /// the follower.
 #[test]
-fn a_snapshot_that_is_old_or_for_others_is_not_installed() {
+fn snapshot_is_not_installed_if_stale_or_without_this_member() {
     let snapshot = |last, voters: [u64; 2]| {
         let meta = SnapshotMeta { last, config: Configuration::of_voters(voters.map(NodeId)) };
         Body::Snapshot(Snapshot { meta, data: Default::default() })

@@ -12,7 +12,7 @@ mod strangers;
 use support::models::raft_storm;
 
 #[test]
-fn scripts() {
+fn golden_scripts_match() {
     let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/core/raft/scripts");
     let mut paths: Vec<_> = std::fs::read_dir(dir)
         .expect("the scripts are there")
@@ -31,7 +31,7 @@ fn scripts() {
 }
 
 #[test]
-fn storms() {
+fn raft_stays_safe_under_random_faults() {
     let seeds = std::env::var("KONTIKI_STORMS").ok().and_then(|seeds| {
         let (from, to) = seeds.split_once("..")?;
         Some(from.parse().ok()?..to.parse().ok()?)
@@ -78,7 +78,7 @@ mod restore {
     /// If the log holds two configuration changes, the first must have been committed, even if a crash lost the write
     /// of the commit index.
     #[test]
-    fn changes_before_the_last_are_committed() {
+    fn restart_commits_all_configuration_changes_but_the_last() {
         let enter = joint(vec![
             ChangeStep { kind: ChangeKind::AddVoter, node: NodeId(3) },
             ChangeStep { kind: ChangeKind::Remove, node: NodeId(2) },
@@ -93,7 +93,7 @@ mod restore {
     /// A crash between writing the entries and writing the hard state leaves entries with a term above the hard
     /// state's. On restart, Raft adopts that term.
     #[test]
-    fn the_term_is_at_least_that_of_the_log() {
+    fn restart_raises_the_term_to_that_of_the_last_entry() {
         let mut cut_off = restored(vec![Payload::Empty]);
         cut_off.hard = HardState { term: Term(1), vote: Some(NodeId(2)), commit: Index(1) };
         let raft = start(cut_off).expect("sound");
@@ -103,7 +103,7 @@ mod restore {
     /// A member whose log lacks entries that it once had must not vote, so `Raft::new` rejects a log that is too short
     /// or has a gap.
     #[test]
-    fn a_short_or_broken_log_is_refused() {
+    fn restart_rejects_a_log_that_is_too_short_or_has_a_gap() {
         let mut short = restored(vec![Payload::Empty]);
         short.hard.commit = Index(3);
         assert!(matches!(start(short), Err(RestoreError::Short { last: Index(2), index: Index(3), .. })));

@@ -49,7 +49,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn committed_is_what_some_quorum_has(
+    fn commit_index_is_the_highest_index_that_a_quorum_has(
         incoming in members(),
         outgoing in members(),
         reached in proptest::collection::btree_map((1..8u64).prop_map(NodeId), 0..20u64, 0..8),
@@ -83,7 +83,7 @@ proptest! {
     /// After any sequence of legal changes, each configuration's quorums overlap those of the previous one, so the two
     /// can't make conflicting decisions. Each configuration also survives a round trip through `ConfState`.
     #[test]
-    fn quorums_overlap_along_any_legal_way(
+    fn quorums_of_consecutive_configurations_always_overlap(
         start in members(),
         changes in proptest::collection::vec((0..4u8, steps()), 1..6),
     ) {
@@ -107,7 +107,7 @@ proptest! {
     }
 
     #[test]
-    fn leaving_gives_what_the_steps_asked_for(start in members(), steps in steps()) {
+    fn leaving_a_joint_configuration_yields_the_requested_members(start in members(), steps in steps()) {
         prop_assume!(!start.is_empty());
         let config = Configuration::of_voters(start.clone());
         let mut voters = start;
@@ -136,7 +136,7 @@ proptest! {
 }
 
 #[test]
-fn illegal_changes_are_refused() {
+fn illegal_configuration_changes_are_rejected() {
     let step = |kind, id| ChangeStep { kind, node: NodeId(id) };
     let two = Configuration::of_voters([NodeId(1), NodeId(2)]);
     let both = [step(ChangeKind::AddVoter, 3), step(ChangeKind::AddVoter, 4)];
@@ -156,7 +156,7 @@ fn illegal_changes_are_refused() {
 /// `Configuration::new` rejects inconsistent member sets, such as a member that is both a voter and a learner. The four
 /// sets are the incoming voters, the outgoing voters, the learners and the next learners.
 #[test]
-fn parts_that_exclude_each_other() {
+fn configuration_with_conflicting_member_sets_is_rejected() {
     let set = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
     for (parts, sound) in [
         ([&[1, 2][..], &[2, 3], &[4], &[3]], true),
@@ -183,7 +183,7 @@ fn parts_that_exclude_each_other() {
 /// With `Transition::Auto`, a change with several steps enters a joint configuration, a change with one step is applied
 /// directly, and a change without steps leaves the joint configuration.
 #[test]
-fn changes_of_their_own_accord() {
+fn auto_transition_uses_joint_consensus_only_for_several_steps() {
     let voters = Configuration::of_voters([1, 2, 3].map(NodeId));
     let change = |steps: &[(ChangeKind, u64)]| {
         let steps = steps.iter().map(|&(kind, id)| ChangeStep { kind, node: NodeId(id) }).collect();

@@ -55,7 +55,7 @@ impl Filter {
         Ok(Self { from, to, kind })
     }
 
-    fn takes(&self, message: &Message) -> bool {
+    fn selects(&self, message: &Message) -> bool {
         self.from.is_none_or(|from| from == message.from)
             && self.to.is_none_or(|to| to == message.to)
             && self.kind.as_ref().is_none_or(|wanted| wanted == kind(&message.body))
@@ -177,7 +177,7 @@ impl Runner {
         let filter = Filter::parse(args)?;
         let max = count(args)?;
         let all = std::mem::take(&mut self.cluster.net);
-        let (mut chosen, rest): (Vec<_>, Vec<_>) = all.into_iter().partition(|m| filter.takes(m));
+        let (mut chosen, rest): (Vec<_>, Vec<_>) = all.into_iter().partition(|m| filter.selects(m));
         self.cluster.net = rest;
         if let Some(max) = max {
             let later = chosen.split_off(max.min(chosen.len()));

@@ -14,7 +14,7 @@ use support::models::raft_cluster::Cluster;
 const SHAPES: &[&str] =
     &["s", "ss", "sf", "sss", "ssf", "sff", "ss-", "sf-", "ssss", "sssss", "sss--", "sff--"];
 
-struct Timed {
+struct TimedCluster {
     cluster: Cluster,
     shape: &'static str,
     sync_ticks: u64,
@@ -23,7 +23,7 @@ struct Timed {
     syncs: BTreeMap<NodeId, (u64, usize)>,
 }
 
-impl Timed {
+impl TimedCluster {
     fn new(shape: &'static str, seed: u64, pre_vote: bool) -> Self {
         let cluster = Cluster::new(shape.len() as u64, 0, |options| {
             (options.seed, options.pre_vote) = (seed, pre_vote)
@@ -104,28 +104,28 @@ fn cases_of(shapes: &[&'static str], seeds: u64) -> impl Iterator<Item = (&'stat
 }
 
 #[test]
-fn a_leader_is_elected() {
+fn leader_is_elected_despite_slow_fsyncs() {
     for case @ (shape, sync, seed) in cases(20) {
-        let mut timed = Timed::new(shape, seed, true);
+        let mut timed = TimedCluster::new(shape, seed, true);
         timed.slow_down(sync);
         assert!(timed.commits_within(20 + 7 * sync), "{case:?}");
     }
 }
 
 #[test]
-fn a_leader_is_elected_without_pre_vote() {
+fn leader_is_elected_despite_slow_fsyncs_without_pre_vote() {
     for case @ (shape, sync, seed) in cases(20) {
-        let mut timed = Timed::new(shape, seed, false);
+        let mut timed = TimedCluster::new(shape, seed, false);
         timed.slow_down(sync);
         assert!(timed.commits_within(100 * sync), "{case:?}");
     }
 }
 
 #[test]
-fn a_voter_with_an_old_log_does_not_keep_the_others_split() {
+fn voter_with_a_stale_log_does_not_cause_endless_split_votes() {
     let shapes = cases_of(&["sss", "ssss", "sssss", "sfs", "sfss", "sfsss", "sfsfs"], 50);
     for (case @ (shape, sync, seed), pre_vote) in shapes.flat_map(|case| [(case, false), (case, true)]) {
-        let (mut timed, leader) = (Timed::new(shape, seed, pre_vote), NodeId(1));
+        let (mut timed, leader) = (TimedCluster::new(shape, seed, pre_vote), NodeId(1));
         timed.cluster.input(leader, Input::Campaign).expect("taken");
         timed.tick();
         timed.cluster.cut.insert((leader, NodeId(2)));
@@ -139,7 +139,7 @@ fn a_voter_with_an_old_log_does_not_keep_the_others_split() {
 #[test]
 fn leadership_moves_at_most_once_and_only_to_a_fast_disk() {
     for case @ (shape, sync, seed) in cases(3) {
-        let mut timed = Timed::new(shape, seed, true);
+        let mut timed = TimedCluster::new(shape, seed, true);
         timed.cluster.input(NodeId(1), Input::Campaign).expect("taken");
         timed.tick();
         timed.slow_down(sync);

@@ -8,14 +8,14 @@ use kontiki::{
 
 use super::messages::{append, entry, follower, id, leader, receive, receive_from, settle};
 
-fn is_refused(result: &Result<Vec<Body>, StepError>) -> bool {
+fn is_malformed(result: &Result<Vec<Body>, StepError>) -> bool {
     matches!(result, Err(StepError::Malformed { .. }))
 }
 
 /// Raft accepts responses, and requests that only the leader can serve, only from members of its configuration. It
 /// rejects every message whose sender is the receiver itself or id 0.
 #[test]
-fn senders_are_members() {
+fn responses_and_leader_requests_from_non_members_are_rejected() {
     let members_only = [
         (0, Body::Propose { payloads: vec![Payload::Empty] }),
         (0, Body::ReadIndex { context: Default::default() }),
@@ -28,7 +28,7 @@ fn senders_are_members() {
     for (term, body) in members_only {
         for (from, listens) in [(0, false), (1, false), (2, true), (7, false)] {
             let mut raft = leader();
-            let refused = is_refused(&receive_from(from, &mut raft, term, body.clone()));
+            let refused = is_malformed(&receive_from(from, &mut raft, term, body.clone()));
             assert_eq!(refused, !listens, "{body:?} from {from}");
             let stays = (raft.role(), raft.term()) == (RoleKind::Leader, Term(3));
             assert!(listens || stays, "{body:?} from {from}");
@@ -37,14 +37,14 @@ fn senders_are_members() {
     // A leader or a candidate may be a member that this one has not heard of yet.
     for (from, listens) in [(0, false), (1, false), (7, true)] {
         let taken = receive_from(from, &mut follower(), 3, append(id(2, 4), Vec::new(), 2));
-        assert_eq!(!is_refused(&taken), listens, "from {from}");
+        assert_eq!(!is_malformed(&taken), listens, "from {from}");
     }
 }
 
 /// A message can raise the term only by a bounded amount, so forged messages can't use up the terms that elections
 /// need.
 #[test]
-fn terms_go_up_in_steps() {
+fn message_with_a_huge_term_jump_is_rejected() {
     let top = u64::MAX / 4;
     for body in [
         append(id(2, 4), Vec::new(), 2),
@@ -52,17 +52,17 @@ fn terms_go_up_in_steps() {
         Body::AppendAccepted { matched: Index(1) },
     ] {
         let mut raft = leader();
-        assert!(is_refused(&receive(&mut raft, top, body)));
+        assert!(is_malformed(&receive(&mut raft, top, body)));
         assert_eq!((raft.role(), raft.term()), (RoleKind::Leader, Term(3)));
     }
 }
 
 /// A candidate counts votes only after it has requested them, which it does once its own vote is durable.
 #[test]
-fn votes_that_nobody_asked_for_do_not_count() {
+fn votes_received_before_they_were_requested_do_not_count() {
     let mut raft = follower();
     raft.step(Input::Campaign).expect("taken");
-    receive_one(&mut raft, 3, Body::VoteReply { pre: true, granted: true }).expect("taken");
+    receive_without_settling(&mut raft, 3, Body::VoteReply { pre: true, granted: true }).expect("taken");
     for from in [2, 3] {
         let body = Body::VoteReply { pre: false, granted: true };
         let message = kontiki::raft::Message { from: NodeId(from), to: NodeId(1), term: Term(3), body };
@@ -72,7 +72,7 @@ fn votes_that_nobody_asked_for_do_not_count() {
 }
 
 /// Steps `raft` with a message from member 2, but unlike `receive`, leaves the resulting writes and messages pending.
-fn receive_one(raft: &mut Raft, term: u64, body: Body) -> Result<(), StepError> {
+fn receive_without_settling(raft: &mut Raft, term: u64, body: Body) -> Result<(), StepError> {
     let message = kontiki::raft::Message { from: NodeId(2), to: NodeId(1), term: Term(term), body };
     raft.step(Input::Receive(message))
 }
@@ -80,7 +80,7 @@ fn receive_one(raft: &mut Raft, term: u64, body: Body) -> Result<(), StepError> 
 /// A message that conflicts with a committed entry is ignored. If the leader keeps sending such messages for an
 /// election timeout, the logs have diverged, and the follower reports that it must stop.
 #[test]
-fn what_is_committed_is_never_replaced() {
+fn committed_entries_are_never_overwritten() {
     let contradicted = |index| Err(StepError::Contradicted { from: NodeId(2), index: Index(index) });
     let mut raft = follower();
     for _ in 0..10 {
@@ -97,7 +97,7 @@ fn what_is_committed_is_never_replaced() {
 /// A leader never retracts entries that it has sent. A message in its name that conflicts with them must be forged, so
 /// the follower ignores it and never reports divergence.
 #[test]
-fn a_leader_that_agreed_does_not_contradict() {
+fn forged_conflicts_after_a_matching_append_do_not_stop_the_follower() {
     let mut raft = follower();
     receive(&mut raft, 3, append(id(2, 4), vec![entry(3, 5)], 2)).expect("taken");
     for _ in 0..50 {

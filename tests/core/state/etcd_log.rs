@@ -40,7 +40,7 @@ fn log() -> Vec<Entry> {
 }
 
 #[test]
-fn etcds_entries_are_read_and_written() {
+fn entries_written_by_etcd_decode_and_reencode_identically() {
     let mut out = String::new();
     for entry in log() {
         let bytes: Bytes = match entry.payload {
@@ -74,7 +74,7 @@ fn etcds_entries_are_read_and_written() {
 }
 
 #[test]
-fn etcds_entries_are_applied() {
+fn entries_written_by_etcd_apply_without_errors() {
     let mut replica = Replica::new();
     let applied = replica.apply(&log()).unwrap();
     let refused: Vec<_> = applied.replies.iter().filter(|replied| replied.reply.is_err()).collect();

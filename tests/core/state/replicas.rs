@@ -201,7 +201,7 @@ struct Outcome {
 /// One action of a replica while it replays the test log: applying some entries, or a restart, crash, flush or
 /// compaction in between.
 #[derive(Clone, Debug)]
-enum Way {
+enum ReplayStep {
     /// Applies up to this many further log entries in one apply batch.
     Run(usize),
     Restart,
@@ -211,19 +211,19 @@ enum Way {
     Compact,
 }
 
-fn way() -> impl Strategy<Value = Way> {
+fn replay_step() -> impl Strategy<Value = ReplayStep> {
     prop_oneof![
-        6 => (1usize..8).prop_map(Way::Run),
-        1 => Just(Way::Restart),
-        1 => (0usize..4).prop_map(Way::Crash),
-        1 => Just(Way::Flush),
-        1 => Just(Way::Compact),
+        6 => (1usize..8).prop_map(ReplayStep::Run),
+        1 => Just(ReplayStep::Restart),
+        1 => (0usize..4).prop_map(ReplayStep::Crash),
+        1 => Just(ReplayStep::Flush),
+        1 => Just(ReplayStep::Compact),
     ]
 }
 
-/// Applies `log` to a new replica by performing the actions in `ways`, and then applying the remaining entries in one
+/// Applies `log` to a new replica by performing the actions in `schedule`, and then applying the remaining entries in one
 /// batch. Returns the replica and its outputs.
-fn replay(log: &[Entry], ways: &[Way]) -> (Replica, Outcome) {
+fn replay(log: &[Entry], schedule: &[ReplayStep]) -> (Replica, Outcome) {
     let (mut replica, mut outcome) = (Replica::new(), Outcome::default());
     let mut seen = 0;
     let mut run = |replica: &mut Replica, entries: &[Entry]| {
@@ -240,22 +240,22 @@ fn replay(log: &[Entry], ways: &[Way]) -> (Replica, Outcome) {
             seen = last;
         }
     };
-    for way in ways {
+    for replay_step in schedule {
         let at = replica.machine.applied().0 as usize;
-        match way {
+        match replay_step {
             // The batch starts with entries that are already applied, which the state machine must skip.
-            Way::Run(length) => {
+            ReplayStep::Run(length) => {
                 run(&mut replica, &log[at.saturating_sub(2)..(at + length).min(log.len())]);
             }
-            Way::Restart => replica.restart(),
-            Way::Crash(keep) => {
+            ReplayStep::Restart => replica.restart(),
+            ReplayStep::Crash(keep) => {
                 replica.crash(*keep);
                 // Apply only up to the index before the crash, so that no batch mixes repeated and new entries.
                 let back = replica.machine.applied().0 as usize;
                 run(&mut replica, &log[back..at]);
             }
-            Way::Flush => replica.tables.flush().unwrap(),
-            Way::Compact => replica.compact(),
+            ReplayStep::Flush => replica.tables.flush().unwrap(),
+            ReplayStep::Compact => replica.compact(),
         }
     }
     let at = replica.machine.applied().0 as usize;
@@ -268,15 +268,15 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(150))]
 
     #[test]
-    fn replicas_of_one_log_are_one(
+    fn replicas_of_the_same_log_reach_the_same_state(
         steps in prop::collection::vec(step(), 1..80),
-        ways in prop::collection::vec(way(), 0..30),
+        schedule in prop::collection::vec(replay_step(), 0..30),
         with_users: bool,
     ) {
         let users = if with_users { users() } else { Vec::new() };
         let log: Vec<Entry> = users.into_iter().chain(steps).zip(1..).map(|(step, index)| entry(index, step)).collect();
         let (one, outcome) = replay(&log, &[]);
-        let (other, same) = replay(&log, &ways);
+        let (other, same) = replay(&log, &schedule);
         prop_assert_eq!(outcome, same);
         prop_assert_eq!(one.machine.state_hash(), other.machine.state_hash());
         prop_assert!(one.machine.state_hash().is_some());
@@ -294,7 +294,7 @@ proptest! {
         prop_assert_eq!(opened.machine.state_hash(), one.machine.state_hash());
         let mut taker = Replica::new();
         taker.apply(&[entry(1, Step::Command(Who::default(), Command::LeaseGrant { id: LeaseId(9), ttl: 9 }))]).unwrap();
-        let mut batches = received(&sent(&one.tables, 64), 7);
+        let mut batches = decode_snapshot(&encode_snapshot(&one.tables, 64), 7);
         let taker = Replica::open(taker.tables.replace(&mut batches).unwrap());
         prop_assert_eq!(rows(&taker.tables), rows(&one.tables));
         prop_assert_eq!(taker.machine.state_hash(), one.machine.state_hash());
@@ -304,7 +304,7 @@ proptest! {
     }
 
     #[test]
-    fn a_difference_shows(steps in prop::collection::vec(step(), 1..20), at in any::<prop::sample::Index>()) {
+    fn different_logs_give_different_state_hashes(steps in prop::collection::vec(step(), 1..20), at in any::<prop::sample::Index>()) {
         let mut log: Vec<Entry> = steps.into_iter().zip(1..).map(|(step, index)| entry(index, step)).collect();
         let (one, _) = replay(&log, &[]);
         let at = at.index(log.len());
@@ -314,7 +314,7 @@ proptest! {
     }
 
     #[test]
-    fn committed_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 1..60)) {
+    fn applying_an_entry_of_random_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 1..60)) {
         let mut replica = Replica::new();
         let payload = Payload::Command(bytes.into());
         // Random bytes may or may not be a valid request. Only a panic fails the test.
@@ -323,15 +323,16 @@ proptest! {
 }
 
 #[test]
-fn a_snapshot_that_is_cut_or_rotten_or_goes_on_never_passes() {
+fn truncated_corrupt_or_overlong_snapshot_stream_is_rejected() {
     let mut replica = Replica::new();
     let puts = (1..8).map(|index| {
         let put = PutRequest { key: Bytes::from(vec![index as u8]), ..PutRequest::default() };
         command_entry(index, Command::Put(put))
     });
     replica.apply(&puts.collect::<Vec<_>>()).unwrap();
-    let stream = sent(&replica.tables, 100);
-    let refused = |stream: &[u8]| received(stream, 64).any(|batch| matches!(batch, Err(Fault::Corrupt(_))));
+    let stream = encode_snapshot(&replica.tables, 100);
+    let refused =
+        |stream: &[u8]| decode_snapshot(stream, 64).any(|batch| matches!(batch, Err(Fault::Corrupt(_))));
     assert!(!refused(&stream));
     for at in 0..stream.len() {
         assert!(refused(&stream[..at]), "cut at {at}");
@@ -345,7 +346,7 @@ fn a_snapshot_that_is_cut_or_rotten_or_goes_on_never_passes() {
 }
 
 /// Encodes all backend rows as a snapshot stream, in frames of about `batch_bytes_max` bytes.
-fn sent(tables: &MemBackend, batch_bytes_max: usize) -> Vec<u8> {
+fn encode_snapshot(tables: &MemBackend, batch_bytes_max: usize) -> Vec<u8> {
     let view = tables.snapshot().unwrap();
     let (start, mut checksum) = framed::start(SNAPSHOT_MAGIC);
     let mut out = start.to_vec();
@@ -357,17 +358,17 @@ fn sent(tables: &MemBackend, batch_bytes_max: usize) -> Vec<u8> {
     out
 }
 
-/// Decodes a snapshot stream that arrives in chunks of `piece` bytes, and returns its batches of backend rows. If the
+/// Decodes a snapshot stream that arrives in chunks of `chunk` bytes, and returns its batches of backend rows. If the
 /// stream is corrupt or does not end properly, the last item is an error.
-fn received(
+fn decode_snapshot(
     stream: &[u8],
-    piece: usize,
+    chunk: usize,
 ) -> impl Iterator<Item = Result<kontiki::table::Batch, Fault>> + use<> {
     let broken = |Broken(why)| Fault::corrupt(why);
     let mut frames = Frames::new(SNAPSHOT_MAGIC);
     let mut batches = Vec::new();
-    for piece in stream.chunks(piece) {
-        frames.push(piece);
+    for chunk in stream.chunks(chunk) {
+        frames.push(chunk);
         while let Some(payload) = frames.next_frame().map_err(broken).transpose() {
             let batch = payload.and_then(decode_rows);
             let ends = batch.is_err();
@@ -382,7 +383,7 @@ fn received(
 }
 
 #[test]
-fn the_applied_index_comes_last() {
+fn applied_index_is_the_last_row_of_a_snapshot() {
     let mut replica = Replica::new();
     replica.apply(&[command_entry(1, Command::Put(PutRequest::default()))]).unwrap();
     let view = replica.tables.snapshot().unwrap();
@@ -396,7 +397,7 @@ fn the_applied_index_comes_last() {
 /// An entry that changes users or roles gets an apply batch of its own. A reader that checks the users before and after
 /// reading keys then knows which users were in force.
 #[test]
-fn a_change_of_users_makes_a_run_by_itself() {
+fn auth_change_gets_its_own_apply_batch() {
     let put = || Command::Put(PutRequest { key: "a".into(), value: "1".into(), ..PutRequest::default() });
     let add = |user: &str| {
         let password = Password::hashed("hash");

@@ -21,7 +21,7 @@ fn members(replica: &mut Replica) -> Applied {
 }
 
 #[test]
-fn a_machine_tells_what_changed_and_shows_it() {
+fn apply_reports_and_exposes_member_and_alarm_changes() {
     let mut replica = Replica::new();
     // A later entry in the same apply batch does not reset the flag of an earlier change.
     let applied = members(&mut replica);
@@ -52,7 +52,7 @@ fn a_machine_tells_what_changed_and_shows_it() {
 }
 
 #[test]
-fn the_tables_say_how_far_they_are() {
+fn backend_and_its_snapshot_record_the_applied_position() {
     let mut replica = Replica::new();
     members(&mut replica);
     let meta = position(&replica.tables).unwrap();
@@ -78,7 +78,7 @@ fn the_tables_say_how_far_they_are() {
 /// etcd may leave keys that refer to a lease that no longer exists. If that lease id is granted again, it must have the
 /// same keys whether a member started before or after the grant.
 #[test]
-fn a_lease_that_is_granted_again_has_the_same_keys_on_each_member() {
+fn regranted_lease_has_the_same_keys_before_and_after_a_restart() {
     let mut replica = Replica::new();
     let grant = |index| command_entry(index, Command::LeaseGrant { id: LeaseId(5), ttl: 60 });
     let put = |index, key: &'static str, lease| {
@@ -120,14 +120,14 @@ fn users(rows: &[(&str, &[u8])]) -> Result<AuthStore, Fault> {
 }
 
 #[test]
-fn users_of_later_versions_are_read() {
+fn user_rows_with_unknown_protobuf_fields_are_loaded() {
     let row = [&b"\n\x01u"[..], b"\x49\0\0\0\0\0\0\0\x0a", b"\x55\x0a\0\0\0", b"\x1a\x01r"].concat();
     assert_eq!(users(&[("u", &row)]).unwrap().user("u").unwrap().roles, ["r"]);
     assert!(matches!(users(&[("v", b"\n\x01u")]), Err(Fault::Corrupt(_))), "under another's name");
 }
 
 #[test]
-fn a_plain_password_of_an_old_log_is_hashed() {
+fn plaintext_password_in_an_old_log_entry_is_stored_hashed() {
     let mut replica = Replica::new();
     let passwords = [("plain", ""), ("plain", "aGFzaA=="), ("", "aGFzaA==")];
     for (index, (plain, hashed)) in (1..).zip(passwords) {
@@ -147,7 +147,7 @@ fn a_plain_password_of_an_old_log_is_hashed() {
 }
 
 #[test]
-fn needs() {
+fn user_requirement_accepts_any_authenticated_caller() {
     assert_eq!(Who::member(), Who { user: "root".into(), revision: u64::MAX });
     let leased = [Need::ReadLeased(LeaseId(1)), Need::WriteLeased(LeaseId(1)), Need::ReadAllLeased];
     assert!(leased.iter().all(Need::asks_leases));
@@ -171,7 +171,7 @@ fn needs() {
 }
 
 #[test]
-fn each_key_of_a_lease_must_be_permitted() {
+fn lease_access_requires_permission_for_every_attached_key() {
     let (mut store, mut batch) = (std::sync::Arc::new(AuthStore::default()), Batch::default());
     let users = ["root", "u"].into_iter().flat_map(|name| {
         [
@@ -204,7 +204,7 @@ fn each_key_of_a_lease_must_be_permitted() {
 }
 
 #[test]
-fn a_token_lives_to_the_end_of_its_time() {
+fn auth_token_is_valid_until_its_ttl_has_passed() {
     let mut tokens = Tokens::new(1_000);
     assert!(tokens.is_empty());
     tokens.note(kontiki::auth::Session::Issued { token: "a.1".into(), user: "u".into() }, Instant(0));

@@ -39,7 +39,7 @@ fn bootstrap() -> [Entry; 3] {
 }
 
 #[test]
-fn accepted_changes_of_the_cluster_take_indexes_as_in_etcd() {
+fn accepted_cluster_changes_advance_the_v2_index_as_in_etcd() {
     let mut replica = Replica::new();
     replica.apply(&bootstrap()).unwrap();
     assert_eq!(store_index(&replica), 3);
@@ -61,7 +61,7 @@ fn accepted_changes_of_the_cluster_take_indexes_as_in_etcd() {
 }
 
 #[test]
-fn the_state_hash_is_that_of_a_release_that_skips_them() {
+fn v2_writes_give_the_same_state_hash_as_skipping_them() {
     let (mut writes, mut skips) = (Replica::new(), Replica::new());
     let with = |last| [&bootstrap()[..], &[last]].concat();
     let written = writes.apply(&with(post(4, b""))).unwrap();
@@ -71,7 +71,7 @@ fn the_state_hash_is_that_of_a_release_that_skips_them() {
 }
 
 #[test]
-fn members_that_were_upgraded_at_different_entries_agree_after_the_first_write() {
+fn members_upgraded_at_different_entries_agree_after_first_v2_write() {
     // Protobuf field 1000000 proposes 6 as the v2 index.
     let first = post(4, b"\x80\xa4\xe8\x03\x06");
     let all = (0..=3).map(|upgraded_at| {
@@ -92,7 +92,7 @@ fn members_that_were_upgraded_at_different_entries_agree_after_the_first_write()
 /// The first v2 write proposes a v2 index for all members to adopt. A stale proposal must not move the index backwards.
 /// The simulator's seeds 101, 255 and 269 found this bug.
 #[test]
-fn the_first_write_does_not_take_the_index_back() {
+fn first_v2_write_never_lowers_the_v2_index() {
     let mut replica = Replica::new();
     replica.apply(&bootstrap()).unwrap();
     // The proposer had v2 index 1 (field 1000000), and had applied one entry (field 1000002).

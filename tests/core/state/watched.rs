@@ -55,7 +55,7 @@ fn events(frames: &[Frame]) -> Vec<&WatchEvent> {
 }
 
 #[test]
-fn history_of_the_store_is_what_was_published() {
+fn events_read_from_the_store_equal_those_published_live() {
     let replica = Replica::new();
     let config = HubOptions { batch_revisions_max: 3, ..HubOptions::default() };
     let hub = Hub::new(config, replica.machine.store().revision());
@@ -107,7 +107,7 @@ fn history_of_the_store_is_what_was_published() {
 }
 
 #[test]
-fn requests_and_frames_on_the_wire() {
+fn watch_requests_and_responses_convert_to_and_from_protobuf() {
     let create = pb::WatchCreateRequest {
         range_end: vec![0].into(),
         start_revision: 5,

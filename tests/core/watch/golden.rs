@@ -22,7 +22,7 @@ struct Runner {
     hub: Hub,
     model: Model,
     /// The events that have been written to the model store, but not yet published to the watch hub.
-    held: Vec<Event>,
+    unpublished: Vec<Event>,
     /// For each watch stream, how many frames the hub has sent that the client has not drained yet.
     sent: BTreeMap<StreamId, usize>,
     now: u64,
@@ -36,14 +36,14 @@ impl Runner {
             config,
             hub: Hub::new(config, model.revision()),
             model,
-            held: Vec::new(),
+            unpublished: Vec::new(),
             sent: BTreeMap::new(),
             now: 0,
         }
     }
 
     fn publish(&mut self) {
-        self.hub.events(&std::mem::take(&mut self.held), self.model.revision());
+        self.hub.events(&std::mem::take(&mut self.unpublished), self.model.revision());
     }
 
     fn create(&mut self, command: &Command) -> Result<(), Box<dyn Error>> {
@@ -108,7 +108,7 @@ impl Runner {
             })
             .collect::<Result<_, Box<dyn Error>>>()?;
         let events = self.model.write(&changes);
-        self.held.extend(events);
+        self.unpublished.extend(events);
         Ok(())
     }
 
@@ -220,7 +220,7 @@ impl goldenscript::Runner for Runner {
             "publish" => self.publish(),
             // Simulates a snapshot install: the unpublished writes never reach the hub as events.
             "restore" => {
-                self.held.clear();
+                self.unpublished.clear();
                 self.hub.restored(self.model.revision());
             }
             "compact" => {
@@ -260,22 +260,22 @@ fn script(name: &str) {
 }
 
 #[test]
-fn revisions_that_are_published_together() {
+fn revisions_published_together_get_a_frame_each_unless_too_many() {
     script("batches");
 }
 
 #[test]
-fn etcds_records() {
+fn watch_responses_match_those_recorded_from_etcd() {
     script("records");
 }
 
 #[test]
-fn a_new_key_has_no_previous_value() {
+fn recreated_key_has_no_prev_kv() {
     script("recreated");
 }
 
 #[test]
-fn slow_streams() {
+fn slow_stream_catches_up_from_history_with_each_event_once() {
     script("slow");
 }
 
@@ -285,19 +285,19 @@ fn progress() {
 }
 
 #[test]
-fn history_and_compaction() {
+fn lagging_watch_reads_history_or_is_canceled_by_compaction() {
     script("history");
 }
 
 #[test]
-fn limits() {
+fn hub_enforces_fragment_size_watch_count_and_queue_limits() {
     script("limits");
 }
 
 /// A progress notification is due after its interval plus a jitter of up to 10 %, so that not all streams are notified
 /// at once.
 #[test]
-fn the_next_tick_is_when_progress_is_due() {
+fn progress_notification_is_due_after_its_interval_plus_jitter() {
     let mut waits = BTreeSet::new();
     for streams in 1..=20 {
         let config = HubOptions { progress_interval_ms: 1000, ..HubOptions::default() };
@@ -322,7 +322,7 @@ fn the_next_tick_is_when_progress_is_due() {
 /// If the progress interval is one tick or less, a watch gets one notification per tick, even if ticks come slightly
 /// early or late.
 #[test]
-fn short_intervals_are_kept() {
+fn progress_interval_of_at_most_a_tick_notifies_on_every_tick() {
     for progress_interval_ms in [100, 50, 1] {
         let config = HubOptions { progress_interval_ms, tick_ms: 100, ..HubOptions::default() };
         let (mut hub, model) = (Hub::new(config, Revision(1)), Model::new());
@@ -339,9 +339,9 @@ fn short_intervals_are_kept() {
 
 /// A faulty `History` that always claims to have read through the given revision, even if that is outside the requested
 /// range.
-struct Liar(Revision);
+struct FaultyHistory(Revision);
 
-impl History for Liar {
+impl History for FaultyHistory {
     fn compacted(&self) -> Revision {
         Revision(-1)
     }
@@ -356,13 +356,13 @@ impl History for Liar {
 }
 
 #[test]
-fn history_that_makes_no_sense_is_a_fault() {
+fn history_read_outside_the_requested_range_is_a_fatal_error() {
     for (through, sound) in [(4, false), (5, true), (7, true), (8, false)] {
         let mut hub = Hub::new(HubOptions::default(), Revision(7));
         let stream = hub.open_stream();
         let create = Create::of(range("a"), Revision(5));
         hub.request(stream, WatchRequest::Create(create), Revision(7), Instant(0));
-        let polled = (0..3).try_for_each(|_| hub.poll(&Liar(Revision(through))).map(drop));
+        let polled = (0..3).try_for_each(|_| hub.poll(&FaultyHistory(Revision(through))).map(drop));
         // The first poll sends the `created` response. After a read through 5, the last poll reads from 6, so 5 is
         // invalid then.
         assert_eq!(polled.is_ok(), sound && through == 7, "through {through}");

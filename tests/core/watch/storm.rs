@@ -2,7 +2,7 @@
 //! clients of the test support crate check every frame that it sends.
 
 use proptest::prelude::*;
-use support::models::watch_books::{Step, Storm};
+use support::models::watch_books::{Step, WatchHarness};
 
 fn step() -> impl Strategy<Value = Step> {
     let create = (
@@ -32,8 +32,8 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, max_shrink_iters: 20_000, ..ProptestConfig::default() })]
     #[test]
-    fn watches_keep_their_promises(steps in prop::collection::vec(step(), 1..120)) {
-        let mut storm = Storm::new();
+    fn watch_guarantees_hold_under_random_inputs(steps in prop::collection::vec(step(), 1..120)) {
+        let mut storm = WatchHarness::new();
         storm.step(Step::Open);
         storm.step(Step::Open);
         for step in steps {

@@ -14,7 +14,7 @@ use kontiki::{
 use prost::Message;
 use support::{
     certs::{Authority, named},
-    wait::{PATIENCE, eventually},
+    wait::{HANG_TIMEOUT, eventually},
 };
 use tokio::time::timeout;
 use tonic::{Request, client::Grpc, transport::Channel};
@@ -42,7 +42,7 @@ pub fn server_tls(ca: &Authority, prefix: &str) -> String {
 
 /// Returns client TLS settings that present the certificate `name` issued by `ca`, or no certificate if `name` is
 /// empty. The server's certificate is not verified.
-pub fn showing(ca: &Authority, name: &str) -> Security {
+pub fn tls_presenting(ca: &Authority, name: &str) -> Security {
     let file = |end| if name.is_empty() { String::new() } else { ca.file(&format!("{name}.{end}")) };
     let (cert, key, server_name) = (file("pem"), file("key"), "localhost".into());
     let files = TlsFiles { cert, key, server_name, trust_any: true, ..TlsFiles::default() };
@@ -62,9 +62,9 @@ impl Client {
         let reach = Reach {
             endpoints: Vec::new(),
             security: security.clone(),
-            dial_timeout: PATIENCE,
+            dial_timeout: HANG_TIMEOUT,
             keepalive_time: Duration::ZERO,
-            keepalive_timeout: PATIENCE,
+            keepalive_timeout: HANG_TIMEOUT,
             keepalive_idle: false,
         };
         Ok(Self { channel: reach.dial(url).await?, metadata: Vec::new() })
@@ -116,7 +116,7 @@ impl Client {
                 .map_err(text)?
                 .ok_or_else(|| "no answer".into())
         };
-        timeout(PATIENCE, call).await.unwrap_or_else(|_| panic!("{path} is not answered"))
+        timeout(HANG_TIMEOUT, call).await.unwrap_or_else(|_| panic!("{path} is not answered"))
     }
 
     /// Sends one message to the gRPC method at `path`, and discards a successful response.

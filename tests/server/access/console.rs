@@ -8,7 +8,7 @@ use support::{
 
 type Headers<'a> = [(&'a str, &'a str)];
 
-const MARK: (&str, &str) = ("Kontiki-Console", "1");
+const CONSOLE_HEADER: (&str, &str) = ("Kontiki-Console", "1");
 const PUT: &str = "POST /console/api/kv/put";
 
 /// Sends the HTTP request `line` (method and path), and returns the whole response, headers included, in lower case. A
@@ -23,16 +23,16 @@ fn status(response: &str) -> &str {
 }
 
 #[tokio::test]
-async fn it_is_off_by_default_and_says_so() {
+async fn console_is_off_by_default_and_its_404_names_the_flag() {
     let server = Server::start().await;
     for line in ["GET /console", "GET /console/", PUT] {
-        let response = send(&server, line, &[MARK]).await;
+        let response = send(&server, line, &[CONSOLE_HEADER]).await;
         assert!(status(&response) == "404" && response.contains("--enable-console"), "{response}");
     }
 }
 
 #[tokio::test]
-async fn files_have_their_types_and_are_revalidated() {
+async fn console_files_have_content_types_security_headers_and_etags() {
     let server = Server::start_with(&["--enable-console"]).await;
     let response = send(&server, "GET /console", &[]).await;
     assert!(status(&response) == "307" && response.contains("location: console/\r"), "{response}");
@@ -61,7 +61,7 @@ async fn files_have_their_types_and_are_revalidated() {
 }
 
 #[tokio::test]
-async fn only_its_own_page_can_call_its_api() {
+async fn console_api_accepts_only_same_origin_requests_with_its_header() {
     let flags = ["--enable-console", "--enable-grpc-gateway=false", "--cors=*"];
     let server = Server::start_with(&flags).await;
     let other = ("Origin", "http://127.0.0.1:1");
@@ -70,18 +70,18 @@ async fn only_its_own_page_can_call_its_api() {
         ("Upgrade", "websocket"),
         ("Sec-WebSocket-Version", "13"),
         ("Sec-WebSocket-Key", "AAAAAAAAAAAAAAAAAAAAAA=="),
-        MARK,
+        CONSOLE_HEADER,
     ];
     let refused: [(&str, &Headers<'_>, &str); 10] = [
         (PUT, &[], "403"),
         (PUT, &[("Origin", server.url()), ("Sec-Fetch-Site", "same-origin")], "403"),
-        (PUT, &[MARK, other], "403"),
-        (PUT, &[MARK, ("Origin", "null")], "403"),
-        (PUT, &[MARK, ("Sec-Fetch-Site", "same-site")], "403"),
-        (PUT, &[MARK, ("Origin", server.url()), ("Sec-Fetch-Site", "cross-site")], "403"),
+        (PUT, &[CONSOLE_HEADER, other], "403"),
+        (PUT, &[CONSOLE_HEADER, ("Origin", "null")], "403"),
+        (PUT, &[CONSOLE_HEADER, ("Sec-Fetch-Site", "same-site")], "403"),
+        (PUT, &[CONSOLE_HEADER, ("Origin", server.url()), ("Sec-Fetch-Site", "cross-site")], "403"),
         ("OPTIONS /console/api/kv/put", &[other, ("Access-Control-Request-Method", "POST")], "403"),
         ("GET /console/api/watch", &websocket, "405"),
-        ("POST /console/api/kv/none", &[MARK], "404"),
+        ("POST /console/api/kv/none", &[CONSOLE_HEADER], "404"),
         ("OPTIONS /console/", &[other], "405"),
     ];
     for (line, headers, expected) in refused {
@@ -92,8 +92,10 @@ async fn only_its_own_page_can_call_its_api() {
     assert_eq!(server.ctl().line("get a").succeed().await, "");
 
     // The second set of headers is what a reverse proxy sends if it rewrites the Host header.
-    for headers in [&[MARK, ("Origin", server.url())][..], &[MARK, other, ("Sec-Fetch-Site", "same-origin")]]
-    {
+    for headers in [
+        &[CONSOLE_HEADER, ("Origin", server.url())][..],
+        &[CONSOLE_HEADER, other, ("Sec-Fetch-Site", "same-origin")],
+    ] {
         let response = send(&server, PUT, headers).await;
         assert!(status(&response) == "200" && response.contains("no-store"), "{response}");
         assert!(!response.contains("access-control-"), "{response}");
@@ -101,7 +103,7 @@ async fn only_its_own_page_can_call_its_api() {
     // nginx's `Host $host` has no port.
     for (origin, expected) in [("http://127.0.0.1:8080", "200"), ("http://127.0.0.2:8080", "403")] {
         assert_eq!(
-            status(&send(&server, PUT, &[MARK, ("Host", "127.0.0.1"), ("Origin", origin)]).await),
+            status(&send(&server, PUT, &[CONSOLE_HEADER, ("Host", "127.0.0.1"), ("Origin", origin)]).await),
             expected
         );
     }
@@ -109,7 +111,7 @@ async fn only_its_own_page_can_call_its_api() {
 }
 
 #[tokio::test]
-async fn without_tls_it_is_served_only_under_the_members_own_names() {
+async fn console_without_tls_is_served_only_for_own_or_whitelisted_hosts() {
     let flags =
         "--enable-console --host-whitelist=*,listed.test --advertise-client-urls=http://Own.test:2379";
     let server = Member::new().line(flags).start().await;
@@ -125,7 +127,7 @@ async fn without_tls_it_is_served_only_under_the_members_own_names() {
         ("*", "421"),
     ] {
         for line in ["GET /console/", PUT] {
-            let response = send(&server, line, &[MARK, ("Host", host)]).await;
+            let response = send(&server, line, &[CONSOLE_HEADER, ("Host", host)]).await;
             assert_eq!(status(&response), expected, "{line} at {host}");
             assert_eq!(response.contains("--host-whitelist"), expected == "421", "{response}");
         }
@@ -133,5 +135,5 @@ async fn without_tls_it_is_served_only_under_the_members_own_names() {
 
     // A whitelist without `*` narrows the console as it does the API.
     let server = Server::start_with(&["--enable-console", "--host-whitelist=127.0.0.1"]).await;
-    assert_eq!(status(&send(&server, PUT, &[MARK, ("Host", "localhost")]).await), "421");
+    assert_eq!(status(&send(&server, PUT, &[CONSOLE_HEADER, ("Host", "localhost")]).await), "421");
 }

@@ -12,21 +12,21 @@ use support::{
 };
 
 use super::{
-    client::{Client, PASSWORD, client_tls, showing},
+    client::{Client, PASSWORD, client_tls, tls_presenting},
     running,
 };
 
 const LEASE: i64 = 7;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Proof {
+enum Credential {
     Token,
     Certificate,
 }
 
 /// Starts a leader and a follower from the given binaries, and asserts that lease requests sent to the follower succeed
 /// for `root` and are denied to `alice`. Returns the result of promoting a learner through the follower as `root`.
-async fn through_a_follower(leader: &Path, follower: &Path, proof: Proof) -> Result<(), String> {
+async fn through_a_follower(leader: &Path, follower: &Path, credential: Credential) -> Result<(), String> {
     let ca = Authority::new();
     // A long election timeout prevents unwanted leader changes, even on a busy machine.
     let flags = format!("{} --strict-reconfig-check=false --election-timeout=2000", client_tls(&ca));
@@ -36,8 +36,8 @@ async fn through_a_follower(leader: &Path, follower: &Path, proof: Proof) -> Res
     let learner =
         cluster.add(|member| configure(member, &kontiki()).flag("--initial-cluster-state=existing"));
     let [a, b, c] = [0, 1, learner].map(|at| cluster.members[at].clone());
-    let at_leader = Client::of(&a.client_url, &showing(&ca, "root")).await;
-    let at_follower = Client::of(&b.client_url, &showing(&ca, "root")).await;
+    let at_leader = Client::of(&a.client_url, &tls_presenting(&ca, "root")).await;
+    let at_follower = Client::of(&b.client_url, &tls_presenting(&ca, "root")).await;
     at_leader.enable_auth().await;
     let target_id = at_leader.status().await.header.expect("a header").member_id;
     eventually("the right leader", async || {
@@ -54,11 +54,11 @@ async fn through_a_follower(leader: &Path, follower: &Path, proof: Proof) -> Res
     at_leader.grant(LEASE).await.expect("a lease");
 
     let connect = async |user: &str| {
-        if proof == Proof::Certificate {
-            return Client::of(&b.client_url, &showing(&ca, user)).await;
+        if credential == Credential::Certificate {
+            return Client::of(&b.client_url, &tls_presenting(&ca, user)).await;
         }
         let token = at_follower.log_in(user, PASSWORD).await.expect("a token");
-        Client::of(&b.client_url, &showing(&ca, "nameless")).await.with("token", &token)
+        Client::of(&b.client_url, &tls_presenting(&ca, "nameless")).await.with("token", &token)
     };
     let (root, alice) = (connect("root").await, connect("alice").await);
     let put = pb::PutRequest { key: "k".into(), lease: LEASE, ..Default::default() };
@@ -95,31 +95,31 @@ async fn through_a_follower(leader: &Path, follower: &Path, proof: Proof) -> Res
 }
 
 #[tokio::test]
-async fn with_a_token() {
-    assert_eq!(through_a_follower(&kontiki(), &kontiki(), Proof::Token).await, Ok(()));
+async fn follower_forwards_requests_authenticated_by_token() {
+    assert_eq!(through_a_follower(&kontiki(), &kontiki(), Credential::Token).await, Ok(()));
 }
 
 #[tokio::test]
-async fn with_a_certificate() {
-    assert_eq!(through_a_follower(&kontiki(), &kontiki(), Proof::Certificate).await, Ok(()));
-}
-
-#[tokio::test]
-#[ignore = "needs etcd (ETCD_BIN)"]
-async fn with_a_token_to_etcd() {
-    assert_eq!(through_a_follower(&etcd("etcd"), &kontiki(), Proof::Token).await, Ok(()));
+async fn follower_forwards_requests_authenticated_by_certificate() {
+    assert_eq!(through_a_follower(&kontiki(), &kontiki(), Credential::Certificate).await, Ok(()));
 }
 
 #[tokio::test]
 #[ignore = "needs etcd (ETCD_BIN)"]
-async fn with_a_token_from_etcd() {
-    assert_eq!(through_a_follower(&kontiki(), &etcd("etcd"), Proof::Token).await, Ok(()));
+async fn etcd_leader_accepts_requests_forwarded_with_a_token() {
+    assert_eq!(through_a_follower(&etcd("etcd"), &kontiki(), Credential::Token).await, Ok(()));
+}
+
+#[tokio::test]
+#[ignore = "needs etcd (ETCD_BIN)"]
+async fn leader_accepts_requests_that_etcd_forwards_with_a_token() {
+    assert_eq!(through_a_follower(&kontiki(), &etcd("etcd"), Credential::Token).await, Ok(()));
 }
 
 /// An etcd leader accepts a forwarded promotion only with a token, even from an etcd follower.
 #[tokio::test]
 #[ignore = "needs etcd (ETCD_BIN)"]
-async fn with_a_certificate_to_etcd() {
-    let refusal = through_a_follower(&etcd("etcd"), &kontiki(), Proof::Certificate).await;
+async fn etcd_leader_rejects_promotion_forwarded_for_a_certificate_user() {
+    let refusal = through_a_follower(&etcd("etcd"), &kontiki(), Credential::Certificate).await;
     assert_eq!(refusal, Err("etcdserver: not leader".into()));
 }

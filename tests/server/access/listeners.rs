@@ -19,7 +19,7 @@ use support::{
 use tempfile::TempDir;
 
 use super::{
-    client::{Client, PASSWORD, client_tls, server_tls, showing},
+    client::{Client, PASSWORD, client_tls, server_tls, tls_presenting},
     command,
     routes::{Kind, probe},
     running,
@@ -42,7 +42,7 @@ enum Role {
 
 /// The certificate, if any, that a caller presents when it connects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Shown {
+enum Presented {
     Plaintext,
     NoCertificate,
     /// A certificate with `CN=root` from a CA that no listener trusts.
@@ -65,24 +65,24 @@ enum Token {
     Root,
 }
 
-const CREDENTIALS: [(Shown, Token); 17] = [
-    (Shown::Plaintext, Token::None),
-    (Shown::Plaintext, Token::Wrong),
-    (Shown::Plaintext, Token::Alice),
-    (Shown::Plaintext, Token::Root),
-    (Shown::NoCertificate, Token::None),
-    (Shown::NoCertificate, Token::Root),
-    (Shown::Foreign, Token::None),
-    (Shown::Peer, Token::None),
-    (Shown::Peer, Token::Root),
-    (Shown::Nameless, Token::None),
-    (Shown::Nameless, Token::Root),
-    (Shown::Alice, Token::None),
-    (Shown::Alice, Token::Root),
-    (Shown::Root, Token::None),
-    (Shown::Root, Token::Wrong),
-    (Shown::Root, Token::Alice),
-    (Shown::RootElsewhere, Token::None),
+const CREDENTIALS: [(Presented, Token); 17] = [
+    (Presented::Plaintext, Token::None),
+    (Presented::Plaintext, Token::Wrong),
+    (Presented::Plaintext, Token::Alice),
+    (Presented::Plaintext, Token::Root),
+    (Presented::NoCertificate, Token::None),
+    (Presented::NoCertificate, Token::Root),
+    (Presented::Foreign, Token::None),
+    (Presented::Peer, Token::None),
+    (Presented::Peer, Token::Root),
+    (Presented::Nameless, Token::None),
+    (Presented::Nameless, Token::Root),
+    (Presented::Alice, Token::None),
+    (Presented::Alice, Token::Root),
+    (Presented::Root, Token::None),
+    (Presented::Root, Token::Wrong),
+    (Presented::Root, Token::Alice),
+    (Presented::RootElsewhere, Token::None),
 ];
 
 /// Whether a listener's URLs configure it for plaintext, TLS or both.
@@ -130,7 +130,7 @@ struct Cell<'a> {
     listener: &'a Listener,
     kind: Kind,
     route: &'static str,
-    shown: Shown,
+    shown: Presented,
     token: Token,
     auth: bool,
     /// Whether the member requires client certificates.
@@ -144,11 +144,13 @@ impl Cell<'_> {
     fn connects(&self) -> bool {
         let Listener { role, transport, .. } = *self.listener;
         match self.shown {
-            Shown::Plaintext => transport != Transport::Tls,
-            Shown::NoCertificate | Shown::Foreign => false,
-            Shown::Peer => role == Role::Peer,
-            Shown::RootElsewhere if matches!(role, Role::Metrics | Role::ProxyMetrics) => false,
-            Shown::Nameless | Shown::Alice | Shown::Root | Shown::RootElsewhere => role != Role::Peer,
+            Presented::Plaintext => transport != Transport::Tls,
+            Presented::NoCertificate | Presented::Foreign => false,
+            Presented::Peer => role == Role::Peer,
+            Presented::RootElsewhere if matches!(role, Role::Metrics | Role::ProxyMetrics) => false,
+            Presented::Nameless | Presented::Alice | Presented::Root | Presented::RootElsewhere => {
+                role != Role::Peer
+            }
         }
     }
 
@@ -179,8 +181,8 @@ impl Cell<'_> {
         let counts = matches!(self.listener.role, Role::Client | Role::ClientGrpc | Role::ClientHttp);
         match self.shown {
             _ if !counts || !self.names_are_users => None,
-            Shown::Alice => Some("alice"),
-            Shown::Root | Shown::RootElsewhere => Some("root"),
+            Presented::Alice => Some("alice"),
+            Presented::Root | Presented::RootElsewhere => Some("root"),
             _ => None,
         }
     }
@@ -235,7 +237,7 @@ impl Cell<'_> {
             // Where any user is permitted, etcd accepts a certificate without a common name as a user. The proxy
             // presents such a certificate.
             (role, Kind::GrpcOfUser) => {
-                let nameless = self.shown == Shown::Nameless || role == Role::Proxy;
+                let nameless = self.shown == Presented::Nameless || role == Role::Proxy;
                 nameless && self.auth && self.names_are_users && self.token == Token::None
             }
             _ => false,
@@ -269,16 +271,16 @@ impl<'a> Table<'a> {
         Self { program, is_etcd, folder, clients, client_tls, peers, strangers, wrong: BTreeMap::new() }
     }
 
-    fn security(&self, shown: Shown) -> Security {
+    fn security(&self, shown: Presented) -> Security {
         match shown {
-            Shown::Plaintext => Security::default(),
-            Shown::NoCertificate => showing(&self.clients, ""),
-            Shown::Foreign => showing(&self.strangers, "root"),
-            Shown::Peer => showing(&self.peers, "root"),
-            Shown::Nameless => showing(&self.clients, "nameless"),
-            Shown::Alice => showing(&self.clients, "alice"),
-            Shown::Root => showing(&self.clients, "root"),
-            Shown::RootElsewhere => showing(&self.clients, "elsewhere"),
+            Presented::Plaintext => Security::default(),
+            Presented::NoCertificate => tls_presenting(&self.clients, ""),
+            Presented::Foreign => tls_presenting(&self.strangers, "root"),
+            Presented::Peer => tls_presenting(&self.peers, "root"),
+            Presented::Nameless => tls_presenting(&self.clients, "nameless"),
+            Presented::Alice => tls_presenting(&self.clients, "alice"),
+            Presented::Root => tls_presenting(&self.clients, "root"),
+            Presented::RootElsewhere => tls_presenting(&self.clients, "elsewhere"),
         }
     }
 
@@ -319,7 +321,7 @@ impl<'a> Table<'a> {
     /// unexpected results. The first listener must serve gRPC, because the setup uses it.
     async fn check(&mut self, listeners: &[&Listener], names_are_users: bool) {
         let certificates = listeners[0].transport == Transport::Tls;
-        let security = self.security(if certificates { Shown::Root } else { Shown::Plaintext });
+        let security = self.security(if certificates { Presented::Root } else { Presented::Plaintext });
         let admin = Client::of(&listeners[0].url(certificates), &security).await;
         eventually("a leader", async || admin.put("secret/1", "value").await).await;
         if !certificates && !self.is_etcd {
@@ -340,14 +342,14 @@ impl<'a> Table<'a> {
                     Token::Alice => Some(admin.log_in("alice", PASSWORD).await.expect("a token")),
                     Token::Root => Some(admin.log_in("root", PASSWORD).await.expect("a token")),
                 };
-                let (security, tls) = (self.security(shown), shown != Shown::Plaintext);
+                let (security, tls) = (self.security(shown), shown != Presented::Plaintext);
                 for listener in listeners.iter().filter(|one| !tls || one.transport != Transport::Plain) {
                     // etcd's proxy sends all watches over one stream, with the token of the first watch. It never
                     // responds to a watch that the member rejects on that stream.
                     let watches = !(self.is_etcd && listener.role == Role::Proxy);
                     let probed = probe(&listener.url(tls), &security, text.as_deref(), watches).await;
                     for (kind, route, served) in probed {
-                        self.judge(
+                        self.record_mismatch(
                             &Cell {
                                 listener,
                                 kind,
@@ -366,7 +368,7 @@ impl<'a> Table<'a> {
         }
     }
 
-    fn judge(&mut self, cell: &Cell<'_>, served: bool) {
+    fn record_mismatch(&mut self, cell: &Cell<'_>, served: bool) {
         if served != cell.is_served() && !(self.is_etcd && cell.differs_in_etcd()) {
             let Cell { listener: Listener { name, .. }, shown, token, auth, .. } = cell;
             let verb = if served { "serves" } else { "refuses" };
@@ -406,7 +408,7 @@ async fn with_client_certificates(program: &Path) {
     let _member = table.member(&client, &peer, &flags).await;
     let line = format!("gateway start --endpoints={} --listen-addr={}", client.address, gateway.address);
     let _gateway = table.spawn(&line);
-    Client::of(&gateway.urls(), &table.security(Shown::Root)).await;
+    Client::of(&gateway.urls(), &table.security(Presented::Root)).await;
     let _proxy = table.proxy(&client, &proxy, &proxy_metrics).await;
     let all =
         [&client, &both, &unix, &unixs, &metrics, &tls_metrics, &peer, &gateway, &proxy, &proxy_metrics];
@@ -479,13 +481,13 @@ macro_rules! on_both {
     ($($setup:ident)*) => {$(
         mod $setup {
             #[tokio::test]
-            async fn on_kontiki() {
+            async fn kontiki_follows_the_access_rules() {
                 super::$setup(&super::kontiki()).await;
             }
 
             #[tokio::test]
             #[ignore = "needs etcd (ETCD_BIN)"]
-            async fn on_etcd() {
+            async fn etcd_follows_the_access_rules() {
                 super::$setup(&super::etcd("etcd")).await;
             }
         }
@@ -498,11 +500,11 @@ on_both!(with_client_certificates with_peer_certificates with_a_trusted_ca witho
 /// keys outside the proxy's namespace.
 #[tokio::test]
 #[ignore = "needs etcd (ETCD_BIN)"]
-async fn a_proxy_forwards_only_the_services_of_the_api() {
+async fn proxy_rejects_percent_encoded_path_that_would_bypass_its_namespace() {
     let ca = Authority::new();
     let member = running(Member::new(), &etcd("etcd")).client_scheme("https").line(&client_tls(&ca));
     let _server = member.spawn();
-    let direct = Client::of(&member.client_url, &showing(&ca, "nameless")).await;
+    let direct = Client::of(&member.client_url, &tls_presenting(&ca, "nameless")).await;
     eventually("a leader", async || direct.put("secret", "value").await).await;
     let (port, certificate) = (free_address(), ca.client("nameless").join(" "));
     let line = format!(

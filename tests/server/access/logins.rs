@@ -52,14 +52,14 @@ async fn logged(program: &Path) -> Vec<[Value; 3]> {
 
 #[tokio::test]
 #[ignore = "needs etcd (ETCD_BIN)"]
-async fn lines_are_those_of_etcd() {
+async fn auth_failures_are_logged_with_the_same_fields_as_in_etcd() {
     let theirs = logged(&etcd("etcd")).await;
     assert_eq!(theirs.len(), 3, "{theirs:?}");
     assert_eq!(logged(&kontiki()).await, theirs);
 }
 
 #[tokio::test]
-async fn each_failure_is_logged_or_counted_at_a_bounded_rate() {
+async fn auth_failure_log_is_rate_limited_and_counts_suppressed_lines() {
     const FAILURES: u64 = 200;
     let (process, client) = start(&kontiki()).await;
     let (name, started) = ("é".repeat(10_000), Instant::now());

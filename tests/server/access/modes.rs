@@ -82,7 +82,7 @@ fn set(modes: &str) -> BTreeSet<String> {
 }
 
 #[tokio::test]
-async fn data_is_private_to_its_owner() {
+async fn data_files_are_accessible_only_to_their_owner() {
     let (member, modes) = created_by_kontiki().await;
     for name in ["data/member", "wal", "restored"] {
         assert_eq!(modes[name], set("600 d700"), "{name}");
@@ -110,7 +110,7 @@ async fn data_is_private_to_its_owner() {
 
 #[tokio::test]
 #[ignore = "needs etcd (ETCD_BIN)"]
-async fn nothing_has_a_mode_that_it_does_not_have_with_etcd() {
+async fn created_files_have_only_modes_that_etcd_also_uses() {
     let (_, theirs) = created(&etcd("etcd"), (&etcd("etcdctl"), ""), (&etcd("etcdutl"), "")).await;
     let (_, ours) = created_by_kontiki().await;
     assert!(

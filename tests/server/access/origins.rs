@@ -15,7 +15,7 @@ use support::{
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::{
-    client::{Client, client_tls, server_tls, showing},
+    client::{Client, client_tls, server_tls, tls_presenting},
     command,
 };
 
@@ -33,7 +33,7 @@ async fn send(url: &str, security: &Security, line: &str, headers: &str) -> Stri
 }
 
 #[tokio::test]
-async fn certificates_admit_only_the_own_and_named_origins() {
+async fn member_requiring_certificates_allows_only_own_and_cors_origins() {
     let ca = Authority::new();
     let flags = format!("{} --cors=https://named.test:443", client_tls(&ca));
     let protected = || Member::new().client_scheme("https").line(&flags);
@@ -41,7 +41,7 @@ async fn certificates_admit_only_the_own_and_named_origins() {
     let open = Server::start_with(&["--enable-v2"]).await;
     let proxy = protected().initial_cluster(format!("m={}", open.member.peer_url)).flag("--proxy=on").spawn();
     proxy.logged("v2 proxy started listening").await;
-    let (security, plain) = (showing(&ca, "root"), Security::default());
+    let (security, plain) = (tls_presenting(&ca, "root"), Security::default());
     for (headers, is_served) in [
         ("", true),
         ("Sec-Fetch-Site: none", true),
@@ -78,11 +78,11 @@ async fn certificates_admit_only_the_own_and_named_origins() {
 }
 
 #[tokio::test]
-async fn a_flag_shows_prefixes_despite_certificates_but_not_through_a_protected_proxy() {
+async fn metrics_prefixes_flag_exposes_prefixes_on_member_but_not_on_tls_proxy() {
     let (ca, own, proxied) = (Authority::new(), free_url("http"), free_url("http"));
     let flags = format!("{} --metrics-prefixes=5 --listen-metrics-urls={own}", client_tls(&ca));
     let server = Member::new().client_scheme("https").line(&flags).start().await;
-    let client = Client::of(server.url(), &showing(&ca, "root")).await;
+    let client = Client::of(server.url(), &tls_presenting(&ca, "root")).await;
     eventually("a put", async || client.put("a/1", "").await).await;
     let line = format!(
         "grpc-proxy start --endpoints={} --listen-addr={} --metrics-addr={proxied} {} {}",

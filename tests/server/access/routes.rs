@@ -11,7 +11,7 @@ use kontiki::{
     server::net::Security,
     wire::{etcdserverpb as pb, v3electionpb, v3lockpb},
 };
-use support::wait::PATIENCE;
+use support::wait::HANG_TIMEOUT;
 use tokio::time::timeout;
 use tokio_tungstenite::{
     client_async,
@@ -120,7 +120,7 @@ pub async fn probe(url: &str, security: &Security, token: Option<&str>, watches:
         probed.push((Kind::OtherOrigin, "websocket /v3/watch", watches));
         probed
     };
-    timeout(PATIENCE, probes).await.unwrap_or_else(|_| panic!("{url} does not answer"))
+    timeout(HANG_TIMEOUT, probes).await.unwrap_or_else(|_| panic!("{url} does not answer"))
 }
 
 async fn grpc(client: Option<Client>, token: Option<&str>, watches: bool) -> Vec<Probed> {

@@ -75,19 +75,19 @@ async fn ctl_works(endpoints: &str) {
 
 #[tokio::test]
 #[ignore = "needs etcd (ETCD_BIN)"]
-async fn with_etcd_3_7() {
+async fn tokens_work_across_a_mixed_cluster_with_etcd_3_7() {
     tokens_work_at_all_members(&etcd("etcd")).await;
 }
 
 #[tokio::test]
 #[ignore = "needs etcd-3.5.1 beside ETCD_BIN"]
-async fn with_etcd_3_5_1() {
+async fn tokens_work_across_a_mixed_cluster_with_etcd_3_5_1() {
     tokens_work_at_all_members(&etcd("etcd-3.5.1")).await;
 }
 
 /// Members of release 0.1.0 accept a simple token only if it ends with the Raft index of its own login entry.
 #[tokio::test]
-async fn without_etcd_a_token_has_the_index_of_its_own_entry() {
+async fn token_ends_with_its_login_index_in_a_cluster_without_etcd() {
     let cluster = Cluster::new(2, |_, member| running(member, &kontiki())).start().await;
     let client = Client::of(cluster[0].url(), &Security::default()).await;
     client.enable_auth().await;
@@ -103,7 +103,7 @@ async fn without_etcd_a_token_has_the_index_of_its_own_entry() {
 /// Two separate clusters stand in for members that reject each other's tokens. A client that alternated between the
 /// endpoints would always log in at one and send its request to the other.
 #[tokio::test]
-async fn ctl_uses_a_new_token_where_it_got_it() {
+async fn ctl_sends_a_new_token_to_the_endpoint_that_issued_it() {
     let servers = [(); 2].map(|()| running(Member::new(), &kontiki()).spawn());
     for server in &servers {
         let client = Client::of(server.url(), &Security::default()).await;

@@ -15,7 +15,7 @@ use support::{
 };
 
 use super::{
-    client::{Client, client_tls, showing},
+    client::{Client, client_tls, tls_presenting},
     running,
 };
 
@@ -38,7 +38,7 @@ async fn send(security: &Security, url: &str, line: &str, body: &str) -> String 
 }
 
 #[tokio::test]
-async fn only_client_listeners_serve_it_and_only_to_known_hosts() {
+async fn v2_api_is_served_only_on_client_listeners_for_whitelisted_hosts() {
     let (metrics, http_only) = (free_url("http"), free_url("http"));
     let flags = format!(
         "--enable-v2 --listen-metrics-urls={metrics} --listen-client-http-urls={http_only} \
@@ -79,12 +79,12 @@ async fn a_certificate_names_the_user(binary: &std::path::Path) {
         ("alice", "DELETE /v2/auth/enable", "", 401),
         ("root", "DELETE /v2/auth/enable", "", 200),
     ] {
-        let response = send(&showing(&ca, name), server.url(), line, body).await;
+        let response = send(&tls_presenting(&ca, name), server.url(), line, body).await;
         assert!(response.starts_with(&status.to_string()), "{name}, {line}: {response}");
     }
 }
 
-async fn v3_authentication_closes_changes_of_members(binary: &std::path::Path) {
+async fn v3_auth_blocks_v2_membership_changes(binary: &std::path::Path) {
     let server = running(Member::new(), binary).flag("--enable-v2").start().await;
     let plain = Security::default();
     Client::of(server.url(), &plain).await.enable_auth().await;
@@ -104,20 +104,20 @@ async fn v3_authentication_closes_changes_of_members(binary: &std::path::Path) {
 }
 
 #[tokio::test]
-async fn users_are_checked() {
+async fn v2_honors_certificate_users_and_v3_auth_blocks_member_changes() {
     a_certificate_names_the_user(&kontiki()).await;
-    v3_authentication_closes_changes_of_members(&kontiki()).await;
+    v3_auth_blocks_v2_membership_changes(&kontiki()).await;
 }
 
 #[tokio::test]
 #[ignore = "needs a real etcd, with etcd-3.5.1 beside it"]
-async fn etcd_checks_users_alike() {
+async fn etcd_v2_honors_certificate_users_and_v3_auth_blocks_member_changes() {
     a_certificate_names_the_user(&etcd("etcd-3.5.1")).await;
-    v3_authentication_closes_changes_of_members(&etcd("etcd-3.5.1")).await;
+    v3_auth_blocks_v2_membership_changes(&etcd("etcd-3.5.1")).await;
 }
 
 #[tokio::test]
-async fn escaped_dots_reach_neither_the_users_nor_forbidden_keys() {
+async fn percent_encoded_dot_segments_cannot_reach_users_or_forbidden_keys() {
     let server = running(Member::new(), &kontiki()).flag("--enable-v2").start().await;
     for (line, body, status) in [
         ("PUT /v2/auth/users/root", ROOT, 201),

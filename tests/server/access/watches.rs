@@ -25,7 +25,7 @@ use tokio::{
 use tonic::{Code, Streaming};
 
 use super::{
-    client::{Client, PASSWORD, client_tls, showing},
+    client::{Client, PASSWORD, client_tls, tls_presenting},
     command, running,
 };
 
@@ -63,7 +63,7 @@ async fn next(responses: &mut Streaming<pb::WatchResponse>) -> String {
 }
 
 #[tokio::test]
-async fn each_kind_of_revocation_ends_only_the_watches_that_it_forbids() {
+async fn revoking_access_cancels_only_the_watches_that_lose_permission() {
     let (server, port) = (running(Member::new(), &kontiki()).start().await, free_address());
     let line = format!("grpc-proxy start --endpoints={} --listen-addr={port}", server.url());
     let _proxy = command(&kontiki(), server.member.dir(), &line).spawn();
@@ -117,7 +117,7 @@ async fn each_kind_of_revocation_ends_only_the_watches_that_it_forbids() {
 }
 
 #[tokio::test]
-async fn a_snapshot_does_not_hide_that_a_user_was_replaced() {
+async fn watch_is_closed_when_a_snapshot_replaces_its_user() {
     let flags = "--snapshot-count=3 --experimental-snapshot-catchup-entries=1";
     let mut cluster = Cluster::new(3, |_, member| running(member, &kontiki()).line(flags)).start().await;
     let client = Client::of(cluster[2].url(), &Security::default()).await;
@@ -139,12 +139,12 @@ async fn a_snapshot_does_not_hide_that_a_user_was_replaced() {
 }
 
 #[tokio::test]
-async fn enabling_authentication_spares_permitted_certificates() {
+async fn enabling_auth_keeps_only_watches_of_permitted_certificate_users() {
     let ca = Authority::new();
     let member = running(Member::new().client_scheme("https"), &kontiki());
     let server = member.line(&client_tls(&ca)).start().await;
-    let root = Client::of(server.url(), &showing(&ca, "root")).await;
-    let alice = Client::of(server.url(), &showing(&ca, "alice")).await;
+    let root = Client::of(server.url(), &tls_presenting(&ca, "root")).await;
+    let alice = Client::of(server.url(), &tls_presenting(&ca, "alice")).await;
     let (mut permitted, mut forbidden) = (watch(&root, &["a"]).await, watch(&alice, &["a"]).await);
     root.enable_auth().await;
     root.put("a", "secret").await.expect("root may");
@@ -154,7 +154,7 @@ async fn enabling_authentication_spares_permitted_certificates() {
 }
 
 #[tokio::test]
-async fn a_client_with_a_password_resumes_when_authentication_is_enabled() {
+async fn ctl_watch_with_a_password_resumes_after_auth_is_enabled() {
     let server = running(Member::new(), &kontiki()).start().await;
     let watchers = [format!("--user=root:{PASSWORD}"), String::new()];
     let [root, nobody] = watchers.map(|user| server.ctl().line(&user).line("watch a --rev=1").spawn());
@@ -168,7 +168,7 @@ async fn a_client_with_a_password_resumes_when_authentication_is_enabled() {
 }
 
 #[tokio::test]
-async fn a_v2_watch_ends_in_place_of_a_forbidden_event() {
+async fn v2_watch_is_closed_instead_of_delivering_a_forbidden_event() {
     let server = running(Member::new(), &kontiki()).flag("--enable-v2").start().await;
     let put = async |path: &str, body: &str| {
         // root:pw

@@ -11,7 +11,7 @@ use tonic::{Code, codegen::Service};
 use super::refused;
 
 #[tokio::test]
-async fn an_answer_that_nobody_takes_leaves_no_room_for_another_large_one() {
+async fn unread_large_response_causes_other_large_ranges_to_be_rejected() {
     let mut served = serve().await;
     let mut kv = KvClient::new(served.channel.clone()).max_decoding_message_size(usize::MAX);
     std::future::poll_fn(|cx| served.channel.poll_ready(cx)).await.expect("connected");

@@ -7,7 +7,7 @@ use tonic::{Code, Request, codec::CompressionEncoding::Gzip};
 use super::{pb, put_of, range_of, refused, serve};
 
 #[tokio::test]
-async fn who_asks_compressed_is_answered_so() {
+async fn response_is_compressed_only_if_the_request_was() {
     let served = serve().await;
     let plain = KvClient::new(served.channel.clone()).accept_compressed(Gzip);
     let zipped = plain.clone().send_compressed(Gzip);
@@ -19,7 +19,7 @@ async fn who_asks_compressed_is_answered_so() {
 }
 
 #[tokio::test]
-async fn a_small_message_may_not_become_a_large_one() {
+async fn oversized_decompressed_message_or_unknown_encoding_is_rejected() {
     let served = serve().await;
     let max = served.fake.inner.limits.message_bytes_max();
     let mut client = KvClient::new(served.channel.clone()).send_compressed(Gzip);

@@ -35,7 +35,7 @@ fn refused<T: std::fmt::Debug>(answer: Result<T, tonic::Status>) -> (Code, Strin
 }
 
 #[tokio::test]
-async fn reads_ask_the_quorum_unless_they_are_serializable() {
+async fn only_linearizable_reads_wait_for_a_read_barrier() {
     let served = serve().await;
     let mut kv = KvClient::new(served.channel.clone());
     let barriers = || served.fake.inner.barriers.load(Ordering::Relaxed);
@@ -62,7 +62,7 @@ async fn reads_ask_the_quorum_unless_they_are_serializable() {
 }
 
 #[tokio::test]
-async fn a_range_stream_ends_with_the_header() {
+async fn range_stream_sends_header_and_count_in_its_last_chunk() {
     let served = serve().await;
     let stream = KvClient::new(served.channel).range_stream(range_of("k")).await.expect("a stream");
     let chunks: Vec<_> =
@@ -72,7 +72,7 @@ async fn a_range_stream_ends_with_the_header() {
 }
 
 #[tokio::test]
-async fn learners_serve_little() {
+async fn learner_serves_only_serializable_reads_status_and_snapshots() {
     let served = serve().await;
     served.fake.inner.learner.store(true, Ordering::Relaxed);
     let mut kv = KvClient::new(served.channel.clone());
@@ -90,7 +90,7 @@ async fn learners_serve_little() {
 }
 
 #[tokio::test]
-async fn who_asks_for_a_leader_is_refused_without_one() {
+async fn request_that_requires_a_leader_is_rejected_without_one() {
     let served = serve().await;
     let mut kv = KvClient::new(served.channel.clone());
     served.fake.inner.leader.send_replace(None);
@@ -103,7 +103,7 @@ async fn who_asks_for_a_leader_is_refused_without_one() {
 }
 
 #[tokio::test]
-async fn the_quota_refuses_writes_and_raises_the_alarm_once() {
+async fn exceeded_quota_rejects_writes_and_raises_the_alarm_once() {
     let served = serve().await;
     let inner = &served.fake.inner;
     let mut kv = KvClient::new(served.channel.clone());
@@ -125,7 +125,7 @@ async fn the_quota_refuses_writes_and_raises_the_alarm_once() {
 }
 
 #[tokio::test]
-async fn a_lease_gets_an_id_and_the_least_ttl() {
+async fn lease_grant_assigns_an_id_and_enforces_the_minimum_ttl() {
     let served = serve().await;
     let mut leases = LeaseClient::new(served.channel.clone());
     let lease =
@@ -140,7 +140,7 @@ async fn a_lease_gets_an_id_and_the_least_ttl() {
 }
 
 #[tokio::test]
-async fn keep_alives_that_wait_are_renewed_together_and_answered_in_order() {
+async fn queued_keep_alives_are_all_renewed_and_responses_stay_in_order() {
     let served = serve().await;
     let (sender, receiver) = mpsc::unbounded_channel();
     let ask = |id| sender.send(pb::LeaseKeepAliveRequest { id }).expect("open");
@@ -165,7 +165,7 @@ async fn keep_alives_that_wait_are_renewed_together_and_answered_in_order() {
 
 /// Receives the next input that the API layer sends to the watch hub, and returns it as text that starts with the
 /// stream id. Dropping the input lets the stream accept another request.
-async fn heard(served: &mut Served) -> String {
+async fn next_hub_input(served: &mut Served) -> String {
     match served.hub.recv().await.expect("the hub is held by the member") {
         WatchInput::Asked { stream, request, .. } => match request {
             WatchRequest::Create(create) => format!("{} create {}", stream.0, create.watch_id.0),
@@ -178,20 +178,20 @@ async fn heard(served: &mut Served) -> String {
     }
 }
 
-fn creating(watch_id: i64) -> pb::WatchRequest {
+fn create_request(watch_id: i64) -> pb::WatchRequest {
     let create = pb::WatchCreateRequest { watch_id, key: "k".into(), ..Default::default() };
     pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) }
 }
 
 #[tokio::test]
-async fn a_watch_stream_carries_requests_and_frames_until_its_client_leaves() {
+async fn watch_stream_relays_requests_and_responses_until_client_disconnects() {
     let mut served = serve().await;
     let (sender, receiver) = mpsc::unbounded_channel();
     let mut client = WatchClient::new(served.channel.clone());
     let mut frames = client.watch(UnboundedReceiverStream::new(receiver)).await.expect("open").into_inner();
     sender.send(pb::WatchRequest { request_union: None }).expect("open");
-    sender.send(creating(5)).expect("open");
-    assert_eq!(heard(&mut served).await, "0 create 5", "what asks for nothing is not passed on");
+    sender.send(create_request(5)).expect("open");
+    assert_eq!(next_hub_input(&mut served).await, "0 create 5", "what asks for nothing is not passed on");
     let push = |frame| {
         let frames = served.fake.inner.frames.lock().expect("no panic");
         frames[&StreamId(0)].send(frame).expect("open");
@@ -200,16 +200,16 @@ async fn a_watch_stream_carries_requests_and_frames_until_its_client_leaves() {
     let frame = frames.message().await.expect("a frame").expect("a frame");
     assert_eq!((frame.watch_id, frame.created), (5, true));
     assert_eq!(frame.header.map(|h| (h.member_id, h.revision)), Some((7, 33)));
-    assert_eq!(heard(&mut served).await, "0 drained 1");
+    assert_eq!(next_hub_input(&mut served).await, "0 drained 1");
     // The client disconnects: it closes both directions of the stream.
     drop((sender, frames));
-    assert_eq!(heard(&mut served).await, "0 closed");
+    assert_eq!(next_hub_input(&mut served).await, "0 closed");
 }
 
 #[tokio::test]
-async fn a_client_that_floods_waits_and_still_gets_its_frames() {
+async fn flooding_watch_client_is_throttled_but_still_gets_responses() {
     let mut served = serve().await;
-    let requests = tokio_stream::iter((1..=200).map(creating)).chain(tokio_stream::pending());
+    let requests = tokio_stream::iter((1..=200).map(create_request)).chain(tokio_stream::pending());
     let mut client = WatchClient::new(served.channel.clone());
     let mut frames = client.watch(requests).await.expect("open").into_inner();
     // Keep the requests that the hub receives, so that their permits are not released.
@@ -226,9 +226,9 @@ async fn a_client_that_floods_waits_and_still_gets_its_frames() {
     push(9);
     let frame = frames.message().await.expect("a frame").expect("a frame");
     assert_eq!(frame.header.map(|h| h.revision), Some(9));
-    assert_eq!(heard(&mut served).await, "0 drained 1", "no further request came before it");
+    assert_eq!(next_hub_input(&mut served).await, "0 drained 1", "no further request came before it");
     drop(held);
-    assert_eq!(heard(&mut served).await, "0 create 65");
+    assert_eq!(next_hub_input(&mut served).await, "0 create 65");
 }
 
 /// Removes the fake member's leader and awaits `answer`. Meanwhile the fake's sleeps are woken at once, so that the
@@ -249,7 +249,7 @@ async fn leaderless<T>(served: &Served, answer: impl Future<Output = T>) -> T {
 
 /// Failing the keep-alive stream lets the client try another member before the lease expires.
 #[tokio::test]
-async fn a_renewal_is_given_up_without_a_leader() {
+async fn keep_alive_that_requires_a_leader_fails_without_one() {
     let served = serve().await;
     let asks = tokio_stream::once(pb::LeaseKeepAliveRequest { id: 1 }).chain(tokio_stream::pending());
     let mut client = LeaseClient::new(served.channel.clone());
@@ -260,7 +260,7 @@ async fn a_renewal_is_given_up_without_a_leader() {
 }
 
 #[tokio::test]
-async fn a_watch_stream_that_asked_for_a_leader_is_cut_without_one() {
+async fn watch_stream_that_requires_a_leader_is_closed_without_one() {
     let mut served = serve().await;
     let mut client = WatchClient::new(served.channel.clone());
     let mut asked =
@@ -268,14 +268,14 @@ async fn a_watch_stream_that_asked_for_a_leader_is_cut_without_one() {
     let mut other = client.watch(tokio_stream::pending()).await.expect("open").into_inner();
     let status = leaderless(&served, asked.message()).await.expect_err("it is cut");
     assert_eq!((status.code(), status.message()), (Code::Unavailable, "etcdserver: no leader"));
-    assert_eq!(heard(&mut served).await, "0 closed");
+    assert_eq!(next_hub_input(&mut served).await, "0 closed");
     served.fake.inner.frames.lock().expect("no panic").remove(&StreamId(1));
     let status = other.message().await.expect_err("the hub is gone");
     assert_eq!(status.message(), "etcdserver: server stopped");
 }
 
 #[tokio::test]
-async fn grpc_itself_answers_in_etcds_words() {
+async fn oversized_message_and_unknown_service_errors_match_etcd() {
     let served = serve().await;
     let mut kv = KvClient::new(served.channel.clone());
     let max = served.fake.inner.limits.message_bytes_max();

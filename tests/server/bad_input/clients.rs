@@ -29,9 +29,9 @@ fn get(key: &str) -> pb::RangeRequest {
 #[tokio::test]
 async fn small_reads_do_not_wait_for_long_ones() {
     const READS: usize = 30;
-    let site = Site::new();
-    let running = site.member.clone().env("TOKIO_WORKER_THREADS", "1").start().await;
-    let mut kv = site.kv();
+    let fixture = Fixture::new();
+    let running = fixture.member.clone().env("TOKIO_WORKER_THREADS", "1").start().await;
+    let mut kv = fixture.kv();
     for part in 0..160 {
         let put = |n: usize| {
             let key = format!("key-{part:03}-{n:03}");
@@ -47,7 +47,7 @@ async fn small_reads_do_not_wait_for_long_ones() {
     let done = Arc::new(AtomicUsize::new(0));
     let mut readers = JoinSet::new();
     for _ in 0..4 {
-        let (mut kv, done) = (site.kv(), done.clone());
+        let (mut kv, done) = (fixture.kv(), done.clone());
         readers.spawn(async move {
             let by_value = pb::RangeRequest {
                 range_end: "key.".into(),
@@ -77,11 +77,11 @@ async fn small_reads_do_not_wait_for_long_ones() {
 /// Checking a password is slow by design. A client that sends many wrong passwords must not hold up another client's
 /// correct login.
 #[tokio::test]
-async fn a_right_login_does_not_wait_for_all_wrong_ones() {
+async fn correct_login_is_not_starved_by_a_flood_of_wrong_passwords() {
     const WRONG: usize = 60;
-    let site = Site::with(&["--bcrypt-cost", "8"]);
-    let running = site.start().await;
-    let client = || AuthClient::new(site.member.channel());
+    let fixture = Fixture::with(&["--bcrypt-cost", "8"]);
+    let running = fixture.start().await;
+    let client = || AuthClient::new(fixture.member.channel());
     let mut auth = client();
     let root = pb::AuthUserAddRequest { name: "root".into(), password: "right".into(), ..Default::default() };
     auth.user_add(root).await.expect("it is added");
@@ -113,14 +113,14 @@ async fn a_right_login_does_not_wait_for_all_wrong_ones() {
 
 /// However many connections are opened, enough file descriptors must remain for the WAL, the backend and the peers.
 #[tokio::test]
-async fn connections_leave_the_member_its_files() {
-    let site = Site::with(&["--snapshot-count", "10"]);
+async fn idle_connections_cannot_exhaust_the_members_file_descriptors() {
+    let fixture = Fixture::with(&["--snapshot-count", "10"]);
     let running =
-        site.member.clone().prefix(["sh", "-c", "ulimit -n 200 && exec \"$0\" \"$@\""]).start().await;
-    let mut kv = site.kv();
+        fixture.member.clone().prefix(["sh", "-c", "ulimit -n 200 && exec \"$0\" \"$@\""]).start().await;
+    let mut kv = fixture.kv();
     kv.range(get("key-")).await.expect("it is read");
     let mut idle = Vec::new();
-    let ports = [site.member.port(), port_of(site.peer_url())];
+    let ports = [fixture.member.port(), port_of(fixture.peer_url())];
     for number in 0..400 {
         // A refused connection is fine too: it uses no file descriptor.
         idle.extend(TcpStream::connect(("127.0.0.1", ports[number % 2])).await.ok());
@@ -128,7 +128,7 @@ async fn connections_leave_the_member_its_files() {
     for number in 0..KEYS {
         let key = format!("key-{number:03}");
         let put = pb::PutRequest { key: key.into(), value: "x".into(), ..Default::default() };
-        let written = timeout(PATIENCE, kv.put(put)).await.expect("it goes on");
+        let written = timeout(HANG_TIMEOUT, kv.put(put)).await.expect("it goes on");
         written.expect("it is written, and a table with it now and then");
     }
     assert_eq!(running.status(), None);
@@ -137,20 +137,21 @@ async fn connections_leave_the_member_its_files() {
 }
 
 #[tokio::test]
-async fn clients_that_never_end_their_requests_are_cut_off() {
+async fn client_that_never_finishes_its_request_headers_is_disconnected() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("it is bound");
     let options = ServeOptions { head_max: Duration::from_millis(100), ..ServeOptions::default() };
     tokio::spawn(serve(listener, axum::Router::new(), options, std::future::pending()));
     let mut client = TcpStream::connect(address).await.expect("it listens");
     client.write_all(b"GET /health HTTP/1.1\r\nx: ").await.expect("it takes a few bytes");
-    let read =
-        timeout(PATIENCE, client.read(&mut [0; 1])).await.expect("the head of a request has a time limit");
+    let read = timeout(HANG_TIMEOUT, client.read(&mut [0; 1]))
+        .await
+        .expect("the head of a request has a time limit");
     assert_eq!(read.unwrap_or_default(), 0);
 }
 
 /// The HTTP/2 client connection preface, including an empty SETTINGS frame.
-const HELLO: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 /// Encodes an HTTP/2 frame whose payload is shorter than 256 bytes. Stream 0 is the connection itself.
 fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
@@ -158,17 +159,17 @@ fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_client_that_pings_too_often_is_told_to_calm_down() {
-    let site = Site::new();
-    let running = site.start().await;
+async fn client_that_pings_too_often_is_disconnected_with_too_many_pings() {
+    let fixture = Fixture::new();
+    let running = fixture.start().await;
     let mut client = TcpStream::connect(running.address()).await.expect("it listens");
-    client.write_all(HELLO).await.expect("it is taken");
+    client.write_all(PREFACE).await.expect("it is taken");
     for _ in 0..4 {
         client.write_all(&frame(6, 0, 0, &[0; 8])).await.expect("it is taken");
     }
     let mut told = Vec::new();
     // It does not matter whether the connection is then closed or reset.
-    let _ = timeout(PATIENCE, client.read_to_end(&mut told)).await.expect("it is cut off");
+    let _ = timeout(HANG_TIMEOUT, client.read_to_end(&mut told)).await.expect("it is cut off");
     assert!(told.windows(14).any(|words| words == b"too_many_pings"), "{told:?}");
     running.kill();
 }
@@ -177,8 +178,8 @@ async fn a_client_that_pings_too_often_is_told_to_calm_down() {
 #[tokio::test]
 async fn a_client_may_renew_thousands_of_leases_at_once() {
     const RENEWALS: usize = 9_000;
-    let site = Site::new();
-    let running = site.start().await;
+    let fixture = Fixture::new();
+    let running = fixture.start().await;
     let mut client = TcpStream::connect(running.address()).await.expect("it listens");
     // POST, http, and literals for the path and the content type.
     let mut head = b"\x83\x86\x04\x22/etcdserverpb.Lease/LeaseKeepAlive".to_vec();
@@ -187,7 +188,7 @@ async fn a_client_may_renew_thousands_of_leases_at_once() {
     let window = frame(8, 0, 0, &[0x3f, 0, 0, 0]);
     let wide = frame(4, 0, 0, &[0, 4, 0x3f, 0, 0, 0]);
     let all =
-        [HELLO, &wide, &window, &frame(1, 4, 1, &head), &renewal.repeat(RENEWALS), &frame(0, 1, 1, b"")]
+        [PREFACE, &wide, &window, &frame(1, 4, 1, &head), &renewal.repeat(RENEWALS), &frame(0, 1, 1, b"")]
             .concat();
     client.write_all(&all).await.expect("it is taken");
     let mut answers = Vec::new();

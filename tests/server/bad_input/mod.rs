@@ -19,7 +19,7 @@ use support::{
     ports::{free_url, port_of},
     process::{Program, Signal, send_signal},
     server::{Member, READY, Server},
-    wait::PATIENCE,
+    wait::HANG_TIMEOUT,
 };
 use tokio::time::timeout;
 use tonic::transport::Channel;
@@ -28,11 +28,11 @@ use tonic::transport::Channel;
 const KEYS: usize = 40;
 
 /// A test fixture for one member, with helpers to locate its files and to write and count its keys.
-struct Site {
+struct Fixture {
     member: Member,
 }
 
-impl Site {
+impl Fixture {
     fn new() -> Self {
         Self::with(&[])
     }
@@ -58,7 +58,7 @@ impl Site {
     }
 
     /// Returns a copy of the member's configuration with each `(flag, value)` in `changes` replaced or added.
-    fn but(&self, changes: &[(&str, &str)]) -> Member {
+    fn with_changes(&self, changes: &[(&str, &str)]) -> Member {
         self.member.clone().flags(changes.iter().flat_map(|(flag, value)| [flag, value]))
     }
 
@@ -88,17 +88,17 @@ impl Site {
 
     /// Starts a member with `flags`, writes [`KEYS`] keys, and kills it, leaving a populated data directory.
     async fn filled(flags: &[&str]) -> Self {
-        let site = Self::with(flags);
-        let running = site.start().await;
+        let fixture = Self::with(flags);
+        let running = fixture.start().await;
         for number in 0..KEYS {
-            site.put(number).await;
+            fixture.put(number).await;
         }
         running.kill();
-        site
+        fixture
     }
 
     /// Starts the member, asserts that it has all its keys and accepts a write, and kills it.
-    async fn is_whole(&self) {
+    async fn assert_intact(&self) {
         let running = self.start().await;
         assert_eq!(self.count().await, KEYS as i64, "{}", running.log());
         self.put(KEYS - 1).await;
@@ -134,9 +134,9 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[tokio::test]
-async fn flags_that_are_wrong_write_nothing() {
-    let site = Site::new();
-    refused(&site.member.clone().flag("--nonsense=1"), 2, "nonsense").await;
+async fn invalid_flags_fail_startup_without_writing_files() {
+    let fixture = Fixture::new();
+    refused(&fixture.member.clone().flag("--nonsense=1"), 2, "nonsense").await;
     for (flag, value, code, text) in [
         ("--listen-client-urls", "nothing:1", 2, "nothing:1"),
         ("--listen-client-urls", "http://example.com:1234", 1, "expected IP in URL for binding"),
@@ -145,55 +145,56 @@ async fn flags_that_are_wrong_write_nothing() {
         ("--initial-cluster", "one=http://127.0.0.1:1", 1, "missing from --initial-advertise-peer-urls"),
         ("--election-timeout", "10", 1, "election"),
     ] {
-        refused(&site.but(&[(flag, value)]), code, text).await;
-        assert!(contents(&site.data()).is_empty(), "{flag} {value}");
+        refused(&fixture.with_changes(&[(flag, value)]), code, text).await;
+        assert!(contents(&fixture.data()).is_empty(), "{flag} {value}");
     }
 }
 
 #[tokio::test]
-async fn a_variable_that_is_no_text_does_no_harm() {
+async fn non_utf8_environment_variable_is_tolerated() {
     let output = Program::kontiki().arg("--version").env("LC", OsStr::from_bytes(b"caf\xe9")).run().await;
     assert_eq!(output.code, Some(0), "{output:?}");
 }
 
 #[tokio::test]
-async fn ports_in_use_write_nothing() {
-    let site = Site::new();
-    for port in [site.member.port(), port_of(site.peer_url())] {
+async fn port_in_use_fails_startup_without_writing_files() {
+    let fixture = Fixture::new();
+    for port in [fixture.member.port(), port_of(fixture.peer_url())] {
         let _taken = TcpListener::bind(("127.0.0.1", port)).expect("a free port");
 
-        refused(&site.member, 1, &format!("listen tcp 127.0.0.1:{port}: bind: address already in use")).await;
-        assert!(contents(&site.data()).is_empty());
+        refused(&fixture.member, 1, &format!("listen tcp 127.0.0.1:{port}: bind: address already in use"))
+            .await;
+        assert!(contents(&fixture.data()).is_empty());
     }
 }
 
 /// As in etcd, the data directory overrides the bootstrap flags. Unlike etcd, Kontiki logs a warning if they differ.
 #[tokio::test]
-async fn flags_of_another_cluster_do_not_count_but_are_warned_of() {
-    let site = Site::filled(&[]).await;
-    let running = site.but(&[("--initial-cluster-token", "other")]).start().await;
+async fn bootstrap_flags_of_another_cluster_are_ignored_with_a_warning() {
+    let fixture = Fixture::filled(&[]).await;
+    let running = fixture.with_changes(&[("--initial-cluster-token", "other")]).start().await;
     assert!(
         running.log().contains("the data directory is already initialized, so --initial-cluster"),
         "{}",
         running.log()
     );
-    assert_eq!(site.count().await, KEYS as i64);
+    assert_eq!(fixture.count().await, KEYS as i64);
     running.kill();
 
-    let running = site.start().await;
+    let running = fixture.start().await;
     assert!(!running.log().contains(r#""msg":"the data directory"#), "{}", running.log());
     running.kill();
 
     // There is no warning if the flags are not given, whatever their defaults are.
-    let running = site.member.clone().name("default").without("--initial-cluster").start().await;
+    let running = fixture.member.clone().name("default").without("--initial-cluster").start().await;
     assert!(!running.log().contains("the data directory is already initialized"), "{}", running.log());
     running.kill();
-    site.is_whole().await;
+    fixture.assert_intact().await;
 }
 
 /// Starts a member with the data directory of another member of the same cluster.
 #[tokio::test]
-async fn the_directory_of_another_member_is_warned_of() {
+async fn data_directory_of_another_member_causes_a_warning() {
     let mut cluster = Cluster::new(2, |_, member| member).start().await;
     (0..2).for_each(|at| cluster[at].kill());
     let other = cluster.members[0].data_dir.clone();
@@ -203,20 +204,20 @@ async fn the_directory_of_another_member_is_warned_of() {
 
 /// A directory from `etcdutl snapshot restore` has all keys in etcd's database file and none in the WAL.
 #[tokio::test]
-async fn a_directory_of_etcd_is_refused_and_stays_as_it_is() {
-    let site = Site::new();
-    fs::create_dir_all(site.data().join("member/snap")).expect("a directory");
-    fs::write(site.data().join("member/snap/db"), "etcd's tables").expect("it can be written");
-    let before = contents(&site.data());
-    refused(&site.member, 1, "is a data directory of etcd").await;
-    assert_eq!(contents(&site.data()), before);
-    assert!(!site.wal().exists());
+async fn etcd_data_directory_is_rejected_and_left_unchanged() {
+    let fixture = Fixture::new();
+    fs::create_dir_all(fixture.data().join("member/snap")).expect("a directory");
+    fs::write(fixture.data().join("member/snap/db"), "etcd's tables").expect("it can be written");
+    let before = contents(&fixture.data());
+    refused(&fixture.member, 1, "is a data directory of etcd").await;
+    assert_eq!(contents(&fixture.data()), before);
+    assert!(!fixture.wal().exists());
 }
 
 /// An initial member that restarts with an empty disk would vote as if it had never acknowledged an entry, so an
 /// acknowledged write could be lost.
 #[tokio::test]
-async fn a_founder_that_lost_its_disk_is_refused() {
+async fn initial_member_that_lost_its_disk_cannot_bootstrap_again() {
     let mut cluster = Cluster::new(3, |_, member| member).start().await;
     cluster[2].kill();
     cluster[1].kill();
@@ -225,58 +226,58 @@ async fn a_founder_that_lost_its_disk_is_refused() {
     // Restarting it again gives the same result.
     refused(&cluster.members[1], 1, "has already been bootstrapped").await;
     cluster.spawn(2).ready().await;
-    Site { member: cluster.members[2].clone() }.put(0).await;
+    Fixture { member: cluster.members[2].clone() }.put(0).await;
 }
 
 /// An initial member that has not yet participated in the cluster may restart with different flags, even after a failed
 /// start.
 #[tokio::test]
-async fn a_founder_that_waits_is_free_to_change_its_flags() {
+async fn initial_member_may_change_flags_before_the_cluster_forms() {
     let mut cluster = Cluster::new(2, |_, member| member.flag("--initial-cluster-state=new"));
     cluster.spawn(0).logged("serving peer traffic").await;
     cluster[0].kill();
     let joining = cluster.members[0].clone().flag("--initial-cluster-state=existing");
     refused(&joining, 1, "cannot fetch cluster info").await;
     let cluster = cluster.start().await;
-    Site { member: cluster.members[0].clone() }.put(0).await;
+    Fixture { member: cluster.members[0].clone() }.put(0).await;
 }
 
 #[tokio::test]
-async fn a_second_server_on_a_directory_is_refused() {
-    let site = Site::filled(&[]).await;
-    let running = site.start().await;
+async fn second_server_on_the_same_data_directory_fails_to_start() {
+    let fixture = Fixture::filled(&[]).await;
+    let running = fixture.start().await;
     let (client, peer) = (free_url("http"), free_url("http"));
     let second = [("--listen-client-urls", client.as_str()), ("--listen-peer-urls", peer.as_str())];
-    refused(&site.but(&second), 1, "in use by another process").await;
-    assert_eq!(site.count().await, KEYS as i64);
-    site.put(0).await;
+    refused(&fixture.with_changes(&second), 1, "in use by another process").await;
+    assert_eq!(fixture.count().await, KEYS as i64);
+    fixture.put(0).await;
     running.kill();
-    site.is_whole().await;
+    fixture.assert_intact().await;
 }
 
 #[tokio::test]
-async fn a_rotten_byte_of_the_log_is_told_and_nothing_is_cut_off() {
-    let site = Site::filled(&[]).await;
-    let good = fs::read(site.segment()).expect("the log is there");
+async fn corrupt_wal_byte_fails_startup_without_truncating_the_wal() {
+    let fixture = Fixture::filled(&[]).await;
+    let good = fs::read(fixture.segment()).expect("the log is there");
     let needle = b"value-010";
     let at = good.windows(needle.len()).position(|w| w == needle).expect("the value is in the log");
     let mut rotten = good.clone();
     rotten[at + 4] ^= 0x10;
-    fs::write(site.segment(), &rotten).expect("it can be written");
-    let before = contents(&site.wal());
-    refused(&site.member, 1, "the WAL is corrupt").await;
-    assert_eq!(contents(&site.wal()), before);
-    fs::write(site.segment(), &good).expect("it can be written");
-    site.is_whole().await;
+    fs::write(fixture.segment(), &rotten).expect("it can be written");
+    let before = contents(&fixture.wal());
+    refused(&fixture.member, 1, "the WAL is corrupt").await;
+    assert_eq!(contents(&fixture.wal()), before);
+    fs::write(fixture.segment(), &good).expect("it can be written");
+    fixture.assert_intact().await;
 }
 
 /// A WAL write that a crash interrupted was never acknowledged, so it is safe to discard.
 #[tokio::test]
-async fn a_torn_end_of_the_log_is_cut_off() {
+async fn torn_write_at_the_end_of_the_wal_is_truncated() {
     const PAGE: usize = 4096;
     for cut_file in [false, true] {
-        let site = Site::filled(&[]).await;
-        let mut bytes = fs::read(site.segment()).expect("the log is there");
+        let fixture = Fixture::filled(&[]).await;
+        let mut bytes = fs::read(fixture.segment()).expect("the log is there");
         // Most of the file is preallocated zeros, which are skipped a page at a time.
         let pages =
             bytes.chunks(PAGE).rposition(|page| *page != [0; PAGE][..page.len()]).expect("it has records")
@@ -288,53 +289,53 @@ async fn a_torn_end_of_the_log_is_cut_off() {
         if cut_file {
             bytes.truncate(used - 3);
         }
-        fs::write(site.segment(), &bytes).expect("it can be written");
-        let running = site.start().await;
-        let count = site.count().await;
+        fs::write(fixture.segment(), &bytes).expect("it can be written");
+        let running = fixture.start().await;
+        let count = fixture.count().await;
         assert!(count >= KEYS as i64 - 1, "{count} keys\n{}", running.log());
         assert!(running.log().contains("torn write"), "{}", running.log());
         for number in 0..KEYS {
-            site.put(number).await;
+            fixture.put(number).await;
         }
         running.kill();
-        site.is_whole().await;
+        fixture.assert_intact().await;
     }
 }
 
-fn tables(site: &Site, extension: &str) -> Vec<PathBuf> {
+fn backend_files(fixture: &Fixture, extension: &str) -> Vec<PathBuf> {
     let of = |path: &PathBuf| path.extension().is_some_and(|e| e == extension);
-    contents(&site.data().join("member/kontiki")).into_keys().filter(of).collect()
+    contents(&fixture.data().join("member/kontiki")).into_keys().filter(of).collect()
 }
 
 #[tokio::test]
-async fn a_rotten_table_is_told() {
-    let site = Site::filled(&["--snapshot-count", "10"]).await;
+async fn corrupt_sst_file_fails_startup_and_leaves_the_wal_unchanged() {
+    let fixture = Fixture::filled(&["--snapshot-count", "10"]).await;
     // An SST file that was just being created when the member was killed is empty, and is not part of the backend.
     let written = |file: &PathBuf| fs::metadata(file).is_ok_and(|file| file.len() > 0);
-    let files: Vec<PathBuf> = tables(&site, "sst").into_iter().filter(written).collect();
+    let files: Vec<PathBuf> = backend_files(&fixture, "sst").into_iter().filter(written).collect();
     assert!(!files.is_empty(), "checkpoints write tables");
     let good: Vec<Vec<u8>> = files.iter().map(|f| fs::read(f).expect("it can be read")).collect();
-    let log = contents(&site.wal());
+    let log = contents(&fixture.wal());
     for (file, bytes) in files.iter().zip(&good) {
         let mut rotten = bytes.clone();
         rotten[10] ^= 0x10;
         fs::write(file, rotten).expect("it can be written");
     }
-    refused(&site.member, 1, "the backend is corrupt").await;
-    assert_eq!(contents(&site.wal()), log);
+    refused(&fixture.member, 1, "the backend is corrupt").await;
+    assert_eq!(contents(&fixture.wal()), log);
     for (file, bytes) in files.iter().zip(&good) {
         fs::write(file, bytes).expect("it can be written");
     }
-    site.is_whole().await;
+    fixture.assert_intact().await;
 }
 
 /// A member saves its key index when it stops gracefully, and a restart after a kill continues from that saved index.
 /// No key is lost if the saved index is corrupt or missing.
 #[tokio::test]
-async fn a_broken_saved_index_costs_nothing() {
-    let site = Site::filled(&[]).await;
-    let index = site.data().join("member/kontiki-index");
-    site.start().await.stop().await;
+async fn corrupt_or_missing_saved_index_loses_no_keys() {
+    let fixture = Fixture::filled(&[]).await;
+    let index = fixture.data().join("member/kontiki-index");
+    fixture.start().await.stop().await;
     let files = contents(&index);
     assert_eq!(files.len(), 1, "a stop writes one");
     let of_no_use = "failed to load the saved key index";
@@ -346,37 +347,37 @@ async fn a_broken_saved_index_costs_nothing() {
             }
             fs::write(path, bytes).expect("it can be written");
         }
-        let running = site.start().await;
+        let running = fixture.start().await;
         assert_eq!(running.log().contains(of_no_use), warned, "{}", running.log());
-        assert_eq!(site.count().await, KEYS as i64, "{}", running.log());
-        site.put(0).await;
+        assert_eq!(fixture.count().await, KEYS as i64, "{}", running.log());
+        fixture.put(0).await;
         running.kill();
     }
-    site.start().await.stop().await;
+    fixture.start().await.stop().await;
     assert_ne!(contents(&index), files, "a new one, and the old one is gone");
     assert_eq!(contents(&index).len(), 1);
     fs::remove_dir_all(&index).expect("it can be removed");
-    site.is_whole().await;
+    fixture.assert_intact().await;
 }
 
 #[tokio::test]
-async fn tables_without_a_log_are_refused() {
-    let site = Site::filled(&[]).await;
-    let aside = site.member.dir().join("aside");
-    fs::rename(site.wal(), &aside).expect("it can be moved");
-    let before = contents(&site.data());
-    refused(&site.member, 1, "has no WAL").await;
-    assert_eq!(contents(&site.data()), before);
-    fs::rename(&aside, site.wal()).expect("it can be moved");
-    site.is_whole().await;
+async fn backend_without_a_wal_fails_startup() {
+    let fixture = Fixture::filled(&[]).await;
+    let aside = fixture.member.dir().join("aside");
+    fs::rename(fixture.wal(), &aside).expect("it can be moved");
+    let before = contents(&fixture.data());
+    refused(&fixture.member, 1, "has no WAL").await;
+    assert_eq!(contents(&fixture.data()), before);
+    fs::rename(&aside, fixture.wal()).expect("it can be moved");
+    fixture.assert_intact().await;
 }
 
 #[tokio::test]
-async fn lost_tables_are_rebuilt_from_a_log_that_has_everything() {
+async fn lost_backend_is_rebuilt_from_a_complete_wal() {
     for options in [&[][..], &["--snapshot-count", "10"]] {
-        let site = Site::filled(options).await;
-        fs::remove_dir_all(site.data().join("member/kontiki")).expect("it can be removed");
-        site.is_whole().await;
+        let fixture = Fixture::filled(options).await;
+        fs::remove_dir_all(fixture.data().join("member/kontiki")).expect("it can be removed");
+        fixture.assert_intact().await;
     }
 }
 
@@ -384,21 +385,21 @@ async fn lost_tables_are_rebuilt_from_a_log_that_has_everything() {
 /// memory.
 #[tokio::test]
 #[ignore = "needs root"]
-async fn who_may_lock_memory_need_not_raise_its_limit() {
+async fn memory_mlock_needs_only_the_ipc_lock_capability() {
     let rights = rustix::thread::capabilities(None).expect("its rights").effective;
     // In a nested user namespace, the capability is listed but has no effect.
     let users = fs::read_to_string("/proc/self/uid_map").expect("it is there");
     let is_first = users.split_whitespace().eq(["0", "0", "4294967295"]);
     assert!(rights.contains(rustix::thread::CapabilitySet::IPC_LOCK) && is_first, "no right to lock memory");
-    let site = Site::with(&["--memory-mlock"]);
-    site.start().await.kill();
+    let fixture = Fixture::with(&["--memory-mlock"]);
+    fixture.start().await.kill();
 }
 
 /// Go's runtime catches SIGUSR1, SIGUSR2 and SIGALRM, so these signals don't terminate etcd either.
 #[tokio::test]
-async fn signals_that_mean_nothing_do_not_end_it() {
-    let site = Site::new();
-    let running = site.start().await;
+async fn server_ignores_sigusr1_sigusr2_and_sigalrm() {
+    let fixture = Fixture::new();
+    let running = fixture.start().await;
     for signal in [Signal::USR1, Signal::USR2, Signal::ALARM, Signal::TERM] {
         running.signal(signal);
     }
@@ -410,18 +411,18 @@ async fn signals_that_mean_nothing_do_not_end_it() {
 /// itself.
 #[tokio::test]
 #[ignore = "needs root"]
-async fn the_first_process_of_a_container_ends_with_0_when_it_is_asked_to_stop() {
-    let site = Site::new();
-    stop_as_first_process(site.member, READY).await;
+async fn server_running_as_pid_1_exits_with_0_on_sigterm() {
+    let fixture = Fixture::new();
+    stop_as_first_process(fixture.member, READY).await;
 }
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn the_first_process_of_a_container_can_be_stopped_while_it_starts() {
-    let site = Site::new();
+async fn server_running_as_pid_1_can_be_stopped_during_startup() {
+    let fixture = Fixture::new();
     // The member waits for this name to resolve. No DNS server is queried, because a name with an empty label is
     // invalid.
-    let member = site.but(&[("--initial-cluster", "one=http://not..yet:2380")]);
+    let member = fixture.with_changes(&[("--initial-cluster", "one=http://not..yet:2380")]);
     stop_as_first_process(member, "failed to resolve URL Host").await;
 }
 
@@ -469,18 +470,18 @@ impl Drop for SmallDisk {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_full_disk_stops_the_member_and_loses_nothing() {
+async fn full_disk_stops_the_member_without_losing_acknowledged_writes() {
     const VALUE: usize = 256 * 1024;
-    let site = Site::with(&["--snapshot-count", "20"]);
-    let disk = SmallDisk::mount(&site.data(), 100).expect("the right to mount a small disk");
-    let mut running = site.start().await;
+    let fixture = Fixture::with(&["--snapshot-count", "20"]);
+    let disk = SmallDisk::mount(&fixture.data(), 100).expect("the right to mount a small disk");
+    let mut running = fixture.start().await;
     let mut acknowledged = 0;
-    let mut client = site.kv();
+    let mut client = fixture.kv();
     loop {
         let key = format!("key-{acknowledged:03}");
         let value = vec![acknowledged as u8; VALUE];
         let request = pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() };
-        match timeout(PATIENCE, client.put(request)).await.expect("an answer or none in time") {
+        match timeout(HANG_TIMEOUT, client.put(request)).await.expect("an answer or none in time") {
             Ok(_) => acknowledged += 1,
             Err(_) => break,
         }
@@ -490,18 +491,18 @@ async fn a_full_disk_stops_the_member_and_loses_nothing() {
     assert_eq!(status.code(), Some(1), "{}", running.log());
     assert!(running.log().to_lowercase().contains("no space left"), "{}", running.log());
     assert!(!running.log().contains("panicked"), "{}", running.log());
-    refused_or_ready(&site).await;
+    refused_or_ready(&fixture).await;
     disk.grow(400);
-    running = site.start().await;
-    let count = site.count().await;
+    running = fixture.start().await;
+    let count = fixture.count().await;
     assert!((acknowledged..=acknowledged + 1).contains(&(count as usize)), "{count} of {acknowledged}");
     running.kill();
 }
 
 /// Starts the member on a disk that is still full. Asserts that it either becomes ready, or exits with code 1 and
 /// reports "no space left".
-async fn refused_or_ready(site: &Site) {
-    let server = site.member.spawn();
+async fn refused_or_ready(fixture: &Fixture) {
+    let server = fixture.member.spawn();
     let Err(log) = server.try_logged(&[READY]).await else { return };
     assert_eq!(server.exited().await.code(), Some(1), "{log}");
     assert!(log.to_lowercase().contains("no space left") && !log.contains("panicked"), "{log}");

@@ -25,7 +25,7 @@ pub async fn serve(size: &str) -> String {
     directory.entries.lock().expect("nobody panicked").push(("_config/size".into(), size.into()));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("it is bound").to_string();
-    let router = Router::new().fallback(answer).with_state(Arc::new(directory));
+    let router = Router::new().fallback(handle_request).with_state(Arc::new(directory));
     tokio::spawn(async { axum::serve(listener, router).await });
     address
 }
@@ -41,7 +41,7 @@ fn refused(status: StatusCode, code: u32, message: &str, key: &str) -> (StatusCo
 
 /// Handles a v2 request that reads, creates or waits for an entry. The request target may be an absolute URL, so the
 /// service can also act as `--discovery-proxy`.
-async fn answer(
+async fn handle_request(
     State(directory): State<Arc<Directory>>,
     method: Method,
     uri: Uri,

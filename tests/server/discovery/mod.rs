@@ -14,18 +14,19 @@ use support::{
 use crate::ctl;
 
 /// Configures a member that finds its peers through the `discovery` flags instead of `--initial-cluster`.
-fn seeker(name: &str, discovery: &[String]) -> Member {
+fn discovery_member(name: &str, discovery: &[String]) -> Member {
     Member::new().name(name).without("--initial-cluster").flags(discovery)
 }
 
 /// Configures three members that find each other through the `discovery` flags, without starting them.
-fn three(discovery: &[String]) -> Cluster {
-    Cluster::new(3, |at, _| seeker(&format!("m{}", at + 1), discovery))
+fn discovery_cluster(discovery: &[String]) -> Cluster {
+    Cluster::new(3, |at, _| discovery_member(&format!("m{}", at + 1), discovery))
 }
 
 #[tokio::test]
-async fn srv_records_name_members_and_endpoints() {
-    let mut cluster = three(&["--discovery-srv=example.test".into(), "--discovery-srv-name=blue".into()]);
+async fn members_and_ctl_discover_the_cluster_through_srv_records() {
+    let mut cluster =
+        discovery_cluster(&["--discovery-srv=example.test".into(), "--discovery-srv-name=blue".into()]);
     let records = |member: &Member| {
         [
             ("_etcd-server-blue._tcp.example.test", "localhost", port_of(&member.peer_url)),
@@ -61,7 +62,7 @@ async fn srv_records_name_members_and_endpoints() {
 }
 
 #[tokio::test]
-async fn a_member_may_be_given_by_name_and_advertise_its_address() {
+async fn initial_cluster_url_matches_advertised_url_after_name_resolution() {
     let peer = free_url("http");
     // The system resolves this spelling of 127.0.0.1 like a host name.
     let name = format!("http://127.1:{}", port_of(&peer));
@@ -72,24 +73,24 @@ async fn a_member_may_be_given_by_name_and_advertise_its_address() {
 }
 
 #[tokio::test]
-async fn members_register_in_another_cluster() {
+async fn members_bootstrap_through_v3_discovery() {
     let registry = Server::start().await;
     let url = registry.url();
     let size = "put /_etcd/registry/blue/_config/size 3";
     assert_eq!(ctl(url, Vec::new(), size).await, Ok("OK".into()));
     let discovery = |token| [format!("--discovery-endpoints={url}"), format!("--discovery-token={token}")];
-    let cluster = three(&discovery("blue")).start().await;
+    let cluster = discovery_cluster(&discovery("blue")).start().await;
     assert_eq!(ctl(cluster[0].url(), Vec::new(), "put a 1").await, Ok("OK".into()));
     assert_eq!(ctl(cluster[2].url(), Vec::new(), "get a").await, Ok("a 1".into()));
 
     for (token, error) in [("blue", "cluster is full"), ("green", "size key not found")] {
-        let late = seeker("late", &discovery(token)).spawn();
+        let late = discovery_member("late", &discovery(token)).spawn();
         late.logged(&format!("failed to join discovery cluster (discovery: {error})")).await;
     }
 }
 
 #[tokio::test]
-async fn a_member_logs_in_at_the_registry_and_waits_for_one_that_comes_late() {
+async fn v3_discovery_authenticates_and_waits_for_a_late_member() {
     let registry = Server::start_with(&["--bcrypt-cost=4"]).await;
     let url = registry.url();
     for line in ["put /_etcd/registry/blue/_config/size 2", "user add root:secret", "auth enable"] {
@@ -98,7 +99,7 @@ async fn a_member_logs_in_at_the_registry_and_waits_for_one_that_comes_late() {
     let spawn = |name, password: &str| {
         let discovery = [("endpoints", url), ("token", "blue"), ("user", "root"), ("password", password)]
             .map(|(flag, value)| format!("--discovery-{flag}={value}"));
-        seeker(name, &discovery).spawn()
+        discovery_member(name, &discovery).spawn()
     };
     spawn("m0", "wrong").logged("authentication failed").await;
     let first = spawn("m1", "secret");
@@ -108,18 +109,18 @@ async fn a_member_logs_in_at_the_registry_and_waits_for_one_that_comes_late() {
 }
 
 #[tokio::test]
-async fn members_register_in_a_discovery_service() {
+async fn members_bootstrap_through_a_v2_discovery_service() {
     let service = directory::serve("3").await;
     // This host name does not resolve, so the service is reachable only through the proxy.
     let discovery =
         ["--discovery=http://discovery.invalid/token".to_owned(), format!("--discovery-proxy={service}")];
-    let cluster = three(&discovery).start().await;
+    let cluster = discovery_cluster(&discovery).start().await;
     assert_eq!(ctl(cluster[0].url(), Vec::new(), "put a 1").await, Ok("OK".into()));
     assert_eq!(ctl(cluster[2].url(), Vec::new(), "get a").await, Ok("a 1".into()));
 
     // The same member again, on a new disk.
     let service = directory::serve("2").await;
-    let member = seeker("m1", &[format!("--discovery=http://{service}/token")]);
+    let member = discovery_member("m1", &[format!("--discovery=http://{service}/token")]);
     member.spawn().logged("waiting for peers from discovery service").await;
     let new_disk = member.dir().join("second");
     let second = member.data_dir(new_disk).spawn();

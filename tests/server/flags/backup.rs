@@ -8,7 +8,7 @@ use kontiki::{cli::server::Stop, server::settings::Extensions};
 use super::{extensions, run};
 
 #[test]
-fn flags_variables_and_the_file_fill_the_extensions() {
+fn backup_settings_are_read_from_flags_environment_and_config_file() {
     let mut expected = Extensions::default();
     expected.backup_url = Some("s3://bucket/prefix".into());
     expected.backup.lag_max = Duration::from_millis(500);
@@ -33,7 +33,7 @@ fn flags_variables_and_the_file_fill_the_extensions() {
 }
 
 #[test]
-fn a_refusal_says_what_to_give_and_shows_no_secret() {
+fn invalid_backup_flag_error_suggests_a_fix_and_hides_secrets() {
     for (line, part) in [
         ("--backup-url=s3://key:hidden/too@bucket", "AWS_ACCESS_KEY_ID"),
         ("ETCD_BACKUP_URL=s3://key:hidden@bucket", "AWS_ACCESS_KEY_ID"),
@@ -51,7 +51,7 @@ fn a_refusal_says_what_to_give_and_shows_no_secret() {
 }
 
 #[test]
-fn settings_without_a_url_are_warned_of() {
+fn backup_settings_without_backup_url_cause_a_warning() {
     let warns =
         |line| run(line).unwrap().notes.iter().any(|note| note.message.contains("without --backup-url"));
     assert!(

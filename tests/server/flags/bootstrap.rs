@@ -12,7 +12,7 @@ use kontiki::{
 use super::{config, field, run, texts};
 
 #[test]
-fn who_listens_at_all_addresses_advertises_the_hosts() {
+fn wildcard_listener_advertises_the_host_address_by_default() {
     let all = || vec![Url::parse("http://0.0.0.0:7").expect("a URL")];
     for (name, given, advertised) in [
         ("default", "", "http://192.0.2.1:7"),
@@ -30,7 +30,7 @@ fn who_listens_at_all_addresses_advertises_the_hosts() {
 }
 
 #[test]
-fn a_new_cluster_must_fit_what_is_advertised() {
+fn initial_cluster_must_match_the_name_and_advertised_peer_urls() {
     let own = "--name x --initial-advertise-peer-urls http://127.0.0.1:1";
     let roster = |line: &str| config(&format!("{own} {line}")).initial_roster();
     for (line, error) in [
@@ -93,7 +93,7 @@ fn a_new_cluster_must_fit_what_is_advertised() {
 }
 
 #[test]
-fn only_one_way_is_taken() {
+fn conflicting_or_incomplete_bootstrap_flags_are_rejected() {
     let several = |other: &str| {
         let flags = format!(r#""initial-cluster", "{other}" or "discovery-srv""#);
         format!("multiple discovery or bootstrap flags are set. Choose one of {flags}")
@@ -112,7 +112,7 @@ fn only_one_way_is_taken() {
 }
 
 #[test]
-fn peers_of_a_domain_have_certificates_for_it() {
+fn srv_domain_is_the_peer_tls_server_name_unless_a_ca_is_given() {
     let name = |line: &str| config(line).peer_tls.server_name;
     assert_eq!(name("--discovery-srv example.com"), "example.com");
     assert_eq!(name("--discovery-srv example.com --peer-trusted-ca-file ca.pem"), "");

@@ -14,7 +14,7 @@ pub(super) fn run_file(text: &str) -> Result<Start, Stop> {
 }
 
 #[test]
-fn a_file_alone_counts() {
+fn config_file_overrides_flags_and_environment() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/etcd.conf.yml");
     for line in
         [format!("--name other --config-file {file}"), format!("ETCD_CONFIG_FILE={file} ETCD_NAME=other")]
@@ -34,7 +34,7 @@ fn a_file_alone_counts() {
 }
 
 #[test]
-fn a_file_names_clients_that_may_connect() {
+fn config_file_sets_allowed_client_common_names() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), "client-transport-security: {allowed-cn: [alice, bob]}").unwrap();
     let start = run(&format!("--config-file {}", file.path().display())).unwrap();
@@ -43,7 +43,7 @@ fn a_file_names_clients_that_may_connect() {
 }
 
 #[test]
-fn a_file_has_the_registry_in_sections() {
+fn config_file_sets_v3_discovery_options_in_nested_sections() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let text = "
 discovery-config:
@@ -68,7 +68,7 @@ discovery-config:
 }
 
 #[test]
-fn a_file_may_merge_keys() {
+fn config_file_supports_yaml_merge_keys() {
     let text = "x-tls: &tls {trusted-ca-file: ca.pem, client-cert-auth: true}\n\
                 x-files: &files {cert-file: c.pem, key-file: k.pem, trusted-ca-file: other.pem}\n\
                 client-transport-security:\n  <<: *tls\n  cert-file: c.pem\n  key-file: k.pem\n\
@@ -82,7 +82,7 @@ fn a_file_may_merge_keys() {
 }
 
 #[test]
-fn the_first_document_of_a_file_counts() {
+fn only_the_first_yaml_document_of_a_config_file_is_used() {
     for (text, name) in [
         ("", "default"),
         ("# name: a\n", "default"),
@@ -95,7 +95,7 @@ fn the_first_document_of_a_file_counts() {
 }
 
 #[test]
-fn what_is_empty_in_a_file_has_its_default() {
+fn empty_value_in_a_config_file_means_the_default() {
     let text = "host-whitelist: ''\ninitial-cluster-state: ''\nlog-level: ''\nlog-format: ''\n\
                 discovery-fallback: ''\nv2-deprecation: ''\n";
     assert_eq!(run_file(text).unwrap().config, run_file("").unwrap().config);
@@ -104,7 +104,7 @@ fn what_is_empty_in_a_file_has_its_default() {
 
 /// etcd parses its configuration file as YAML 1.1, and matches keys case-insensitively.
 #[test]
-fn a_file_may_be_of_an_older_kind() {
+fn config_file_accepts_yaml_1_1_values_and_capitalized_keys() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let text = "name: a\nStrict-Reconfig-Check: no\nenable-pprof: on\nquota-backend-bytes: 8_589_934_592\nmax-wals: 010\n\
                 snapshot-count: 1e4\nlog-level: WARN\nclient-transport-security:\n  Auto-TLS: yes\n  1: x\nname: b\n";
@@ -116,7 +116,7 @@ fn a_file_may_be_of_an_older_kind() {
 }
 
 #[test]
-fn a_file_that_is_wrong_is_refused() {
+fn invalid_config_file_is_rejected_and_unknown_keys_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let said = |text: &str| {
         let path = dir.path().join("etcd.yml");

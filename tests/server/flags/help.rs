@@ -36,7 +36,7 @@ fn the_default_initial_cluster_follows_the_name() {
 }
 
 #[test]
-fn each_flag_of_etcd_is_named_once() {
+fn help_lists_each_etcd_flag_once() {
     let help = help();
     let (_, flags) = help.split_once("Configuration:").unwrap();
     let named = flags.lines().filter(|line| line.starts_with("  --")).flat_map(str::split_whitespace);
@@ -48,7 +48,7 @@ fn each_flag_of_etcd_is_named_once() {
 }
 
 #[test]
-fn flags_without_an_effect_have_a_short_list_of_their_own() {
+fn help_lists_ignored_flags_in_a_short_separate_section() {
     let help = help();
     let (others, list) = help.split_once("without an effect:\n\n").unwrap();
     assert!(list.contains(" --socket-reuse-address") && !others.contains("--socket-reuse-address"), "{help}");

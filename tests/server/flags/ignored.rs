@@ -11,7 +11,7 @@ fn logged(line: &str) -> Vec<String> {
 }
 
 #[test]
-fn feature_gates_are_etcds() {
+fn feature_gates_are_parsed_and_validated_as_in_etcd() {
     for (gates, error) in [
         ("X=true", "unrecognized feature gate: X"),
         ("LeaseCheckpoint", "missing bool value for LeaseCheckpoint"),
@@ -55,7 +55,7 @@ fn feature_gates_are_etcds() {
 }
 
 #[test]
-fn what_is_off_may_be_said_to_be() {
+fn flags_that_disable_a_feature_or_have_no_effect_are_accepted() {
     for line in [
         "--cert-file= --client-cert-auth=false --auth-token simple --proxy off --enable-v2=0",
         "ETCD_DISCOVERY= ETCD_AUTO_TLS=false --name x",
@@ -66,7 +66,7 @@ fn what_is_off_may_be_said_to_be() {
 }
 
 #[test]
-fn each_flag_without_effect_is_told_once() {
+fn each_ignored_flag_is_logged_once_with_a_reason() {
     for (flag, why) in [
         ("--initial-election-tick-advance", "a single-member cluster elects its leader at once"),
         ("--socket-reuse-address", "SO_REUSEADDR is always set"),

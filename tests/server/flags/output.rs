@@ -8,7 +8,7 @@ use kontiki::cli::{Role, clock::rfc3339, role, server::Stop};
 use super::run;
 
 #[test]
-fn the_name_decides_the_role() {
+fn program_name_and_subcommand_select_the_role() {
     for (line, expected, rest) in [
         ("kontiki", Role::Server, 0),
         ("kontiki --name ctl", Role::Server, 2),
@@ -29,7 +29,7 @@ fn the_name_decides_the_role() {
 }
 
 #[test]
-fn version_and_help_end_well() {
+fn version_and_help_flags_print_their_text_and_succeed() {
     let Err(stop @ Stop::Say(_)) = run("--version") else { panic!("no version") };
     assert_eq!(stop.exit_code(), 0);
     let Stop::Say(text) = stop else { unreachable!() };
@@ -54,7 +54,7 @@ fn version_and_help_end_well() {
 }
 
 #[test]
-fn a_stop_says_so_where_etcd_does() {
+fn version_goes_to_stdout_and_flag_errors_to_stderr() {
     let output = |line: &str| run(line).unwrap_err().output(Duration::from_millis(1_795_226_710_824));
     let (out, err) = output("--version");
     assert!(out.starts_with("etcd Version: ") && err.is_empty());
@@ -73,7 +73,7 @@ fn a_stop_says_so_where_etcd_does() {
 }
 
 #[test]
-fn times_are_utc() {
+fn timestamps_are_formatted_as_rfc_3339_in_utc() {
     for (seconds, text) in [
         (0, "1970-01-01T00:00:00.000Z"),
         (951_782_400, "2000-02-29T00:00:00.000Z"),

@@ -5,7 +5,7 @@ use kontiki::cli::server::Stop;
 use super::{field, run};
 
 #[test]
-fn what_is_no_flag_ends_with_2_and_the_usage() {
+fn unknown_or_malformed_flag_prints_usage_and_exits_with_2() {
     for (line, message) in [
         ("--bogus", "flag provided but not defined: -bogus"),
         ("-bogus", "flag provided but not defined: -bogus"),
@@ -65,7 +65,7 @@ fn what_is_no_flag_ends_with_2_and_the_usage() {
 }
 
 #[test]
-fn what_makes_no_sense_ends_with_1_and_a_reason() {
+fn invalid_configuration_logs_the_reason_and_exits_with_1() {
     let client = "--listen-client-urls http://127.0.0.1:1";
     for (line, error) in [
         ("foo", "'foo' is not a valid flag"),

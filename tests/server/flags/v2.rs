@@ -10,7 +10,7 @@ use kontiki::{
 use super::{config, extensions, field, run};
 
 #[test]
-fn flags_variables_and_the_file_fill_the_extensions() {
+fn v2_settings_are_read_from_flags_environment_and_config_file() {
     let mut expected = Extensions::default();
     assert_eq!(extensions("--experimental-enable-v2v3="), expected);
     expected.v2.enabled = true;
@@ -36,7 +36,7 @@ fn flags_variables_and_the_file_fill_the_extensions() {
 }
 
 #[test]
-fn only_the_first_stage_of_deprecation_has_a_v2_api() {
+fn enable_v2_is_allowed_only_with_v2_deprecation_not_yet() {
     assert!(extensions("--enable-v2 --v2-deprecation=not-yet").v2.enabled);
     for (name, stage, drops) in [
         ("write-only", V2Deprecation::WriteOnly, false),

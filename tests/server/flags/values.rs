@@ -10,7 +10,7 @@ use kontiki::{
 use super::{config, field, run, texts};
 
 #[test]
-fn defaults_are_etcds() {
+fn flag_defaults_match_etcd() {
     let config = config("");
     assert_eq!(config.name, "default");
     assert_eq!(config.data_dir, PathBuf::from("default.etcd"));
@@ -28,7 +28,7 @@ fn defaults_are_etcds() {
 }
 
 #[test]
-fn each_spelling_is_one_flag() {
+fn all_spellings_of_a_flag_give_the_same_setting() {
     for line in ["--name x", "-name x", "--name=x", "-name=x", "ETCD_NAME=x", "--name y --name x"] {
         let config = config(line);
         assert_eq!(config.name, "x", "{line}");
@@ -51,7 +51,7 @@ fn each_spelling_is_one_flag() {
 }
 
 #[test]
-fn values_arrive() {
+fn flag_values_are_stored_in_the_config() {
     let peers = "n1=http://127.0.0.1:1,n2=http://127.0.0.1:2";
     let config = config(&format!(
         "ETCD_SNAPSHOT_COUNT=7 --name n1 --data-dir d --wal-dir w --heartbeat-interval 50 --election-timeout 250 \
@@ -102,7 +102,7 @@ fn values_arrive() {
 }
 
 #[test]
-fn variables_are_noted() {
+fn environment_variables_are_logged_and_conflicts_with_flags_are_fatal() {
     let start = run("ETCD_NAME=x ETCD_FOO=y ETCD_VERSION=true ETCD_DATA_DIR= ETCDCTL_API=3").unwrap();
     let notes: Vec<_> = start.notes.iter().map(|note| note.line("T")).collect();
     assert_eq!(
@@ -129,7 +129,7 @@ fn variables_are_noted() {
 }
 
 #[test]
-fn zero_is_what_it_is_with_etcd() {
+fn retention_interval_and_quota_values_are_interpreted_as_in_etcd() {
     for (mode, retention, expected) in [
         ("periodic", "0", Retention::All),
         ("periodic", "2", Retention::Period(Duration::from_secs(7_200))),
@@ -154,7 +154,7 @@ fn zero_is_what_it_is_with_etcd() {
 }
 
 #[test]
-fn durations_are_gos() {
+fn durations_are_parsed_as_in_go() {
     for (text, nanos) in [
         ("0", Some(0)),
         ("-0", Some(0)),

@@ -58,7 +58,7 @@ fn options(what: &str, parsed: Result<Start, Stop>) -> Config {
 }
 
 #[test]
-fn these_values_mean_the_default() {
+fn zero_or_empty_value_selects_the_default_for_listed_flags() {
     let default = config("");
     for (flag, value) in
         DEFAULTS.iter().flat_map(|(flag, values)| values.iter().map(move |value| (flag, value)))
@@ -73,7 +73,7 @@ fn these_values_mean_the_default() {
 }
 
 #[test]
-fn these_values_mean_the_default_only_in_a_file() {
+fn some_zero_or_empty_values_select_the_default_only_in_a_config_file() {
     let default = config("");
     for (text, flag) in [
         ("self-signed-cert-validity: 0", "--self-signed-cert-validity=0"),
@@ -91,7 +91,7 @@ fn these_values_mean_the_default_only_in_a_file() {
 }
 
 #[test]
-fn these_values_have_a_meaning_of_their_own() {
+fn some_zero_or_empty_values_have_a_special_meaning() {
     let zeros = config(
         "--max-wals=0 --max-txn-ops=0 --max-request-bytes=0 --max-learners=0 --warning-apply-duration=0",
     );
@@ -134,7 +134,7 @@ async fn assert_serves(channel: Channel) {
 }
 
 #[tokio::test]
-async fn a_member_a_proxy_and_ctl_work_with_zeros_everywhere() {
+async fn member_proxy_and_ctl_work_with_numeric_flags_set_to_zero() {
     let zeros = |flags: &str| flags.split_whitespace().map(|flag| format!("--{flag}=0")).collect::<Vec<_>>();
     let connections =
         "max-concurrent-streams grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout";
@@ -163,14 +163,14 @@ async fn a_member_a_proxy_and_ctl_work_with_zeros_everywhere() {
 }
 
 #[tokio::test]
-async fn without_room_for_a_request_a_member_starts_and_serves_reads() {
+async fn zero_max_request_bytes_allows_reads_but_rejects_writes() {
     let server = Server::start_with(&["--max-request-bytes=0"]).await;
     server.ctl().line("get k").succeed().await;
     assert!(server.ctl().line("put k v").run().await.err.contains("etcdserver: request is too large"));
 }
 
 #[tokio::test]
-async fn without_a_kind_of_token_nobody_logs_in() {
+async fn empty_auth_token_flag_makes_logins_fail() {
     let server = Server::start_with(&["--auth-token=", "--bcrypt-cost=4"]).await;
     for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
         server.ctl().line(line).succeed().await;
@@ -180,7 +180,7 @@ async fn without_a_kind_of_token_nobody_logs_in() {
 }
 
 #[tokio::test]
-async fn a_proxy_makes_no_certificate_that_is_valid_for_no_time() {
+async fn proxy_rejects_a_self_signed_cert_validity_of_zero() {
     let dir = tempfile::tempdir().unwrap();
     let url = free_url("http");
     let proxy = Program::kontiki().line("grpc-proxy start --auto-tls --self-signed-cert-validity=0");

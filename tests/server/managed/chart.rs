@@ -33,7 +33,7 @@ fn listed(set: &Value) -> usize {
 
 #[test]
 #[ignore = "needs helm (HELM, or on the PATH)"]
-fn the_second_step_of_a_scale_down_restarts_no_pod() {
+fn lowering_replicas_after_members_leaves_the_pod_template_unchanged() {
     let five = render("replicas=5,tls.peer=tls,tls.client=tls").unwrap();
     assert_eq!((five["replicas"].as_u64(), listed(&five)), (Some(5), 5));
     assert_eq!(five["podManagementPolicy"], "Parallel");
@@ -91,7 +91,7 @@ fn continuous_backup_gets_its_flags_credentials_and_volume() {
 
 #[test]
 #[ignore = "needs helm (HELM, or on the PATH)"]
-fn a_drill_can_read_the_archive_and_does_not_write_it() {
+fn restore_drill_can_read_the_archive_but_not_write_it() {
     let values = "drill=true,backup.claim=shared,backup.secret=keys,backup.retention=1h";
     assert_eq!(restore_flags(values, "/backup"), ["--initial-cluster-state=existing"]);
     let container = &render(values).unwrap()["template"]["spec"]["containers"][0];
@@ -111,7 +111,7 @@ fn restore_flags(values: &str, archive: &str) -> Vec<String> {
 
 #[tokio::test]
 #[ignore = "needs helm (HELM, or on the PATH)"]
-async fn the_pods_are_restored_from_the_archive_once() {
+async fn cluster_is_restored_from_the_archive_in_one_pod_and_only_once() {
     let dir = tempfile::tempdir().unwrap();
     let archive = dir.path().to_str().unwrap();
     let mut set = Set::new(3);

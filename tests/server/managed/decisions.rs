@@ -20,7 +20,7 @@ use kontiki::{
 };
 
 /// The member id that every process without data has chosen for itself in these tests.
-const DRAWN: NodeId = NodeId(9);
+const NEWCOMER_ID: NodeId = NodeId(9);
 
 fn urls(number: u64) -> Vec<String> {
     vec![format!("http://m{number}.set:2380")]
@@ -51,7 +51,13 @@ fn cluster() -> ClusterId {
 }
 
 fn empty(number: u64, listed: &str) -> Empty {
-    Empty { name: format!("m{number}"), list: list(listed), id: DRAWN, listened: true, ..Empty::default() }
+    Empty {
+        name: format!("m{number}"),
+        list: list(listed),
+        id: NEWCOMER_ID,
+        listened: true,
+        ..Empty::default()
+    }
 }
 
 fn reports(text: &str) -> Reports {
@@ -84,7 +90,7 @@ fn reports(text: &str) -> Reports {
 }
 
 #[test]
-fn a_process_without_data() {
+fn process_without_data_bootstraps_joins_or_waits_based_on_peer_reports() {
     for (me, listed, round, expected) in [
         // Bootstrapping needs a report from every listed peer.
         (1, "1", "", "bootstraps with 1"),
@@ -163,7 +169,7 @@ fn describe(step: Step) -> String {
 }
 
 #[test]
-fn a_running_member() {
+fn running_member_adds_removes_or_waits_based_on_peer_reports() {
     let (three, four, five) = ("1*,2*,3*", "1*,2*,3*,4*", "1*,2*,3*,4*,5*");
     // Each row has the known members, the previous list, the reports, the first step, and the step after
     // `UNREACHABLE_MS` without a change.
@@ -206,7 +212,7 @@ fn a_running_member() {
 }
 
 #[test]
-fn nothing_is_removed_on_doubt() {
+fn member_is_not_removed_if_unconfirmed_connected_or_added_manually() {
     let round = reports("2=runs/1 3=runs/1");
     let late = |mut reconciler: Reconciler, local: &Local| {
         reconciler.step(Instant(0), local, &round);
@@ -223,7 +229,7 @@ fn nothing_is_removed_on_doubt() {
 }
 
 #[test]
-fn a_member_that_is_asked_to_stop() {
+fn stopping_member_removes_itself_only_when_scaled_down() {
     for (known, listed, round, expected) in [
         ("1*,2*,3*", "1,2,3", "1=runs/1 2=runs/1", Leave::Stop),
         ("1*,2*,3*", "1,2,3", "1=runs/1/1 2=runs/1", Leave::Stop),
@@ -241,7 +247,7 @@ fn a_member_that_is_asked_to_stop() {
 }
 
 #[test]
-fn only_replicas_of_the_listed_are_called_back() {
+fn only_urls_of_replicas_in_the_same_stateful_set_are_expected() {
     let list = List::from([("db-0".to_owned(), vec!["https://db-0.db.team1.svc:2380".to_owned()])]);
     for (url, expected) in [
         ("https://db-0.db.team1.svc:2380", true),

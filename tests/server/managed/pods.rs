@@ -29,7 +29,7 @@ async fn enable_auth(set: &Set) {
 }
 
 #[tokio::test]
-async fn scales_up_and_down_with_tls_and_auth() {
+async fn stateful_set_scales_up_and_down_with_tls_and_auth() {
     let mut set = Set::with_tls(5);
     set.separate_logs = true;
     set.start(1, 1);
@@ -59,7 +59,7 @@ async fn scales_up_and_down_with_tls_and_auth() {
 }
 
 #[tokio::test]
-async fn lost_volumes_are_replaced_or_waited_for() {
+async fn pod_with_lost_volume_is_replaced_but_a_lost_majority_waits_for_force() {
     let mut set = Set::new(3);
     (1..=3).for_each(|pod| set.start(pod, 3));
     write(&set).await;
@@ -92,7 +92,7 @@ async fn lost_volumes_are_replaced_or_waited_for() {
 }
 
 #[tokio::test]
-async fn a_pod_that_starts_beside_a_quorum_is_not_forced() {
+async fn force_request_is_not_honored_while_peers_have_a_quorum() {
     let mut set = Set::new(3);
     (1..=3).for_each(|pod| set.start(pod, 3));
     write(&set).await;
@@ -108,7 +108,7 @@ async fn a_pod_that_starts_beside_a_quorum_is_not_forced() {
 }
 
 #[tokio::test]
-async fn a_request_that_cannot_be_deleted_neither_stops_a_pod_nor_forces_it_later() {
+async fn undeletable_force_request_neither_stops_the_pod_nor_applies_later() {
     let mut set = Set::new(3);
     (1..=3).for_each(|pod| set.start(pod, 3));
     write(&set).await;
@@ -125,7 +125,7 @@ async fn a_request_that_cannot_be_deleted_neither_stops_a_pod_nor_forces_it_late
 }
 
 #[tokio::test]
-async fn a_request_that_cannot_be_read_stops_no_pod() {
+async fn unreadable_force_request_does_not_stop_the_pod() {
     let mut set = Set::new(1);
     set.start(1, 1);
     write(&set).await;
@@ -136,7 +136,7 @@ async fn a_request_that_cannot_be_read_stops_no_pod() {
 }
 
 #[tokio::test]
-async fn a_start_that_fails_early_does_not_keep_a_request() {
+async fn force_request_is_deleted_even_if_startup_fails_early() {
     let mut set = Set::new(1);
     set.start(1, 1);
     write(&set).await;
@@ -175,7 +175,7 @@ async fn with_a_lagging_pod() -> Set {
 }
 
 #[tokio::test]
-async fn a_pod_that_lags_neither_blocks_a_force_nor_keeps_a_request() {
+async fn lagging_pod_cannot_force_a_new_cluster_or_block_a_current_pod() {
     let set = with_a_lagging_pod().await;
     fs::write(set.data(2).join("force-new-cluster"), "").unwrap();
     set.until_logged(2, "because running peers may have").await;
@@ -184,7 +184,7 @@ async fn a_pod_that_lags_neither_blocks_a_force_nor_keeps_a_request() {
 }
 
 #[tokio::test]
-async fn a_pod_that_lags_does_not_block_a_force_at_a_cold_start() {
+async fn lagging_pod_does_not_block_a_force_request_at_startup() {
     let mut set = with_a_lagging_pod().await;
     set.stop(&[1], Signal::TERM).await;
     fs::write(set.data(1).join("force-new-cluster"), "").unwrap();
@@ -193,7 +193,7 @@ async fn a_pod_that_lags_does_not_block_a_force_at_a_cold_start() {
 }
 
 #[tokio::test]
-async fn a_pod_that_has_missed_a_removal_and_completes_a_quorum_is_not_forced() {
+async fn force_request_is_not_honored_if_a_missed_removal_hides_a_quorum() {
     let mut set = Set::new(4);
     set.more_flags.push("--strict-reconfig-check=false".into());
     (1..=4).for_each(|pod| set.start(pod, 4));
@@ -212,7 +212,7 @@ async fn a_pod_that_has_missed_a_removal_and_completes_a_quorum_is_not_forced() 
 }
 
 #[tokio::test]
-async fn a_pod_that_waits_for_a_repair_is_forced_at_once_but_only_alone() {
+async fn pod_awaiting_repair_honors_a_force_request_only_without_running_peers() {
     let mut set = Set::new(3);
     (1..=3).for_each(|pod| set.start(pod, 3));
     write(&set).await;
@@ -241,7 +241,7 @@ async fn remove(set: &Set, pod: usize) {
 }
 
 #[tokio::test]
-async fn a_refused_request_to_force_is_not_kept() {
+async fn rejected_force_request_is_deleted() {
     let mut set = with_a_removed_pod().await;
     set.stop(&[1, 2], Signal::TERM).await;
     set.start_unmanaged(&kontiki(), 1, 3);
@@ -279,7 +279,7 @@ async fn stays_down(set: &mut Set, pod: usize) {
 }
 
 #[tokio::test]
-async fn a_pod_that_a_running_one_has_removed_is_not_forced() {
+async fn removed_pod_does_not_honor_a_force_request_while_a_peer_runs() {
     let mut set = with_a_removed_pod().await;
     set.until(1, "put later write", |_| true).await;
     // Restart pod 1 alone, so that it is not the leader.
@@ -296,7 +296,7 @@ async fn a_pod_that_a_running_one_has_removed_is_not_forced() {
 }
 
 #[tokio::test]
-async fn pods_that_had_removed_a_forced_one_stay_down_with_their_data() {
+async fn old_members_exit_and_keep_their_data_after_a_removed_pod_is_forced() {
     let mut set = with_a_removed_pod().await;
     set.stop(&[1, 2], Signal::TERM).await;
     set.start(3, 3);
@@ -317,7 +317,7 @@ async fn pods_that_had_removed_a_forced_one_stay_down_with_their_data() {
 }
 
 #[tokio::test]
-async fn no_second_cluster_is_bootstrapped() {
+async fn pods_without_data_never_bootstrap_a_second_cluster() {
     let mut set = Set::new(3);
     set.start(1, 1);
     write(&set).await;
@@ -355,12 +355,12 @@ async fn among_unmanaged(server: &Path) {
 }
 
 #[tokio::test]
-async fn works_among_members_without_managed_membership() {
+async fn managed_pod_joins_and_scales_down_among_unmanaged_members() {
     among_unmanaged(&kontiki()).await;
 }
 
 #[tokio::test]
 #[ignore = "needs etcd (ETCD_BIN)"]
-async fn works_among_members_of_etcd() {
+async fn managed_pod_joins_and_scales_down_among_etcd_members() {
     among_unmanaged(&etcd("etcd")).await;
 }

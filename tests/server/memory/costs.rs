@@ -14,7 +14,7 @@ const STARTED: &str =
 const FSYNCS: &str = "etcd_disk_wal_fsync_duration_seconds_count";
 
 #[tokio::test]
-async fn a_large_deletion_costs_little_if_it_would_not_run_or_its_keys_are_gone() {
+async fn large_deletes_share_fsyncs_if_their_branch_is_skipped_or_keys_are_gone() {
     let timeouts = ["--election-timeout=5000", "--election-timeout=50000"];
     let cluster = Cluster::new(2, |n, member| member.flag(timeouts[n])).start().await;
     let (leader, follower) = (&cluster[0], &cluster[1]);
@@ -40,7 +40,7 @@ async fn a_large_deletion_costs_little_if_it_would_not_run_or_its_keys_are_gone(
 }
 
 #[tokio::test]
-async fn long_range_ends_and_names_count_as_values_do() {
+async fn long_range_ends_and_role_names_count_against_the_write_window() {
     let timeouts = ["--election-timeout=5000", "--election-timeout=50000"];
     let cluster = Cluster::new(2, |n, member| member.flag(timeouts[n])).start().await;
     let (leader, long) = (&cluster[0], "z".repeat(600 << 10));
@@ -66,7 +66,7 @@ async fn long_range_ends_and_names_count_as_values_do() {
 }
 
 #[tokio::test]
-async fn a_put_passes_the_revocations_of_large_leases() {
+async fn put_overtakes_queued_revocations_of_large_leases() {
     const LEASES: i64 = 12;
     let server = Server::start().await;
     let leases = pb::lease_client::LeaseClient::new(server.channel());

@@ -39,7 +39,7 @@ fn segments(member: &Member) -> BTreeSet<PathBuf> {
 
 /// Waits until a newly spawned member has all the test's keys, and asserts that its anonymous memory meanwhile stays
 /// within twice the budget. `what` names the scenario in messages.
-async fn comes_up(what: &str, server: &Server) {
+async fn await_start_within_limit(what: &str, server: &Server) {
     let count = async || server.ctl().line("get a/ --prefix --count-only -w fields").run().await.out;
     let mut is_whole = Box::pin(async {
         for _ in 0..TRIES_MAX {
@@ -61,18 +61,18 @@ async fn comes_up(what: &str, server: &Server) {
 
 #[tokio::test]
 #[ignore = "needs minutes, and 4 GB of disk"]
-async fn a_crash_a_lost_backend_and_a_takeover() {
+async fn crash_recovery_rebuild_and_takeover_stay_within_the_memory_limit() {
     let member = limited(Member::new()).flag("--max-wals=0");
     let mut server = member.start().await;
     fill(&server, "a/", VALUES, MB, 0).await;
     server.kill();
     server = member.spawn();
-    comes_up("a start after a crash", &server).await;
+    await_start_within_limit("a start after a crash", &server).await;
     server.stop().await;
 
     fs::remove_dir_all(member.data_dir.join("member/kontiki")).expect("the backend");
     server = member.spawn();
-    comes_up("a rebuild from the WAL", &server).await;
+    await_start_within_limit("a rebuild from the WAL", &server).await;
     server.logged("saved snapshot").await;
     server.stop().await;
 
@@ -80,17 +80,21 @@ async fn a_crash_a_lost_backend_and_a_takeover() {
     segments(&member).iter().rev().skip(3).for_each(|old| fs::remove_file(old).expect("a segment"));
     let exported = member.dir().join("exported");
     utl(["export", "--data-dir"]).arg(&member.data_dir).arg("--output-dir").arg(&exported).succeed().await;
-    comes_up("a takeover", &member.clone().data_dir(exported).flag("--take-over-etcd").spawn()).await;
+    await_start_within_limit(
+        "a takeover",
+        &member.clone().data_dir(exported).flag("--take-over-etcd").spawn(),
+    )
+    .await;
 }
 
 #[tokio::test]
 #[ignore = "needs minutes, and 4 GB of disk"]
-async fn a_snapshot_and_a_repair() {
+async fn snapshot_install_and_repair_stay_within_the_memory_limit() {
     let mut cluster =
         Cluster::new(3, |_, member| limited(member).flag("--election-timeout=5000")).start().await;
     cluster[2].stop().await;
     fill(&cluster[0], "a/", VALUES, MB, 0).await;
-    comes_up("a snapshot", cluster.spawn(2)).await;
+    await_start_within_limit("a snapshot", cluster.spawn(2)).await;
     cluster[2].logged("applied snapshot").await;
     // More than a segment, so that the repair has a long WAL to read.
     fill(&cluster[2], "b/", 150, MB, 0).await;
@@ -104,6 +108,6 @@ async fn a_snapshot_and_a_repair() {
         .open(last)
         .and_then(|file| file.write_all_at(b"damage", 50))
         .expect("a write");
-    comes_up("a repair", cluster.spawn(2)).await;
+    await_start_within_limit("a repair", cluster.spawn(2)).await;
     assert!(cluster.members[2].data_dir.join("damaged-1").exists());
 }

@@ -57,7 +57,7 @@ async fn list_while_writing(server: &Server, round: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_larger_than_its_caches_keeps_to_the_budget() {
+async fn store_larger_than_its_caches_stays_within_the_memory_budget() {
     let server = Server::start_with(&["--memory-budget-bytes=67108864"]).await;
     assert_eq!(metric(server.url(), "kontiki_memory_budget_bytes").await, Some(67_108_864.0));
     let mut kv = KvClient::new(server.channel());
@@ -100,7 +100,7 @@ async fn a_store_larger_than_its_caches_keeps_to_the_budget() {
 }
 
 #[tokio::test]
-async fn a_budget_that_is_too_small_is_refused() {
+async fn memory_budget_below_the_minimum_fails_startup() {
     let member = Member::new().flag("--memory-budget-bytes=512");
     let server = member.spawn();
     server.logged("--memory-budget-bytes=512 is too small: give at least 67108864").await;

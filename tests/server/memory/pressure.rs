@@ -31,7 +31,7 @@ fn put(bytes: usize) -> pb::PutRequest {
 }
 
 #[tokio::test]
-async fn paused_lists_delay_no_compaction_and_end_with_the_values_of_their_revision() {
+async fn paused_range_does_not_block_compaction_and_returns_its_original_values() {
     let server = small(Member::new()).start().await;
     fill(&server, "a/", 100, 200_000, 0).await;
     let list = grpc("etcdserverpb.KV/Range", &under("a", json!({})));
@@ -70,7 +70,7 @@ async fn flood_with_writes(members: usize) -> (Cluster, Vec<Vec<String>>) {
 
 /// In a two-member cluster every commit needs both members, so neither can fall behind and need a snapshot.
 #[tokio::test]
-async fn floods_of_writes_on_one_connection_to_each_member_are_served() {
+async fn write_floods_on_one_connection_per_member_all_succeed() {
     assert_eq!(flood_with_writes(2).await.1.concat(), Vec::<String>::new());
 }
 
@@ -92,7 +92,7 @@ async fn floods_of_writes_are_applied_even_if_a_follower_needs_a_snapshot() {
 }
 
 #[tokio::test]
-async fn clients_that_never_finish_their_requests_make_way() {
+async fn clients_with_stalled_uploads_are_evicted_to_free_memory() {
     let server = small(Member::new()).start().await;
     let mut stalled = Vec::new();
     for _ in 0..4 {
@@ -113,7 +113,7 @@ async fn clients_that_never_finish_their_requests_make_way() {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_read_the_keys_of_a_lease_makes_way() {
+async fn client_that_does_not_read_lease_keys_is_evicted_to_free_memory() {
     let server = small(Member::new()).start().await;
     drop(
         send(server.address().into(), grpc("etcdserverpb.Lease/LeaseGrant", &json!({"ID": 7, "TTL": 600})))
@@ -127,7 +127,7 @@ async fn a_client_that_does_not_read_the_keys_of_a_lease_makes_way() {
 }
 
 #[tokio::test]
-async fn each_member_lists_the_keys_of_a_large_lease() {
+async fn leader_and_follower_both_return_all_keys_of_a_large_lease() {
     let cluster = Cluster::new(2, |_, member| member.flag("--election-timeout=5000")).start().await;
     drop(
         send(
@@ -149,7 +149,7 @@ async fn each_member_lists_the_keys_of_a_large_lease() {
 }
 
 #[tokio::test]
-async fn watchers_that_do_not_read_make_way() {
+async fn watchers_that_do_not_read_are_evicted_to_free_memory() {
     let server = small(Member::new()).start().await;
     let mut watchers = Vec::new();
     for n in 0..12 {
@@ -163,7 +163,7 @@ async fn watchers_that_do_not_read_make_way() {
 }
 
 #[tokio::test]
-async fn a_large_deletion_has_its_previous_values_also_if_they_are_compacted_meanwhile() {
+async fn watch_gets_previous_values_of_a_large_delete_despite_compaction() {
     let server = small(Member::new()).start().await;
     fill(&server, "a/", 300, 40_000, 0).await;
     let mut watches = Vec::new();
@@ -222,7 +222,7 @@ async fn a_huge_response_of_one_watch_delays_no_other_watch() {
 }
 
 #[tokio::test]
-async fn a_get_passes_the_unread_streams_of_its_connection_while_others_hold_all_buffers() {
+async fn get_is_served_while_unread_range_streams_hold_all_buffers() {
     let server = small(Member::new()).start().await;
     fill(&server, "a/", 20, 100_000, 0).await;
     let connect = || {
@@ -241,7 +241,7 @@ async fn a_get_passes_the_unread_streams_of_its_connection_while_others_hold_all
 }
 
 #[tokio::test]
-async fn lists_that_wait_for_memory_delay_no_compaction() {
+async fn range_streams_waiting_for_memory_do_not_block_compaction() {
     let server = small(Member::new()).start().await;
     fill(&server, "a/", 3_000, 100, 0).await;
     let endpoint = Endpoint::from_shared(server.url().to_owned()).expect("a URL");
@@ -267,7 +267,7 @@ async fn lists_that_wait_for_memory_delay_no_compaction() {
 }
 
 #[tokio::test]
-async fn compressed_calls_that_wait_for_a_lock_count_for_their_real_size() {
+async fn waiting_compressed_lock_calls_reserve_only_their_actual_size() {
     use kontiki::wire::v3lockpb::{LockRequest, lock_client::LockClient};
 
     let server = small(Member::new()).start().await;
@@ -288,7 +288,7 @@ async fn compressed_calls_that_wait_for_a_lock_count_for_their_real_size() {
 }
 
 #[tokio::test]
-async fn a_large_event_in_json_is_one_chunk() {
+async fn large_json_watch_event_is_sent_as_one_http_chunk() {
     let server = small(Member::new()).start().await;
     fill(&server, "a/", 1, 300_000, 0).await;
     let body = json!({"create_request": under("a", json!({"start_revision": 1}))}).to_string();
@@ -306,7 +306,7 @@ async fn a_large_event_in_json_is_one_chunk() {
 }
 
 #[tokio::test]
-async fn refused_uploads_do_not_end_their_connection() {
+async fn rejected_puts_do_not_close_their_connection() {
     let server = small(Member::new()).start().await;
     let (kv, put) = (KvClient::new(server.channel()), put(100_000));
     for _ in 0..3 {

@@ -24,7 +24,7 @@ const PUT: (&str, &str) = ("etcdserverpb.KV/Put", "/v3/kv/put");
 const TXN: (&str, &str) = ("etcdserverpb.KV/Txn", "/v3/kv/txn");
 const WATCH: (&str, &str) = ("etcdserverpb.Watch/Watch", "/v3/watch");
 
-fn both((method, path): (&str, &str), request: &Value) -> [Call; 2] {
+fn grpc_and_json((method, path): (&str, &str), request: &Value) -> [Call; 2] {
     [grpc(method, request), http("POST", path, request.to_string())]
 }
 
@@ -39,9 +39,9 @@ pub(super) fn anonymous(server: &Server) -> usize {
 
 /// A running member and its anonymous memory in bytes before the measured requests, which is the baseline for its
 /// memory growth.
-struct Measured<'s>(&'s Server, usize);
+struct MemoryMeter<'s>(&'s Server, usize);
 
-impl<'s> Measured<'s> {
+impl<'s> MemoryMeter<'s> {
     fn of(server: &'s Server) -> Self {
         Self(server, anonymous(server))
     }
@@ -62,7 +62,7 @@ impl<'s> Measured<'s> {
     /// Sends `call`, whose response has at least `bytes` bytes, from many idle and slow clients and one fast client.
     /// Asserts that the fast client can read that much while `then` runs, and that the member's memory grows by at most
     /// 1.25 times the budget.
-    async fn crowd(&self, call: &Call, bytes: usize, then: impl Future<Output = ()>) {
+    async fn measure_mixed_clients(&self, call: &Call, bytes: usize, then: impl Future<Output = ()>) {
         let (mut tasks, address) = (JoinSet::new(), self.0.address());
         let work = async {
             let mut bodies =
@@ -82,9 +82,9 @@ impl<'s> Measured<'s> {
 }
 
 #[tokio::test]
-async fn ranges() {
+async fn large_ranges_keep_memory_bounded() {
     let server = small(Member::new()).start().await;
-    let member = Measured::of(&server);
+    let member = MemoryMeter::of(&server);
     fill(&server, "a/", 2_000, 4_000, 0).await;
     fill(&server, "a/large", 8, MB, 0).await;
     fill(&server, &format!("b/{:8000}", ""), 1_000, 0, 0).await;
@@ -101,28 +101,32 @@ async fn ranges() {
             16,
         ),
     ] {
-        for call in both(method, &request) {
-            member.crowd(&call, megabytes * MB, async {}).await;
+        for call in grpc_and_json(method, &request) {
+            member.measure_mixed_clients(&call, megabytes * MB, async {}).await;
         }
     }
     let mut zipped = grpc(RANGE.0, &one);
-    member.crowd(&zipped, MB, async {}).await;
+    member.measure_mixed_clients(&zipped, MB, async {}).await;
     for name in ["grpc-encoding", "grpc-accept-encoding"] {
         zipped.headers_mut().insert(name, "gzip".parse().expect("text"));
     }
     member.during("gzip", join_all((0..128).map(|_| send(server.address().into(), zipped.clone())))).await;
-    member.crowd(&grpc("etcdserverpb.KV/RangeStream", &under("a", json!({}))), MB, async {}).await;
-    member.crowd(&grpc("etcdserverpb.Maintenance/Snapshot", &json!({})), 16 * MB, async {}).await;
+    member
+        .measure_mixed_clients(&grpc("etcdserverpb.KV/RangeStream", &under("a", json!({}))), MB, async {})
+        .await;
+    member
+        .measure_mixed_clients(&grpc("etcdserverpb.Maintenance/Snapshot", &json!({})), 16 * MB, async {})
+        .await;
 }
 
 #[tokio::test]
-async fn writes_and_their_previous_values_on_both_members() {
+async fn writes_with_prev_kv_keep_memory_bounded_on_both_members() {
     let cluster = Cluster::new(2, |_, member| small(member).flag("--election-timeout=5000")).start().await;
-    let [member, other] = [0, 1].map(|n| Measured::of(&cluster[n]));
+    let [member, other] = [0, 1].map(|n| MemoryMeter::of(&cluster[n]));
     let work = async {
         fill(&cluster[0], "a/", 100, MB, 0).await;
         let put = json!({"key": base64("a/00000"), "value": base64(vec![1; MB]), "prev_kv": true});
-        member.crowd(&grpc(PUT.0, &put), MB, async {}).await;
+        member.measure_mixed_clients(&grpc(PUT.0, &put), MB, async {}).await;
         let watch = grpc(WATCH.0, &json!({"create_request": under("a", json!({"prev_kv": true}))}));
         let mut watcher = send(cluster[1].address().into(), watch).await;
         read(&mut watcher, 1).await;
@@ -138,9 +142,9 @@ async fn writes_and_their_previous_values_on_both_members() {
 }
 
 #[tokio::test]
-async fn uploads_of_json_and_forms() {
+async fn large_json_and_form_uploads_keep_memory_bounded() {
     let server = small(Member::new()).start().await;
-    let member = Measured::of(&server);
+    let member = MemoryMeter::of(&server);
     let json = http("POST", PUT.1, json!({"key": base64("k"), "value": base64(vec![1; MB])}).to_string());
     for call in [json, http("PUT", "/v2/keys/k?noValueOnSuccess=true", format!("value={}", "v".repeat(MB)))] {
         member
@@ -157,29 +161,29 @@ async fn uploads_of_json_and_forms() {
 }
 
 #[tokio::test]
-async fn watches() {
+async fn large_watch_events_keep_memory_bounded() {
     let server = small(Member::new()).start().await;
-    let member = Measured::of(&server);
+    let member = MemoryMeter::of(&server);
     member
-        .crowd(
+        .measure_mixed_clients(
             &grpc(WATCH.0, &json!({"create_request": under("a", json!({}))})),
             MB,
             fill(&server, "a/", 8, MB, 0),
         )
         .await;
     for options in [json!({"prev_kv": true, "fragment": true}), json!({"start_revision": 2})] {
-        for call in both(WATCH, &json!({"create_request": under("a", options.clone())})) {
-            member.crowd(&call, 14 * MB, fill(&server, "a/", 8, MB, 0)).await;
+        for call in grpc_and_json(WATCH, &json!({"create_request": under("a", options.clone())})) {
+            member.measure_mixed_clients(&call, 14 * MB, fill(&server, "a/", 8, MB, 0)).await;
         }
     }
     let observe = grpc("v3electionpb.Election/Observe", &json!({"name": base64("a")}));
-    member.crowd(&observe, MB, async {}).await;
+    member.measure_mixed_clients(&observe, MB, async {}).await;
 }
 
 #[tokio::test]
-async fn version_2() {
+async fn large_v2_reads_and_watches_keep_memory_bounded() {
     let server = small(Member::new()).start().await;
-    let member = Measured::of(&server);
+    let member = MemoryMeter::of(&server);
     let write = async {
         for n in 0..8 {
             let put = http(
@@ -191,15 +195,21 @@ async fn version_2() {
         }
     };
     member
-        .crowd(&http("GET", "/v2/keys/a?wait=true&recursive=true&stream=true", String::new()), 7 * MB, write)
+        .measure_mixed_clients(
+            &http("GET", "/v2/keys/a?wait=true&recursive=true&stream=true", String::new()),
+            7 * MB,
+            write,
+        )
         .await;
-    member.crowd(&http("GET", "/v2/keys/a?recursive=true", String::new()), 8 * MB, async {}).await;
+    member
+        .measure_mixed_clients(&http("GET", "/v2/keys/a?recursive=true", String::new()), 8 * MB, async {})
+        .await;
 }
 
 #[tokio::test]
-async fn small_requests_of_v2_for_a_large_value() {
+async fn small_v2_requests_that_return_a_large_value_keep_memory_bounded() {
     let server = small(Member::new()).start().await;
-    let member = Measured::of(&server);
+    let member = MemoryMeter::of(&server);
     drop(
         send(server.address().into(), http("PUT", "/v2/keys/k", format!("value={}", "v".repeat(MB / 2))))
             .await,
@@ -218,10 +228,10 @@ async fn small_requests_of_v2_for_a_large_value() {
 }
 
 #[tokio::test]
-async fn writes_beside_a_busy_hub_reach_their_watch() {
+async fn events_arrive_and_memory_stays_bounded_while_the_watch_hub_is_busy() {
     let server = small(Member::new()).start().await;
     fill(&server, "a/", 10_000, 1, 0).await;
-    let member = Measured::of(&server);
+    let member = MemoryMeter::of(&server);
     let [many, one] = [("a", 2_000), ("b", 1)].map(|(name, count)| {
         let create = json!({"create_request": under(name, json!({"filters": ["NODELETE"]}))});
         send(server.address().into(), http("POST", WATCH.1, create.to_string().repeat(count)))
@@ -234,11 +244,11 @@ async fn writes_beside_a_busy_hub_reach_their_watch() {
 }
 
 #[tokio::test]
-async fn many_transactions_of_many_gets() {
+async fn many_transactions_of_many_gets_keep_memory_bounded() {
     use kontiki::wire::etcdserverpb::{self as pb, kv_client::KvClient, request_op::Request};
 
     let server = small(Member::new()).start().await;
-    let (member, kv) = (Measured::of(&server), KvClient::new(server.channel()));
+    let (member, kv) = (MemoryMeter::of(&server), KvClient::new(server.channel()));
     let get = Request::RequestRange(pb::RangeRequest { key: "k".into(), ..Default::default() });
     let txn =
         pb::TxnRequest { success: vec![pb::RequestOp { request: Some(get) }; 128], ..Default::default() };
@@ -247,9 +257,9 @@ async fn many_transactions_of_many_gets() {
 }
 
 #[tokio::test]
-async fn transactions_with_too_many_operations() {
+async fn transaction_with_too_many_operations_is_rejected_in_bounded_memory() {
     let server = small(Member::new()).start().await;
-    let member = Measured::of(&server);
+    let member = MemoryMeter::of(&server);
     let txn = pb::TxnRequest { success: vec![pb::RequestOp::default(); 900_000], ..Default::default() };
     let refused = member.during("gRPC", pb::kv_client::KvClient::new(server.channel()).txn(txn)).await;
     assert_eq!(
@@ -267,13 +277,13 @@ async fn transactions_with_too_many_operations() {
 }
 
 #[tokio::test]
-async fn floods_of_lease_calls_at_a_follower() {
+async fn lease_call_floods_at_a_follower_keep_memory_and_connections_bounded() {
     let cluster = Cluster::new(2, |n, member| {
         small(member).flag(["--election-timeout=5000", "--election-timeout=50000"][n])
     })
     .start()
     .await;
-    let (leases, member) = (LeaseClient::new(cluster[1].channel()), Measured::of(&cluster[1]));
+    let (leases, member) = (LeaseClient::new(cluster[1].channel()), MemoryMeter::of(&cluster[1]));
     leases.clone().lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.expect("a lease");
     let renew = async |_| {
         let renewed = leases
@@ -304,11 +314,11 @@ async fn floods_of_lease_calls_at_a_follower() {
 }
 
 #[tokio::test]
-async fn heads_of_a_long_queue() {
+async fn leader_queries_on_a_long_election_queue_keep_memory_bounded() {
     let server = small(Member::new()).start().await;
     fill(&server, "e/", 5_000, 0, 0).await;
     let elections = ElectionClient::new(server.channel());
     let leader =
         async |_| elections.clone().leader(LeaderRequest { name: "e".into() }).await.expect("a leader");
-    Measured::of(&server).during("leaders", join_all((0..1_000).map(leader))).await;
+    MemoryMeter::of(&server).during("leaders", join_all((0..1_000).map(leader))).await;
 }

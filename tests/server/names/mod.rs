@@ -12,7 +12,7 @@ use support::{
 use crate::ctl;
 
 #[tokio::test]
-async fn a_member_joins_with_other_spellings_than_the_cluster_has() {
+async fn member_can_join_with_equivalent_spellings_of_the_peer_urls() {
     let first = Server::start().await;
     let second = Member::new().name("second").flag("--initial-cluster-state=existing");
     ctl(first.url(), Vec::new(), &format!("member add second --peer-urls={}", second.peer_url))
@@ -30,7 +30,7 @@ async fn a_member_joins_with_other_spellings_than_the_cluster_has() {
 }
 
 #[tokio::test]
-async fn listeners_and_endpoints_take_any_spelling() {
+async fn listeners_and_ctl_endpoints_accept_unusual_url_spellings() {
     let (all, mapped) = (free_port(), free_port());
     let _server =
         Member::new().client_url(format!("http://[::]:{all},http://[::ffff:7f00:1]:0{mapped}")).start().await;

@@ -19,7 +19,7 @@ use support::{
 use super::relay::{LOGIN, Relay};
 use crate::ctl;
 
-const PATIENT: &str = "--dial-timeout=30s --command-timeout=30s";
+const LONG_TIMEOUTS: &str = "--dial-timeout=30s --command-timeout=30s";
 
 #[tokio::test]
 async fn grpc_goes_through_https_proxy_with_tls_or_without() {
@@ -33,7 +33,7 @@ async fn grpc_goes_through_https_proxy_with_tls_or_without() {
 
     for (scheme, port) in [("http", plain.port()), ("https", secure.port())] {
         let client = process::ctl(&format!("{scheme}://store.test:{port}")).arg(ca.flag("cacert", "ca.pem"));
-        let put = client.env("https_proxy", &proxy).line(PATIENT).line("put a 1");
+        let put = client.env("https_proxy", &proxy).line(LONG_TIMEOUTS).line("put a 1");
         assert_eq!(put.succeed().await.trim(), "OK");
         assert!(relay.requests().contains(&format!("CONNECT store.test:{port} HTTP/1.1")));
     }
@@ -45,13 +45,13 @@ async fn grpc_goes_through_https_proxy_with_tls_or_without() {
         process::ctl(&all).env("HTTP_PROXY", &proxy),
         process::ctl(&all).env("HTTPS_PROXY", &proxy).env("NO_PROXY", "0.0.0.0/8"),
     ] {
-        assert_eq!(direct.line(PATIENT).line("put a 1").succeed().await.trim(), "OK");
+        assert_eq!(direct.line(LONG_TIMEOUTS).line("put a 1").succeed().await.trim(), "OK");
     }
     assert_eq!(relay.requests().len(), relayed);
 }
 
 #[tokio::test]
-async fn a_refusal_names_the_proxy_and_not_the_password() {
+async fn proxy_auth_error_names_the_proxy_but_not_the_password() {
     let relay = Relay::start(None).await;
     let client = process::ctl("store.test:1").env("HTTPS_PROXY", format!("me:mistaken@{}", relay.address));
     let client = client.line("--debug --dial-timeout=500ms --command-timeout=500ms get a");

@@ -50,7 +50,7 @@ fn text(value: &Value) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_line_of_the_table_is_logged_when_it_is_true() {
+async fn each_documented_log_line_is_written_when_its_event_occurs() {
     let mut table = Table::read();
     let flags = "--snapshot-count=5 --snapshot-catchup-entries=1 --strict-reconfig-check=false";
     let mut cluster = Cluster::new(1, |_, member| member.line(flags)).start().await;
@@ -120,7 +120,7 @@ async fn each_line_of_the_table_is_logged_when_it_is_true() {
 }
 
 #[tokio::test]
-async fn a_start_that_fails_is_fatal() {
+async fn failed_start_logs_a_fatal_line_and_exits_with_1() {
     let done = Member::new().flag("--auth-token=nonsense").program().run().await;
     let last: Value =
         serde_json::from_str(done.err.lines().last().expect("a line")).expect("the log is JSON");

@@ -12,7 +12,7 @@ async fn line(process: &Process, begin: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_tells_who_leads_and_who_was_lost() {
+async fn log_reports_startup_the_leader_and_lost_peers() {
     let pair = Cluster::new(2, |_, member| member).start().await;
     let log = &pair[0];
     let start = line(log, "starting Kontiki").await;
@@ -43,7 +43,7 @@ async fn the_log_tells_who_leads_and_who_was_lost() {
 }
 
 #[tokio::test]
-async fn a_slow_request_is_told_with_its_key_and_its_client() {
+async fn slow_request_is_logged_with_its_key_and_client_address() {
     let server = Server::start_with(&["--warning-unary-request-duration=1ns"]).await;
     KvClient::new(server.channel()).put(put("slow")).await.expect("a put");
     let told = line(&server, "request stats").await;
@@ -54,7 +54,7 @@ async fn a_slow_request_is_told_with_its_key_and_its_client() {
 }
 
 #[tokio::test]
-async fn the_debug_level_names_requests_and_no_secret_or_frame() {
+async fn debug_level_logs_requests_but_no_secrets_or_library_output() {
     let member = Member::new().line("--log-level=debug --bcrypt-cost=4 --warning-unary-request-duration=1h");
     let server = member
         .env("ETCD_ROOT_PASSWORD", "secret")
@@ -80,7 +80,7 @@ async fn the_debug_level_names_requests_and_no_secret_or_frame() {
 }
 
 #[tokio::test]
-async fn rotated_files_are_named_in_local_time_on_request() {
+async fn rotated_log_files_are_named_in_local_time_if_configured() {
     let member = Member::new();
     let dir = member.dir().to_owned();
     std::fs::write(dir.join("etcd.log"), vec![b'\n'; 1 << 20]).expect("a full log");

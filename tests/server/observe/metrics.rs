@@ -13,10 +13,10 @@ use tokio::{io::AsyncWriteExt, net::TcpStream};
 use tokio_stream::StreamExt;
 use tonic::Streaming;
 
-use super::{Server, ask, put, text};
+use super::{Server, fetch, put, text};
 
 /// The metrics that etcd's alert rules and dashboard panels query, with the labels that they select or group by.
-const ASKED_FOR: [&str; 23] = [
+const DASHBOARD_METRICS: [&str; 23] = [
     "etcd_disk_backend_commit_duration_seconds_bucket{le}",
     "etcd_disk_wal_fsync_duration_seconds_bucket{le}",
     "etcd_mvcc_db_total_size_in_bytes",
@@ -62,7 +62,7 @@ fn is(line: &str, asked: &str) -> bool {
 /// true.
 async fn wait_for(port: u16, asked: &[&str], is: fn(&str, &str) -> bool) {
     eventually("metrics are missing", async || {
-        let page = ask(port, "GET /metrics", "").await;
+        let page = fetch(port, "GET /metrics", "").await;
         let has = |asked: &str| text(&page).lines().any(|line| is(line, asked));
         let missing: Vec<_> = asked.iter().filter(|asked| !has(asked)).collect();
         if missing.is_empty() { Ok(()) } else { Err(format!("{missing:?}")) }
@@ -71,16 +71,16 @@ async fn wait_for(port: u16, asked: &[&str], is: fn(&str, &str) -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn etcds_dashboard_and_alerts_find_their_metrics() {
+async fn metrics_used_by_etcds_dashboard_and_alerts_are_exported() {
     let pair = Cluster::new(2, |_, member| member.line("--metrics extensive")).start().await;
     let mut client = KvClient::new(pair[0].channel());
     client.put(put("k")).await.expect("a put");
     client.range(RangeRequest { key: "k".into(), ..Default::default() }).await.expect("a range");
-    wait_for(pair[0].port(), &ASKED_FOR, is).await;
+    wait_for(pair[0].port(), &DASHBOARD_METRICS, is).await;
 }
 
 /// The request and watch latency series that etcd 3.7 exports once each kind of operation has happened.
-const MEASURED: [&str; 9] = [
+const LATENCY_SERIES: [&str; 9] = [
     r#"etcd_server_request_duration_seconds_count{success="true",type="Put"}"#,
     r#"etcd_server_request_duration_seconds_count{success="true",type="Range"}"#,
     r#"etcd_server_request_duration_seconds_count{success="false",type="Range"}"#,
@@ -93,7 +93,7 @@ const MEASURED: [&str; 9] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_and_watches_are_timed() {
+async fn request_and_watch_latencies_are_exported() {
     let server = Server::start_with(&["--watch-progress-notify-interval", "100ms"]).await;
     let create = WatchCreateRequest { key: "k".into(), progress_notify: true, ..Default::default() };
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
@@ -109,7 +109,7 @@ async fn requests_and_watches_are_timed() {
     client.range(RangeRequest { revision: 99, ..range.clone() }).await.expect_err("it is yet to come");
     let read = RequestOp { request: Some(request_op::Request::RequestRange(range)) };
     client.txn(TxnRequest { success: vec![read], ..Default::default() }).await.expect("a transaction");
-    wait_for(server.port(), &MEASURED, is_counted).await;
+    wait_for(server.port(), &LATENCY_SERIES, is_counted).await;
 }
 
 fn is_counted(line: &str, series: &str) -> bool {
@@ -117,7 +117,7 @@ fn is_counted(line: &str, series: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn storage_work_elections_and_failures_are_counted() {
+async fn storage_election_rpc_and_failure_metrics_are_updated() {
     let server = Server::start_with(&["--snapshot-count=2", "--max-request-bytes=1000"]).await;
     for line in ["put k 1", "put k 2", "compaction 3 --physical", "lock name true"] {
         server.ctl().line(line).succeed().await;
@@ -146,7 +146,7 @@ async fn watch(server: &Server, key: Vec<u8>) -> Streaming<WatchResponse> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_are_pending_until_a_slow_client_goes() {
+async fn pending_events_gauge_returns_to_zero_when_a_slow_client_disconnects() {
     const PENDING: [&str; 1] = ["etcd_debugging_mvcc_pending_events_total"];
     let server = Server::start().await;
     let mut frames = watch(&server, b"k".into()).await;
@@ -163,7 +163,7 @@ async fn events_are_pending_until_a_slow_client_goes() {
 
 /// A client may disconnect before its watch stream has been opened, and the stream must not leak.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_watch_stream_is_left_of_clients_that_went() {
+async fn disconnected_clients_leak_no_watch_streams() {
     let server = Server::start().await;
     let body = r#"{"create_request":{"key":"Zm9v"}}"#;
     let request =
@@ -181,7 +181,7 @@ async fn no_watch_stream_is_left_of_clients_that_went() {
 /// Each label value creates a time series that Prometheus has to store, so clients must not be able to add arbitrary
 /// values.
 #[tokio::test]
-async fn clients_cannot_make_up_labels() {
+async fn client_api_version_label_has_bounded_cardinality() {
     let server = Server::start().await;
     let mut client = KvClient::new(server.channel());
     let odd = ["odd".to_owned(), "1234.5678".to_owned()];
@@ -190,7 +190,7 @@ async fn clients_cannot_make_up_labels() {
         request.metadata_mut().insert("client-api-version", version.parse().expect("plain text"));
         client.range(request).await.expect("a range");
     }
-    let page = ask(server.port(), "GET /metrics", "").await;
+    let page = fetch(server.port(), "GET /metrics", "").await;
     let is_label = |version: &str| text(&page).contains(&format!("client_api_version=\"{version}\""));
     assert!(is_label("9.0") && !is_label("9.199") && !odd.iter().any(|version| is_label(version)));
 }

@@ -10,7 +10,7 @@ use tokio_tungstenite::{
     tungstenite::{Error, Message, client::IntoClientRequest, handshake::client::Response},
 };
 
-use super::{PATIENCE, Server, ask, put, text};
+use super::{HANG_TIMEOUT, Server, fetch, put, text};
 
 type Socket = WebSocketStream<TcpStream>;
 
@@ -20,40 +20,40 @@ async fn open(port: u16, path: &str, headers: &[(&'static str, &str)]) -> Result
     for (name, value) in headers {
         request.headers_mut().insert(*name, value.parse().expect("it is text"));
     }
-    timeout(PATIENCE, client_async(request, stream)).await.expect("it answers in time")
+    timeout(HANG_TIMEOUT, client_async(request, stream)).await.expect("it answers in time")
 }
 
 /// Returns the next websocket message as text, or `None` if the server has closed the socket.
 async fn next(socket: &mut Socket) -> Option<String> {
-    match timeout(PATIENCE, socket.next()).await.expect("it answers in time") {
+    match timeout(HANG_TIMEOUT, socket.next()).await.expect("it answers in time") {
         Some(Ok(Message::Text(text))) => Some(text.to_string()),
         Some(Ok(Message::Close(_))) | None => None,
         other => panic!("{other:?}"),
     }
 }
 
-async fn say(socket: &mut Socket, text: &str) {
+async fn send_text(socket: &mut Socket, text: &str) {
     socket.send(Message::text(text)).await.expect("it listens");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_goes_over_a_websocket() {
+async fn watches_can_be_created_and_canceled_over_a_websocket() {
     let server = Server::start().await;
     let (mut socket, _) = open(server.port(), "/v3/watch", &[]).await.expect("a websocket");
-    say(&mut socket, r#"{"create_request":{"key":"aw=="}}"#).await;
+    send_text(&mut socket, r#"{"create_request":{"key":"aw=="}}"#).await;
     let created = next(&mut socket).await.expect("an answer");
     assert!(created.starts_with(r#"{"result":{"header":{"#) && created.ends_with(r#""created":true}}"#));
     KvClient::new(server.channel()).put(put("k")).await.expect("a put");
     let event = next(&mut socket).await.expect("an event");
     assert!(event.contains(r#""events":[{"kv":{"key":"aw==","#), "{event}");
     // The same stream takes more requests.
-    say(&mut socket, r#"{"create_request":{"key":"aw=="}}"#).await;
-    say(&mut socket, r#"{"cancel_request":{"watch_id":"1"}}"#).await;
+    send_text(&mut socket, r#"{"create_request":{"key":"aw=="}}"#).await;
+    send_text(&mut socket, r#"{"cancel_request":{"watch_id":"1"}}"#).await;
     assert!(next(&mut socket).await.is_some_and(|line| line.ends_with(r#""watch_id":"1","created":true}}"#)));
     assert!(
         next(&mut socket).await.is_some_and(|line| line.ends_with(r#""watch_id":"1","canceled":true}}"#))
     );
-    let watchers = async || text(&ask(server.port(), "GET /metrics", "").await).to_owned();
+    let watchers = async || text(&fetch(server.port(), "GET /metrics", "").await).to_owned();
     let left = async |count| {
         let line = format!("\netcd_debugging_mvcc_watcher_total {count}\n");
         until(&line, async || watchers().await.contains(&line)).await;
@@ -64,7 +64,7 @@ async fn a_watch_goes_over_a_websocket() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_asks_wrongly_is_told_so() {
+async fn websocket_to_an_unknown_or_non_gateway_path_fails() {
     let server = Server::start().await;
     let (mut socket, _) = open(server.port(), "/v3/nosuch", &[]).await.expect("a websocket");
     assert_eq!(next(&mut socket).await.as_deref(), Some("Not Found"));
@@ -74,10 +74,10 @@ async fn who_asks_wrongly_is_told_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_browser_sends_its_token_as_a_subprotocol_or_a_cookie() {
+async fn websocket_accepts_the_auth_token_as_a_subprotocol_or_cookie() {
     let server = Server::start_with(&["--bcrypt-cost=4"]).await;
     let post = async |path: &str, body| {
-        let answer = ask(server.port(), &format!("POST /v3/auth/{path}"), body).await;
+        let answer = fetch(server.port(), &format!("POST /v3/auth/{path}"), body).await;
         assert_eq!(answer.status(), 200, "{path}: {answer:?}");
         text(&answer).to_owned()
     };
@@ -95,7 +95,7 @@ async fn a_browser_sends_its_token_as_a_subprotocol_or_a_cookie() {
         let (mut socket, answer) = open(server.port(), "/v3/watch", &headers).await.expect("a websocket");
         let chosen = answer.headers().get("sec-websocket-protocol").map(|chosen| chosen.as_bytes());
         assert_eq!(chosen, headers.iter().any(|(name, _)| *name != "cookie").then_some(&b"Bearer"[..]));
-        say(&mut socket, r#"{"create_request":{"key":"aw=="}}"#).await;
+        send_text(&mut socket, r#"{"create_request":{"key":"aw=="}}"#).await;
         let created = next(&mut socket).await.expect("an answer");
         assert_eq!(!created.contains("canceled"), permitted, "{created}");
     }

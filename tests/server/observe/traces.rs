@@ -14,7 +14,7 @@ use tokio::{net::TcpListener, sync::mpsc, time::timeout};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
-use super::{PATIENCE, Server, put};
+use super::{HANG_TIMEOUT, Server, put};
 
 /// A fake OpenTelemetry collector that forwards each export request to the test over a channel.
 struct Collector(mpsc::UnboundedSender<ExportTraceServiceRequest>);
@@ -35,11 +35,11 @@ impl TraceService for Collector {
 async fn collector() -> (String, mpsc::UnboundedReceiver<ExportTraceServiceRequest>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("it is bound").to_string();
-    let (sender, heard) = mpsc::unbounded_channel();
+    let (sender, exports) = mpsc::unbounded_channel();
     let service = TraceServiceServer::new(Collector(sender));
     let incoming = TcpListenerStream::new(listener);
     tokio::spawn(tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming));
-    (address, heard)
+    (address, exports)
 }
 
 /// Returns the value of the attribute `key`, or `None` if it is missing or not a string.
@@ -53,12 +53,13 @@ fn text<'a>(attributes: &'a [KeyValue], key: &str) -> Option<&'a str> {
 
 /// Receives trace exports until there is a span named after each of `requests`, and returns all spans received.
 async fn spans(
-    heard: &mut mpsc::UnboundedReceiver<ExportTraceServiceRequest>,
+    exports: &mut mpsc::UnboundedReceiver<ExportTraceServiceRequest>,
     requests: &[&str],
 ) -> Vec<Span> {
     let mut spans: Vec<Span> = Vec::new();
     while !requests.iter().all(|request| spans.iter().any(|span| span.name == *request)) {
-        let told = timeout(PATIENCE, heard.recv()).await.expect("it is told in time").expect("it listens");
+        let told =
+            timeout(HANG_TIMEOUT, exports.recv()).await.expect("it is told in time").expect("it listens");
         for told in told.resource_spans {
             let resource = told.resource.expect("who tells");
             let who = |key| text(&resource.attributes, key);
@@ -89,8 +90,8 @@ const PUT: &str = "etcdserverpb.KV/Put";
 const RANGE: &str = "etcdserverpb.KV/Range";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_collector_hears_how_long_each_stage_took() {
-    let (address, mut heard) = collector().await;
+async fn collector_receives_a_span_for_each_request_stage() {
+    let (address, mut exports) = collector().await;
     let who = ["--distributed-tracing-service-name=my-etcd", "--distributed-tracing-instance-id=one"];
     let where_to = ["--enable-distributed-tracing", "--distributed-tracing-address", &address];
     let all = ["--distributed-tracing-sampling-rate", "1000000"];
@@ -99,14 +100,14 @@ async fn a_collector_hears_how_long_each_stage_took() {
     client.put(put("k")).await.expect("a put");
     client.range(RangeRequest { key: "k".into(), ..Default::default() }).await.expect("a range");
     client.range(RangeRequest::default()).await.expect_err("there is no key");
-    let spans = spans(&mut heard, &[PUT, RANGE]).await;
+    let spans = spans(&mut exports, &[PUT, RANGE]).await;
     assert_eq!(stages(&spans, PUT), ["receive", "authorize", "propose", "commit", "apply", "answer"]);
     assert_eq!(stages(&spans, RANGE), ["receive", "confirm", "authorize", "read", "answer"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_traces_a_request_sees_what_became_of_it_here() {
-    let (address, mut heard) = collector().await;
+async fn request_with_traceparent_is_traced_as_part_of_the_callers_trace() {
+    let (address, mut exports) = collector().await;
     // Use the flag names of etcd 3.5. Without a sampling rate, only requests that the client traces are traced.
     let flags = [
         "--experimental-enable-distributed-tracing",
@@ -122,7 +123,7 @@ async fn who_traces_a_request_sees_what_became_of_it_here() {
     let parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     request.metadata_mut().insert("traceparent", parent.parse().expect("it is text"));
     client.put(request).await.expect("a put");
-    let spans = spans(&mut heard, &[PUT]).await;
+    let spans = spans(&mut exports, &[PUT]).await;
     let put = spans.iter().find(|span| span.name == PUT).expect("it was told");
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     assert_eq!(hex(&put.trace_id), "0af7651916cd43dd8448eb211c80319c");

@@ -13,14 +13,14 @@ use kontiki::{
 use support::{
     ports::{free_url, port_of},
     process,
-    wait::{PATIENCE, eventually},
+    wait::{HANG_TIMEOUT, eventually},
 };
 
 use super::node::Node;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a real etcd"]
-async fn etcd_takes_us_for_a_member_and_elects_itself_with_our_vote() {
+async fn etcd_accepts_our_transport_as_a_peer_and_is_elected_with_its_vote() {
     let member = support::server::Member::new().name("etcd").binary(process::etcd("etcd"));
     let (etcd_url, our_url) = (member.peer_url.clone(), free_url("http"));
     let member = member.initial_cluster(format!("etcd={etcd_url},ours={our_url}"));
@@ -34,7 +34,7 @@ async fn etcd_takes_us_for_a_member_and_elects_itself_with_our_vote() {
     .await;
     let find = |name: &str| view.members.iter().find(|member| member.peer_urls == [name.to_owned()]).cloned();
     let (etcd, we): (Member, Member) = (find(&etcd_url).expect("etcd"), find(&our_url).expect("ours"));
-    assert_eq!(version_of(&Arc::default(), &urls, PATIENCE).await.expect("it answers").cluster, None);
+    assert_eq!(version_of(&Arc::default(), &urls, HANG_TIMEOUT).await.expect("it answers").cluster, None);
 
     let mut node =
         Node::start(we.id.0, ClusterId(view.cluster.0), port_of(&our_url), server.member.dir()).await;
@@ -56,7 +56,7 @@ async fn etcd_takes_us_for_a_member_and_elects_itself_with_our_vote() {
 async fn elect(node: &mut Node, etcd: &Member, we: &Member) {
     let mut seen: Vec<&str> = Vec::new();
     let reply = |term: Term, body| Message { from: NodeId(we.id.0), to: etcd.id, term, body };
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + HANG_TIMEOUT;
     loop {
         assert!(tokio::time::Instant::now() < deadline, "only {seen:?} came in time");
         let message = node.message().await;

@@ -24,7 +24,7 @@ use super::node::{Raw, listen, raw};
 /// The state that the fake member reports to the health endpoints: its alarms, whether it has a leader or is a learner,
 /// and the error, if any, of each kind of read.
 #[derive(Clone, Default)]
-struct Mood {
+struct HealthState {
     alarms: Vec<AlarmKind>,
     leader: bool,
     learner: bool,
@@ -32,30 +32,30 @@ struct Mood {
     serializable: Option<&'static str>,
 }
 
-struct Moody(Mutex<Mood>);
+struct FakeMember(Mutex<HealthState>);
 
-impl Moody {
-    fn mood(&self) -> Mood {
+impl FakeMember {
+    fn health_state(&self) -> HealthState {
         self.0.lock().expect("no test panics with it").clone()
     }
 }
 
 #[tonic::async_trait]
-impl HttpService for Moody {
+impl HttpService for FakeMember {
     fn versions(&self) -> Versions {
         Versions { server: "3.5.1".into(), cluster: Some("3.5.0".into()), storage: None }
     }
 
     fn alarms(&self) -> Vec<Alarm> {
-        self.mood().alarms.into_iter().map(|kind| Alarm { member: NodeId(1), kind }).collect()
+        self.health_state().alarms.into_iter().map(|kind| Alarm { member: NodeId(1), kind }).collect()
     }
 
     fn has_leader(&self) -> bool {
-        self.mood().leader
+        self.health_state().leader
     }
 
     fn is_learner(&self) -> bool {
-        self.mood().learner
+        self.health_state().learner
     }
 
     async fn is_root(&self, _token: &str) -> bool {
@@ -63,8 +63,8 @@ impl HttpService for Moody {
     }
 
     async fn probe_read(&self, linearizable: bool) -> Result<(), String> {
-        let mood = self.mood();
-        let error = if linearizable { mood.linearizable } else { mood.serializable };
+        let health_state = self.health_state();
+        let error = if linearizable { health_state.linearizable } else { health_state.serializable };
         error.map_or(Ok(()), |error| Err(error.to_owned()))
     }
 
@@ -75,7 +75,7 @@ impl HttpService for Moody {
 
 struct Port {
     address: SocketAddr,
-    moody: Arc<Moody>,
+    fake: Arc<FakeMember>,
     metrics: Arc<Metrics>,
 }
 
@@ -83,9 +83,9 @@ impl Port {
     async fn start(access: Access, metrics_only: bool) -> Self {
         let listener = listen(0).await;
         let address = listener.local_addr().expect("it is bound");
-        let moody = Arc::new(Moody(Mutex::new(Mood { leader: true, ..Default::default() })));
+        let fake = Arc::new(FakeMember(Mutex::new(HealthState { leader: true, ..Default::default() })));
         let metrics = Arc::new(Metrics::new(NodeId(0x2d), "3.5.1", true));
-        let service: Arc<dyn HttpService> = Arc::clone(&moody) as _;
+        let service: Arc<dyn HttpService> = Arc::clone(&fake) as _;
         let metrics_ = Arc::clone(&metrics);
         let endpoints = Arc::new(Endpoints {
             service,
@@ -103,11 +103,11 @@ impl Port {
             client_router(tonic::service::Routes::new(health).prepare().into_axum_router(), endpoints)
         };
         tokio::spawn(serve(listener, service, ServeOptions::default(), std::future::pending()));
-        Self { address, moody, metrics }
+        Self { address, fake, metrics }
     }
 
-    fn set(&self, mood: Mood) {
-        *self.moody.0.lock().expect("no test panics with it") = mood;
+    fn set(&self, health_state: HealthState) {
+        *self.fake.0.lock().expect("no test panics with it") = health_state;
     }
 
     async fn get(&self, path: &str) -> Raw {
@@ -124,7 +124,7 @@ const HEADERS: &str = "Access-Control-Allow-Headers: accept, content-type, autho
 const ANY: &str = "Access-Control-Allow-Origin: *";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn endpoints_answer_as_etcds_do() {
+async fn client_port_http_responses_match_etcd() {
     let port = Port::start(Access::default(), false).await;
     let text = "Content-Type: text/plain; charset=utf-8";
     let json = "Content-Type: application/json";
@@ -174,15 +174,21 @@ async fn endpoints_answer_as_etcds_do() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_looks_at_alarms_then_the_leader_then_a_read() {
+async fn health_endpoint_checks_alarms_then_the_leader_then_a_read() {
     let port = Port::start(Access::default(), false).await;
     let sick = |reason: &str| (503, format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n"));
     let well = (200, r#"{"health":"true","reason":""}"#.to_owned());
-    let alarmed =
-        Mood { alarms: vec![AlarmKind::NoSpace, AlarmKind::Corrupt], leader: true, ..Default::default() };
-    let orphan = Mood::default();
-    let slow =
-        Mood { leader: true, linearizable: Some("etcdserver: request timed out"), ..Default::default() };
+    let alarmed = HealthState {
+        alarms: vec![AlarmKind::NoSpace, AlarmKind::Corrupt],
+        leader: true,
+        ..Default::default()
+    };
+    let orphan = HealthState::default();
+    let slow = HealthState {
+        leader: true,
+        linearizable: Some("etcdserver: request timed out"),
+        ..Default::default()
+    };
     let cases = [
         (&alarmed, "/health", sick("ALARM NOSPACE")),
         (&alarmed, "/health?serializable=true", sick("ALARM NOSPACE")),
@@ -195,8 +201,8 @@ async fn health_looks_at_alarms_then_the_leader_then_a_read() {
         (&slow, "/health", sick("RANGE ERROR:etcdserver: request timed out")),
         (&slow, "/health?serializable=true", well.clone()),
     ];
-    for (mood, path, expected) in cases {
-        port.set(mood.clone());
+    for (health_state, path, expected) in cases {
+        port.set(health_state.clone());
         let answer = port.get(path).await;
         assert_eq!((answer.status, answer.body), expected, "{path}");
     }
@@ -207,9 +213,9 @@ async fn health_looks_at_alarms_then_the_leader_then_a_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn readiness_names_what_fails() {
+async fn readyz_names_the_failing_checks() {
     let port = Port::start(Access::default(), false).await;
-    port.set(Mood {
+    port.set(HealthState {
         alarms: vec![AlarmKind::NoSpace, AlarmKind::Corrupt],
         leader: true,
         learner: true,
@@ -229,7 +235,7 @@ async fn readiness_names_what_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hosts_and_origins_are_checked() {
+async fn host_whitelist_and_cors_are_enforced() {
     let access = Access { cors: vec!["http://a.example:80".into()], hosts: vec!["example.com".into()] };
     let port = Port::start(access, false).await;
     for host in ["example.com", "example.com:2379"] {
@@ -264,7 +270,7 @@ async fn hosts_and_origins_are_checked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_metrics_port_has_metrics_and_health_alone() {
+async fn metrics_port_serves_only_metrics_and_health() {
     let port = Port::start(Access::default(), true).await;
     for (path, status) in [
         ("/metrics", 200),
@@ -281,7 +287,7 @@ async fn a_metrics_port_has_metrics_and_health_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn grpc_is_served_and_counted_on_the_same_port() {
+async fn grpc_is_served_and_counted_on_the_http_client_port() {
     let port = Port::start(Access { hosts: vec!["example.com".into()], ..Default::default() }, false).await;
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", port.address))
         .expect("a URL")

@@ -12,7 +12,7 @@ use kontiki::{
 };
 use support::{
     ports::free_address,
-    wait::{PATIENCE, until},
+    wait::{HANG_TIMEOUT, until},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -78,7 +78,7 @@ async fn linked(ids: &[u64], dir: &Path) -> Vec<Node> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_kinds_of_messages_arrive_among_three() {
+async fn all_raft_message_kinds_are_delivered_among_three_nodes() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut nodes = linked(&[1, 2, 3], dir.path()).await;
     for (from, to) in [(1, 2), (2, 1), (3, 1), (1, 3), (2, 3)] {
@@ -103,7 +103,7 @@ async fn all_kinds_of_messages_arrive_among_three() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_arrive_before_any_stream_is_up() {
+async fn raft_messages_are_delivered_by_post_before_any_stream_is_open() {
     let dir = tempfile::tempdir().expect("a directory");
     let one = Node::start(1, CLUSTER, 0, dir.path()).await;
     let mut two = Node::start(2, CLUSTER, 0, dir.path()).await;
@@ -125,7 +125,7 @@ async fn messages_arrive_before_any_stream_is_up() {
 /// A newly added member rejects streams until a snapshot gives it the member list, so a rejected stream does not mean
 /// that the URL is wrong.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_url_stays_in_use_while_its_peer_does_not_know_this_member() {
+async fn peer_url_stays_in_use_while_the_peer_rejects_streams_as_unknown() {
     let dir = tempfile::tempdir().expect("a directory");
     let one = Node::start(1, CLUSTER, 0, dir.path()).await;
     let mut two = Node::start(2, CLUSTER, 0, dir.path()).await;
@@ -141,7 +141,7 @@ async fn a_url_stays_in_use_while_its_peer_does_not_know_this_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn links_come_back_after_a_restart_and_to_new_urls() {
+async fn peers_reconnect_after_a_restart_and_after_a_url_change() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut nodes = linked(&[1, 2], dir.path()).await;
     let (two, mut one) = (nodes.pop().expect("two"), nodes.pop().expect("one"));
@@ -151,7 +151,7 @@ async fn links_come_back_after_a_restart_and_to_new_urls() {
     until("disconnected", async || one.peers.active_since(NodeId(2)).is_none()).await;
     // Node 2 opened a stream of each kind. Each stream reports when it breaks, and accepts messages until then.
     for _ in 0..2 {
-        let report = tokio::time::timeout(PATIENCE, one.events.recv()).await.expect("a report comes");
+        let report = tokio::time::timeout(HANG_TIMEOUT, one.events.recv()).await.expect("a report comes");
         assert_eq!(report, Some(PeerEvent::Unreachable(NodeId(2))), "a stream broke");
     }
     one.peers.send(vec![message(1, 2, 3, Body::TimeoutNow)]);
@@ -186,7 +186,7 @@ async fn links_come_back_after_a_restart_and_to_new_urls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_queue_drops_and_says_so() {
+async fn full_send_queue_drops_messages_and_reports_the_peer_unreachable() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut one = Node::start(1, CLUSTER, 0, dir.path()).await;
     // This peer accepts connections and never responds.
@@ -221,7 +221,7 @@ async fn dial(node: &Node, kind: &str) -> TcpStream {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_heartbeat_does_not_wait_behind_entries_that_nobody_reads() {
+async fn heartbeat_is_not_blocked_by_a_stalled_append_stream() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut one = Node::start(1, CLUSTER, 0, dir.path()).await;
     // This peer accepts connections and never responds.
@@ -250,7 +250,7 @@ async fn a_heartbeat_does_not_wait_behind_entries_that_nobody_reads() {
             assert_ne!(alive.read_buf(&mut seen).await.expect("it goes on"), 0);
         }
     };
-    tokio::time::timeout(PATIENCE, reading).await.expect("the heartbeat comes");
+    tokio::time::timeout(HANG_TIMEOUT, reading).await.expect("the heartbeat comes");
     drop(stuck);
     one.end().await;
 }
@@ -263,7 +263,7 @@ fn snapshot(from: u64, to: u64, index: u64) -> (Message, Snapshot) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshots_body_arrives_whole_and_is_kept() {
+async fn snapshot_body_arrives_intact_and_is_saved_to_a_file() {
     let (source, target) =
         (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     let mut nodes = linked(&[1, 2], target.path()).await;
@@ -299,7 +299,7 @@ async fn a_snapshots_body_arrives_whole_and_is_kept() {
 /// A received snapshot that is not in Kontiki's format gets a distinct file name, which shows that it must be converted
 /// before use.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_database_of_etcd_has_another_name() {
+async fn snapshot_in_etcds_format_is_saved_under_a_different_file_name() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut nodes = linked(&[1, 2], dir.path()).await;
     let file = dir.path().join("sent");
@@ -315,7 +315,7 @@ async fn a_database_of_etcd_has_another_name() {
 
 /// etcd installs any snapshot that it is sent, and panics if the body is not in its own format.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_became_etcds_is_not_sent_a_body_of_ours() {
+async fn kontiki_format_snapshot_is_not_sent_to_a_peer_that_now_runs_etcd() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut one = Node::start(1, CLUSTER, 0, dir.path()).await;
     let etcd = listen(0).await;
@@ -344,7 +344,7 @@ async fn a_member_that_became_etcds_is_not_sent_a_body_of_ours() {
     one.peers.send_snapshot(NodeId(2), snapshot(1, 2, 0x2a).0, file);
     assert_eq!(one.event().await, PeerEvent::SnapshotSent { to: NodeId(2), ok: false });
     assert!(!one.peers.takes_kontiki_snapshots(NodeId(2)));
-    let more = tokio::time::timeout(PATIENCE, asked).await.expect("it was asked").expect("no panic");
+    let more = tokio::time::timeout(HANG_TIMEOUT, asked).await.expect("it was asked").expect("no panic");
     assert_eq!(String::from_utf8_lossy(&more), "", "no snapshot is posted");
     one.end().await;
 }
@@ -357,7 +357,7 @@ fn posted_snapshot(from: u64, bytes: usize) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshots_of_strangers_take_neither_memory_nor_labels() {
+async fn snapshots_from_unknown_senders_are_size_limited_and_share_one_label() {
     let dir = tempfile::tempdir().expect("a directory");
     let two = Node::start(2, CLUSTER, 0, dir.path()).await;
     let cluster = CLUSTER.to_string();
@@ -375,7 +375,7 @@ async fn snapshots_of_strangers_take_neither_memory_nor_labels() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sender_that_dies_half_way_leaves_nothing() {
+async fn interrupted_snapshot_transfer_leaves_no_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut two = Node::start(2, CLUSTER, 0, dir.path()).await;
     two.peers.add_peer(NodeId(1), vec!["http://127.0.0.1:1".into()]);
@@ -401,7 +401,7 @@ async fn a_sender_that_dies_half_way_leaves_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_clusters_members_do_not_connect() {
+async fn members_of_different_clusters_do_not_connect() {
     let dir = tempfile::tempdir().expect("a directory");
     let one = Node::start(1, CLUSTER, 0, dir.path()).await;
     let mut two = Node::start(2, ClusterId(0xc2), 0, dir.path()).await;
@@ -409,7 +409,7 @@ async fn another_clusters_members_do_not_connect() {
     two.peers.add_peer(NodeId(1), vec![one.url()]);
     one.peers.send(vec![message(1, 2, 3, Body::TimeoutNow)]);
     let mut one = one;
-    let report = tokio::time::timeout(PATIENCE, one.events.recv()).await.expect("a report comes");
+    let report = tokio::time::timeout(HANG_TIMEOUT, one.events.recv()).await.expect("a report comes");
     assert_eq!(report, Some(PeerEvent::Unreachable(NodeId(2))));
     assert_eq!(one.peers.active_since(NodeId(2)), None);
     assert!(two.events.try_recv().is_err(), "nothing came through");
@@ -418,7 +418,7 @@ async fn another_clusters_members_do_not_connect() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_member_is_told() {
+async fn removed_member_learns_of_its_removal_from_a_peer() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut nodes = linked(&[1, 2], dir.path()).await;
     nodes[0].peers.remove_peer(NodeId(2));
@@ -454,7 +454,7 @@ async fn a_peer_that_falls_silent_is_disconnected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_that_breaks_is_reported_and_one_that_is_replaced_is_not() {
+async fn broken_stream_is_reported_unreachable_but_a_replaced_one_is_not() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut one = Node::start(1, CLUSTER, 0, dir.path()).await;
     let silent = listen(0).await;
@@ -467,10 +467,10 @@ async fn a_stream_that_breaks_is_reported_and_one_that_is_replaced_is_not() {
             rest.push(first.read_u8().await.expect("it ends in good order"));
         }
     };
-    tokio::time::timeout(PATIENCE, ending).await.expect("its body ends");
+    tokio::time::timeout(HANG_TIMEOUT, ending).await.expect("its body ends");
     assert!(one.events.try_recv().is_err(), "its place is taken: nothing is lost");
     drop(second);
-    let report = tokio::time::timeout(PATIENCE, one.events.recv()).await.expect("a report comes");
+    let report = tokio::time::timeout(HANG_TIMEOUT, one.events.recv()).await.expect("a report comes");
     assert_eq!(report, Some(PeerEvent::Unreachable(NodeId(2))));
     one.end().await;
 }

@@ -24,7 +24,7 @@ use kontiki::{
 };
 use support::{
     ports::free_port,
-    wait::{PATIENCE, until},
+    wait::{HANG_TIMEOUT, until},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -36,10 +36,10 @@ use tokio::{
 pub const CLUSTER: ClusterId = ClusterId(0xc1);
 
 /// A fake `PeerService` that returns fixed responses to peer requests, chosen by the requested id or revision.
-pub struct Answers;
+pub struct FakePeerService;
 
 #[tonic::async_trait]
-impl PeerService for Answers {
+impl PeerService for FakePeerService {
     fn versions(&self) -> Versions {
         Versions { server: "3.5.1".into(), cluster: Some("3.5.0".into()), storage: None }
     }
@@ -140,7 +140,7 @@ impl Node {
             grace: Duration::from_millis(10),
             ..Default::default()
         };
-        let router = peer_router(&peers, Arc::new(Answers));
+        let router = peer_router(&peers, Arc::new(FakePeerService));
         let serving = tokio::spawn(serve(listener, router, options, async { drop(stopped.await) }));
         Self { peers, events, address, metrics, stop, serving }
     }
@@ -159,7 +159,7 @@ impl Node {
     /// Waits for the next event from the peer transport, skipping `Unreachable` reports.
     pub async fn event(&mut self) -> PeerEvent {
         loop {
-            let event = tokio::time::timeout(PATIENCE, self.events.recv()).await.expect("an event comes");
+            let event = tokio::time::timeout(HANG_TIMEOUT, self.events.recv()).await.expect("an event comes");
             match event.expect("the links live") {
                 PeerEvent::Unreachable(_) => {}
                 event => return event,
@@ -218,7 +218,7 @@ pub async fn raw_bytes(address: SocketAddr, start: &str, headers: &[(&str, &str)
     stream.write_all(&bytes).await.expect("it reads");
     let mut bytes = Vec::new();
     let reading = stream.read_to_end(&mut bytes);
-    tokio::time::timeout(PATIENCE, reading).await.expect("it answers").expect("it answers whole");
+    tokio::time::timeout(HANG_TIMEOUT, reading).await.expect("it answers").expect("it answers whole");
     let text = String::from_utf8_lossy(&bytes).into_owned();
     let (head, body) = text.split_once("\r\n\r\n").expect("a head and a body");
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");

@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::node::{CLUSTER, Node, listen, raw, raw_bytes};
 
-const LIMIT: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Returns the HTTP headers of a valid peer request from member 2 to member 1, with the header `name` set to `value`.
 /// An empty `value` omits that header.
@@ -32,7 +32,7 @@ fn headers<'a>(name: &'a str, value: &'a str) -> Vec<(&'a str, &'a str)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refusals_have_etcds_statuses_and_texts() {
+async fn peer_port_errors_have_etcds_statuses_and_texts() {
     let dir = tempfile::tempdir().expect("a directory");
     let one = Node::start(1, CLUSTER, 0, dir.path()).await;
     one.peers.add_peer(NodeId(2), vec!["http://127.0.0.1:9".into()]);
@@ -102,7 +102,7 @@ async fn refusals_have_etcds_statuses_and_texts() {
 
 #[allow(deprecated, reason = "released programs call it")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_members_tell_each_other_is_read_back() {
+async fn peer_responses_match_etcd_and_are_parsed_by_the_peer_client() {
     let dir = tempfile::tempdir().expect("a directory");
     let one = Node::start(1, CLUSTER, 0, dir.path()).await;
     let version = raw(one.address, "GET /version", &[], "").await;
@@ -127,15 +127,15 @@ async fn what_members_tell_each_other_is_read_back() {
 
     // Nothing listens at the first URL.
     let urls = ["http://127.0.0.1:9".to_owned(), one.url()];
-    let view = cluster_members(&Arc::default(), &urls, LIMIT).await.expect("it answers");
+    let view = cluster_members(&Arc::default(), &urls, TIMEOUT).await.expect("it answers");
     assert_eq!(view.cluster, CLUSTER);
     let ids: Vec<_> = view.members.iter().map(|member| (member.id.0, member.learner)).collect();
     assert_eq!(ids, [(4, false), (9, true)], "sorted by id");
-    let versions = version_of(&Arc::default(), &urls, LIMIT).await.expect("it answers");
+    let versions = version_of(&Arc::default(), &urls, TIMEOUT).await.expect("it answers");
     assert_eq!((versions.server.as_str(), versions.cluster.as_deref()), ("3.5.1", Some("3.5.0")));
 
     assert_eq!(
-        kontiki::server::peer::promote_on(&Arc::default(), &urls, NodeId(9), LIMIT)
+        kontiki::server::peer::promote_on(&Arc::default(), &urls, NodeId(9), TIMEOUT)
             .await
             .expect("it is promoted")
             .len(),
@@ -144,18 +144,18 @@ async fn what_members_tell_each_other_is_read_back() {
     for (id, expected) in
         [(4, Refusal::MemberNotLearner), (5, Refusal::LearnerNotReady), (8, Refusal::MemberNotFound)]
     {
-        let refused = kontiki::server::peer::promote_on(&Arc::default(), &urls, NodeId(id), LIMIT).await;
+        let refused = kontiki::server::peer::promote_on(&Arc::default(), &urls, NodeId(id), TIMEOUT).await;
         assert!(matches!(refused, Err(ClientError::Refused(refusal)) if refusal == expected), "{refused:?}");
     }
     assert!(matches!(
-        kontiki::server::peer::promote_on(&Arc::default(), &urls, NodeId(6), LIMIT).await,
+        kontiki::server::peer::promote_on(&Arc::default(), &urls, NodeId(6), TIMEOUT).await,
         Err(ClientError::Unreachable { .. })
     ));
 
     let lease = LeaseId(-5);
-    let info = lease_info_on(&Arc::default(), &urls, lease, true, LIMIT).await.expect("it is there");
+    let info = lease_info_on(&Arc::default(), &urls, lease, true, TIMEOUT).await.expect("it is there");
     assert_eq!((info.ttl, info.granted, info.keys.len()), (3, 10, 1));
-    let refused = lease_info_on(&Arc::default(), &urls, LeaseId(1), false, LIMIT).await;
+    let refused = lease_info_on(&Arc::default(), &urls, LeaseId(1), false, TIMEOUT).await;
     assert!(matches!(refused, Err(ClientError::Refused(Refusal::LeaseNotFound))));
     one.end().await;
 }
@@ -163,7 +163,7 @@ async fn what_members_tell_each_other_is_read_back() {
 /// An etcd member may have replaced the leader, and it responds to a batched renewal with 404. That must not be
 /// mistaken for "lease not found".
 #[tokio::test]
-async fn no_lease_is_lost_because_etcd_knows_no_batches() {
+async fn batch_renewal_404_from_etcd_is_not_treated_as_lease_not_found() {
     let listener = listen(0).await;
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     tokio::spawn(async move {
@@ -172,12 +172,12 @@ async fn no_lease_is_lost_because_etcd_knows_no_batches() {
             let _ = stream.write_all(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n").await;
         }
     });
-    let renewed = Renewer::default().renew(&url, &[LeaseId(1), LeaseId(2)], LIMIT).await;
+    let renewed = Renewer::default().renew(&url, &[LeaseId(1), LeaseId(2)], TIMEOUT).await;
     assert!(matches!(renewed, Err(ClientError::Unreachable { .. })), "{renewed:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leases_are_renewed_one_by_one_and_together() {
+async fn leases_are_renewed_at_the_leader_singly_and_in_batches() {
     let dir = tempfile::tempdir().expect("a directory");
     let one = Node::start(1, CLUSTER, 0, dir.path()).await;
     let mut renewer = Renewer::default();
@@ -188,11 +188,11 @@ async fn leases_are_renewed_one_by_one_and_together() {
         (vec![lease(1)], vec![None]),
         (vec![lease(-5), lease(1), lease(-7)], vec![Some(77), None, Some(79)]),
     ] {
-        assert_eq!(renewer.renew(&url, &ids, LIMIT).await.expect("an answer"), expected);
+        assert_eq!(renewer.renew(&url, &ids, TIMEOUT).await.expect("an answer"), expected);
     }
-    let refused = renewer.renew(&url, &[lease(6)], LIMIT).await;
+    let refused = renewer.renew(&url, &[lease(6)], TIMEOUT).await;
     assert!(matches!(refused, Err(ClientError::Refused(Refusal::Timeout))), "{refused:?}");
-    let nobody = renewer.renew(&support::ports::free_url("http"), &[lease(-5)], LIMIT).await;
+    let nobody = renewer.renew(&support::ports::free_url("http"), &[lease(-5)], TIMEOUT).await;
     assert!(matches!(nobody, Err(ClientError::Unreachable { .. })));
 
     // Renew as a follower does: each caller gets the response for its own lease.
@@ -227,7 +227,7 @@ const ETCD_POST: &[u8] = b"\x08\x08\x10\x98\x98\xed\xc3\xba\xe4\xf7\xf1\x67\x18\
     \x00\x4a\x0a\x12\x08\x0a\x02\x28\x00\x10\x00\x18\x00\x50\x00\x58\x00\x62\x08\x61\x9f\xa1\xfb\xa9\x90\x54\x05";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_etcd_posts_is_taken() {
+async fn raft_post_from_etcd_is_accepted_unless_misdirected_or_sender_removed() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut node = Node::start(0x67e3_df23_a87b_4c18, CLUSTER, 0, dir.path()).await;
     let answer = raw_bytes(node.address, "POST /raft", &headers("X-Raft-To", ""), ETCD_POST).await;
@@ -253,7 +253,7 @@ async fn what_etcd_posts_is_taken() {
 }
 
 #[tokio::test]
-async fn a_leader_that_runs_etcd_gets_many_renewals_at_once() {
+async fn renewals_are_sent_concurrently_to_a_leader_that_runs_etcd() {
     const LEASES: i64 = 200;
     let (listener, all) = (listen(0).await, Arc::new(tokio::sync::Barrier::new(LEASES as usize)));
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));

@@ -64,7 +64,7 @@ impl Keys {
 }
 
 #[tokio::test]
-async fn held_keys_are_read_without_the_cluster() {
+async fn leasing_proxy_serves_owned_keys_while_the_member_is_frozen() {
     let member = Server::start().await;
     let proxy = proxy(&member, LINE, member.url()).await;
     let (direct, through) = (Keys::at(member.url()).await, Keys::at(&proxy.url).await);
@@ -97,7 +97,7 @@ async fn held_keys_are_read_without_the_cluster() {
 }
 
 #[tokio::test]
-async fn no_key_is_held_beyond_its_lease_or_the_session() {
+async fn cached_key_is_dropped_when_its_lease_or_the_proxy_session_is_revoked() {
     let member = Server::start().await;
     let proxy = proxy(&member, LINE, member.url()).await;
     let (direct, through) = (Keys::at(member.url()).await, Keys::at(&proxy.url).await);
@@ -175,7 +175,7 @@ async fn reads_are_current(proxies: [&Keys; 2], rounds: usize) {
     }
 }
 
-async fn beside(other: Program, rounds: usize) {
+async fn check_two_proxies(other: Program, rounds: usize) {
     let member = Server::start().await;
     let proxies =
         [proxy(&member, LINE, member.url()).await, proxy_of(other, &member, LINE, member.url()).await];
@@ -187,12 +187,12 @@ async fn beside(other: Program, rounds: usize) {
 }
 
 #[tokio::test]
-async fn two_proxies_share_a_prefix() {
-    beside(Program::kontiki(), 10).await;
+async fn two_leasing_proxies_with_one_prefix_stay_consistent() {
+    check_two_proxies(Program::kontiki(), 10).await;
 }
 
 #[tokio::test]
 #[ignore = "needs etcd (ETCD_BIN)"]
-async fn a_proxy_shares_a_prefix_with_etcds() {
-    beside(Program::new(etcd("etcd")), 10).await;
+async fn leasing_proxy_stays_consistent_with_an_etcd_proxy_on_the_same_prefix() {
+    check_two_proxies(Program::new(etcd("etcd")), 10).await;
 }

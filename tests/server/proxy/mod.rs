@@ -23,7 +23,7 @@ use support::{
     ports::free_address,
     process::{Process, Program},
     server::{Member, Server},
-    wait::{PATIENCE, eventually, until},
+    wait::{HANG_TIMEOUT, eventually, until},
 };
 use tokio::time::timeout;
 use tokio_stream::{StreamExt, wrappers::UnboundedReceiverStream};
@@ -53,19 +53,19 @@ async fn proxy_of(program: Program, member: &Server, line: &str, endpoints: &str
 
 /// Runs a proxy command that must fail to start, and returns its error message. Missing address flags get free ports,
 /// so that a proxy that does start never uses the default addresses.
-async fn refusal(line: &str) -> String {
+async fn startup_error(line: &str) -> String {
     let (command, flags) = line.split_once(" start ").expect("a command and flags");
     let own = ["--listen-addr", "--endpoints"].into_iter().filter(|flag| !flags.contains(flag));
     let own = own.map(|flag| format!("{flag}={}", free_address()));
     Program::kontiki().args([command, "start"]).args(own).line(flags).run().await.one_line().expect_err(line)
 }
 
-async fn say(address: &str, words: &str) -> Result<String, String> {
+async fn run_ctl(address: &str, words: &str) -> Result<String, String> {
     ctl(address, Vec::new(), words).await
 }
 
 /// Waits until the HTTP page at `path` on `address` contains `line` as a whole line.
-async fn shows(address: &str, path: &str, line: &str) {
+async fn wait_for_line(address: &str, path: &str, line: &str) {
     eventually(line, async || {
         let page = page(address, path).await;
         if page.lines().any(|shown| shown == line) { Ok(()) } else { Err(page) }
@@ -78,18 +78,18 @@ pub async fn channel(address: &str) -> Channel {
 }
 
 #[tokio::test]
-async fn a_gateway_passes_connections_on_to_who_answers() {
+async fn gateway_forwards_connections_to_a_reachable_endpoint() {
     let member = Server::start().await;
     let endpoints = format!("{},{}", free_address(), member.url());
     let gateway = proxy(&member, "gateway start --retry-delay=100ms", &endpoints).await;
-    assert_eq!(say(&gateway.url, "put a 1").await, Ok("OK".into()));
-    assert_eq!(say(&gateway.url, "get a").await, Ok("a 1".into()));
+    assert_eq!(run_ctl(&gateway.url, "put a 1").await, Ok("OK".into()));
+    assert_eq!(run_ctl(&gateway.url, "get a").await, Ok("a 1".into()));
     gateway.process.logged("deactivated endpoint").await;
     gateway.process.logged("failed to activate endpoint").await;
 }
 
 #[tokio::test]
-async fn both_sides_of_a_proxy_have_certificates() {
+async fn proxies_support_tls_on_the_client_and_member_sides() {
     let ca = Authority::new();
     ca.issue("server", &["127.0.0.1"]);
     ca.issue("client", &[]);
@@ -111,12 +111,12 @@ async fn both_sides_of_a_proxy_have_certificates() {
     handshake_error(&url, ca.client("")).await;
 
     // If the proxy's certificate had a common name, all its clients would act as that one user.
-    let refused = refusal(&format!("grpc-proxy start {}", ca.client("client").join(" "))).await;
+    let refused = startup_error(&format!("grpc-proxy start {}", ca.client("client").join(" "))).await;
     assert!(refused.starts_with("cert has non empty Common Name (client): "), "{refused}");
 }
 
 #[tokio::test]
-async fn proxies_refuse_what_makes_no_sense() {
+async fn gateway_and_grpc_proxy_reject_invalid_flags() {
     let itself = format!("gateway start --listen-addr={0} --endpoints={0}", free_address());
     for (line, text) in [
         ("gateway start --endpoints=127.0.0.1", ""),
@@ -126,28 +126,28 @@ async fn proxies_refuse_what_makes_no_sense() {
         ("grpc-proxy start --resolver-ttl=5", "invalid resolver-prefix \"\""),
         ("grpc-proxy start --cert-file=x", "KeyFile and CertFile must both be present[key: , cert: x]"),
     ] {
-        let error = refusal(line).await;
+        let error = startup_error(line).await;
         assert!(error.starts_with(text), "{line}: {error}");
     }
 }
 
 #[tokio::test]
-async fn a_grpc_proxy_answers_like_a_member() {
+async fn grpc_proxy_serves_the_api_health_and_metrics_like_a_member() {
     let member = Server::start().await;
     let proxy = proxy(&member, "grpc-proxy start --advertise-client-url=here:1", member.url()).await;
     let url = &proxy.url;
-    assert_eq!(say(url, "put a 1").await, Ok("OK".into()));
-    assert_eq!(say(url, "get a").await, Ok("a 1".into()));
-    assert_eq!(say(url, "get a --consistency=s").await, Ok("a 1".into()));
-    assert_eq!(say(url, "put a 2").await, Ok("OK".into()));
+    assert_eq!(run_ctl(url, "put a 1").await, Ok("OK".into()));
+    assert_eq!(run_ctl(url, "get a").await, Ok("a 1".into()));
+    assert_eq!(run_ctl(url, "get a --consistency=s").await, Ok("a 1".into()));
+    assert_eq!(run_ctl(url, "put a 2").await, Ok("OK".into()));
     // The put has removed the old response from the cache.
-    assert_eq!(say(url, "get a --consistency=s").await, Ok("a 2".into()));
-    assert_eq!(say(url, "del a").await, Ok("1".into()));
-    assert!(say(url, "member list").await.expect("it answers").ends_with("here:1, false"));
+    assert_eq!(run_ctl(url, "get a --consistency=s").await, Ok("a 2".into()));
+    assert_eq!(run_ctl(url, "del a").await, Ok("1".into()));
+    assert!(run_ctl(url, "member list").await.expect("it answers").ends_with("here:1, false"));
     // Requests that the proxy only forwards.
-    assert!(say(url, "endpoint status").await.expect("it answers").starts_with(url));
-    assert_eq!(say(url, "role add reader").await, Ok("Role reader created".into()));
-    let error = say(url, "role add reader").await.expect_err("it is there");
+    assert!(run_ctl(url, "endpoint status").await.expect("it answers").starts_with(url));
+    assert_eq!(run_ctl(url, "role add reader").await, Ok("Role reader created".into()));
+    let error = run_ctl(url, "role add reader").await.expect_err("it is there");
     assert!(error.ends_with("etcdserver: role name already exists"), "{error}");
 
     let healthy = "{\"health\":\"true\",\"reason\":\"\"}";
@@ -161,16 +161,16 @@ async fn a_grpc_proxy_answers_like_a_member() {
 }
 
 #[tokio::test]
-async fn a_namespace_holds_the_keys_that_clients_see() {
+async fn namespace_prefixes_client_keys_and_hides_all_others() {
     let member = Server::start().await;
     let line = "grpc-proxy start --namespace=app/ --resolver-prefix=proxies --resolver-ttl=5 --advertise-client-url=here:1";
     let proxy = proxy(&member, line, member.url()).await;
     proxy.process.logged("registered session with lease").await;
-    assert_eq!(say(member.url(), "put b outside").await, Ok("OK".into()));
-    assert_eq!(say(&proxy.url, "put a inside").await, Ok("OK".into()));
-    assert_eq!(say(&proxy.url, "get a --from-key --keys-only").await, Ok("a  proxies/here:1".into()));
-    assert_eq!(say(member.url(), "get app/a").await, Ok("app/a inside".into()));
-    assert!(say(&proxy.url, "member list").await.expect("it answers").contains("here:1"));
+    assert_eq!(run_ctl(member.url(), "put b outside").await, Ok("OK".into()));
+    assert_eq!(run_ctl(&proxy.url, "put a inside").await, Ok("OK".into()));
+    assert_eq!(run_ctl(&proxy.url, "get a --from-key --keys-only").await, Ok("a  proxies/here:1".into()));
+    assert_eq!(run_ctl(member.url(), "get app/a").await, Ok("app/a inside".into()));
+    assert!(run_ctl(&proxy.url, "member list").await.expect("it answers").contains("here:1"));
 }
 
 #[tokio::test]
@@ -178,9 +178,9 @@ async fn locks_and_elections_stay_in_the_namespace() {
     let member = Server::start().await;
     let proxy = proxy(&member, "grpc-proxy start --namespace=app/", member.url()).await;
     let through = channel(&proxy.url).await;
-    let all = async || say(member.url(), "get a --from-key").await.unwrap();
+    let all = async || run_ctl(member.url(), "get a --from-key").await.unwrap();
     LeaseClient::new(through.clone()).lease_grant(LeaseGrantRequest { ttl: 60, id: 7 }).await.unwrap();
-    say(member.url(), "put b outside").await.unwrap();
+    run_ctl(member.url(), "put b outside").await.unwrap();
 
     let mut locks = LockClient::new(through.clone());
     let key = locks.lock(LockRequest { name: "l".into(), lease: 7 }).await.unwrap().into_inner().key;
@@ -206,9 +206,9 @@ async fn locks_and_elections_stay_in_the_namespace() {
 
 /// Two separate clusters simulate an up-to-date member and a lagging one.
 #[tokio::test]
-async fn ordered_reads_pass_over_members_and_cached_responses_that_lag() {
+async fn serializable_ordering_skips_lagging_members_and_stale_cache_entries() {
     let (ahead, behind) = tokio::join!(Server::start(), Server::start());
-    say(ahead.url(), "put a 1").await.unwrap();
+    run_ctl(ahead.url(), "put a 1").await.unwrap();
     let endpoints = format!("{},{}", ahead.url(), behind.url());
     let proxy = proxy(&ahead, "grpc-proxy start --experimental-serializable-ordering", &endpoints).await;
     let through = KvClient::new(channel(&proxy.url).await);
@@ -222,7 +222,7 @@ async fn ordered_reads_pass_over_members_and_cached_responses_that_lag() {
     for key in keys.by_ref().take(4).chain(["a".into()]) {
         assert_eq!(revision(key).await, Ok(2));
     }
-    say(ahead.url(), "put a 2").await.unwrap();
+    run_ctl(ahead.url(), "put a 2").await.unwrap();
     until("the newest revision", async || revision(keys.next().unwrap()).await == Ok(3)).await;
     assert_eq!(revision("a".into()).await, Ok(3));
     ahead.kill();
@@ -232,11 +232,11 @@ async fn ordered_reads_pass_over_members_and_cached_responses_that_lag() {
 }
 
 #[tokio::test]
-async fn a_proxy_logs_all_messages_if_it_is_asked_to() {
+async fn grpc_logging_flag_logs_each_request_and_response() {
     let member = Server::start().await;
     let proxy = proxy(&member, "grpc-proxy start --experimental-enable-grpc-logging", member.url()).await;
-    say(&proxy.url, "put a 1 --prev-kv").await.unwrap();
-    say(&proxy.url, "role get nobody").await.unwrap_err();
+    run_ctl(&proxy.url, "put a 1 --prev-kv").await.unwrap();
+    run_ctl(&proxy.url, "role get nobody").await.unwrap_err();
     let _watch = watch(channel(&proxy.url).await, 0).await;
     let put = r#""grpc.service":"etcdserverpb.KV","grpc.method":"Put","peer.address":"127.0.0.1:"#;
     for parts in [
@@ -276,7 +276,7 @@ async fn watch(channel: Channel, start_revision: i64) -> Streaming<WatchResponse
 async fn values(answers: &mut Streaming<WatchResponse>, last: &str) -> Vec<String> {
     let mut values = Vec::new();
     while values.last().is_none_or(|value| value != last) {
-        let answer = timeout(PATIENCE, answers.message()).await.expect("in time");
+        let answer = timeout(HANG_TIMEOUT, answers.message()).await.expect("in time");
         for event in answer.expect("it answers").expect("it goes on").events {
             let kv = event.kv.expect("a key-value").decode_kv().expect("it can be read");
             values.push(String::from_utf8(kv.value.to_vec()).expect("text"));
@@ -286,7 +286,7 @@ async fn values(answers: &mut Streaming<WatchResponse>, last: &str) -> Vec<Strin
 }
 
 #[tokio::test]
-async fn many_watches_are_one_for_the_cluster() {
+async fn proxy_coalesces_identical_watches_into_one() {
     let member = Server::start().await;
     let proxy = proxy(&member, "grpc-proxy start", member.url()).await;
     let (direct, through) = (channel(member.url()).await, channel(&proxy.url).await);
@@ -306,16 +306,16 @@ async fn many_watches_are_one_for_the_cluster() {
     assert_eq!(values(&mut past, "3").await, ["1", "2", "3"]);
     put("4").await;
     assert_eq!(values(&mut past, "4").await, ["4"]);
-    shows(&proxy.url, "/proxy/metrics", "etcd_grpc_proxy_watchers_coalescing_total 10").await;
-    shows(member.url(), "/metrics", "etcd_debugging_mvcc_watcher_total 1").await;
+    wait_for_line(&proxy.url, "/proxy/metrics", "etcd_grpc_proxy_watchers_coalescing_total 10").await;
+    wait_for_line(member.url(), "/metrics", "etcd_debugging_mvcc_watcher_total 1").await;
 }
 
 #[tokio::test]
-async fn a_watch_through_a_proxy_is_refused_canceled_and_compacted_as_at_a_member() {
+async fn proxied_watch_is_rejected_canceled_and_compacted_as_at_a_member() {
     let member = Server::start().await;
     let proxy = proxy(&member, "grpc-proxy start", member.url()).await;
     for line in ["put k1 1", "put k1 2", "put k1 3", "compaction 3"] {
-        say(&proxy.url, line).await.expect(line);
+        run_ctl(&proxy.url, line).await.expect(line);
     }
     let create = |watch_id, start_revision| {
         let range = WatchCreateRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
@@ -329,7 +329,7 @@ async fn a_watch_through_a_proxy_is_refused_canceled_and_compacted_as_at_a_membe
         for (request, frames) in [(create(7, 4), 2), (create(7, 0), 1), (cancel, 1), (create(8, 2), 2)] {
             requests.send(WatchRequest { request_union: Some(request) }).expect("it is open");
             for _ in 0..frames {
-                let answer = timeout(PATIENCE, answers.message()).await.expect("in time");
+                let answer = timeout(HANG_TIMEOUT, answers.message()).await.expect("in time");
                 let mut answer = answer.expect("it answers").expect("it goes on");
                 assert!(answer.header.take().is_some(), "{answer:?}");
                 heard.push(answer);
@@ -342,7 +342,7 @@ async fn a_watch_through_a_proxy_is_refused_canceled_and_compacted_as_at_a_membe
 }
 
 #[tokio::test]
-async fn renewals_of_many_clients_share_a_stream() {
+async fn proxy_serves_concurrent_keep_alives_for_the_same_lease() {
     let member = Server::start().await;
     let proxy = proxy(&member, "grpc-proxy start", member.url()).await;
     let through = channel(&proxy.url).await;
@@ -352,7 +352,7 @@ async fn renewals_of_many_clients_share_a_stream() {
         let requests = tokio_stream::iter([LeaseKeepAliveRequest { id }, LeaseKeepAliveRequest { id }]);
         let answers = LeaseClient::new(through.clone()).lease_keep_alive(requests).await.expect("a stream");
         let answers = answers.into_inner().map(|answer| answer.expect("it answers").ttl);
-        timeout(PATIENCE, answers.collect::<Vec<_>>()).await.expect("it ends with its requests")
+        timeout(HANG_TIMEOUT, answers.collect::<Vec<_>>()).await.expect("it ends with its requests")
     };
     for ttls in join_all((0..5).map(|_| renew(id))).await {
         assert_eq!(ttls, [60, 60]);

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Request, Streaming, transport::Channel};
 
-use super::{channel, proxy, shows, values};
+use super::{channel, proxy, values, wait_for_line};
 
 /// A client's watch stream, with both its request and response sides. It accepts responses of up to 4 MiB.
 struct Stream {
@@ -54,7 +54,7 @@ async fn put(channel: &Channel, key: &str, value: &str) -> Result<i64, tonic::St
 }
 
 #[tokio::test]
-async fn a_members_limit_of_streams_limits_neither_watches_nor_other_requests() {
+async fn members_stream_limit_does_not_restrict_proxied_watches_or_requests() {
     let member = Server::start_with(&["--max-concurrent-streams=10"]).await;
     let proxy = proxy(&member, "grpc-proxy start", member.url()).await;
     let through = channel(&proxy.url).await;
@@ -67,11 +67,11 @@ async fn a_members_limit_of_streams_limits_neither_watches_nor_other_requests() 
     for token in 0..30 {
         streams.push(Stream::open(&through, Some(token)).await);
     }
-    shows(member.url(), "/metrics", "etcd_debugging_mvcc_watch_stream_total 10").await;
+    wait_for_line(member.url(), "/metrics", "etcd_debugging_mvcc_watch_stream_total 10").await;
     put(&through, "29", "new").await.unwrap();
     assert_eq!(values(&mut streams[29].responses, "new").await, ["new"]);
     drop(streams);
-    shows(member.url(), "/metrics", "etcd_debugging_mvcc_watch_stream_total 0").await;
+    wait_for_line(member.url(), "/metrics", "etcd_debugging_mvcc_watch_stream_total 0").await;
 }
 
 #[tokio::test]
@@ -97,7 +97,7 @@ async fn watches_from_before_and_during_an_outage_get_their_events() {
 }
 
 #[tokio::test]
-async fn progress_follows_a_large_history_whose_headers_are_not_ahead() {
+async fn progress_and_header_revisions_never_run_ahead_of_replayed_events() {
     let member = Server::start().await;
     let proxy = proxy(&member, "grpc-proxy start", member.url()).await;
     let (direct, through) = (member.channel(), channel(&proxy.url).await);
@@ -124,7 +124,7 @@ async fn progress_follows_a_large_history_whose_headers_are_not_ahead() {
 }
 
 #[tokio::test]
-async fn a_watch_outlasts_the_end_of_its_requests_and_an_oversized_request_of_another_client() {
+async fn watch_survives_a_half_close_and_another_clients_oversized_request() {
     let member = Server::start_with(&["--max-request-bytes=100000"]).await;
     let proxy = proxy(&member, "grpc-proxy start", member.url()).await;
     let through = channel(&proxy.url).await;

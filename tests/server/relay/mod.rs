@@ -33,7 +33,7 @@ use tonic_health::pb::{
 use crate::ctl;
 
 const LEADER: usize = 0;
-const SICK: usize = 1;
+const DEGRADED: usize = 1;
 
 /// The peer links that are cut. Entry `n` is the pid of a process whose connections to member `n` silently stop
 /// carrying data.
@@ -61,13 +61,13 @@ impl Linked {
         // The third member never campaigns, and the member to be cut off starts only after the leader is elected.
         cluster.spawn(2);
         cluster.spawn(LEADER).ready().await;
-        cluster.spawn(SICK);
+        cluster.spawn(DEGRADED);
         cluster.ready().await;
         Self { cluster, cut }
     }
 
     fn cut(&self) {
-        self.cut.send_replace([Some(self.cluster[SICK].pid()), Some(self.cluster[LEADER].pid()), None]);
+        self.cut.send_replace([Some(self.cluster[DEGRADED].pid()), Some(self.cluster[LEADER].pid()), None]);
     }
 }
 
@@ -134,10 +134,10 @@ fn watch_of(key: &'static str) -> pb::WatchRequest {
 }
 
 #[tokio::test]
-async fn reads_watches_leases_and_locks_go_on_and_health_tells_the_truth() {
+async fn degraded_member_relays_all_client_calls_and_reports_not_serving() {
     let linked = Linked::start("http", |member| member).await;
-    let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
-    let mut leases = LeaseClient::new(sick.channel());
+    let (leader, degraded) = (&linked.cluster[LEADER], &linked.cluster[DEGRADED]);
+    let mut leases = LeaseClient::new(degraded.channel());
     for id in [1, 2] {
         leases.lease_grant(pb::LeaseGrantRequest { id, ttl: 600 }).await.expect("a lease");
     }
@@ -146,18 +146,18 @@ async fn reads_watches_leases_and_locks_go_on_and_health_tells_the_truth() {
     let lock =
         async |channel, lease| LockClient::new(channel).lock(LockRequest { name: "l".into(), lease }).await;
     lock(leader.channel(), 1).await.expect("the lock is free");
-    let waiter = tokio::spawn(lock(sick.channel(), 2));
-    let watcher = sick.ctl().line("watch --rev=1 --prefix l").spawn();
+    let waiter = tokio::spawn(lock(degraded.channel(), 2));
+    let watcher = degraded.ctl().line("watch --rev=1 --prefix l").spawn();
     until("the waiter has its place", async || watcher.stdout().contains("l/2")).await;
 
     for line in ["put other 1", "put other 2", "compact 5"] {
-        sick.ctl().line(line).succeed().await;
+        degraded.ctl().line(line).succeed().await;
     }
 
     linked.cut();
     leader.ctl().line("put late 1").succeed().await;
     let get = pb::RangeRequest { key: "late".into(), ..Default::default() };
-    let (mut kv, mut election) = (KvClient::new(sick.channel()), ElectionClient::new(sick.channel()));
+    let (mut kv, mut election) = (KvClient::new(degraded.channel()), ElectionClient::new(degraded.channel()));
     let (got, lease, holder) = tokio::try_join!(
         kv.range(get),
         leases.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 1, keys: true }),
@@ -170,31 +170,32 @@ async fn reads_watches_leases_and_locks_go_on_and_health_tells_the_truth() {
     );
     renew(pb::LeaseKeepAliveRequest { id: 2 });
     assert_eq!(renewals.message().await.expect("a renewal").map(|renewed| renewed.ttl), Some(600));
-    sick.ctl().line("del l/1").succeed().await;
+    degraded.ctl().line("del l/1").succeed().await;
     within("the lock", waiter).await.expect("no panic").expect("the waiter gets the lock");
     until("the watch goes on", async || watcher.stdout().contains("DELETE")).await;
     assert_eq!(watcher.stdout().matches("late").count(), 1);
-    let json =
-        http::request(sick.url(), "POST /v3/kv/range", br#"{"key":"bGF0ZQ=="}"#).await.expect("a response");
+    let json = http::request(degraded.url(), "POST /v3/kv/range", br#"{"key":"bGF0ZQ=="}"#)
+        .await
+        .expect("a response");
     assert!(json.contains(r#""value":"MQ==""#), "{json}");
-    sick.ctl().line("quota set q/ --keys 1").succeed().await;
-    assert!(http::get(sick.url(), "/readyz").await.contains("relays requests to member"));
+    degraded.ctl().line("quota set q/ --keys 1").succeed().await;
+    assert!(http::get(degraded.url(), "/readyz").await.contains("relays requests to member"));
     assert_eq!(
-        (health(sick).await, health(leader).await),
+        (health(degraded).await, health(leader).await),
         (ServingStatus::NotServing, ServingStatus::Serving)
     );
 
     linked.cut.send_replace(Cut::default());
-    until("it serves by itself", async || health(sick).await == ServingStatus::Serving).await;
+    until("it serves by itself", async || health(degraded).await == ServingStatus::Serving).await;
     leader.ctl().line("put last 1").succeed().await;
     until("the watch still goes on", async || watcher.stdout().contains("last")).await;
 }
 
 #[tokio::test]
-async fn writes_that_the_member_cannot_apply_succeed_once() {
+async fn writes_at_a_member_that_cannot_apply_them_succeed_exactly_once() {
     let linked = Linked::start("http", |member| member).await;
-    let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
-    let channel = sick.channel();
+    let (leader, degraded) = (&linked.cluster[LEADER], &linked.cluster[DEGRADED]);
+    let channel = degraded.channel();
     let (mut kv, mut leases) = (KvClient::new(channel.clone()), LeaseClient::new(channel));
     let put = |key: &'static str| pb::PutRequest {
         key: key.into(),
@@ -211,7 +212,7 @@ async fn writes_that_the_member_cannot_apply_succeed_once() {
 
     // A member receives on the streams that it has dialed, and sends on those that its peer has dialed. So after this
     // cut its proposals still reach the leader.
-    linked.cut.send_replace([Some(sick.pid()), None, None]);
+    linked.cut.send_replace([Some(degraded.pid()), None, None]);
     let mut other = kv.clone();
     let (put, txn, lease) = tokio::join!(
         kv.put(put("a")),
@@ -234,12 +235,13 @@ async fn writes_that_the_member_cannot_apply_succeed_once() {
 }
 
 #[tokio::test]
-async fn a_watch_stream_stays_open_and_gets_each_event_once() {
+async fn watch_at_a_degraded_member_stays_open_and_gets_each_event_once() {
     let linked = Linked::start("http", |member| member).await;
-    let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
+    let (leader, degraded) = (&linked.cluster[LEADER], &linked.cluster[DEGRADED]);
     let mut request = tonic::Request::new(futures_util::stream::iter([watch_of("k")]));
     request.metadata_mut().insert("hasleader", "true".try_into().expect("text"));
-    let mut responses = WatchClient::new(sick.channel()).watch(request).await.expect("a stream").into_inner();
+    let mut responses =
+        WatchClient::new(degraded.channel()).watch(request).await.expect("a stream").into_inner();
     let mut next =
         async || within("a response", responses.message()).await.expect("no error").expect("no end");
     assert!(next().await.created);
@@ -253,7 +255,7 @@ async fn a_watch_stream_stays_open_and_gets_each_event_once() {
     };
     linked.cut();
     put(2).await;
-    sick.logged("lost leader").await;
+    degraded.logged("lost leader").await;
     // Without a mirrored watch at the relay target, the stream would be closed after three election timeouts.
     tokio::time::sleep(std::time::Duration::from_secs(8)).await;
     put(3).await;
@@ -264,7 +266,7 @@ async fn a_watch_stream_stays_open_and_gets_each_event_once() {
 }
 
 #[tokio::test]
-async fn a_relayed_client_keeps_its_identity_and_gets_the_sick_members_status() {
+async fn relayed_client_keeps_its_identity_and_gets_the_degraded_members_status() {
     let ca = Authority::new();
     ["server", "root", "alice"].into_iter().for_each(|name| ca.issue(name, &["127.0.0.1"]));
     let secure = |member: Member| {
@@ -275,19 +277,19 @@ async fn a_relayed_client_keeps_its_identity_and_gets_the_sick_members_status() 
             .flag("--client-cert-auth")
     };
     let linked = Linked::start("https", secure).await;
-    let sick = &linked.cluster[SICK];
-    let run = async |user, line| ctl(sick.url(), ca.client(user), line).await;
+    let degraded = &linked.cluster[DEGRADED];
+    let run = async |user, line| ctl(degraded.url(), ca.client(user), line).await;
     for line in
         ["user add root:secret", "user grant-role root root", "user add alice --no-password", "auth enable"]
     {
         run("root", line).await.expect(line);
     }
-    let watcher = sick.ctl().args(ca.client("alice")).line("--user=root:secret watch --rev=1 k").spawn();
+    let watcher = degraded.ctl().args(ca.client("alice")).line("--user=root:secret watch --rev=1 k").spawn();
     run("root", "put k early").await.expect("root may write");
     until("the watch is open", async || watcher.stdout().contains("early")).await;
     linked.cut();
-    sick.logged("lost leader").await;
-    sick.logged("relaying client requests to a peer").await;
+    degraded.logged("lost leader").await;
+    degraded.logged("relaying client requests to a peer").await;
     run("root", "put k late").await.expect("root may write");
     until("the mirror has the watch's user", async || watcher.stdout().contains("late")).await;
     assert!(run("alice", "get k").await.expect_err("she has no role").contains("permission denied"));
@@ -296,42 +298,42 @@ async fn a_relayed_client_keeps_its_identity_and_gets_the_sick_members_status() 
 }
 
 #[tokio::test]
-async fn a_token_that_only_one_side_knows_counts_until_users_change() {
+async fn token_known_only_to_member_or_relay_target_works_until_auth_changes() {
     let linked = Linked::start("http", |member| match member.name.ends_with('2') {
         true => member.flag("--auth-token-ttl=5"),
         false => member,
     })
     .await;
-    let (leader, sick, third) = (&linked.cluster[LEADER], &linked.cluster[SICK], &linked.cluster[2]);
+    let (leader, degraded, third) = (&linked.cluster[LEADER], &linked.cluster[DEGRADED], &linked.cluster[2]);
     for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
-        sick.ctl().line(line).succeed().await;
+        degraded.ctl().line(line).succeed().await;
     }
     let get = async |server: &Server, token: &str| {
         let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
         KvClient::new(server.channel()).range(with(token, range)).await.is_ok()
     };
-    let old = login(sick, "root").await;
+    let old = login(degraded, "root").await;
     assert!(get(third, &old).await);
     tokio::time::sleep(std::time::Duration::from_secs(7)).await;
     assert!(!get(third, &old).await, "it has expired at the stand-in");
 
-    linked.cut.send_replace([Some(sick.pid()), None, None]);
+    linked.cut.send_replace([Some(degraded.pid()), None, None]);
     let put = async {
         let put =
             with(&login(leader, "root").await, pb::PutRequest { key: "k".into(), ..Default::default() });
-        KvClient::new(sick.channel()).put(put).await.expect("the stand-in knows the token");
+        KvClient::new(degraded.channel()).put(put).await.expect("the stand-in knows the token");
     };
-    tokio::join!(put, login(sick, "root"));
-    assert!(get(sick, &old).await);
+    tokio::join!(put, login(degraded, "root"));
+    assert!(get(degraded, &old).await);
     third.ctl().line("--user=root:secret role add any").succeed().await;
-    assert!(!get(sick, &old).await);
+    assert!(!get(degraded, &old).await);
 }
 
 #[tokio::test]
-async fn open_streams_are_judged_by_the_current_users() {
+async fn open_streams_at_a_stalled_member_are_authorized_by_current_users() {
     let linked = Linked::start("http", |member| member).await;
-    let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
-    LeaseClient::new(sick.channel())
+    let (leader, degraded) = (&linked.cluster[LEADER], &linked.cluster[DEGRADED]);
+    LeaseClient::new(degraded.channel())
         .lease_grant(pb::LeaseGrantRequest { id: 1, ttl: 600 })
         .await
         .expect("a lease");
@@ -342,11 +344,11 @@ async fn open_streams_are_judged_by_the_current_users() {
         "user grant-role alice root",
         "auth enable",
     ] {
-        sick.ctl().line(line).succeed().await;
+        degraded.ctl().line(line).succeed().await;
     }
     let renewer = async |token: &str| {
         let (send, asked) = requests();
-        let mut renewals = LeaseClient::new(sick.channel())
+        let mut renewals = LeaseClient::new(degraded.channel())
             .lease_keep_alive(with(token, asked))
             .await
             .expect("a stream")
@@ -359,15 +361,15 @@ async fn open_streams_are_judged_by_the_current_users() {
                 .map_err(|status| status.code())
         }
     };
-    let token = login(sick, "alice").await;
-    let (mut alice, mut root) = (renewer(&token).await, renewer(&login(sick, "root").await).await);
+    let token = login(degraded, "alice").await;
+    let (mut alice, mut root) = (renewer(&token).await, renewer(&login(degraded, "root").await).await);
     let (watch, asked) = requests();
     let mut watches =
-        WatchClient::new(sick.channel()).watch(with(&token, asked)).await.expect("a stream").into_inner();
+        WatchClient::new(degraded.channel()).watch(with(&token, asked)).await.expect("a stream").into_inner();
 
     linked.cut();
     assert_eq!(alice().await, Ok(600));
-    until("it is stuck", async || health(sick).await == ServingStatus::NotServing).await;
+    until("it is stuck", async || health(degraded).await == ServingStatus::NotServing).await;
     watch(watch_of("a"));
     assert!(
         watches.message().await.expect("users are as they were").is_some_and(|created| !created.canceled)
@@ -376,7 +378,7 @@ async fn open_streams_are_judged_by_the_current_users() {
     for line in ["user delete alice", "user add bob:secret", "user grant-role bob root"] {
         leader.ctl().arg("--user=root:secret").line(line).succeed().await;
     }
-    let mut bob = renewer(&login(sick, "bob").await).await;
+    let mut bob = renewer(&login(degraded, "bob").await).await;
     assert_eq!(
         [alice().await, root().await, bob().await],
         [Err(tonic::Code::Unauthenticated), Ok(600), Ok(600)]
@@ -387,7 +389,7 @@ async fn open_streams_are_judged_by_the_current_users() {
         watches.message().await.expect_err("the member can't decide").code(),
         tonic::Code::Unavailable
     );
-    sick.ctl().line("--user=bob:secret endpoint status").succeed().await;
+    degraded.ctl().line("--user=bob:secret endpoint status").succeed().await;
 }
 
 /// Logs in as `user`, and opens a watch stream with one watch on `key`. Returns a function that sends a further
@@ -421,7 +423,7 @@ async fn with_alice() -> Linked {
         "user grant-role alice reader",
         "auth enable",
     ] {
-        linked.cluster[SICK].ctl().line(line).succeed().await;
+        linked.cluster[DEGRADED].ctl().line(line).succeed().await;
     }
     linked
 }
@@ -433,18 +435,18 @@ async fn as_root(linked: &Linked, lines: &[&str]) {
 }
 
 #[tokio::test]
-async fn a_mirror_gets_no_events_for_a_user_who_was_replaced() {
+async fn mirrored_watch_delivers_no_events_to_a_replaced_user() {
     let linked = with_alice().await;
-    let sick = &linked.cluster[SICK];
-    let (_watch, mut next) = watch_as(sick, "alice", "a").await;
+    let degraded = &linked.cluster[DEGRADED];
+    let (_watch, mut next) = watch_as(degraded, "alice", "a").await;
     // The mirrored watch must open only after the user is replaced.
     linked.cut();
-    sick.signal(Signal::STOP);
+    degraded.signal(Signal::STOP);
     let replace =
         ["user delete alice", "user add alice:other", "user grant-role alice reader", "put a secret"];
     as_root(&linked, &replace).await;
-    sick.signal(Signal::CONT);
-    until("it is stuck", async || health(sick).await == ServingStatus::NotServing).await;
+    degraded.signal(Signal::CONT);
+    until("it is stuck", async || health(degraded).await == ServingStatus::NotServing).await;
     // The member retries the mirrored watch every second.
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
     linked.cut.send_replace(Cut::default());
@@ -452,10 +454,10 @@ async fn a_mirror_gets_no_events_for_a_user_who_was_replaced() {
 }
 
 #[tokio::test]
-async fn a_watch_that_the_stand_in_revokes_is_canceled_once_and_the_others_go_on() {
+async fn watch_denied_by_the_relay_target_is_canceled_once_and_others_continue() {
     for is_mirrored in [false, true] {
         let linked = with_alice().await;
-        let (watch, mut next) = watch_as(&linked.cluster[SICK], "alice", "a").await;
+        let (watch, mut next) = watch_as(&linked.cluster[DEGRADED], "alice", "a").await;
         watch(watch_of("b"));
         let other = next().await.watch_id;
         linked.cut();
@@ -470,43 +472,44 @@ async fn a_watch_that_the_stand_in_revokes_is_canceled_once_and_the_others_go_on
         as_root(&linked, &["role grant-permission reader read a", "put b 1"]).await;
         assert_eq!(next().await.watch_id, other);
         linked.cut.send_replace(Cut::default());
-        until("it is well", async || health(&linked.cluster[SICK]).await == ServingStatus::Serving).await;
+        until("it is well", async || health(&linked.cluster[DEGRADED]).await == ServingStatus::Serving).await;
         as_root(&linked, &["put a later", "put b 2"]).await;
         assert_eq!(next().await.watch_id, other);
     }
 }
 
 #[tokio::test]
-async fn a_stream_from_before_auth_opens_no_watch_at_a_stuck_member() {
+async fn stream_opened_before_auth_cannot_create_a_watch_at_a_stalled_member() {
     let linked = Linked::start("http", |member| member).await;
-    let sick = &linked.cluster[SICK];
+    let degraded = &linked.cluster[DEGRADED];
     let (watch, asked) = requests();
-    let mut responses = WatchClient::new(sick.channel()).watch(asked).await.expect("a stream").into_inner();
+    let mut responses =
+        WatchClient::new(degraded.channel()).watch(asked).await.expect("a stream").into_inner();
     linked.cut();
     for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
         linked.cluster[LEADER].ctl().line(line).succeed().await;
     }
-    until("it is stuck", async || health(sick).await == ServingStatus::NotServing).await;
+    until("it is stuck", async || health(degraded).await == ServingStatus::NotServing).await;
     watch(watch_of("a"));
     assert_eq!(responses.message().await.expect_err("it must log in").code(), tonic::Code::Unavailable);
 }
 
 #[tokio::test]
-async fn no_stream_is_ended_for_a_login_that_could_not_be_relayed() {
+async fn watch_stream_stays_open_if_a_new_login_could_not_be_relayed() {
     let linked = Linked::start("http", |member| {
         let urls = format!("--listen-client-urls={},https://{}", member.client_url, free_address());
         member.flag(urls).flag("--auto-tls")
     })
     .await;
-    let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
+    let (leader, degraded) = (&linked.cluster[LEADER], &linked.cluster[DEGRADED]);
     for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
-        sick.ctl().line(line).succeed().await;
+        degraded.ctl().line(line).succeed().await;
     }
-    let (watch, mut next) = watch_as(sick, "root", "a").await;
+    let (watch, mut next) = watch_as(degraded, "root", "a").await;
 
     linked.cut();
     leader.ctl().line("--user=root:secret role add any").succeed().await;
-    until("it is stuck", async || health(sick).await == ServingStatus::NotServing).await;
+    until("it is stuck", async || health(degraded).await == ServingStatus::NotServing).await;
     watch(watch_of("b"));
     leader.ctl().line("--user=root:secret put a 1").succeed().await;
     assert_eq!(next().await.events.len(), 1);
@@ -515,11 +518,13 @@ async fn no_stream_is_ended_for_a_login_that_could_not_be_relayed() {
 }
 
 #[tokio::test]
-async fn writes_that_wait_for_the_window_of_a_stuck_member_succeed_once() {
+async fn writes_queued_for_a_stalled_members_write_window_succeed_exactly_once() {
     let linked = Linked::start("http", |member| member.flag("--memory-budget-bytes=134217728")).await;
     let put = async |_| {
         let put = pb::PutRequest { key: "k".into(), value: vec![7; 300_000].into(), ..Default::default() };
-        Some(KvClient::new(linked.cluster[SICK].channel()).put(put).await.ok()?.get_ref().header?.revision)
+        Some(
+            KvClient::new(linked.cluster[DEGRADED].channel()).put(put).await.ok()?.get_ref().header?.revision,
+        )
     };
     assert_eq!(put(0).await, Some(2));
     linked.cut();
@@ -531,7 +536,7 @@ async fn writes_that_wait_for_the_window_of_a_stuck_member_succeed_once() {
 }
 
 #[tokio::test]
-async fn a_name_counts_only_with_the_members_key() {
+async fn relayed_client_name_is_not_trusted_without_a_valid_relay_key() {
     let server = Server::start().await;
     for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
         server.ctl().line(line).succeed().await;

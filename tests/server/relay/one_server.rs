@@ -19,15 +19,15 @@ use tokio::{
 };
 
 use super::{
-    Cut, LEADER, LeaseClient, Linked, LockClient, LockRequest, SICK, WatchClient, login, requests, watch_of,
-    with, with_alice,
+    Cut, DEGRADED, LEADER, LeaseClient, Linked, LockClient, LockRequest, WatchClient, login, requests,
+    watch_of, with, with_alice,
 };
 
 #[tokio::test]
-async fn responses_name_the_member_and_its_own_data_wait_for_what_it_has_acknowledged() {
+async fn relayed_responses_carry_the_members_id_and_snapshots_await_its_writes() {
     let linked = Linked::start("http", |member| member).await;
-    let sick = &linked.cluster[SICK];
-    let mut maintenance = MaintenanceClient::new(sick.channel());
+    let degraded = &linked.cluster[DEGRADED];
+    let mut maintenance = MaintenanceClient::new(degraded.channel());
     let id = maintenance
         .status(pb::StatusRequest {})
         .await
@@ -37,11 +37,11 @@ async fn responses_name_the_member_and_its_own_data_wait_for_what_it_has_acknowl
         .expect("a header")
         .member_id;
     linked.cut();
-    sick.logged("relaying client requests to a peer").await;
+    degraded.logged("relaying client requests to a peer").await;
     let put =
-        KvClient::new(sick.channel()).put(pb::PutRequest { key: "k".into(), ..Default::default() }).await;
+        KvClient::new(degraded.channel()).put(pb::PutRequest { key: "k".into(), ..Default::default() }).await;
     let written = put.expect("a relayed put").get_ref().header.expect("a header");
-    let listed = ClusterClient::new(sick.channel()).member_list(pb::MemberListRequest::default()).await;
+    let listed = ClusterClient::new(degraded.channel()).member_list(pb::MemberListRequest::default()).await;
     assert_eq!(
         (written.member_id, listed.expect("a list").get_ref().header.expect("a header").member_id),
         (id, id)
@@ -61,9 +61,9 @@ async fn responses_name_the_member_and_its_own_data_wait_for_what_it_has_acknowl
 /// Acquires the lock `l` with lease 1, and queues a lock call with lease 2 at the member whose link can be cut. Returns
 /// the task of the waiting call.
 async fn wait_behind_a_holder(linked: &Linked) -> JoinHandle<tonic::Result<()>> {
-    let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
+    let (leader, degraded) = (&linked.cluster[LEADER], &linked.cluster[DEGRADED]);
     for id in [1, 2] {
-        LeaseClient::new(sick.channel())
+        LeaseClient::new(degraded.channel())
             .lease_grant(pb::LeaseGrantRequest { id, ttl: 600 })
             .await
             .expect("a lease");
@@ -72,14 +72,16 @@ async fn wait_behind_a_holder(linked: &Linked) -> JoinHandle<tonic::Result<()>> 
         LockClient::new(channel).lock(LockRequest { name: "l".into(), lease }).await.map(drop)
     };
     lock(leader.channel(), 1).await.expect("the lock is free");
-    let waiter = tokio::spawn(lock(sick.channel(), 2));
-    until("the waiter has its place", async || sick.ctl().line("get l/2").succeed().await.contains("l/2"))
-        .await;
+    let waiter = tokio::spawn(lock(degraded.channel(), 2));
+    until("the waiter has its place", async || {
+        degraded.ctl().line("get l/2").succeed().await.contains("l/2")
+    })
+    .await;
     waiter
 }
 
 #[tokio::test]
-async fn a_lock_call_that_is_repeated_at_the_relay_target_does_not_create_its_key_again() {
+async fn lock_call_retried_at_the_relay_target_does_not_recreate_its_key() {
     let linked = Linked::start("http", |member| member).await;
     let leader = &linked.cluster[LEADER];
     let _waiter = wait_behind_a_holder(&linked).await;
@@ -96,7 +98,7 @@ async fn a_lock_call_that_is_repeated_at_the_relay_target_does_not_create_its_ke
 #[tokio::test]
 async fn after_a_recovery_no_lock_or_watch_depends_on_the_former_relay_target() {
     let linked = Linked::start("http", |member| member).await;
-    let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
+    let (leader, degraded) = (&linked.cluster[LEADER], &linked.cluster[DEGRADED]);
     let waiter = wait_behind_a_holder(&linked).await;
     linked.cut();
     let is_claimed = async || leader.ctl().line("get l/2 -w json").succeed().await.contains(r#""version":2"#);
@@ -105,10 +107,11 @@ async fn after_a_recovery_no_lock_or_watch_depends_on_the_former_relay_target() 
     watch(watch_of("k"));
     let mut request = tonic::Request::new(asked);
     request.metadata_mut().insert("hasleader", "true".try_into().expect("text"));
-    let mut relayed = WatchClient::new(sick.channel()).watch(request).await.expect("a stream").into_inner();
+    let mut relayed =
+        WatchClient::new(degraded.channel()).watch(request).await.expect("a stream").into_inner();
     relayed.message().await.expect("the watch is created");
     linked.cut.send_replace(Cut::default());
-    sick.logged("stopped relaying client requests").await;
+    degraded.logged("stopped relaying client requests").await;
     let ended = within("the stream ends", relayed.message()).await.expect_err("its client must resume it");
     assert_eq!(ended.code(), tonic::Code::Unavailable);
     linked.cluster[2].signal(Signal::STOP);
@@ -117,33 +120,35 @@ async fn after_a_recovery_no_lock_or_watch_depends_on_the_former_relay_target() 
 }
 
 #[tokio::test]
-async fn a_user_whom_the_endpoint_has_deleted_gets_no_status() {
+async fn user_deleted_through_a_relaying_member_is_denied_its_status() {
     let linked = with_alice().await;
-    let sick = &linked.cluster[SICK];
-    let (root, alice) = (login(sick, "root").await, login(sick, "alice").await);
-    let status =
-        async |token| MaintenanceClient::new(sick.channel()).status(with(token, pb::StatusRequest {})).await;
+    let degraded = &linked.cluster[DEGRADED];
+    let (root, alice) = (login(degraded, "root").await, login(degraded, "alice").await);
+    let status = async |token| {
+        MaintenanceClient::new(degraded.channel()).status(with(token, pb::StatusRequest {})).await
+    };
     linked.cut();
-    sick.logged("relaying client requests to a peer").await;
+    degraded.logged("relaying client requests to a peer").await;
     status(&alice).await.expect("any user may ask");
-    sick.ctl().line("--user=root:secret user delete alice").succeed().await;
+    degraded.ctl().line("--user=root:secret user delete alice").succeed().await;
     status(&root).await.expect("the relay target knows the token");
     status(&alice).await.expect_err("she is no user any more");
 }
 
 #[tokio::test]
-async fn a_relay_target_that_stops_serves_its_relayed_calls_for_the_grace_period() {
+async fn stopping_relay_target_finishes_relayed_calls_within_the_grace_period() {
     let linked = Linked::start("http", |member| member).await;
-    let sick = &linked.cluster[SICK];
+    let degraded = &linked.cluster[DEGRADED];
     for n in 0..8 {
-        sick.ctl().line(&format!("put big/{n}")).stdin(vec![b'v'; 1 << 20]).succeed().await;
+        degraded.ctl().line(&format!("put big/{n}")).stdin(vec![b'v'; 1 << 20]).succeed().await;
     }
     linked.cut();
-    sick.logged("relaying client requests to a peer").await;
+    degraded.logged("relaying client requests to a peer").await;
     // The response exceeds the flow-control windows along its path, so its tail stays at the relay target until the
     // client reads.
     let list = pb::RangeRequest { key: "big/".into(), range_end: "big0".into(), ..Default::default() };
-    let mut parts = KvClient::new(sick.channel()).range_stream(list).await.expect("a stream").into_inner();
+    let mut parts =
+        KvClient::new(degraded.channel()).range_stream(list).await.expect("a stream").into_inner();
     linked.cluster[2].signal(Signal::TERM);
     linked.cluster[2].logged("closing etcd server").await;
     // Longer than the grace period of Raft's streams.
@@ -156,19 +161,20 @@ async fn a_relay_target_that_stops_serves_its_relayed_calls_for_the_grace_period
 }
 
 #[tokio::test]
-async fn with_the_relay_off_a_read_waits_for_its_own_member() {
+async fn read_at_a_partitioned_member_times_out_if_relaying_is_disabled() {
     let linked = Linked::start("http", |member| member.flag("--enable-relay=false")).await;
-    let sick = &linked.cluster[SICK];
+    let degraded = &linked.cluster[DEGRADED];
     linked.cut();
     linked.cluster[LEADER].ctl().line("put k v").succeed().await;
-    let read =
-        KvClient::new(sick.channel()).range(pb::RangeRequest { key: "k".into(), ..Default::default() }).await;
+    let read = KvClient::new(degraded.channel())
+        .range(pb::RangeRequest { key: "k".into(), ..Default::default() })
+        .await;
     assert_eq!(read.expect_err("nobody else serves it").message(), "etcdserver: request timed out");
-    assert_eq!(metric(sick.url(), "kontiki_relay_requests_total").await, Some(0.0));
+    assert_eq!(metric(degraded.url(), "kontiki_relay_requests_total").await, Some(0.0));
 }
 
 #[tokio::test]
-async fn the_key_of_a_removed_member_is_void() {
+async fn relay_key_of_a_removed_member_is_rejected() {
     let cluster = Cluster::new(1, |_, member| member).start().await;
     let (server, address) = (&cluster[0], free_address());
     for line in ["user add root:secret", "user grant-role root root", "auth enable"] {

@@ -54,7 +54,7 @@ async fn a_wrong_value_that_was_backed_up_is_not_restored_after_the_repair() {
 }
 
 #[tokio::test]
-async fn a_member_with_a_wrong_value_backs_up_no_snapshot() {
+async fn diverged_member_backs_up_no_snapshot_until_it_is_repaired() {
     let mut cluster = three(|_, member| member).await;
     let archive = cluster.members[0].dir().join("archive");
     let flags = backup_flags(&cluster);
@@ -74,7 +74,7 @@ async fn a_member_with_a_wrong_value_backs_up_no_snapshot() {
 
 #[tokio::test]
 #[ignore = "needs real etcd: ETCD_BIN"]
-async fn beside_etcd_only_a_member_with_its_hash_kv_backs_up_a_snapshot() {
+async fn member_among_etcd_peers_backs_up_a_snapshot_only_if_hash_kv_matches() {
     let mut cluster = three(|n, member| member.binary(if n == 0 { kontiki() } else { etcd("etcd") })).await;
     let flags = backup_flags(&cluster);
     // etcd remembers another hash for this revision, and a member that has restarted does not.
@@ -90,7 +90,7 @@ async fn beside_etcd_only_a_member_with_its_hash_kv_backs_up_a_snapshot() {
 }
 
 #[tokio::test]
-async fn a_delta_with_a_wrong_revision_counts_as_a_gap() {
+async fn backup_delta_with_a_diverged_revision_is_treated_as_a_gap() {
     // Members that took over etcd's data have no state hash while one of them is down.
     let mut cluster = three(|_, member| member).await;
     let (id, _) = status(&cluster.members[0]).await;
@@ -117,7 +117,7 @@ async fn a_delta_with_a_wrong_revision_counts_as_a_gap() {
 }
 
 #[tokio::test]
-async fn compactions_without_a_pause_do_not_prevent_a_snapshot() {
+async fn continuous_compactions_do_not_prevent_a_backup_snapshot() {
     let mut cluster = three(|_, member| member).await;
     let flags = backup_flags(&cluster);
     cluster[0].stop().await;

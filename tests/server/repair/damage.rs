@@ -51,7 +51,7 @@ async fn running_members_find_flipped_bytes_and_repair_themselves_under_load() {
 }
 
 #[tokio::test]
-async fn a_member_that_cannot_start_repairs_itself_and_a_fourth_time_waits() {
+async fn member_damaged_at_startup_repairs_itself_three_times_and_then_waits() {
     let mut cluster = three(|_, member| {
         let wal = member.dir().join("wal");
         member.line("--wal-dir").flag(wal)
@@ -108,7 +108,7 @@ async fn without_a_majority_a_damaged_member_changes_nothing_and_waits() {
 }
 
 #[tokio::test]
-async fn a_member_without_its_id_names_the_flags_that_identify_it() {
+async fn member_that_lost_its_id_logs_which_flags_must_match_for_a_repair() {
     let mut cluster = three(|_, member| member).await;
     cluster[2].kill();
     flip_log(&cluster.members[2], 45);
@@ -134,7 +134,7 @@ async fn with_repairs_off_a_damaged_member_stops_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_member_that_is_alone_raises_corrupt_and_can_still_be_saved() {
+async fn damaged_sole_member_raises_corrupt_and_can_still_save_a_snapshot() {
     let server = Member::new().line("--corrupt-check-time=200ms").start().await;
     server.ctl().args(["put", "k", SOUND]).succeed().await;
     flip(&server.member.data_dir.join("member/kontiki/CURRENT"), 3).expect("a file");

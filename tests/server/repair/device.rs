@@ -9,7 +9,7 @@ use support::{process::Program, server::Member};
 use super::{checked, files, flip};
 
 #[test]
-fn a_read_of_the_device_takes_any_range_and_leaves_the_file_usable() {
+fn read_device_at_handles_unaligned_ranges_and_leaves_the_file_writable() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut file = OsDisk.open(&dir.path().join("file"), OpenMode::Create).expect("a file");
     let mut bytes = Vec::new();
@@ -27,7 +27,7 @@ fn a_read_of_the_device_takes_any_range_and_leaves_the_file_usable() {
 
 #[tokio::test]
 #[ignore = "needs root, a loop device and e2fsprogs"]
-async fn the_scrubber_finds_it_in_each_kind_of_file() {
+async fn scrubber_finds_device_corruption_in_each_kind_of_file() {
     const MOUNT: &str =
         "truncate -s 400M image; mkfs.ext4 -q image; mkdir disk; mount -o loop image disk; exec \"$@\"";
     for (kind, offset) in [(".wal", 300), (".sst", 10), ("MANIFEST", 10), ("CURRENT", 10)] {

@@ -37,7 +37,7 @@ pub(super) fn falsify_etcd(cluster: &Cluster, n: usize) {
 }
 
 #[tokio::test]
-async fn a_wrong_value_is_repaired_under_load_without_any_flag() {
+async fn diverged_value_is_repaired_under_load_with_default_flags() {
     let mut cluster = three(|_, member| member).await;
     let load = Load::start(&cluster);
     cluster[1].stop().await;
@@ -48,7 +48,7 @@ async fn a_wrong_value_is_repaired_under_load_without_any_flag() {
 }
 
 #[tokio::test]
-async fn with_the_initial_check_a_wrong_value_is_never_served() {
+async fn initial_corrupt_check_repairs_a_diverged_member_before_it_serves() {
     let gates =
         "--feature-gates=InitialCorruptCheck=true,CompactHashCheck=true --compact-hash-check-time=100ms";
     let mut cluster = three(|_, member| member.line(gates)).await;
@@ -76,7 +76,7 @@ async fn with_the_initial_check_a_wrong_value_is_never_served() {
 }
 
 #[tokio::test]
-async fn without_a_majority_nothing_is_overwritten_and_the_last_member_decides() {
+async fn two_diverged_members_wait_for_the_third_before_any_repair() {
     let mut cluster = three(|_, member| member.line("--corrupt-check-time=200ms")).await;
     stop_all(&cluster).await;
     falsify(&cluster.members[1]);
@@ -97,7 +97,7 @@ async fn without_a_majority_nothing_is_overwritten_and_the_last_member_decides()
 }
 
 #[tokio::test]
-async fn with_repairs_off_a_wrong_value_raises_corrupt_for_its_member() {
+async fn diverged_member_raises_a_corrupt_alarm_if_auto_repair_is_off() {
     let mut cluster = three(|_, member| member.line("--auto-repair=false")).await;
     let (id, _) = status(&cluster.members[2]).await;
     cluster[2].stop().await;
@@ -108,7 +108,7 @@ async fn with_repairs_off_a_wrong_value_raises_corrupt_for_its_member() {
 }
 
 #[tokio::test]
-async fn members_that_came_from_etcd_start_the_state_hash_anew_and_compare() {
+async fn members_taken_over_from_etcd_detect_divergence_and_get_a_state_hash() {
     let mut cluster = three(|_, member| member).await;
     stop_all(&cluster).await;
     export_all(&cluster).await;
@@ -132,7 +132,7 @@ async fn members_that_came_from_etcd_start_the_state_hash_anew_and_compare() {
 
 #[tokio::test]
 #[ignore = "needs real etcd: ETCD_BIN"]
-async fn a_leader_compares_hash_kv_with_etcd_and_raises_corrupt_for_it() {
+async fn leader_compares_hash_kv_and_raises_corrupt_for_a_diverged_etcd_member() {
     let mut cluster = three(|n, member| match n {
         2 => member.binary(etcd("etcd")),
         _ => member.binary(kontiki()).line("--corrupt-check-time=300ms"),

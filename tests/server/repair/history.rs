@@ -31,7 +31,7 @@ fn path(member: &Member) -> PathBuf {
     member.data_dir.join("member/kontiki-history")
 }
 
-async fn identity(member: &Member) -> String {
+async fn history_id(member: &Member) -> String {
     eventually("an identity", async || fs::read_to_string(path(member))).await
 }
 
@@ -56,7 +56,7 @@ async fn assert_stops(cluster: &Cluster, n: usize) {
 }
 
 #[tokio::test]
-async fn the_only_copy_stays_in_place() {
+async fn last_member_of_an_old_history_exits_and_keeps_its_data() {
     // The leader of the new history would send a snapshot.
     let flags = "--snapshot-count=3 --experimental-snapshot-catchup-entries=1";
     let mut cluster = three(|_, member| member.line(flags)).await;
@@ -83,7 +83,7 @@ async fn the_only_copy_stays_in_place() {
 }
 
 #[tokio::test]
-async fn a_sole_initial_member_that_has_lost_its_disk_stays_down() {
+async fn sole_initial_member_that_bootstraps_again_after_disk_loss_exits() {
     let mut cluster = Cluster::new(1, |_, member| member.line("--strict-reconfig-check=false")).start().await;
     for _ in 0..2 {
         let n = cluster.add(|member| member.line("--initial-cluster-state=existing"));
@@ -129,7 +129,7 @@ async fn removed_members_that_bootstrap_again_exit_and_the_cluster_goes_on() {
 }
 
 #[tokio::test]
-async fn a_member_that_has_missed_a_removal_waits_for_its_leader() {
+async fn member_that_missed_a_removal_rejects_the_rebootstrapped_peer() {
     let mut cluster = Cluster::new(1, |_, member| member.line("--strict-reconfig-check=false")).start().await;
     for role in ["--learner", ""] {
         let flags = "--initial-cluster-state=existing --strict-reconfig-check=false";
@@ -153,7 +153,7 @@ async fn a_member_that_has_missed_a_removal_waits_for_its_leader() {
 }
 
 #[tokio::test]
-async fn members_that_a_forced_cluster_refuses_acknowledge_nothing() {
+async fn members_dropped_by_force_new_cluster_acknowledge_no_writes_and_exit() {
     let mut cluster = three(|_, member| member).await;
     cluster[2].stop().await;
     cluster[0].ctl().line("--command-timeout=30s put other value").succeed().await;
@@ -170,7 +170,7 @@ async fn members_that_a_forced_cluster_refuses_acknowledge_nothing() {
 }
 
 #[tokio::test]
-async fn a_member_without_data_forces_no_cluster() {
+async fn force_new_cluster_fails_on_a_member_without_data() {
     let mut cluster = three(|_, member| member).await;
     cluster[2].kill();
     fs::remove_dir_all(&cluster.members[2].data_dir).expect("a directory");
@@ -184,7 +184,7 @@ async fn a_member_without_data_forces_no_cluster() {
 }
 
 #[tokio::test]
-async fn a_forced_member_takes_no_entries_of_the_old_leader_while_it_replays() {
+async fn forced_member_accepts_no_entries_from_the_old_leader_during_replay() {
     let mut cluster = three(|_, member| member).await;
     let leader = cluster.leader().await;
     let (forced, ctl) = ((leader + 1) % 3, cluster[leader].ctl().arg("--command-timeout=30s"));
@@ -203,9 +203,9 @@ async fn a_forced_member_takes_no_entries_of_the_old_leader_while_it_replays() {
 }
 
 #[tokio::test]
-async fn a_member_that_a_running_peer_has_removed_is_not_forced() {
+async fn force_new_cluster_fails_if_a_running_peer_has_removed_the_member() {
     let mut cluster = three(|_, member| member.line("--strict-reconfig-check=false")).await;
-    let before = identity(&cluster.members[2]).await;
+    let before = history_id(&cluster.members[2]).await;
     cluster[2].stop().await;
     remove(&cluster, 0, 2).await;
     for _ in 0..2 {
@@ -213,14 +213,14 @@ async fn a_member_that_a_running_peer_has_removed_is_not_forced() {
         assert_eq!(forced.exited().await.code(), Some(1));
         forced.logged("has removed this member").await;
     }
-    assert_eq!(identity(&cluster.members[2]).await, before);
+    assert_eq!(history_id(&cluster.members[2]).await, before);
     (0..2).for_each(|n| cluster[n].signal(Signal::STOP));
     cluster.spawn_with(2, |member| member.flag("--force-new-cluster"));
     assert_eq!(value(&cluster, 2).await, SOUND);
 }
 
 #[tokio::test]
-async fn a_write_that_waits_at_a_removed_member_gets_a_response() {
+async fn pending_write_at_a_removed_member_fails_with_server_stopped() {
     let mut cluster = Cluster::new(2, |_, member| member.flag("--election-timeout=5000")).start().await;
     cluster[1].kill();
     let put = cluster[0].ctl().line("--command-timeout=30s put k lost").spawn();
@@ -231,7 +231,7 @@ async fn a_write_that_waits_at_a_removed_member_gets_a_response() {
 }
 
 #[tokio::test]
-async fn a_removal_in_another_history_is_not_taken_for_its_own() {
+async fn removal_in_another_history_is_not_treated_as_a_permanent_removal() {
     let mut cluster = three(|_, member| member.line("--strict-reconfig-check=false")).await;
     cluster[2].stop().await;
     bootstrap_again(&mut cluster).await;
@@ -246,29 +246,29 @@ async fn a_removal_in_another_history_is_not_taken_for_its_own() {
 }
 
 #[tokio::test]
-async fn a_restore_and_a_forced_cluster_change_the_identity_and_a_restart_does_not() {
+async fn history_id_changes_on_restore_and_force_but_not_on_restart() {
     let member = Member::new();
     let mut server = member.start().await;
-    let (first, backup) = (identity(&member).await, member.dir().join("backup.db"));
+    let (first, backup) = (history_id(&member).await, member.dir().join("backup.db"));
     server.ctl().line("snapshot save").arg(&backup).succeed().await;
     fs::write(path(&member), first.replace(" 0 ", " 1 ")).expect("a file");
     server.restart().await;
-    assert_eq!(identity(&member).await, first, "a damaged file is written anew");
+    assert_eq!(history_id(&member).await, first, "a damaged file is written anew");
     server.stop().await;
     member.clone().flag("--force-new-cluster").start().await.stop().await;
-    let mut seen = vec![first, identity(&member).await];
+    let mut seen = vec![first, history_id(&member).await];
     assert_ne!(seen[0], seen[1]);
     for _ in 0..2 {
         restore(&member, &backup, &initial_cluster([&member])).await;
         member.start().await.stop().await;
-        let restored = identity(&member).await;
+        let restored = history_id(&member).await;
         assert!(!seen.contains(&restored));
         seen.push(restored);
     }
 }
 
 #[tokio::test]
-async fn a_cluster_whose_first_command_is_purged_agrees_on_an_identity() {
+async fn members_agree_on_a_history_id_after_the_first_command_is_purged() {
     let mut cluster = three(|_, member| member.line("--corrupt-check-time=200ms")).await;
     for n in 0..3 {
         flip_log(&cluster.members[n], 300);
@@ -279,18 +279,18 @@ async fn a_cluster_whose_first_command_is_purged_agrees_on_an_identity() {
         fs::remove_file(path(&cluster.members[n])).expect("a file");
     }
     cluster.spawn_all();
-    let drawn = identity(&cluster.members[0]).await;
+    let drawn = history_id(&cluster.members[0]).await;
     for member in &cluster.members {
-        assert_eq!(identity(member).await, drawn);
+        assert_eq!(history_id(member).await, drawn);
     }
     cluster[1].stop().await;
     fs::remove_file(path(&cluster.members[1])).expect("a file");
     cluster.spawn(1);
-    until("it is learned again", async || identity(&cluster.members[1]).await == drawn).await;
+    until("it is learned again", async || history_id(&cluster.members[1]).await == drawn).await;
 }
 
 #[tokio::test]
-async fn a_restored_member_takes_no_entries_of_the_history_before() {
+async fn restored_member_accepts_no_entries_from_the_previous_history() {
     let mut cluster = three(|_, member| member).await;
     let backup = cluster.members[0].dir().join("backup.db");
     cluster[0].ctl().line("snapshot save").arg(&backup).succeed().await;

@@ -25,7 +25,7 @@ fn damage_backend(member: &Member) {
 }
 
 #[tokio::test]
-async fn damage_to_applied_entries_needs_no_other_member() {
+async fn wal_damage_in_applied_entries_is_repaired_without_other_members() {
     let mut cluster = three(|_, member| member.line("--corrupt-check-time=200ms")).await;
     cluster[2].stop().await;
     cluster.members.iter().for_each(|member| flip_log(member, 300));
@@ -46,7 +46,7 @@ async fn damage_to_applied_entries_needs_no_other_member() {
 }
 
 #[tokio::test]
-async fn two_damaged_backends_take_writes_and_are_repaired_in_turn() {
+async fn two_members_with_damaged_backends_accept_writes_and_are_both_repaired() {
     let mut cluster = three(|_, member| member.line("--corrupt-check-time=500ms")).await;
     cluster[2].stop().await;
     for n in [0, 1] {
@@ -89,7 +89,7 @@ async fn a_member_that_has_lost_its_last_write_stays_out_until_it_is_repaired() 
 }
 
 #[tokio::test]
-async fn a_member_that_waits_for_a_fourth_repair_serves_meanwhile_if_it_can() {
+async fn member_that_reached_the_repair_limit_still_serves_if_it_can() {
     let mut cluster = three(|_, member| member).await;
     cluster[2].stop().await;
     cluster[1].kill();
@@ -109,7 +109,7 @@ async fn a_member_that_waits_for_a_fourth_repair_serves_meanwhile_if_it_can() {
 }
 
 #[tokio::test]
-async fn a_flipped_bit_in_the_last_write_is_not_taken_for_a_crash() {
+async fn flipped_bit_in_the_last_wal_write_is_corruption_not_a_torn_write() {
     // With these long ticks, no commit index is written after the entry.
     let member = Member::new().line("--heartbeat-interval=5000 --election-timeout=50000");
     let server = member.start().await;
@@ -120,7 +120,7 @@ async fn a_flipped_bit_in_the_last_write_is_not_taken_for_a_crash() {
 }
 
 #[tokio::test]
-async fn a_repair_does_not_force_a_new_cluster_again() {
+async fn repair_does_not_reapply_force_new_cluster() {
     let mut cluster = Cluster::new(1, |_, member| member).start().await;
     cluster[0].ctl().args(["put", "k", SOUND]).succeed().await;
     cluster[0].stop().await;
@@ -144,7 +144,7 @@ async fn a_repair_does_not_force_a_new_cluster_again() {
 }
 
 #[tokio::test]
-async fn a_zeroed_page_of_synced_writes_is_not_taken_for_a_crash_except_in_a_copy() {
+async fn zeroed_synced_wal_page_is_corruption_unless_the_directory_is_a_copy() {
     let member = Member::new();
     let server = member.start().await;
     for n in 0..6 {
@@ -164,7 +164,7 @@ async fn a_zeroed_page_of_synced_writes_is_not_taken_for_a_crash_except_in_a_cop
 }
 
 #[tokio::test]
-async fn a_member_whose_committed_entries_the_others_have_lost_is_not_repaired() {
+async fn member_exits_unrepaired_if_peers_have_lost_its_committed_entries() {
     let mut cluster = three(|_, member| member).await;
     let backup = |member: &Member| member.dir().join("older");
     // This member leads throughout, so the others can't reuse the term of its write.

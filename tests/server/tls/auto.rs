@@ -37,7 +37,7 @@ fn files(folder: &Path) -> BTreeMap<PathBuf, String> {
 }
 
 #[test]
-fn no_certificate_or_key_is_destroyed() {
+fn auto_tls_never_destroys_an_existing_certificate_or_key() {
     let (valid, early, expired) = (pair(2000, 4000), pair(3000, 4000), pair(2000, 2001));
     let garbage = "garbage".to_owned();
     // One directory for all, so that what was moved aside earlier must survive, too.
@@ -72,7 +72,7 @@ fn no_certificate_or_key_is_destroyed() {
 }
 
 #[tokio::test]
-async fn only_the_owner_reaches_what_is_created() {
+async fn auto_tls_keys_and_directories_are_accessible_only_to_their_owner() {
     let folder = tempfile::tempdir().expect("a folder");
     let member = Member::new().client_scheme("https").peer_scheme("https").line("--auto-tls --peer-auto-tls");
     let _server = member.data_dir(folder.path().join("new/data")).start().await;
@@ -85,7 +85,7 @@ async fn only_the_owner_reaches_what_is_created() {
 
 #[tokio::test]
 #[ignore = "needs ETCD_BIN"]
-async fn a_client_that_trusts_etcds_certificate_keeps_working() {
+async fn auto_tls_reuses_etcds_certificate_so_that_clients_keep_trusting_it() {
     let theirs = Member::new().binary(process::etcd("etcd")).client_scheme("https").flag("--auto-tls");
     let etcd = theirs.spawn();
     etcd.logged("serving client traffic securely").await;

@@ -16,7 +16,7 @@ use support::{
     certs::{Authority, named},
     ports::free_address,
     server::Member,
-    wait::PATIENCE,
+    wait::HANG_TIMEOUT,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -41,17 +41,17 @@ fn authority() -> (Authority, Vec<String>) {
 
 /// Sends the raw bytes `words` on a new TCP connection, and returns everything that the server sends until it closes
 /// the connection.
-async fn told(address: &str, words: &[u8]) -> String {
+async fn send_raw(address: &str, words: &[u8]) -> String {
     let mut stream = TcpStream::connect(address).await.expect("it listens");
     stream.write_all(words).await.expect("it takes a few bytes");
     let mut answer = Vec::new();
     // A reset also counts as closing the connection.
-    let _ = timeout(PATIENCE, stream.read_to_end(&mut answer)).await.expect("it is closed");
+    let _ = timeout(HANG_TIMEOUT, stream.read_to_end(&mut answer)).await.expect("it is closed");
     String::from_utf8_lossy(&answer).into_owned()
 }
 
 #[tokio::test]
-async fn a_trusted_ca_asks_for_certificates() {
+async fn trusted_ca_file_requires_a_valid_client_certificate() {
     let (ca, mut flags) = authority();
     ca.issue("alice", &[]);
     let mut old = named("old", &[]);
@@ -81,7 +81,7 @@ async fn a_trusted_ca_asks_for_certificates() {
 }
 
 #[tokio::test]
-async fn an_unknown_kind_of_signature_is_told() {
+async fn unsupported_signature_algorithm_is_rejected_and_logged() {
     let (ca, mut flags) = authority();
     ca.issue("alice", &[]);
     let pem = fs::read_to_string(ca.file("alice.pem")).expect("a file");
@@ -103,7 +103,7 @@ async fn an_unknown_kind_of_signature_is_told() {
 }
 
 #[tokio::test]
-async fn a_certificate_of_another_host_is_told() {
+async fn client_reports_a_server_certificate_for_another_host() {
     let ca = Authority::new();
     ca.issue("other", &["other.example", "127.0.0.9"]);
     let flags = vec![ca.flag("cert-file", "other.pem"), ca.flag("key-file", "other.key")];
@@ -114,7 +114,7 @@ async fn a_certificate_of_another_host_is_told() {
 }
 
 #[tokio::test]
-async fn bad_connections_end_clearly_and_cost_nobody_else() {
+async fn bad_or_stalled_handshakes_are_closed_without_affecting_other_clients() {
     let (ca, flags) = authority();
     let server = https(flags).start().await;
     let address = server.address();
@@ -126,10 +126,10 @@ async fn bad_connections_end_clearly_and_cost_nobody_else() {
         stream.write_all(&[22, 3, 1]).await.expect("it takes a few bytes");
         idle.push(stream);
     }
-    let http = told(address, b"GET /health HTTP/1.1\r\nhost: x\r\n\r\n").await;
+    let http = send_raw(address, b"GET /health HTTP/1.1\r\nhost: x\r\n\r\n").await;
     assert!(http.ends_with("Client sent an HTTP request to an HTTPS server.\n"), "{http}");
-    told(address, b"\x00\x01garbage").await;
-    told(address, &[22, 3, 1, 0, 5, 1, 2, 3, 4, 5]).await;
+    send_raw(address, b"\x00\x01garbage").await;
+    send_raw(address, &[22, 3, 1, 0, 5, 1, 2, 3, 4, 5]).await;
     assert_eq!(ctl(server.url(), ca.client(""), "put a 1").await, Ok("OK".into()));
 
     let last = idle.pop().expect("there are some");
@@ -145,12 +145,12 @@ async fn http_and_https_share_an_address() {
     let _server = member.flags(flags).start().await;
     assert_eq!(ctl(&format!("https://{address}"), ca.client(""), "put a 1").await, Ok("OK".into()));
     assert_eq!(ctl(&format!("http://{address}"), vec![], "get a --print-value-only").await, Ok("1".into()));
-    let health = told(&address, b"GET /health HTTP/1.0\r\n\r\n").await;
+    let health = send_raw(&address, b"GET /health HTTP/1.0\r\n\r\n").await;
     assert!(health.contains("{\"health\":\"true\""), "{health}");
 }
 
 #[tokio::test]
-async fn common_names_are_users() {
+async fn client_certificate_common_name_is_the_user() {
     let (ca, mut flags) = authority();
     ["root", "alice", "nobody"].into_iter().for_each(|name| ca.issue(name, &[]));
     flags.extend([
@@ -180,7 +180,7 @@ async fn common_names_are_users() {
 }
 
 #[tokio::test]
-async fn files_are_read_again_when_they_change() {
+async fn certificate_and_revocation_files_are_reloaded_when_they_change() {
     let (ca, mut flags) = authority();
     let mut params = named("alice", &[]);
     params.serial_number = Some(SerialNumber::from(77_u64));
@@ -243,7 +243,7 @@ async fn files_are_read_again_when_they_change() {
 }
 
 #[tokio::test]
-async fn bad_files_are_named_at_the_start() {
+async fn invalid_certificate_or_key_file_is_reported_at_startup() {
     let (ca, _) = authority();
     ca.issue("other", &[]);
     fs::write(ca.file("empty"), "").expect("a file");
@@ -257,7 +257,7 @@ async fn bad_files_are_named_at_the_start() {
 }
 
 #[tokio::test]
-async fn a_member_makes_its_own_certificate_if_asked_to() {
+async fn auto_tls_generates_a_self_signed_server_certificate() {
     let server = https(vec!["--auto-tls".into()]).start().await;
     let trusted = server.member.data_dir.join("fixtures/client/cert.pem");
     let trusted = vec![format!("--cacert={}", trusted.display())];
@@ -268,7 +268,7 @@ async fn a_member_makes_its_own_certificate_if_asked_to() {
 }
 
 #[tokio::test]
-async fn a_socket_is_a_file() {
+async fn member_serves_on_unix_socket_urls() {
     let member = Member::new();
     let [client, peer] =
         ["client", "peer"].map(|name| format!("unix://{}/{name}.sock", member.dir().display()));

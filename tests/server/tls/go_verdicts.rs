@@ -35,7 +35,7 @@ struct Case {
 }
 
 /// Name prefixes of the cases that Go accepts but whose key algorithm AWS-LC lacks. Kontiki rejects them with an error
-/// that names the supported keys; `docs/guides/tls.md` lists them.
+/// that names the supported keys; `docs/reference/tls.md` lists them.
 const UNSUPPORTED: [&str; 7] = [
     "leaf key RSA-1024,",
     "leaf key RSA of 3 primes,",
@@ -132,7 +132,7 @@ async fn differences(case: &Case, ca: &Authority) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn verdicts_are_those_of_go() {
+async fn certificates_are_accepted_and_rejected_as_by_go() {
     let zipped = fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/tls/go_verdicts.json.gz"))
         .expect("the fixture");
     let text = std::io::read_to_string(GzDecoder::new(&zipped[..])).expect("gzip");

@@ -11,7 +11,7 @@ fn three(flags: &[String]) -> Cluster {
 }
 
 #[tokio::test]
-async fn members_with_certificates_form_a_cluster() {
+async fn only_peers_with_an_allowed_common_name_join_the_cluster() {
     let ca = Authority::new();
     ca.issue("member", &["127.0.0.1"]);
     ca.issue("other", &["127.0.0.1"]);
@@ -31,7 +31,7 @@ async fn members_with_certificates_form_a_cluster() {
 }
 
 #[tokio::test]
-async fn a_member_is_known_by_any_of_its_names() {
+async fn peer_certificate_may_match_any_reverse_dns_name_of_its_address() {
     let ca = Authority::new();
     ca.issue("server", &["127.0.0.1"]);
     ca.issue("member", &["*.members.test"]);
@@ -55,7 +55,7 @@ async fn a_member_is_known_by_any_of_its_names() {
 }
 
 #[tokio::test]
-async fn members_make_their_own_certificates_if_asked_to() {
+async fn peer_auto_tls_forms_a_cluster_with_self_signed_certificates() {
     let cluster = three(&["--peer-auto-tls".into()]).start().await;
     assert_eq!(ctl(cluster[1].url(), vec![], "put a 1").await, Ok("OK".into()));
 }

@@ -23,7 +23,7 @@ async fn admits(url: &str, ca: &Authority) -> bool {
 }
 
 #[tokio::test]
-async fn on_client_peer_and_proxy_ports() {
+async fn each_tls_file_is_reloaded_independently_on_client_peer_and_proxy_ports() {
     let (ca, other) = (Authority::new(), Authority::new());
     let mut alice = named("alice", &[]);
     alice.serial_number = Some(SerialNumber::from(77_u64));

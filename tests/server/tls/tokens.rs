@@ -187,18 +187,18 @@ async fn check_tokens(program: fn() -> PathBuf, accepted: &[Accepted]) {
 }
 
 #[tokio::test]
-async fn headers_and_claims_are_checked() {
+async fn jwt_with_invalid_header_or_claims_is_rejected() {
     check_tokens(kontiki, &[Accepted::Both]).await;
 }
 
 #[tokio::test]
 #[ignore = "needs ETCD_BIN"]
-async fn etcd_judges_tokens_as_the_tables_say() {
+async fn etcd_accepts_and_rejects_the_test_jwts_as_expected() {
     check_tokens(etcd, &[Accepted::Both, Accepted::EtcdOnly]).await;
 }
 
 #[tokio::test]
-async fn the_audience_can_be_set_and_numbers_do_not_overflow() {
+async fn jwt_audience_is_configurable_and_out_of_range_numbers_are_rejected() {
     let member = Secured::start(kontiki, "sign-method=HS256,aud=store", &[("priv-key", SECRET)]).await;
     let token = |more| with_secret(HEADER, &root_with(more));
     assert!(member.accepts(&token(r#""aud":"store""#)).await);
@@ -230,7 +230,7 @@ fn methods() -> Vec<(&'static str, String, Option<String>)> {
 }
 
 #[tokio::test]
-async fn a_private_key_alone_signs_and_a_public_key_alone_verifies() {
+async fn jwt_private_key_alone_can_sign_and_public_key_alone_can_only_verify() {
     let checks = methods().into_iter().map(async |(name, private, public)| {
         let options = format!("sign-method={name}");
         let signer = Secured::start(kontiki, &options, &[("priv-key", &private)]).await;
@@ -247,7 +247,7 @@ async fn a_private_key_alone_signs_and_a_public_key_alone_verifies() {
 
 #[tokio::test]
 #[ignore = "needs ETCD_BIN"]
-async fn tokens_of_etcd_and_of_kontiki_are_good_at_both() {
+async fn etcd_and_kontiki_accept_each_others_jwts() {
     let checks = methods().into_iter().map(async |(name, private, public)| {
         let mut keys = vec![("priv-key", private.as_str())];
         keys.extend(public.as_deref().map(|public| ("pub-key", public)));

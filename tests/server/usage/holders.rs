@@ -81,7 +81,7 @@ async fn leases_and_locks_are_listed_with_the_clients_of_all_members() {
 }
 
 #[tokio::test]
-async fn a_watch_whose_client_reads_nothing_lags_and_comes_first() {
+async fn unread_watch_is_reported_as_lagging_and_listed_first() {
     let server = Server::start().await;
     let (client, mut streams) = (Client::of(&server), Vec::new());
     for (key, range_end) in [("quiet", ""), ("busy/", "busy0")] {

@@ -62,7 +62,7 @@ async fn requests_are_counted_by_prefix_user_and_client() {
 }
 
 #[tokio::test]
-async fn any_member_tells_the_load_and_the_slow_requests_of_all() {
+async fn any_member_reports_cluster_wide_load_and_slow_requests() {
     let cluster =
         Cluster::new(3, |_, member| member.flag("--warning-unary-request-duration=100ms")).start().await;
     let client = Client::of(&cluster[0]);
@@ -116,7 +116,7 @@ async fn any_member_tells_the_load_and_the_slow_requests_of_all() {
 }
 
 #[tokio::test]
-async fn a_write_that_the_quota_refuses_counts_for_its_user() {
+async fn write_rejected_by_the_quota_counts_as_an_error_of_its_user() {
     let server = Server::start_with(&["--quota-backend-bytes=1000000"]).await;
     enable_auth(&server).await;
     let (root, ann) = (Client::signed_in(&server, "root").await, Client::signed_in(&server, "ann").await);

@@ -87,7 +87,7 @@ async fn enable_auth(server: &Server) {
 }
 
 #[tokio::test]
-async fn with_auth_on_usage_takes_the_role_root() {
+async fn usage_service_requires_the_root_role_when_auth_is_enabled() {
     let server = Server::start().await;
     enable_auth(&server).await;
     let (root, ann) = (Client::signed_in(&server, "root").await, Client::signed_in(&server, "ann").await);

@@ -27,7 +27,7 @@ async fn expect(client: &Client, prefix: &str, lines: &[&str]) {
 }
 
 #[tokio::test]
-async fn sizes_follow_writes_restarts_and_compactions() {
+async fn prefix_sizes_stay_correct_across_writes_restarts_and_compactions() {
     let mut server = Server::start().await;
     let client = Client::of(&server);
     for (key, kilobytes) in [("a/x", 1), ("a/x", 2), ("a/x", 3), ("a/b:y", 50), ("gone", 7)] {
@@ -84,7 +84,7 @@ async fn a_key_that_was_compacted_after_the_index_was_saved_stays_deleted() {
 }
 
 #[tokio::test]
-async fn the_largest_prefixes_are_metrics_unless_auth_hides_them() {
+async fn largest_prefixes_are_exported_as_metrics_unless_auth_hides_them() {
     let (server, shown) = tokio::join!(Server::start(), Server::start_with(&["--metrics-prefixes=2"]));
     for server in [&server, &shown] {
         let client = Client::of(server);

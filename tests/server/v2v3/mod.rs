@@ -55,19 +55,19 @@ fn replay(binary: impl AsRef<Path>) {
 }
 
 #[test]
-fn responses_and_keys_are_the_recorded_ones() {
+fn v2_emulation_matches_the_responses_and_keys_recorded_from_etcd() {
     replay(kontiki());
 }
 
 /// With `UPDATE_GOLDENFILES=1`, this test records etcd's responses in the golden script.
 #[test]
 #[ignore = "needs etcd"]
-fn etcd_gives_the_recorded_responses_and_keys() {
+fn etcd_v2_emulation_matches_the_recorded_responses_and_keys() {
     replay(etcd("etcd-3.5.1"));
 }
 
 #[tokio::test]
-async fn siblings_waits_and_queues_work_as_in_the_v2_store() {
+async fn emulated_sibling_keys_waits_and_queues_work_as_in_the_v2_store() {
     let server = start(kontiki()).await;
     let json = async |method, path: &str| -> Value {
         serde_json::from_str(&send(&server, method, path).await.2).expect("JSON")

@@ -72,7 +72,7 @@ fn write(path: &Path, buckets: &[(&str, Rows)]) {
 
 /// Runs the Go checker `tests/go/bbolt` on `files`, and returns one line per file: the digest of its contents, or
 /// bbolt's error.
-fn judge(files: &[PathBuf]) -> Vec<String> {
+fn run_checker(files: &[PathBuf]) -> Vec<String> {
     let mut go = Command::new("go");
     go.args(["run", "./bbolt"]).args(files).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/go"));
     let output = go.output().expect("Go is installed");
@@ -84,7 +84,7 @@ fn judge(files: &[PathBuf]) -> Vec<String> {
 
 /// Writes one bbolt file for each (file name, rows) pair, and asserts that the real bbolt accepts them all. In each
 /// file, the rows' bucket lies between an empty bucket and a small one.
-fn assert_sound(shapes: impl Iterator<Item = (String, Rows)>) {
+fn assert_bbolt_accepts(shapes: impl Iterator<Item = (String, Rows)>) {
     let dir = tempfile::tempdir().expect("a directory");
     let (mut files, mut digests) = (Vec::new(), Vec::new());
     for (name, shape) in shapes {
@@ -95,7 +95,7 @@ fn assert_sound(shapes: impl Iterator<Item = (String, Rows)>) {
         files.push(path);
         digests.push(digest(&buckets));
     }
-    let verdicts = judge(&files).into_iter().zip(digests).zip(&files);
+    let verdicts = run_checker(&files).into_iter().zip(digests).zip(&files);
     let wrong: Vec<_> = verdicts.filter(|((verdict, digest), _)| verdict != digest).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
@@ -104,9 +104,9 @@ fn assert_sound(shapes: impl Iterator<Item = (String, Rows)>) {
 /// needs overflow pages.
 #[test]
 #[ignore = "needs Go"]
-fn bbolt_takes_every_page_count_up_to_three_levels_of_branches() {
+fn bbolt_accepts_every_page_count_up_to_three_levels_of_branches() {
     let shapes = [(1_000, 2, 4_usize), (1_300, 3, 3), (2_100, 1, 2), (32_768, 1, 2)];
-    assert_sound(shapes.into_iter().flat_map(|(key_bytes, each, fan_out)| {
+    assert_bbolt_accepts(shapes.into_iter().flat_map(|(key_bytes, each, fan_out)| {
         (0..=fan_out.pow(3) + 2)
             .map(move |count| (format!("{key_bytes}-{count}"), leaves(count, each, key_bytes)))
     }));
@@ -114,15 +114,15 @@ fn bbolt_takes_every_page_count_up_to_three_levels_of_branches() {
 
 #[test]
 #[ignore = "needs Go"]
-fn bbolt_takes_trees_of_revision_keys() {
+fn bbolt_accepts_written_trees_of_revision_keys() {
     let full = [2 * FAN_OUT, 3 * FAN_OUT].into_iter().flat_map(|count| count..=count + 2);
     let counts = (0..=FAN_OUT + 2).chain(full).chain([FAN_OUT * FAN_OUT + 1]);
-    assert_sound(counts.map(|count| (count.to_string(), leaves(count, 2, REVISION_KEY))));
+    assert_bbolt_accepts(counts.map(|count| (count.to_string(), leaves(count, 2, REVISION_KEY))));
 }
 
 #[test]
 #[ignore = "needs Go"]
-fn bbolt_takes_overflow_pages_and_mixed_sizes() {
+fn bbolt_accepts_overflow_pages_and_mixed_row_sizes() {
     // With a value of this length, a single row fills a page exactly.
     let exact = PAGE - 32 - REVISION_KEY;
     let values = [0, exact - 1, exact, exact + 1, exact + PAGE, exact + PAGE + 1, 2 << 20];
@@ -132,7 +132,7 @@ fn bbolt_takes_overflow_pages_and_mixed_sizes() {
         (format!("mixed-{seed}"), rows(3 * seed, keys, |n| values[(n + n / seed) % 6]))
     });
     let tiny = (String::from("tiny"), rows(30_000, |_| 5, |_| 0));
-    assert_sound(even.into_iter().chain(mixed).chain([tiny]));
+    assert_bbolt_accepts(even.into_iter().chain(mixed).chain([tiny]));
 }
 
 /// A client is told a backup's length before its first byte is generated, so the stream must have exactly that length.
@@ -158,7 +158,7 @@ fn a_streamed_backup_has_the_announced_length() {
         files.push(path);
         digests.push(digest(&Table::ALL.map(|table| (table.name(), of(table)))));
     }
-    assert_eq!(judge(&files), digests);
+    assert_eq!(run_checker(&files), digests);
 }
 
 /// Unpacks into `dir` a backup written by Kontiki 0.1.0, and returns its path. Its revisions fill 124 leaf pages, and
@@ -171,7 +171,7 @@ fn old_backup(dir: &Path) -> PathBuf {
 }
 
 #[test]
-fn an_old_backup_with_a_one_child_branch_is_read_and_warned_of() {
+fn old_backup_with_a_one_child_branch_page_is_read_with_a_warning() {
     let dir = tempfile::tempdir().expect("a directory");
     let database = Arc::new(open(&old_backup(dir.path())));
     let warning = database.warning_for_etcd().expect("it can be read").expect("a warning");
@@ -190,7 +190,7 @@ fn an_old_backup_with_a_one_child_branch_is_read_and_warned_of() {
 }
 
 #[test]
-fn a_name_that_is_too_long_for_bbolt_is_warned_of() {
+fn key_too_long_for_bbolt_causes_a_warning() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("db");
     write(&path, &[("authUsers", rows(1, |_| 32_769, |_| 1))]);
@@ -201,8 +201,8 @@ fn a_name_that_is_too_long_for_bbolt_is_warned_of() {
 /// Shows that the Go checker detects an invalid file, so that the other bbolt tests are meaningful.
 #[test]
 #[ignore = "needs Go"]
-fn bbolt_refuses_a_branch_with_one_child() {
+fn bbolt_rejects_a_branch_page_with_one_child() {
     let dir = tempfile::tempdir().expect("a directory");
-    let verdict = judge(&[old_backup(dir.path())]).remove(0);
+    let verdict = run_checker(&[old_backup(dir.path())]).remove(0);
     assert!(verdict.contains("parent must have at least 2 children"), "{verdict}");
 }

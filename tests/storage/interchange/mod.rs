@@ -26,7 +26,7 @@ fn open(disk: &MemDisk, bytes: &[u8]) -> MemFile {
 }
 
 #[test]
-fn a_file_of_etcd_is_read() {
+fn backup_written_by_etcd_is_read() {
     let disk = MemDisk::new();
     let file = open(&disk, SAVED);
     assert_eq!(interchange::checksum(&file, "backup").expect("it can be read"), Checksum::Right);
@@ -40,7 +40,7 @@ fn a_file_of_etcd_is_read() {
 }
 
 #[test]
-fn damage_shows() {
+fn damaged_or_truncated_backup_is_detected() {
     let mut changed = SAVED.to_vec();
     changed[5000] ^= 1;
     let disk = MemDisk::new();
@@ -63,7 +63,7 @@ fn damage_shows() {
 }
 
 #[test]
-fn tables_come_back_as_they_were() {
+fn backend_rows_round_trip_through_an_etcd_database_file() {
     let tables = MemBackend::new();
     let mut batch = Batch::default();
     for number in 0..20_000_u32 {
@@ -109,7 +109,7 @@ fn restore(disk: &MemDisk, member: &NewMember) -> Result<MemBackend, String> {
 }
 
 #[test]
-fn a_member_is_of_the_new_cluster_and_has_the_old_keys() {
+fn restored_member_has_the_new_membership_and_the_backups_keys() {
     let disk = MemDisk::new();
     let member = member(0);
     let tables = restore(&disk, &member).expect("the disk is sound");
@@ -131,7 +131,7 @@ fn a_member_is_of_the_new_cluster_and_has_the_old_keys() {
 }
 
 #[test]
-fn a_raised_revision_compacts_all_before() {
+fn restore_with_a_revision_bump_compacts_all_earlier_revisions() {
     let tables = restore(&MemDisk::new(), &member(1_000)).expect("the disk is sound");
     let store = Store::open(tables, StoreOptions::default()).expect("it can be read");
     assert_eq!((store.revision(), store.compacted()), (Revision(1_007), Revision(1_007)));
@@ -144,7 +144,7 @@ fn a_raised_revision_compacts_all_before() {
 /// Whichever disk operation fails or is interrupted by a crash, a restore leaves either a complete member directory or
 /// none. After a crash, the next attempt succeeds.
 #[test]
-fn a_member_is_there_whole_or_not_at_all() {
+fn restore_is_atomic_under_disk_errors_and_crashes() {
     let place = Path::new("/data/member");
     let names = ["kontiki-founding", "snap", "wal"];
     for step in 0.. {
@@ -177,7 +177,7 @@ fn a_member_is_there_whole_or_not_at_all() {
 /// A restore into existing directories moves its files in one by one. Until the backend is in place, the member must
 /// refuse to start, and repeating the restore must work.
 #[test]
-fn a_restore_into_prepared_directories_survives_a_fault_at_each_step() {
+fn restore_into_existing_directories_survives_a_fault_at_each_step() {
     let source = Database::open(open(&MemDisk::new(), SAVED), "backup").expect("it is one");
     let layouts = [
         ("/data/member", None),
@@ -230,7 +230,7 @@ fn a_restore_into_prepared_directories_survives_a_fault_at_each_step() {
 }
 
 #[test]
-fn a_restore_leaves_the_files_of_others_alone() {
+fn restore_rejects_non_empty_directories_without_changing_them() {
     let member = NewMember { wal: Some("/wal".into()), ..member(0) };
     for (file, refusal) in [
         ("/data/other/file", "data-dir"),
@@ -252,7 +252,7 @@ fn a_restore_leaves_the_files_of_others_alone() {
 }
 
 #[test]
-fn damage_is_told_down_to_the_key() {
+fn corruption_report_names_the_damaged_revision_and_key() {
     let bad = |tables: MemBackend| -> Vec<String> {
         examine(&Arc::new(tables)).into_iter().filter_map(|finding| finding.result.err()).collect()
     };

@@ -46,13 +46,13 @@ fn script() -> Vec<Op> {
 }
 
 /// Returns a WAL operation that writes the hard state of term 1, without any entries.
-fn begun() -> Op {
+fn start_first_term() -> Op {
     Op::Append(vec![], Some(hard(1, 0)), true)
 }
 
 /// Creates a WAL on `disk` and runs `ops` until one fails, as at a simulated power loss. Returns the model of what was
 /// written, and whether the WAL was created.
-fn play(disk: &MemDisk, ops: &[Op]) -> (Model, bool) {
+fn write_wal(disk: &MemDisk, ops: &[Op]) -> (Model, bool) {
     let mut model = Model::default();
     let Ok(mut wal) = Wal::create(disk.clone(), &dir(), IDENTITY, options()) else {
         return (model, false);
@@ -73,7 +73,7 @@ fn open(disk: &MemDisk) -> Result<(Wal<MemDisk>, Recovered), Fault> {
 
 /// Asserts that recovery returns the same log for every `WalOptions::from`, except for older snapshot records. Returns
 /// how many of those recoveries skipped a snapshot record.
-fn check_beginnings(disk: &MemDisk, context: &str) -> usize {
+fn check_start_indices(disk: &MemDisk, context: &str) -> usize {
     let whole = open(&disk.fork()).unwrap_or_else(|fault| panic!("{context}: {fault}")).1;
     let mut shorter = 0;
     for from in (0..=25).map(Index) {
@@ -125,19 +125,19 @@ fn check_recovery(disk: &MemDisk, model: &Model, context: &str) {
 }
 
 #[test]
-fn a_crash_in_any_operation_loses_nothing_acknowledged_and_invents_nothing() {
+fn crash_at_any_point_recovers_a_prefix_with_all_synced_records() {
     let ops = script();
     let disk = MemDisk::new();
-    let (model, _) = play(&disk, &ops);
+    let (model, _) = write_wal(&disk, &ops);
     let total = disk.operations();
     assert_eq!(disk.list(&dir()).expect("list").iter().filter(|name| name.ends_with(".wal")).count(), 3);
     check_recovery(&disk, &model, "no crash");
-    assert!(check_beginnings(&disk, "no crash") > 0, "it has snapshot_records in several segments");
+    assert!(check_start_indices(&disk, "no crash") > 0, "it has snapshot_records in several segments");
     let (mut torn, mut crashes) = (0, 0);
     for at in 0..total {
         let disk = MemDisk::new();
         disk.crash_at(at);
-        let (model, created) = play(&disk, &ops);
+        let (model, created) = write_wal(&disk, &ops);
         assert!(disk.is_off());
         for seed in 0..12 {
             let disk = disk.fork();
@@ -152,7 +152,7 @@ fn a_crash_in_any_operation_loses_nothing_acknowledged_and_invents_nothing() {
             crash_in_recovery(&disk, &model, &context, seed);
             torn += u64::from(wal::survey(&disk, &dir()).is_ok_and(|survey| survey.torn.is_some()));
             if seed == 0 {
-                check_beginnings(&disk, &context);
+                check_start_indices(&disk, &context);
             }
             check_recovery(&disk, &model, &context);
         }
@@ -176,9 +176,9 @@ fn crash_in_recovery(disk: &MemDisk, model: &Model, context: &str, seed: u64) {
 }
 
 #[test]
-fn rot_before_the_last_durable_offset_is_corrupt_and_names_its_place_behind_it_torn() {
+fn bit_flip_is_corruption_before_the_durable_offset_and_torn_after_it() {
     let disk = MemDisk::new();
-    let (model, _) = play(&disk, &script());
+    let (model, _) = write_wal(&disk, &script());
     disk.crash(choices(1));
     let whole = model.after(model.records.len());
     let names = disk.list(&dir()).expect("list");
@@ -230,15 +230,15 @@ fn rot_before_the_last_durable_offset_is_corrupt_and_names_its_place_behind_it_t
 /// be durable. Recovery must never mistake damage there for a torn write, whenever the power failed and however often
 /// the WAL was reopened.
 #[test]
-fn what_the_disk_knows_to_be_vouched_for_is_never_cut_as_torn() {
+fn damage_to_data_known_durable_is_never_truncated_as_a_torn_write() {
     let ops = script();
     let disk = MemDisk::new();
-    play(&disk, &ops);
+    write_wal(&disk, &ops);
     let (mut corrupt, mut harmless) = (0, 0);
     for at in 0..disk.operations() {
         let disk = MemDisk::new();
         disk.crash_at(at);
-        play(&disk, &ops);
+        write_wal(&disk, &ops);
         disk.crash(choices(at));
         if at % 3 == 0 && open(&disk).is_ok() {
             disk.crash(choices(at + 1));
@@ -274,11 +274,11 @@ fn what_the_disk_knows_to_be_vouched_for_is_never_cut_as_torn() {
 /// A batch of a single record also carries the durable offset, so earlier damage is reported as corruption. This must
 /// hold whatever the record's padding, and even if its checksum ends in zeros.
 #[test]
-fn the_durable_offset_of_a_batch_of_one_record_counts() {
+fn single_record_batch_records_the_durable_offset() {
     for len in 0..400 {
         let disk = MemDisk::new();
         let batch = |index| Op::Append(vec![entry(1, index, len)], None, true);
-        play(&disk, &[begun(), batch(1), batch(2)]);
+        write_wal(&disk, &[start_first_term(), batch(1), batch(2)]);
         disk.crash(choices(1));
         let name = disk.list(&dir()).expect("list").remove(0);
         // Corrupt the hard state record, which follows the 88 bytes of the segment's header.
@@ -288,9 +288,9 @@ fn the_durable_offset_of_a_batch_of_one_record_counts() {
 }
 
 #[test]
-fn a_lost_sector_or_a_missing_segment_is_not_a_shorter_log() {
+fn lost_sector_or_missing_segment_is_reported_as_corruption() {
     let disk = MemDisk::new();
-    play(&disk, &script());
+    write_wal(&disk, &script());
     let names = disk.list(&dir()).expect("list");
     let segments: Vec<_> = names.iter().filter(|name| name.ends_with(".wal")).collect();
     let tail = dir().join(segments[2]);
@@ -309,7 +309,7 @@ fn a_lost_sector_or_a_missing_segment_is_not_a_shorter_log() {
     let disk = MemDisk::new();
     let entries: Vec<_> =
         (1..40).map(|i| Op::Append(vec![entry(1, i, 200)], Some(hard(1, i - 1)), true)).collect();
-    play(&disk, &entries);
+    write_wal(&disk, &entries);
     let names = disk.list(&dir()).expect("list");
     let segments: Vec<_> = names.iter().filter(|name| name.ends_with(".wal")).collect();
     assert!(segments.len() > 4);
@@ -322,7 +322,7 @@ fn a_lost_sector_or_a_missing_segment_is_not_a_shorter_log() {
 }
 
 #[test]
-fn an_entry_is_below_the_limit() {
+fn entry_at_the_record_size_limit_is_rejected() {
     let disk = MemDisk::new();
     let mut wal = Wal::create(disk, &dir(), IDENTITY, WalOptions::default()).expect("create");
     // A zeroed allocation that is never read uses no physical memory.
@@ -333,7 +333,7 @@ fn an_entry_is_below_the_limit() {
 }
 
 #[test]
-fn a_failed_write_or_sync_closes_the_log_for_good() {
+fn wal_rejects_all_writes_after_a_failed_write_or_sync() {
     for errno in [EIO, ENOSPC] {
         for operation in 0..2 {
             let disk = MemDisk::new();
@@ -356,7 +356,7 @@ fn a_failed_write_or_sync_closes_the_log_for_good() {
 /// After a failed sync, the next process can read the data from the page cache although they are not on disk, so it
 /// must write them again. Found by the simulator (`sim replay 102`).
 #[test]
-fn what_a_failed_sync_left_in_the_page_cache_is_written_again_at_the_next_start() {
+fn data_left_in_page_cache_by_a_failed_sync_is_rewritten_on_open() {
     let disk = MemDisk::new();
     let mut wal = Wal::create(disk.clone(), &dir(), IDENTITY, options()).expect("create");
     wal.append(&[entry(1, 1, 20)], Some(hard(1, 0)), true).expect("append");
@@ -380,7 +380,7 @@ fn used_in(disk: &MemDisk) -> u64 {
 }
 
 #[test]
-fn a_batch_is_one_sync_and_a_commit_none() {
+fn batch_needs_one_sync_and_a_commit_index_update_none() {
     let disk = MemDisk::new();
     let mut wal = Wal::create(disk.clone(), &dir(), IDENTITY, WalOptions::default()).expect("create");
     let before = disk.operations();
@@ -398,7 +398,7 @@ fn a_batch_is_one_sync_and_a_commit_none() {
 }
 
 #[test]
-fn one_process_at_a_time_and_no_second_log() {
+fn wal_cannot_be_opened_concurrently_or_created_twice() {
     let disk = MemDisk::new();
     let wal = Wal::create(disk.clone(), &dir(), IDENTITY, options()).expect("create");
     assert!(matches!(open(&disk), Err(Fault::Refused(text)) if text.contains("another process")));
@@ -417,7 +417,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_operations_and_crashes_agree_with_the_model(
+    fn wal_matches_the_model_under_random_operations_and_crashes(
         steps in prop::collection::vec((any::<u8>(), any::<u8>(), any::<u16>(), 0_u8..12), 1..60),
     ) {
         let disk = MemDisk::new();

@@ -14,50 +14,50 @@ use kontiki::{
 };
 use support::models::wal::{IDENTITY, Op, choices, dir, entry, hard, meta, options, used};
 
-use super::{begun, open, play};
+use super::{open, start_first_term, write_wal};
 
 /// Writes a new WAL with `ops`, reopens it, and returns what was recovered.
-fn after(ops: &[Op]) -> Result<Recovered, Fault> {
+fn recover_after(ops: &[Op]) -> Result<Recovered, Fault> {
     let disk = MemDisk::new();
-    play(&disk, ops);
+    write_wal(&disk, ops);
     open(&disk).map(|(_, found)| found)
 }
 
 /// A snapshot record discards the entries written before it. Those after its index are kept only if the log has an
 /// entry with the snapshot's index and term.
 #[test]
-fn what_a_snapshot_replaced_is_gone() {
+fn recovery_drops_entries_that_a_snapshot_replaced() {
     let entries = |term, from, to| (from..=to).map(|index| entry(term, index, 20)).collect::<Vec<_>>();
     let begin = Op::Append(entries(1, 1, 6), Some(hard(1, 2)), true);
     let received = Op::Snapshot(meta(2, 4), Some(hard(2, 4)));
-    let found = after(&[begin.clone(), received.clone()]).expect("sound");
+    let found = recover_after(&[begin.clone(), received.clone()]).expect("sound");
     assert_eq!((found.start, found.entries), (meta(2, 4), vec![]));
     // Entries written after the snapshot record are kept, and so are those that follow a matching entry.
     let more = Op::Append(entries(2, 5, 5), None, true);
-    let found = after(&[begin.clone(), received, more]).expect("sound");
+    let found = recover_after(&[begin.clone(), received, more]).expect("sound");
     assert_eq!(found.entries, entries(2, 5, 5));
-    let found = after(&[begin.clone(), Op::Snapshot(meta(1, 4), None)]).expect("sound");
+    let found = recover_after(&[begin.clone(), Op::Snapshot(meta(1, 4), None)]).expect("sound");
     assert_eq!(found.entries, entries(1, 5, 6));
     // Another leader's entries overwrote those at and after the snapshot's index.
     let overwritten = Op::Append(entries(2, 3, 5), Some(hard(2, 4)), true);
-    let found = after(&[begin.clone(), overwritten, Op::Snapshot(meta(2, 4), None)]).expect("sound");
+    let found = recover_after(&[begin.clone(), overwritten, Op::Snapshot(meta(2, 4), None)]).expect("sound");
     assert_eq!(found.entries, entries(2, 5, 5));
     let overwritten = Op::Append(entries(2, 4, 4), Some(hard(2, 4)), true);
-    let found = after(&[begin.clone(), overwritten, Op::Snapshot(meta(2, 4), None)]).expect("sound");
+    let found = recover_after(&[begin.clone(), overwritten, Op::Snapshot(meta(2, 4), None)]).expect("sound");
     assert_eq!(found.entries, []);
-    let both = after(&[begin, Op::Snapshot(meta(1, 4), None), Op::Snapshot(meta(2, 4), None)]);
+    let both = recover_after(&[begin, Op::Snapshot(meta(1, 4), None), Op::Snapshot(meta(2, 4), None)]);
     assert!(matches!(both, Err(Fault::Corrupt(what)) if what.contains("at index 4 has term 1, expected 2")));
 }
 
 /// The backend can be rebuilt from the start of the WAL only if no snapshot from a leader has replaced entries.
 /// Otherwise, reading from the start must fail.
 #[test]
-fn a_log_is_not_read_across_a_received_snapshot() {
+fn replay_from_the_start_fails_across_a_received_snapshot() {
     let entries = |term, from, to| (from..=to).map(|index| entry(term, index, 20)).collect::<Vec<_>>();
     let begin = Op::Append(entries(1, 1, 6), Some(hard(1, 2)), true);
     let from_the_start = |ops: &[Op]| {
         let disk = MemDisk::new();
-        play(&disk, ops);
+        write_wal(&disk, ops);
         let options = WalOptions { start: Some(LogId::default()), ..options() };
         Wal::open(disk, &dir(), options).map(|(_, found)| found.entries)
     };
@@ -72,11 +72,14 @@ fn a_log_is_not_read_across_a_received_snapshot() {
 
 /// Each WAL segment begins with the checksum of all earlier segments, so recovery detects a segment from another WAL.
 #[test]
-fn a_segment_of_another_log_is_corrupt() {
+fn segment_from_another_wal_is_reported_as_corruption() {
     let [one, other] = [20, 21].map(|len| {
         let disk = MemDisk::new();
         let ops: Vec<_> = (1..30).map(|index| Op::Append(vec![entry(1, index, 200)], None, true)).collect();
-        play(&disk, &[&[Op::Append(vec![entry(1, 1, len)], Some(hard(1, 0)), true)], &ops[1..]].concat());
+        write_wal(
+            &disk,
+            &[&[Op::Append(vec![entry(1, 1, len)], Some(hard(1, 0)), true)], &ops[1..]].concat(),
+        );
         disk.crash(choices(1));
         disk
     });
@@ -97,11 +100,11 @@ fn a_segment_of_another_log_is_corrupt() {
 /// Recovery saves a segment with a torn tail as a `.broken` file. In the segment itself, it replaces the tail with
 /// zeros up to the preallocated size.
 #[test]
-fn a_torn_end_is_cut_and_kept_beside() {
+fn torn_tail_is_truncated_and_saved_as_a_broken_file() {
     for segment_bytes in [1500, 4000] {
         let disk = MemDisk::new();
         let batch = |index| Op::Append(vec![entry(1, index, 100)], None, true);
-        play(&disk, &[begun(), batch(1), batch(2)]);
+        write_wal(&disk, &[start_first_term(), batch(1), batch(2)]);
         disk.crash(choices(1));
         let path = dir().join(disk.list(&dir()).expect("list").remove(0));
         let whole = disk.contents(&path).expect("contents");
@@ -127,9 +130,9 @@ fn a_torn_end_is_cut_and_kept_beside() {
 
 /// If a segment's preallocated space was truncated, opening the WAL allocates it again.
 #[test]
-fn room_is_reserved_at_a_start() {
+fn open_restores_the_preallocated_size_of_the_last_segment() {
     let disk = MemDisk::new();
-    play(&disk, &[begun(), Op::Append(vec![entry(1, 1, 100)], None, true)]);
+    write_wal(&disk, &[start_first_term(), Op::Append(vec![entry(1, 1, 100)], None, true)]);
     disk.crash(choices(1));
     let path = dir().join(disk.list(&dir()).expect("list").remove(0));
     let bytes = disk.contents(&path).expect("contents");
@@ -153,10 +156,10 @@ fn entries(to: u64, state: HardState) -> Vec<Op> {
 
 /// Recovery skips the segments before `WalOptions::from`, unless it finds no snapshot record at or after that index.
 #[test]
-fn a_start_reads_from_the_snapshot_that_should_be_there() {
+fn recovery_skips_segments_before_the_expected_snapshot() {
     let disk = MemDisk::new();
     let snapshot = Op::Snapshot(meta(1, 28), Some(hard(1, 28)));
-    play(&disk, &[&entries(30, hard(1, 0))[..], &[snapshot]].concat());
+    write_wal(&disk, &[&entries(30, hard(1, 0))[..], &[snapshot]].concat());
     disk.crash(choices(1));
     for (from, snapshot_records) in [(28, &[28][..]), (27, &[28]), (29, &[0, 28]), (0, &[0, 28])] {
         let options = WalOptions { from: Index(from), ..options() };
@@ -168,10 +171,10 @@ fn a_start_reads_from_the_snapshot_that_should_be_there() {
 }
 
 #[test]
-fn a_start_begins_at_the_snapshot_that_is_asked_for() {
+fn recovery_starts_at_the_requested_snapshot() {
     let disk = MemDisk::new();
     let snapshot_records = [Op::Snapshot(meta(1, 2), Some(hard(1, 4))), Op::Snapshot(meta(1, 4), None)];
-    play(&disk, &[&entries(6, hard(1, 0))[..], &snapshot_records].concat());
+    write_wal(&disk, &[&entries(6, hard(1, 0))[..], &snapshot_records].concat());
     disk.crash(choices(1));
     let from = |index| {
         let start = Some(LogId { index: Index(index), ..meta(1, 0).last });
@@ -189,10 +192,10 @@ fn a_start_begins_at_the_snapshot_that_is_asked_for() {
 /// A new segment's header is synced before the file gets its final name, so damage to its checksum or metadata record
 /// is never a torn write. The hard state that follows them only repeats the earlier segments, so losing it is harmless.
 #[test]
-fn the_head_of_a_new_segment_is_not_cut() {
+fn damaged_segment_header_is_never_treated_as_a_torn_write() {
     const STATE_AT: u64 = 64;
     let disk = MemDisk::new();
-    play(&disk, &[Op::Append(vec![entry(1, 1, 1500)], Some(hard(1, 1)), true)]);
+    write_wal(&disk, &[Op::Append(vec![entry(1, 1, 1500)], Some(hard(1, 1)), true)]);
     disk.crash(choices(1));
     let (_, whole) = open(&disk.fork()).expect("sound");
     let names = segments(&disk);
@@ -216,10 +219,10 @@ fn the_head_of_a_new_segment_is_not_cut() {
 /// The WAL starts a new segment when the current one reaches `segment_bytes`. The new one begins with the hard state,
 /// so that older segments can be purged.
 #[test]
-fn a_segment_begins_with_what_those_before_it_said() {
+fn new_segment_repeats_the_hard_state_so_older_ones_can_be_purged() {
     let one = Op::Append(vec![entry(1, 1, 400)], Some(hard(1, 1)), true);
     let disk = MemDisk::new();
-    play(&disk, std::slice::from_ref(&one));
+    write_wal(&disk, std::slice::from_ref(&one));
     let bytes = disk.contents(&dir().join(&segments(&disk)[0])).expect("contents");
     // Records end at multiples of 8.
     let full = used(&bytes).next_multiple_of(8);

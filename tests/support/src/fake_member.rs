@@ -82,7 +82,7 @@ pub struct Inner {
     pub users: Mutex<Arc<AuthStore>>,
     leases: Book,
     /// The caller of each proposal to the fake member, in order.
-    pub asked_by: Mutex<Vec<Who>>,
+    pub proposers: Mutex<Vec<Who>>,
     hub: mpsc::UnboundedSender<WatchInput>,
     /// For each open watch stream, the sender through which the test sends response frames to the client.
     pub frames: Mutex<BTreeMap<StreamId, mpsc::UnboundedSender<Frame>>>,
@@ -215,7 +215,7 @@ impl MemberApi for Fake {
     }
 
     async fn propose(&self, who: Who, command: Command) -> Result<(Reply, Header), Refusal> {
-        self.inner.asked_by.lock().expect("no panic").push(who);
+        self.inner.proposers.lock().expect("no panic").push(who);
         let reply = match &command {
             Command::Put(put) if put.key == "large" => return Err(Refusal::RequestTooLarge),
             Command::Put(_) => Reply::Put(PutResponse { revision: Revision(42), prev_kv: None }),
@@ -332,7 +332,7 @@ pub async fn serve() -> Served {
         wake: Notify::new(),
         users: Mutex::default(),
         leases: leases(),
-        asked_by: Mutex::default(),
+        proposers: Mutex::default(),
         hub,
         frames: Mutex::default(),
     };

@@ -76,23 +76,23 @@ impl S3 {
         });
         let s3 = Self { process: weed.args(flags).spawn(), endpoint, filer, sockets, _dir: dir };
         s3.process.logged("Start Seaweed S3 API Server").await;
-        s3.ask_filer("POST", "", b"").await;
+        s3.filer_request("POST", "", b"").await;
         s3
     }
 
     /// Deletes an object of [`BUCKET`].
     pub async fn delete(&self, name: &str) {
-        self.ask_filer("DELETE", name, b"").await;
+        self.filer_request("DELETE", name, b"").await;
     }
 
     /// Creates or replaces the object `name` in [`BUCKET`].
     pub async fn put(&self, name: &str, bytes: &[u8]) {
-        self.ask_filer("PUT", name, bytes).await;
+        self.filer_request("PUT", name, bytes).await;
     }
 
     /// Sends an HTTP request for the object `name` to SeaweedFS's filer, and retries until it succeeds. The filer
     /// exposes objects as files, and needs no request signature.
-    async fn ask_filer(&self, method: &str, name: &str, body: &[u8]) {
+    async fn filer_request(&self, method: &str, name: &str, body: &[u8]) {
         let line = format!("{method} /buckets/{BUCKET}/{name}");
         eventually(&line, async || match http::request(&self.filer, &line, body).await {
             Ok(response) if response.starts_with("HTTP/1.0 20") => Ok(()),

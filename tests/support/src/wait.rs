@@ -9,14 +9,14 @@ use std::{
 use tokio::time::{sleep, timeout};
 
 /// The timeout for every wait in the tests. It is long enough that only a hang reaches it, even on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const HANG_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Awaits `future`, and panics if it takes longer than [`PATIENCE`]. `what` describes it in the panic message.
+/// Awaits `future`, and panics if it takes longer than [`HANG_TIMEOUT`]. `what` describes it in the panic message.
 pub async fn within<F: IntoFuture>(what: &str, future: F) -> F::Output {
-    timeout(PATIENCE, future).await.unwrap_or_else(|_| panic!("timed out: {what}"))
+    timeout(HANG_TIMEOUT, future).await.unwrap_or_else(|_| panic!("timed out: {what}"))
 }
 
-/// Retries until `attempt` succeeds. Panics with the last error after [`PATIENCE`].
+/// Retries until `attempt` succeeds. Panics with the last error after [`HANG_TIMEOUT`].
 pub async fn eventually<T, E: Display>(what: &str, mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
     let began = Instant::now();
     loop {
@@ -28,13 +28,13 @@ pub async fn eventually<T, E: Display>(what: &str, mut attempt: impl AsyncFnMut(
     }
 }
 
-/// Polls `holds` until it returns `true`. Panics with the description `what` after [`PATIENCE`].
+/// Polls `holds` until it returns `true`. Panics with the description `what` after [`HANG_TIMEOUT`].
 pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     eventually(what, async || holds().await.then_some(()).ok_or("the condition does not hold")).await;
 }
 
 /// The blocking form of [`eventually`], for synchronous tests: retries until `attempt` succeeds, and panics with the
-/// last error after [`PATIENCE`].
+/// last error after [`HANG_TIMEOUT`].
 #[track_caller]
 pub fn eventually_blocking<T, E: Display>(what: &str, mut attempt: impl FnMut() -> Result<T, E>) -> T {
     let began = Instant::now();
@@ -66,10 +66,10 @@ pub(crate) async fn poll<T>(what: &str, mut attempt: impl FnMut() -> Result<T, S
 }
 
 /// Returns the pause before the next attempt of a wait that started at `began`. It grows with the wait, so that long
-/// waits leave the CPU to other tests. Panics with `error` once [`PATIENCE`] has passed.
+/// waits leave the CPU to other tests. Panics with `error` once [`HANG_TIMEOUT`] has passed.
 #[track_caller]
 fn backoff(began: Instant, what: &str, error: &dyn Display) -> Duration {
     let waited = began.elapsed();
-    assert!(waited < PATIENCE, "timed out: {what}: {error}");
+    assert!(waited < HANG_TIMEOUT, "timed out: {what}: {error}");
     (waited / 8).clamp(Duration::from_millis(5), Duration::from_millis(200))
 }

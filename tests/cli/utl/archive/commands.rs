@@ -16,7 +16,7 @@ use crate::utl::{
 };
 
 #[tokio::test]
-async fn a_time_is_restored_with_the_flags_of_a_snapshot_restore() {
+async fn restore_to_a_time_accepts_the_flags_of_snapshot_restore() {
     let store = Store::directory();
     let server = store.member(Member::new()).start().await;
     store.has(1, 1).await;
@@ -42,7 +42,7 @@ async fn a_time_is_restored_with_the_flags_of_a_snapshot_restore() {
 }
 
 #[tokio::test]
-async fn each_failure_has_its_exit_code() {
+async fn archive_command_failures_have_specific_exit_codes_and_messages() {
     let store = Store::directory();
     let fails = async |program: Program, code, part: &str| {
         let done = program.current_dir(store.path("")).run().await;
@@ -73,12 +73,12 @@ async fn each_failure_has_its_exit_code() {
         fails(store.utl(line), code, part).await;
     }
     assert!(!store.path("a").exists());
-    store.go_away();
+    store.begin_outage();
     fails(store.utl("verify"), 2, "not a directory").await;
 }
 
 #[tokio::test]
-async fn what_is_older_than_the_retention_is_removed_and_the_rest_is_whole() {
+async fn retention_removes_old_objects_and_keeps_the_rest_restorable() {
     let store = Store::directory();
     let server =
         store.member(Member::new()).line("--backup-snapshot-interval=1s --backup-retention=1s").start().await;
@@ -99,7 +99,7 @@ async fn what_is_older_than_the_retention_is_removed_and_the_rest_is_whole() {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn etcd_restores_a_snapshot_of_the_archive_and_a_restored_moment() {
+fn etcdutl_accepts_archived_snapshots_and_point_in_time_restores() {
     let store = Store::directory();
     let server = Server(store.member(Member::new()).flag("--backup-snapshot-interval=1s").spawn().into());
     server.wait();

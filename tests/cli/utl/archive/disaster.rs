@@ -16,9 +16,9 @@ use support::{
 use super::store::{Store, hash, put};
 
 super::with_each_store! {
-    a_cluster_without_disks_is_restored_to_a_revision
-    writes_go_on_while_the_store_is_away
-    a_damaged_or_missing_object_is_named_with_the_last_moment_before_it
+    cluster_that_lost_all_disks_is_restored_to_a_chosen_revision
+    writes_continue_during_a_backup_store_outage
+    damaged_or_missing_object_is_reported_with_last_restorable_revision
 }
 
 /// Writes with four clients until `meanwhile` completes, and then 20 more times with each. Returns the highest revision
@@ -53,7 +53,7 @@ async fn leases_users_and_roles(server: &Server) -> Vec<String> {
     all
 }
 
-async fn a_cluster_without_disks_is_restored_to_a_revision(store: Store) {
+async fn cluster_that_lost_all_disks_is_restored_to_a_chosen_revision(store: Store) {
     let mut cluster =
         Cluster::new(3, |_, member| store.member(member).line("--bcrypt-cost=4 --log-level=debug"))
             .start()
@@ -123,22 +123,22 @@ async fn a_cluster_without_disks_is_restored_to_a_revision(store: Store) {
     assert!((0..3).all(|n| !cluster.log(n).contains(SECRET_KEY)));
 }
 
-async fn writes_go_on_while_the_store_is_away(store: Store) {
+async fn writes_continue_during_a_backup_store_outage(store: Store) {
     let server = Arc::new(store.member(Member::new()).start().await);
     store.has(1, put(&server, "first", "key").await).await;
-    store.go_away();
+    store.begin_outage();
     let during = under_load(std::slice::from_ref(&server), async {
         until("the metric shows the lag", async || metric(server.url(), LAG).await > Some(1.0)).await;
         server.logged("continuous backup failed").await;
     })
     .await;
-    store.come_back();
+    store.end_outage();
     let last = put(&server, "last", "key").await;
     assert_eq!(store.has(1, last).await.len(), 1, "there is a gap:\n{}", server.log());
     assert_eq!(store.hash(&format!("--revision {during}")).await, hash(&server, during).await);
 
     // An unavailable store does not keep a member from starting or stopping either.
-    store.go_away();
+    store.begin_outage();
     server.kill();
     let server = server.member.start().await;
     put(&server, "after", "a restart").await;
@@ -147,7 +147,7 @@ async fn writes_go_on_while_the_store_is_away(store: Store) {
 
 const LAG: &str = "kontiki_backup_age_seconds";
 
-async fn a_damaged_or_missing_object_is_named_with_the_last_moment_before_it(store: Store) {
+async fn damaged_or_missing_object_is_reported_with_last_restorable_revision(store: Store) {
     let server = store.member(Member::new()).start().await;
     store.has(1, 1).await;
     let mut hashes = Vec::new();

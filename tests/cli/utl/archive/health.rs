@@ -21,7 +21,7 @@ async fn a_burst_and_a_restart_during_an_outage_lose_no_revision_and_no_time() {
     let store = Store::directory();
     let server = store.member(Member::new()).flag("--memory-budget-bytes=67108864").start().await;
     store.has(1, 1).await;
-    store.go_away();
+    store.begin_outage();
     for fill in 0..8 {
         put(&server, "key", vec![fill; 1_000_000]).await;
     }
@@ -30,14 +30,14 @@ async fn a_burst_and_a_restart_during_an_outage_lose_no_revision_and_no_time() {
     server.stop().await;
     server.logged("stopping while the backup lacks changes").await;
     let server = server.member.start().await;
-    store.come_back();
+    store.end_outage();
     server.stop().await;
     assert_eq!(store.has(1, 10).await.len(), 1, "there is a gap:\n{}", server.log());
     assert_eq!(store.hash(&format!("--time {time}")).await, expected);
 }
 
 #[tokio::test]
-async fn a_time_that_a_crash_has_lost_is_refused() {
+async fn restore_to_a_time_is_rejected_if_a_crash_lost_its_timestamps() {
     let store = Store::directory();
     let server = store.member(Member::new()).flag("--backup-max-lag=1h").start().await;
     store.has(1, 1).await;
@@ -51,7 +51,7 @@ async fn a_time_that_a_crash_has_lost_is_refused() {
 }
 
 #[tokio::test]
-async fn damage_and_a_vanished_archive_are_counted_and_get_a_new_snapshot() {
+async fn damaged_or_deleted_archive_counts_as_a_gap_and_triggers_a_snapshot() {
     let store = Store::directory();
     let server = store.member(Member::new()).flag("--backup-max-lag=100ms").start().await;
     store.has(1, 1).await;
@@ -105,7 +105,7 @@ async fn a_last_delta_that_cannot_be_read_does_not_stop_the_backup() {
 }
 
 #[tokio::test]
-async fn a_start_rereads_the_chain() {
+async fn restarted_member_detects_a_damaged_snapshot_in_the_archive() {
     let store = Store::directory();
     let server = store.member(Member::new()).flag("--backup-max-lag=1h").start().await;
     server.logged("backed up a full snapshot").await;
@@ -116,45 +116,45 @@ async fn a_start_rereads_the_chain() {
 }
 
 #[tokio::test]
-async fn writes_that_a_forced_cluster_has_never_backed_up_count_as_a_gap() {
+async fn writes_not_backed_up_before_force_new_cluster_count_as_a_gap() {
     let store = Store::directory();
     let server = store.member(Member::new()).start().await;
     store.has(1, 1).await;
-    store.go_away();
+    store.begin_outage();
     put(&server, "key", "value").await;
     server.stop().await;
-    store.come_back();
+    store.end_outage();
     let forced = server.member.clone().flag("--force-new-cluster").start().await;
     store.has(2, 2).await;
     assert_eq!(metric(forced.url(), GAPS).await, Some(1.0));
 }
 
 #[tokio::test]
-async fn a_restart_during_an_outage_does_not_lower_the_age() {
+async fn restart_during_an_outage_does_not_reset_the_backup_age_metric() {
     let store = Store::directory();
     let server = store.member(Member::new()).start().await;
     let age = async || metric(server.url(), "kontiki_backup_age_seconds").await;
     store.has(1, 1).await;
-    store.go_away();
+    store.begin_outage();
     put(&server, "key", "value").await;
     until("the age rises", async || age().await > Some(4.0)).await;
     server.stop().await;
     let _again = server.member.start().await;
     assert!(age().await > Some(3.0));
-    store.come_back();
+    store.end_outage();
     until("it is current", async || age().await == Some(0.0)).await;
 }
 
 #[tokio::test]
-async fn members_that_all_may_begin_a_timeline_leave_no_gap() {
+async fn members_racing_to_start_the_first_timeline_leave_no_gap() {
     let store = Store::directory();
-    store.go_away();
+    store.begin_outage();
     let cluster =
         Cluster::new(3, |_, member| store.member(member).flag("--backup-max-lag=100ms")).start().await;
     for n in 0..3 {
         cluster[n].logged("continuous backup failed").await;
     }
-    store.come_back();
+    store.end_outage();
     let mut last = 0;
     until("a snapshot", async || {
         last = put(&cluster[0], "key", "value").await;

@@ -18,7 +18,7 @@ async fn restore(store: &Store, name: &str, flags: &str) -> (Server, String) {
 }
 
 #[tokio::test]
-async fn a_drill_is_never_taken_for_production() {
+async fn timeline_of_a_test_restore_is_never_confused_with_the_original() {
     let store = Store::directory();
     let live = store.member(Member::new()).start().await;
     store.has(1, 1).await;
@@ -56,7 +56,7 @@ async fn a_drill_is_never_taken_for_production() {
 }
 
 #[tokio::test]
-async fn a_member_whose_copy_has_taken_its_timeline_branches_at_its_stop() {
+async fn stopping_member_starts_a_new_timeline_if_a_clone_took_over_its_own() {
     let store = Store::directory();
     let lazy = || store.member(Member::new()).flag("--backup-max-lag=1h");
     let first = lazy().start().await;
@@ -80,7 +80,7 @@ async fn a_member_whose_copy_has_taken_its_timeline_branches_at_its_stop() {
 }
 
 #[tokio::test]
-async fn a_copys_delta_is_found_behind_the_newest_snapshot() {
+async fn delta_from_a_clone_is_detected_even_if_older_than_the_last_snapshot() {
     let (store, apart) = (Store::directory(), Store::directory());
     let first = store.member(Member::new()).start().await;
     store.has(1, put(&first, "key", "shared").await).await;
@@ -111,7 +111,7 @@ async fn a_copys_delta_is_found_behind_the_newest_snapshot() {
 }
 
 #[tokio::test]
-async fn a_forced_cluster_branches() {
+async fn force_new_cluster_starts_a_child_timeline() {
     let store = Store::directory();
     let server = store.member(Member::new()).start().await;
     let first = store.has(1, put(&server, "key", "before").await).await.remove(0);
@@ -132,7 +132,7 @@ async fn a_forced_cluster_branches() {
 }
 
 #[tokio::test]
-async fn the_log_says_who_changed_a_key_and_when_and_undo_takes_that_time() {
+async fn archive_log_shows_user_and_time_and_undo_accepts_that_time() {
     let store = Store::directory();
     let server = store.member(Member::new()).flag("--bcrypt-cost=4").start().await;
     store.has(1, 1).await;

@@ -14,7 +14,7 @@ use super::store::{Store, hash, put};
 use crate::utl::server::noise;
 
 #[tokio::test]
-async fn a_store_that_is_not_there_is_reported_and_an_invalid_variable_is_refused() {
+async fn unreachable_s3_is_reported_and_an_invalid_endpoint_url_is_rejected() {
     let (url, endpoint) = ("s3://bucket/prefix", free_url("http"));
     let mut variables = s3::variables(&endpoint);
     variables.push(("AWS_PROFILE", "backup".into()));
@@ -59,7 +59,7 @@ async fn wrong_credentials_and_a_missing_bucket_are_reported_without_secrets() {
 
 #[tokio::test]
 #[ignore = "needs SeaweedFS (weed)"]
-async fn a_large_snapshot_goes_in_parts_over_tls_without_conditional_writes() {
+async fn large_snapshot_uploads_in_parts_over_tls_without_conditional_writes() {
     let (authority, port) = (Authority::new(), free_port());
     authority.issue("s3", &["127.0.0.1"]);
     let (cert, key) = (authority.file("s3.pem"), authority.file("s3.key"));
@@ -89,7 +89,7 @@ async fn a_large_snapshot_goes_in_parts_over_tls_without_conditional_writes() {
 
 #[tokio::test]
 #[ignore = "needs SeaweedFS (weed)"]
-async fn a_listing_has_all_its_pages() {
+async fn archive_listing_reads_all_pages_of_the_s3_response() {
     let store = Store::s3().await;
     let server = store.member(Member::new()).start().await;
     // These names sort before the timeline's objects, and fill the first page of a listing.

@@ -25,7 +25,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// Creates a store in a temporary directory. Its URL leads through a symlink, which [`Self::go_away`] redirects to
+    /// Creates a store in a temporary directory. Its URL leads through a symlink, which [`Self::begin_outage`] redirects to
     /// simulate an outage.
     pub fn directory() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
@@ -56,16 +56,16 @@ impl Store {
             .expect("a link");
     }
 
-    /// Makes the store unavailable until `come_back` is called. Every operation on a directory store fails, and an S3
+    /// Makes the store unavailable until `end_outage` is called. Every operation on a directory store fails, and an S3
     /// server stops responding.
-    pub fn go_away(&self) {
+    pub fn begin_outage(&self) {
         match &self.server {
             Some(server) => server.process.signal(Signal::STOP),
             None => self.mount("/dev/null"),
         }
     }
 
-    pub fn come_back(&self) {
+    pub fn end_outage(&self) {
         match &self.server {
             Some(server) => server.process.signal(Signal::CONT),
             None => self.mount("disk"),

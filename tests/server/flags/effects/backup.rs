@@ -18,29 +18,29 @@ async fn start_archiving(flags: &str) -> Server {
     let member = Member::new();
     let archive = member.dir().join("archive");
     let server = member.line(flags).flag("--backup-url").flag(archive).start().await;
-    until("the first snapshot", async || archived(&server).await == 1).await;
+    until("the first snapshot", async || archived_revision(&server).await == 1).await;
     server
 }
 
 /// Returns the newest revision in the member's continuous backup according to its metrics, or 0 if the metric is
 /// absent.
-async fn archived(server: &Server) -> i64 {
+async fn archived_revision(server: &Server) -> i64 {
     metric(server.url(), "kontiki_backup_revision").await.unwrap_or_default() as i64
 }
 
 #[tokio::test]
-async fn the_lag_decides_when_a_write_is_uploaded() {
+async fn backup_max_lag_controls_when_a_write_is_uploaded() {
     let (lazy, usual) = tokio::join!(start_archiving("--backup-max-lag=1h"), start_archiving(""));
     write_revisions(&lazy, 1).await;
     for _ in 0..2 {
         let revision = write_revisions(&usual, 1).await;
-        until("an upload", async || archived(&usual).await == revision).await;
+        until("an upload", async || archived_revision(&usual).await == revision).await;
     }
-    assert_eq!(archived(&lazy).await, 1);
+    assert_eq!(archived_revision(&lazy).await, 1);
 }
 
 #[tokio::test]
-async fn new_snapshots_replace_those_beyond_the_retention() {
+async fn backup_snapshots_older_than_the_retention_are_removed() {
     let server =
         start_archiving("--backup-max-lag=250ms --backup-snapshot-interval=1s --backup-retention=1s").await;
     let list = utl(["archive", "list", "-w", "json"]).arg(server.member.dir().join("archive"));
@@ -54,7 +54,7 @@ async fn new_snapshots_replace_those_beyond_the_retention() {
 }
 
 #[tokio::test]
-async fn the_wal_is_kept_while_the_store_is_away() {
+async fn wal_is_kept_up_to_its_limit_while_the_backup_store_is_unavailable() {
     let gaps = async |limit: &str| {
         let flags = "--backup-max-lag=100ms --max-wals=1 --snapshot-count=5 --memory-budget-bytes=268435456";
         let server = start_archiving(&format!("{flags} {limit}")).await;
@@ -74,14 +74,17 @@ async fn the_wal_is_kept_while_the_store_is_away() {
         fs::remove_file(&archive).and_then(|()| fs::rename(&away, &archive)).unwrap();
         let server = server.member.start().await;
         let count = async || metric(server.url(), "kontiki_backup_gaps_total").await;
-        until("it goes on", async || archived(&server).await == revision || count().await > Some(0.0)).await;
+        until("it goes on", async || {
+            archived_revision(&server).await == revision || count().await > Some(0.0)
+        })
+        .await;
         count().await
     };
     assert_eq!(tokio::join!(gaps(""), gaps("--backup-max-wal-bytes=0")), (Some(0.0), Some(1.0)));
 }
 
 #[tokio::test]
-async fn snap_db_follows_the_member() {
+async fn snap_db_is_refreshed_at_the_given_interval() {
     let server = Server::start_with(&["--snap-db-interval=1s"]).await;
     let status = utl(["snapshot", "status", "-w", "json"]).arg(server.member.data_dir.join("member/snap/db"));
     for _ in 0..2 {
@@ -96,7 +99,7 @@ async fn snap_db_follows_the_member() {
 }
 
 #[tokio::test]
-async fn snap_db_can_be_only_a_placeholder() {
+async fn snap_db_is_a_placeholder_if_its_interval_is_zero() {
     let member = support::server::Member::new().flag("--snap-db-interval=0");
     let server = member.start().await;
     write_revisions(&server, 1).await;

@@ -42,7 +42,7 @@ async fn a_member_has_the_given_name_and_urls() {
 }
 
 #[tokio::test]
-async fn membership_changes_follow_the_flags() {
+async fn member_add_obeys_strict_reconfig_check_and_max_learners() {
     let mut cluster = Cluster::new(3, |_, member| member.flag("--max-learners=2"));
     // The third member stays down, which makes the cluster unhealthy.
     cluster.spawn(0);
@@ -72,7 +72,7 @@ async fn membership_changes_follow_the_flags() {
 }
 
 #[tokio::test]
-async fn a_member_beyond_the_catchup_entries_gets_a_snapshot() {
+async fn member_lagging_beyond_the_catchup_entries_gets_a_snapshot() {
     let mut cluster = Cluster::new(1, |_, member| member.flag("--snapshot-catchup-entries=2")).start().await;
     write_revisions(&cluster[0], 20).await;
     let new = cluster.add(|member| member.flag("--initial-cluster-state=existing"));
@@ -86,7 +86,7 @@ async fn a_member_beyond_the_catchup_entries_gets_a_snapshot() {
 }
 
 #[tokio::test]
-async fn without_a_quorum_a_member_campaigns_until_a_new_cluster_is_forced() {
+async fn election_flags_apply_and_force_new_cluster_recovers_a_lost_quorum() {
     let member = Member::new();
     let eager = "--heartbeat-interval=10 --election-timeout=50 --pre-vote=false";
     let server = member.clone().line(eager).start().await;

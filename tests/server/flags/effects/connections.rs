@@ -30,9 +30,9 @@ const END_HEADERS: u8 = 4;
 const MAX_CONCURRENT_STREAMS: u8 = 3;
 
 /// A raw HTTP/2 client that sends only the frames that the test gives it, so it never acknowledges a ping.
-struct Frames(TcpStream);
+struct RawClient(TcpStream);
 
-impl Frames {
+impl RawClient {
     async fn connect(server: &Server) -> Self {
         let mut frames = Self(TcpStream::connect(server.address()).await.unwrap());
         frames.0.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
@@ -65,7 +65,7 @@ impl Frames {
 async fn tolerates_pings(server: &Server) -> bool {
     // In HPACK: POST, http, the path, and the content type.
     const WATCH: &[u8] = b"\x83\x86\x04\x19/etcdserverpb.Watch/Watch\x0f\x10\x10application/grpc";
-    let mut frames = Frames::connect(server).await;
+    let mut frames = RawClient::connect(server).await;
     frames.send(HEADERS, END_HEADERS, 1, WATCH).await;
     for ping in 0..10 {
         frames.send(PING, 0, 0, &[ping; 8]).await;
@@ -92,10 +92,10 @@ async fn sockets_and_http2_follow_the_flags() {
         assert_eq!(socket.bind(server.address().parse().unwrap()).is_ok(), flagged, "SO_REUSEPORT");
         assert_eq!(tolerates_pings(server).await, flagged, "--grpc-keepalive-min-time");
     }
-    let settings = Frames::connect(&tolerant).await.next(&[SETTINGS]).await.unwrap();
+    let settings = RawClient::connect(&tolerant).await.next(&[SETTINGS]).await.unwrap();
     assert!(settings.chunks(6).any(|one| one == [0, MAX_CONCURRENT_STREAMS, 0, 0, 0, 7]), "{settings:?}");
 
-    let mut silent = Frames::connect(&pinging).await;
+    let mut silent = RawClient::connect(&pinging).await;
     silent.next(&[PING]).await.expect("the server closed the connection without a ping");
     let closed = timeout(Duration::from_secs(18), silent.next(&[])).await;
     assert_eq!(closed, Ok(None), "the server waits for the default of 20 s");
@@ -155,7 +155,7 @@ async fn peers_are_dialled_from_the_advertised_address() {
 }
 
 #[tokio::test]
-async fn a_port_is_shared_if_all_who_listen_say_so() {
+async fn port_is_shared_only_if_all_listeners_set_reuse_port() {
     let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let url = Url::parse(&format!("http://{free}")).unwrap();
     let _first = Listener::bind(&url, true).await.unwrap();
@@ -165,7 +165,7 @@ async fn a_port_is_shared_if_all_who_listen_say_so() {
 }
 
 #[tokio::test]
-async fn peers_see_the_address_that_is_chosen() {
+async fn outgoing_connection_uses_the_configured_source_address() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     for source in ["127.0.0.1", "127.0.0.2"] {

@@ -35,7 +35,7 @@ async fn the_scrubber_has_the_given_interval_and_speed() {
 }
 
 #[tokio::test]
-async fn compactions_are_checked_at_the_given_interval() {
+async fn compaction_hash_check_runs_at_the_given_interval() {
     let flags = "--feature-gates=CompactHashCheck=true --compact-hash-check-time=100ms";
     let server = Member::new().line(flags).start().await;
     let mut kv = KvClient::new(server.channel());

@@ -41,42 +41,42 @@ fn each_setting_has_an_effect_test() {
         name, listen_peer, listen_client, listen_metrics, advertise_peer, advertise_client, initial_cluster_token
             => "flags::effects::cluster::a_member_has_the_given_name_and_urls";
         initial_cluster, strict_reconfig_check, learners_max
-            => "flags::effects::cluster::membership_changes_follow_the_flags";
+            => "flags::effects::cluster::member_add_obeys_strict_reconfig_check_and_max_learners";
         initial_state, snapshot_catchup_entries
-            => "flags::effects::cluster::a_member_beyond_the_catchup_entries_gets_a_snapshot";
+            => "flags::effects::cluster::member_lagging_beyond_the_catchup_entries_gets_a_snapshot";
         heartbeat_ms, election_ms, pre_vote, force_new_cluster
-            => "flags::effects::cluster::without_a_quorum_a_member_campaigns_until_a_new_cluster_is_forced";
-        discovery => "discovery::srv_records_name_members_and_endpoints";
-        given => "bad_input::flags_of_another_cluster_do_not_count_but_are_warned_of";
+            => "flags::effects::cluster::election_flags_apply_and_force_new_cluster_recovers_a_lost_quorum";
+        discovery => "discovery::members_and_ctl_discover_the_cluster_through_srv_records";
+        given => "bad_input::bootstrap_flags_of_another_cluster_are_ignored_with_a_warning";
 
         data_dir, wal_dir, wals_max => "flags::effects::storage::old_wal_segments_are_purged";
-        snapshot_count, snapshots_max => "upkeep::old_checkpoints_and_leftovers_are_removed";
+        snapshot_count, snapshots_max => "upkeep::old_checkpoints_and_stale_received_snapshots_are_removed";
         unsafe_no_fsync => "flags::effects::storage::each_write_is_synced_unless_fsync_is_off";
-        take_over_etcd => "flags::effects::storage::a_data_directory_of_etcd_is_taken_over";
-        quota_backend_bytes => "upkeep::a_store_that_grows_meets_its_quota";
+        take_over_etcd => "flags::effects::storage::take_over_etcd_flag_converts_an_etcd_data_directory";
+        quota_backend_bytes => "upkeep::puts_are_rejected_once_the_backend_quota_is_reached";
         auto_compaction_mode, auto_compaction_retention
-            => "flags::effects::storage::the_mode_decides_what_the_retention_counts";
+            => "flags::effects::storage::auto_compaction_mode_selects_the_unit_of_the_retention";
         compaction_batch, compaction_sleep => "flags::effects::storage::a_compaction_pauses_between_batches";
-        memory_lock => "flags::effects::storage::memory_is_locked_or_the_start_fails";
+        memory_lock => "flags::effects::storage::memory_mlock_locks_memory_or_fails_startup";
 
-        listen_client_http => "observe::http_has_ports_of_its_own_if_asked_for";
-        client_tls => "tls::clients::a_trusted_ca_asks_for_certificates";
-        peer_tls => "tls::peers::members_with_certificates_form_a_cluster";
+        listen_client_http => "observe::listen_client_http_urls_separates_http_from_grpc";
+        client_tls => "tls::clients::trusted_ca_file_requires_a_valid_client_certificate";
+        peer_tls => "tls::peers::only_peers_with_an_allowed_common_name_join_the_cluster";
         tls => "flags::effects::connections::tls_versions_suites_and_validity_follow_the_flags";
         reuse_port, concurrent_streams_max, keepalive
             => "flags::effects::connections::sockets_and_http2_follow_the_flags";
         gates => "flags::effects::connections::peers_are_dialled_from_the_advertised_address";
 
         request_bytes_max, txn_ops_max, watch_progress_interval
-            => "flags::effects::requests::requests_meet_the_given_limits";
+            => "flags::effects::requests::request_limits_and_progress_interval_follow_the_flags";
         host_whitelist, cors, enable_grpc_gateway, extensive_metrics
             => "flags::effects::requests::http_endpoints_follow_the_flags";
-        bcrypt_cost, auth_token_ttl => "flags::effects::requests::passwords_and_tokens_follow_the_flags";
-        auth_token => "tls::tokens::the_audience_can_be_set_and_numbers_do_not_overflow";
-        logging, warn_apply => "flags::effects::requests::a_slow_apply_is_logged_where_and_how_the_flags_say";
-        warn_unary => "observe::log::a_slow_request_is_told_with_its_key_and_its_client";
-        enable_pprof => "observe::who_asks_for_gos_other_profiles_is_told_what_there_is";
-        tracing => "observe::traces::a_collector_hears_how_long_each_stage_took";
+        bcrypt_cost, auth_token_ttl => "flags::effects::requests::bcrypt_cost_and_auth_token_ttl_follow_the_flags";
+        auth_token => "tls::tokens::jwt_audience_is_configurable_and_out_of_range_numbers_are_rejected";
+        logging, warn_apply => "flags::effects::requests::slow_apply_is_logged_with_the_configured_level_format_and_output";
+        warn_unary => "observe::log::slow_request_is_logged_with_its_key_and_client_address";
+        enable_pprof => "observe::pprof_serves_threads_and_explains_unsupported_go_profiles";
+        tracing => "observe::traces::collector_receives_a_span_for_each_request_stage";
     };
     assert_all_run(&tests);
 }
@@ -86,43 +86,61 @@ fn each_setting_has_an_effect_test() {
 #[test]
 fn each_extension_has_an_effect_test() {
     let tests = [
-        ("v2.enabled v2.deprecation", "flags::effects::v2::the_deprecation_stage_refuses_or_drops_v2_data"),
-        ("v2.v2v3_prefix", "v2v3::responses_and_keys_are_the_recorded_ones"),
-        ("proxy.mode", "v2_proxy::a_readonly_proxy_streams_a_wait_until_its_client_leaves"),
-        ("proxy.discovery_fallback", "v2_proxy::a_member_that_comes_too_late_becomes_a_proxy_or_exits"),
-        ("proxy.read_timeout", "v2_proxy::requests_fail_over_unless_a_write_may_have_arrived"),
+        (
+            "v2.enabled v2.deprecation",
+            "flags::effects::v2::v2_deprecation_flag_rejects_or_drops_existing_v2_data",
+        ),
+        ("v2.v2v3_prefix", "v2v3::v2_emulation_matches_the_responses_and_keys_recorded_from_etcd"),
+        ("proxy.mode", "v2_proxy::readonly_proxy_rejects_writes_and_streams_a_wait_until_disconnect"),
+        (
+            "proxy.discovery_fallback",
+            "v2_proxy::member_that_finds_the_discovery_cluster_full_becomes_a_proxy_or_exits",
+        ),
+        ("proxy.read_timeout", "v2_proxy::proxy_tries_another_endpoint_unless_a_write_may_have_arrived"),
         (
             "proxy.dial_timeout proxy.write_timeout proxy.failure_wait",
-            "flags::effects::v2::the_proxy_waits_as_long_as_the_flags_say",
+            "flags::effects::v2::v2_proxy_timeouts_and_failure_wait_follow_the_flags",
         ),
-        ("proxy.refresh_interval", "flags::effects::v2::the_proxy_refreshes_at_the_given_interval"),
-        ("memory_budget_bytes", "memory::a_store_larger_than_its_caches_keeps_to_the_budget"),
-        ("backup_url backup.lag_max", "flags::effects::backup::the_lag_decides_when_a_write_is_uploaded"),
+        (
+            "proxy.refresh_interval",
+            "flags::effects::v2::v2_proxy_refreshes_its_endpoints_at_the_given_interval",
+        ),
+        ("memory_budget_bytes", "memory::store_larger_than_its_caches_stays_within_the_memory_budget"),
+        (
+            "backup_url backup.lag_max",
+            "flags::effects::backup::backup_max_lag_controls_when_a_write_is_uploaded",
+        ),
         (
             "backup.snapshot_interval backup.retention",
-            "flags::effects::backup::new_snapshots_replace_those_beyond_the_retention",
+            "flags::effects::backup::backup_snapshots_older_than_the_retention_are_removed",
         ),
-        ("backup.wal_bytes_max", "flags::effects::backup::the_wal_is_kept_while_the_store_is_away"),
-        ("disable_snap_db", "flags::effects::backup::snap_db_can_be_only_a_placeholder"),
-        ("snap_db_interval", "flags::effects::backup::snap_db_follows_the_member"),
+        (
+            "backup.wal_bytes_max",
+            "flags::effects::backup::wal_is_kept_up_to_its_limit_while_the_backup_store_is_unavailable",
+        ),
+        ("disable_snap_db", "flags::effects::backup::snap_db_is_a_placeholder_if_its_interval_is_zero"),
+        ("snap_db_interval", "flags::effects::backup::snap_db_is_refreshed_at_the_given_interval"),
         (
             "integrity.check_interval integrity.scrub_bytes_per_second",
             "flags::effects::integrity::the_scrubber_has_the_given_interval_and_speed",
         ),
         (
             "integrity.initial_check",
-            "repair::divergence::with_the_initial_check_a_wrong_value_is_never_served",
+            "repair::divergence::initial_corrupt_check_repairs_a_diverged_member_before_it_serves",
         ),
         (
             "integrity.compact_check integrity.compact_check_interval",
-            "flags::effects::integrity::compactions_are_checked_at_the_given_interval",
+            "flags::effects::integrity::compaction_hash_check_runs_at_the_given_interval",
         ),
         ("integrity.repair", "repair::damage::with_repairs_off_a_damaged_member_stops_and_changes_nothing"),
-        ("leader_priority", "failover::leadership_moves_to_the_highest_priority"),
-        ("disable_relay", "relay::one_server::with_the_relay_off_a_read_waits_for_its_own_member"),
-        ("reported_version", "flags::effects::requests::only_clients_see_the_reported_version"),
-        ("enable_console", "access::console::files_have_their_types_and_are_revalidated"),
-        ("metrics_prefixes", "usage::sizes::the_largest_prefixes_are_metrics_unless_auth_hides_them"),
+        ("leader_priority", "failover::leadership_moves_to_the_member_with_the_highest_priority"),
+        (
+            "disable_relay",
+            "relay::one_server::read_at_a_partitioned_member_times_out_if_relaying_is_disabled",
+        ),
+        ("reported_version", "flags::effects::requests::reported_version_flag_affects_clients_but_not_peers"),
+        ("enable_console", "access::console::console_files_have_content_types_security_headers_and_etags"),
+        ("metrics_prefixes", "usage::sizes::largest_prefixes_are_exported_as_metrics_unless_auth_hides_them"),
     ];
     let without_flag = ["backup.backlog_bytes_max", "integrity.repair_window", "on_trial"];
     let listed = tests.iter().flat_map(|(fields, _)| fields.split(' ')).chain(without_flag);

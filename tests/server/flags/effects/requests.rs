@@ -17,7 +17,7 @@ use tokio_stream::StreamExt as _;
 use super::{put_of, txn_of, write_revisions};
 
 #[tokio::test]
-async fn requests_meet_the_given_limits() {
+async fn request_limits_and_progress_interval_follow_the_flags() {
     let flags = "--max-request-bytes=1000 --max-txn-ops=3 --election-timeout=20000 \
                  --watch-progress-notify-interval=100ms";
     let server = Member::new().line(flags).start().await;
@@ -67,7 +67,7 @@ async fn http_endpoints_follow_the_flags() {
 }
 
 #[tokio::test]
-async fn passwords_and_tokens_follow_the_flags() {
+async fn bcrypt_cost_and_auth_token_ttl_follow_the_flags() {
     let server = Server::start_with(&["--bcrypt-cost=5", "--auth-token-ttl=1"]).await;
     server.ctl().line("user add root:secret").succeed().await;
     let wal = server.member.data_dir.join("member/wal/0000000000000000-0000000000000000.wal");
@@ -97,7 +97,7 @@ async fn passwords_and_tokens_follow_the_flags() {
 }
 
 #[tokio::test]
-async fn a_slow_apply_is_logged_where_and_how_the_flags_say() {
+async fn slow_apply_is_logged_with_the_configured_level_format_and_output() {
     let member = Member::new().line("--log-level=warn --log-format=console --warning-apply-duration=1ns");
     let file = member.dir().join("server.log");
     let server = member.flag(format!("--log-outputs={}", file.display())).spawn();
@@ -116,7 +116,7 @@ async fn a_slow_apply_is_logged_where_and_how_the_flags_say() {
 }
 
 #[tokio::test]
-async fn only_clients_see_the_reported_version() {
+async fn reported_version_flag_affects_clients_but_not_peers() {
     for (flag, version) in [("", "3.7.4"), ("--reported-version=3.5", "3.5.33")] {
         let peer_url = free_url("http");
         let server = Member::new().peer_url(&peer_url).line(flag).start().await;

@@ -69,7 +69,7 @@ int fsync(int fd) { struct stat file; return fstat(fd, &file) || dprintf(1, "%lu
 "#;
 
 #[tokio::test]
-async fn directories_that_a_killed_start_has_left_become_durable() {
+async fn startup_syncs_the_parents_of_existing_data_and_wal_directories() {
     let member = Member::new();
     let library = member.dir().join("name_syncs.so");
     Program::new("cc").line("-shared -fPIC -x c - -o").arg(&library).stdin(NAME_SYNCS).succeed().await;
@@ -86,7 +86,7 @@ async fn directories_that_a_killed_start_has_left_become_durable() {
 }
 
 #[tokio::test]
-async fn a_data_directory_of_etcd_is_taken_over() {
+async fn take_over_etcd_flag_converts_an_etcd_data_directory() {
     let server = Server::start().await;
     let revision = write_revisions(&server, 3).await;
     server.stop().await;
@@ -110,7 +110,7 @@ async fn is_compacted(server: &Server, revision: i64) -> bool {
 /// The `revision` mode compacts every five minutes, which is too long for a test to wait. As in etcd, that mode
 /// interprets the retention `100ms` as a number of revisions.
 #[tokio::test]
-async fn the_mode_decides_what_the_retention_counts() {
+async fn auto_compaction_mode_selects_the_unit_of_the_retention() {
     let start = async |mode| {
         Server::start_with(&["--auto-compaction-retention=100ms", "--auto-compaction-mode", mode]).await
     };
@@ -142,7 +142,7 @@ async fn a_compaction_pauses_between_batches() {
 
 /// Whether `--memory-mlock` locks the memory or fails the start depends on the privileges that the test runs with.
 #[tokio::test]
-async fn memory_is_locked_or_the_start_fails() {
+async fn memory_mlock_locks_memory_or_fails_startup() {
     let server = Member::new().flag("--memory-mlock").spawn();
     if let Err(log) = server.try_logged(&[READY]).await {
         assert!(server.exited().await.code() == Some(1) && log.contains("ulimit -l"), "{log}");

@@ -23,7 +23,7 @@ async fn send(server: &Server, line: &str, body: &[u8]) -> u16 {
 }
 
 #[tokio::test]
-async fn the_deprecation_stage_refuses_or_drops_v2_data() {
+async fn v2_deprecation_flag_rejects_or_drops_existing_v2_data() {
     let member = Member::new();
     let with = |flag: &str| member.clone().flag(flag);
     let server = with("--enable-v2").start().await;
@@ -69,7 +69,7 @@ async fn time_to_fail(proxy: &Server, body: &[u8]) -> Duration {
 
 /// Each timeout is set above its default and checked only as a lower bound, so a busy machine can't fail the test.
 #[tokio::test]
-async fn the_proxy_waits_as_long_as_the_flags_say() {
+async fn v2_proxy_timeouts_and_failure_wait_follow_the_flags() {
     let dial = async {
         // With its backlog full, a listener completes no handshake.
         let socket = TcpSocket::new_v4().unwrap();
@@ -95,7 +95,7 @@ async fn the_proxy_waits_as_long_as_the_flags_say() {
 
 /// At the default interval of 30 s, the wait for six refreshes of the proxy's endpoints would time out.
 #[tokio::test]
-async fn the_proxy_refreshes_at_the_given_interval() {
+async fn v2_proxy_refreshes_its_endpoints_at_the_given_interval() {
     let (proxy, listed) = start_proxy(free_url("http"), "--proxy-refresh-interval=20").await;
     let endpoints = async || http::get(proxy.url(), "/v2/config/local/proxy").await;
     within("six refreshes", async {

@@ -23,7 +23,7 @@ use crate::models::watch::{self, Model};
 
 /// Encodes `command` as a log entry with an arbitrary header, and asserts that the log accepts it and that it decodes
 /// unchanged.
-fn through_the_log(u: &mut Source<'_>, command: Command) -> Result<()> {
+fn assert_log_round_trip(u: &mut Source<'_>, command: Command) -> Result<()> {
     let request = Request { id: u.arbitrary()?, user: text(u, 3)?, auth_revision: u.arbitrary()?, command };
     let bytes = command::encode(&request);
     assert_eq!(accept::check(&Payload::Command(bytes.clone())), Ok(()));
@@ -31,7 +31,7 @@ fn through_the_log(u: &mut Source<'_>, command: Command) -> Result<()> {
     Ok(())
 }
 
-fn reads<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8]) -> Option<M> {
+fn decode_checked<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8]) -> Option<M> {
     let message = M::decode(bytes).ok()?;
     assert_eq!(M::decode(&message.encode_to_vec()[..]).as_ref(), Ok(&message));
     Some(message)
@@ -46,25 +46,25 @@ pub fn requests(u: &mut Source<'_>) -> Result<()> {
     let u = &mut rest;
     match kind {
         0 => {
-            let Some(request) = reads(bytes).map(kv::range) else { return Ok(()) };
+            let Some(request) = decode_checked(bytes).map(kv::range) else { return Ok(()) };
             let _ = check_range(&request);
-            through_the_log(u, Command::Range(request))
+            assert_log_round_trip(u, Command::Range(request))
         }
         1 => {
-            let Some(request) = reads(bytes).map(kv::put) else { return Ok(()) };
+            let Some(request) = decode_checked(bytes).map(kv::put) else { return Ok(()) };
             let _ = check_put(&request);
-            through_the_log(u, Command::Put(request))
+            assert_log_round_trip(u, Command::Put(request))
         }
         2 => {
-            let Some(request) = reads(bytes).map(kv::delete) else { return Ok(()) };
+            let Some(request) = decode_checked(bytes).map(kv::delete) else { return Ok(()) };
             let _ = check_delete(&request);
-            through_the_log(u, Command::Delete(request))
+            assert_log_round_trip(u, Command::Delete(request))
         }
         3 | 4 => {
             let bytes = Bytes::copy_from_slice(bytes);
             let Ok(request) = nested::decode_txn(bytes).map(kv::txn) else { return Ok(()) };
             let _ = check_txn(&request, 128);
-            through_the_log(u, Command::Txn(request))
+            assert_log_round_trip(u, Command::Txn(request))
         }
         5 => watches(bytes),
         6 => {
@@ -81,15 +81,15 @@ pub fn requests(u: &mut Source<'_>) -> Result<()> {
             assert_eq!(command::decode(&command::encode(&request)).expect("it was just written"), request);
             Ok(())
         }
-        7 => through_the_log(u, arb::command(&mut arb::Source::new(bytes))?),
+        7 => assert_log_round_trip(u, arb::command(&mut arb::Source::new(bytes))?),
         _ => {
-            reads::<pb::LeaseGrantRequest>(bytes);
-            reads::<pb::LeaseKeepAliveRequest>(bytes);
-            reads::<pb::CompactionRequest>(bytes);
-            reads::<pb::AlarmRequest>(bytes);
-            reads::<v3lockpb::LockRequest>(bytes);
-            reads::<v3electionpb::CampaignRequest>(bytes);
-            if let Some(request) = reads::<pb::MemberAddRequest>(bytes) {
+            decode_checked::<pb::LeaseGrantRequest>(bytes);
+            decode_checked::<pb::LeaseKeepAliveRequest>(bytes);
+            decode_checked::<pb::CompactionRequest>(bytes);
+            decode_checked::<pb::AlarmRequest>(bytes);
+            decode_checked::<v3lockpb::LockRequest>(bytes);
+            decode_checked::<v3electionpb::CampaignRequest>(bytes);
+            if let Some(request) = decode_checked::<pb::MemberAddRequest>(bytes) {
                 let _ = kontiki::membership::Member::added(&request.peer_ur_ls, 1, request.is_learner);
             }
             Ok(())
@@ -107,7 +107,7 @@ fn watches(bytes: &[u8]) -> Result<()> {
     while let Some((len, more)) = rest.split_first() {
         let (message, more) = more.split_at(more.len().min((*len).into()));
         rest = more;
-        let request = reads(message).and_then(kv::watch_request);
+        let request = decode_checked(message).and_then(kv::watch_request);
         if let Some(
             request @ (WatchRequest::Create(_) | WatchRequest::Cancel { .. } | WatchRequest::Progress),
         ) = request

@@ -248,7 +248,7 @@ fn all(disk: &MemDisk) -> Vec<(String, Vec<u8>)> {
 }
 
 /// The position in the WAL at which a written batch ended, and how many records the model had by then.
-struct End {
+struct BatchEnd {
     tail: PathBuf,
     offset: u64,
     /// Whether everything before the batch was durable when it was written, so that the batch records this as the
@@ -267,7 +267,7 @@ fn tail(disk: &MemDisk) -> PathBuf {
 
 /// Writes a WAL with up to 24 arbitrary operations, all of which reach the disk. Returns its model and the end of each
 /// batch.
-fn written(u: &mut Source<'_>, disk: &MemDisk) -> Result<(Model, Vec<End>)> {
+fn written(u: &mut Source<'_>, disk: &MemDisk) -> Result<(Model, Vec<BatchEnd>)> {
     let mut wal = Wal::create(disk.clone(), &dir(), IDENTITY, options()).expect("the disk is on");
     let mut model = Model::default();
     let mut ends = Vec::new();
@@ -283,7 +283,7 @@ fn written(u: &mut Source<'_>, disk: &MemDisk) -> Result<(Model, Vec<End>)> {
         if offset != start || tail != before {
             let start = if tail == before { start } else { 0 };
             let marked = marked && matches!(op, Op::Append(..) | Op::Snapshot(..));
-            ends.push(End { tail, offset, marked, start, records: model.records.len() });
+            ends.push(BatchEnd { tail, offset, marked, start, records: model.records.len() });
         }
     }
     drop(wal);
@@ -311,9 +311,9 @@ pub fn wal_mutated(u: &mut Source<'_>) -> Result<()> {
         Err(fault) => panic!("the log is there and the disk is on, but {fault}"),
     };
     let log: Log = (found.hard_state, found.start.last, found.entries);
-    let kept = kept(&path, &damage, &model, &ends);
-    let fits = (kept..=model.records.len()).any(|records| model.after(records) == log);
-    assert!(fits, "{log:?}\nis no prefix of at least {kept} records of\n{model:?}");
+    let min_records = min_records(&path, &damage, &model, &ends);
+    let fits = (min_records..=model.records.len()).any(|records| model.after(records) == log);
+    assert!(fits, "{log:?}\nis no prefix of at least {min_records} records of\n{model:?}");
     if let Some(entry) = log.2.first() {
         assert!(entry.index > Index(0));
     }
@@ -322,7 +322,7 @@ pub fn wal_mutated(u: &mut Source<'_>) -> Result<()> {
 
 /// Returns the minimum number of records that recovery must return, if it succeeds, after `damage` to the segment at
 /// `path`.
-fn kept(path: &PathBuf, damage: &Damage, model: &Model, ends: &[End]) -> usize {
+fn min_records(path: &PathBuf, damage: &Damage, model: &Model, ends: &[BatchEnd]) -> usize {
     let all = model.records.len();
     let Some(last) = ends.last() else { return all };
     if *path != last.tail {

@@ -27,7 +27,7 @@ use crate::models::{
     node::{Members, TICK_MS},
     raft_storm,
     replica::{Replica, rows},
-    watch_books::{Step as WatchStep, Storm},
+    watch_books::{Step as WatchStep, WatchHarness},
 };
 
 /// Fuzz target that runs a Raft cluster on a schedule of deliveries, message losses, crashes and membership changes
@@ -37,7 +37,7 @@ pub fn raft_cluster(data: &[u8]) {
     raft_storm::run_bytes(&data[..data.len().min(1500)]);
 }
 
-fn shape(id: NodeId) -> RaftOptions {
+fn raft_options(id: NodeId) -> RaftOptions {
     RaftOptions {
         append_bytes_max: 80,
         inflight_max: 3,
@@ -63,7 +63,7 @@ fn restored() -> Restored {
 
 /// A single Raft instance that is fed arbitrary messages, with the state needed to check its local invariants: for
 /// example, that its term never decreases and that it never changes a vote.
-struct Alone {
+struct SingleRaft {
     raft: Raft,
     writes: VecDeque<Option<PersistId>>,
     hard: HardState,
@@ -74,10 +74,10 @@ struct Alone {
     installed: Index,
     reads: BTreeSet<raft::ReadId>,
     read: u64,
-    asked: Vec<NodeId>,
+    snapshot_requests: Vec<NodeId>,
 }
 
-impl Alone {
+impl SingleRaft {
     fn step(&mut self, input: Input) -> bool {
         let diverged = matches!(self.raft.step(input), Err(StepError::Diverged { .. }));
         while let Some(ready) = self.raft.poll_ready() {
@@ -109,7 +109,7 @@ impl Alone {
                     if message_names_target(&message) { message.from } else { self.raft.id() }
                 );
             }
-            self.asked.extend(ready.need_snapshot);
+            self.snapshot_requests.extend(ready.need_snapshot);
         }
         !diverged
     }
@@ -167,7 +167,7 @@ impl Alone {
                     LogId { term: self.raft.term_at(self.last()).unwrap_or_default(), index: self.last() };
                 let config = self.raft.configuration().clone();
                 let snapshot = raft::Snapshot { meta: SnapshotMeta { last, config }, data: Bytes::new() };
-                match self.asked.pop() {
+                match self.snapshot_requests.pop() {
                     Some(to) => self.step(Input::SnapshotBuilt { to, snapshot }),
                     None => self.step(Input::Compact(self.raft.applied())),
                 }
@@ -185,9 +185,9 @@ fn message_names_target(message: &raft::Message) -> bool {
 /// Fuzz target that feeds one Raft instance arbitrary peer messages and local inputs. It must not panic or violate its
 /// local invariants.
 pub fn raft_alone(u: &mut Source<'_>) -> Result<()> {
-    let raft = Raft::new(shape(NodeId(1)), restored()).expect("a sound start");
+    let raft = Raft::new(raft_options(NodeId(1)), restored()).expect("a sound start");
     let hard = raft.hard_state();
-    let mut alone = Alone {
+    let mut alone = SingleRaft {
         raft,
         writes: VecDeque::new(),
         hard,
@@ -196,7 +196,7 @@ pub fn raft_alone(u: &mut Source<'_>) -> Result<()> {
         installed: Index(1),
         reads: BTreeSet::new(),
         read: 0,
-        asked: Vec::new(),
+        snapshot_requests: Vec::new(),
     };
     for _ in 0..200 {
         if u.is_empty() || !alone.act(u)? {
@@ -208,7 +208,7 @@ pub fn raft_alone(u: &mut Source<'_>) -> Result<()> {
 
 fn node_config(id: NodeId) -> NodeOptions {
     NodeOptions {
-        raft: shape(id),
+        raft: raft_options(id),
         accepts: |_| Ok(()),
         tick_ms: TICK_MS,
         request_timeout_ms: 3_000,
@@ -261,7 +261,7 @@ pub fn node_alone(u: &mut Source<'_>) -> Result<()> {
             12 => Event::Unreachable(from),
             _ => Event::SnapshotSent { to: from, ok: u.arbitrary()? },
         });
-        if !carry_out(&mut node, &mut waiting, &mut applied, u.arbitrary()?) {
+        if !run_effects(&mut node, &mut waiting, &mut applied, u.arbitrary()?) {
             return Ok(());
         }
     }
@@ -269,7 +269,7 @@ pub fn node_alone(u: &mut Source<'_>) -> Result<()> {
     for _ in 0..60 {
         now += TICK_MS;
         node.step(Event::Tick(Instant(now)));
-        if !carry_out(&mut node, &mut waiting, &mut applied, true) {
+        if !run_effects(&mut node, &mut waiting, &mut applied, true) {
             return Ok(());
         }
     }
@@ -279,7 +279,7 @@ pub fn node_alone(u: &mut Source<'_>) -> Result<()> {
 
 /// Executes the node's effects until it has no more. If `disk` is false, writes are not acknowledged, as on a slow
 /// disk. Returns `false` if the node has diverged and stopped.
-fn carry_out(node: &mut Node<u64>, waiting: &mut BTreeSet<u64>, applied: &mut Index, disk: bool) -> bool {
+fn run_effects(node: &mut Node<u64>, waiting: &mut BTreeSet<u64>, applied: &mut Index, disk: bool) -> bool {
     loop {
         let effects = node.poll();
         if effects.is_empty() {
@@ -367,8 +367,8 @@ fn node_act(members: &mut Members, waiter: u64, u: &mut Source<'_>) -> Result<()
         }
         14 => members.request(id, waiter, node::Request::Transfer { to: NodeId(lease.0 as u64), waiter }),
         15 => members.request(id, waiter, node::Request::LeaseRemaining { lease, waiter }),
-        16 => members.member(id).disk_held ^= true,
-        17 => members.member(id).applier_held ^= true,
+        16 => members.member(id).disk_paused ^= true,
+        17 => members.member(id).apply_paused ^= true,
         18 => {
             members.persist(id);
             members.apply(id);
@@ -401,8 +401,8 @@ pub fn node_cluster(u: &mut Source<'_>) -> Result<()> {
     members.cut.clear();
     let ids: Vec<NodeId> = members.all.keys().copied().collect();
     for id in &ids {
-        members.member(*id).disk_held = false;
-        members.member(*id).applier_held = false;
+        members.member(*id).disk_paused = false;
+        members.member(*id).apply_paused = false;
         members.drain(*id);
     }
     for _ in 0..120 {
@@ -452,7 +452,7 @@ pub fn mvcc(u: &mut Source<'_>) -> Result<()> {
 /// Fuzz target that feeds the watch hub arbitrary requests and writes, while model clients check every frame that it
 /// sends.
 pub fn watch(u: &mut Source<'_>) -> Result<()> {
-    let mut storm = Storm::new();
+    let mut storm = WatchHarness::new();
     storm.step(WatchStep::Open);
     for _ in 0..200 {
         if u.is_empty() {

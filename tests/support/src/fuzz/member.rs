@@ -59,7 +59,7 @@ use super::arb::Source;
 const DATA: &str = "/data";
 
 /// How long the fuzz target waits, in virtual time, for the response to a request or for background work to finish.
-const PATIENCE: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the member may take, in virtual time, to start and to become ready to serve clients.
 const READY_MAX: Duration = Duration::from_secs(60);
@@ -197,9 +197,9 @@ impl Runtime for Host {
 
 /// A `PasswordHasher` that stores passwords in plain text, because real hashing would take most of the fuzzing time.
 #[derive(Debug)]
-struct Unhashed;
+struct PlaintextHasher;
 
-impl PasswordHasher for Unhashed {
+impl PasswordHasher for PlaintextHasher {
     fn hash(&self, password: &str, _: [u8; 16]) -> String {
         password.to_owned()
     }
@@ -210,21 +210,21 @@ impl PasswordHasher for Unhashed {
 }
 
 /// One run of the member's process, from a start until it is dropped. It owns the member's runtime and tasks.
-struct Life {
+struct MemberProcess {
     host: Host,
     tasks: FuturesUnordered<Work>,
 }
 
-impl Life {
+impl MemberProcess {
     fn new(disk: MemDisk, tables: MemBackend) -> Self {
         Self { host: Host { shared: Arc::default(), disk, tables }, tasks: FuturesUnordered::new() }
     }
 
     /// Polls `main` together with all spawned tasks, and advances the virtual clock whenever they are idle. Returns
-    /// `None` if `main` does not finish within `patience` of virtual time.
-    fn run<T>(&mut self, patience: Duration, main: impl Future<Output = T>) -> Option<T> {
+    /// `None` if `main` does not finish within `timeout` of virtual time.
+    fn run<T>(&mut self, timeout: Duration, main: impl Future<Output = T>) -> Option<T> {
         let shared = self.host.shared.clone();
-        let until = self.host.now().0 + patience.as_millis() as u64;
+        let until = self.host.now().0 + timeout.as_millis() as u64;
         let waker = Waker::from(shared.clone());
         let cx = &mut Context::from_waker(&waker);
         let mut main = pin!(main);
@@ -248,17 +248,17 @@ impl Life {
     fn start(&mut self) -> Running<Host> {
         let options = MemberOptions {
             segment_bytes: 64 << 10,
-            password_hasher: Arc::new(Unhashed),
+            password_hasher: Arc::new(PlaintextHasher),
             ..MemberOptions::new("a", DATA.into())
         };
         let started = self.run(READY_MAX, server::start(self.host.clone(), options));
         started.expect("a start waits for nobody").unwrap_or_else(|fault| panic!("it can't start: {fault}"))
     }
 
-    /// Runs the member for `PATIENCE` so that work in flight can finish. Returns `false` if the member was removed from
+    /// Runs the member for `RESPONSE_TIMEOUT` so that work in flight can finish. Returns `false` if the member was removed from
     /// the cluster and has exited, and panics on any other exit.
     fn settle(&mut self, running: &mut Running<Host>) -> bool {
-        match self.run(PATIENCE, running.exit()) {
+        match self.run(RESPONSE_TIMEOUT, running.exit()) {
             None => true,
             Some(Exit::Removed) => false,
             Some(Exit::Fault(fault)) => panic!("it stopped: {fault}"),
@@ -272,7 +272,7 @@ impl Life {
     }
 }
 
-impl Drop for Life {
+impl Drop for MemberProcess {
     fn drop(&mut self) {
         // Break the reference cycles between the tasks, the timers and the host.
         self.tasks.clear();
@@ -370,7 +370,7 @@ rpcs! {
 /// state from its WAL.
 pub fn member(u: &mut Source<'_>) -> Result<()> {
     let disk = MemDisk::new();
-    let mut first = Life::new(disk.clone(), MemBackend::new());
+    let mut first = MemberProcess::new(disk.clone(), MemBackend::new());
     let mut running = first.start();
     let handle = running.handle.clone();
     first.run(READY_MAX, handle.ready()).expect("it leads at once");
@@ -378,7 +378,7 @@ pub fn member(u: &mut Source<'_>) -> Result<()> {
     while !u.is_empty() {
         let (number, len) = (u.arbitrary()?, u.arbitrary::<u16>()?);
         let bytes = Bytes::copy_from_slice(u.bytes(u.len().min(len.into()))?);
-        first.run(PATIENCE, answer(&api, number, bytes));
+        first.run(RESPONSE_TIMEOUT, answer(&api, number, bytes));
         assert!(
             handle.leader().borrow().is_some() || handle.members().len() > 1,
             "it leads nobody but itself"
@@ -392,7 +392,7 @@ pub fn member(u: &mut Source<'_>) -> Result<()> {
     let left = first.host.tables.crash(0);
     drop((api, handle, running, first));
 
-    let mut second = Life::new(disk.clone(), left);
+    let mut second = MemberProcess::new(disk.clone(), left);
     let mut running = second.start();
     if !alone {
         // The other members don't exist, so this one can't be elected.

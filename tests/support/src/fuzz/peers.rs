@@ -57,13 +57,13 @@ pub fn raft_wire(u: &mut Source<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Decodes a peer stream that arrives in chunks of `piece` bytes. Returns the frames up to the first error, and whether
+/// Decodes a peer stream that arrives in chunks of `chunk` bytes. Returns the frames up to the first error, and whether
 /// there was an error.
-fn frames(kind: StreamKind, bytes: &[u8], piece: usize) -> (Vec<Frame>, bool) {
+fn frames(kind: StreamKind, bytes: &[u8], chunk: usize) -> (Vec<Frame>, bool) {
     let mut reader = FrameReader::new(kind, FROM, TO);
     let mut frames = Vec::new();
-    for piece in bytes.chunks(piece.max(1)) {
-        reader.feed(piece);
+    for chunk in bytes.chunks(chunk.max(1)) {
+        reader.feed(chunk);
         loop {
             match reader.next_frame() {
                 Ok(Some(frame)) => frames.push(frame),
@@ -79,7 +79,7 @@ fn frames(kind: StreamKind, bytes: &[u8], piece: usize) -> (Vec<Frame>, bool) {
 /// into chunks.
 pub fn frames_bytes(u: &mut Source<'_>) -> Result<()> {
     let kind = one(u, &StreamKind::ALL)?;
-    let piece = 1 + upto(u, 20)? as usize;
+    let chunk = 1 + upto(u, 20)? as usize;
     let mut bytes = Vec::new();
     while !u.is_empty() {
         match upto(u, 5)? {
@@ -97,7 +97,7 @@ pub fn frames_bytes(u: &mut Source<'_>) -> Result<()> {
             }
         }
     }
-    assert_eq!(frames(kind, &bytes, piece), frames(kind, &bytes, usize::MAX));
+    assert_eq!(frames(kind, &bytes, chunk), frames(kind, &bytes, usize::MAX));
     Ok(())
 }
 
@@ -105,7 +105,7 @@ pub fn frames_bytes(u: &mut Source<'_>) -> Result<()> {
 /// the same frames.
 pub fn frames_round(u: &mut Source<'_>) -> Result<()> {
     let kind = one(u, &StreamKind::ALL)?;
-    let piece = 1 + upto(u, 60)? as usize;
+    let chunk = 1 + upto(u, 60)? as usize;
     let (mut writer, mut out, mut sent) = (FrameWriter::new(kind), BytesMut::new(), Vec::<Frame>::new());
     while !u.is_empty() && sent.len() < 20 {
         let mut message = arb::message(u, FROM, TO, NUMBER_MAX)?;
@@ -139,7 +139,7 @@ pub fn frames_round(u: &mut Source<'_>) -> Result<()> {
         writer.message(&message, &mut out);
         sent.push(Frame::Message(message));
     }
-    assert_eq!(frames(kind, &out, piece), (sent, false));
+    assert_eq!(frames(kind, &out, chunk), (sent, false));
     Ok(())
 }
 
@@ -194,10 +194,10 @@ pub fn members_json(u: &mut Source<'_>) -> Result<()> {
 }
 
 /// A `PeerService` that gives canned responses to the requests that members send each other.
-struct Answers;
+struct CannedService;
 
 #[tonic::async_trait]
-impl PeerService for Answers {
+impl PeerService for CannedService {
     fn versions(&self) -> Versions {
         Versions { server: "3.5.1".into(), cluster: None, storage: None }
     }
@@ -316,7 +316,7 @@ pub fn peer_port(u: &mut Source<'_>) -> Result<()> {
             let (sender, _events) = mpsc::channel(16);
             let peers = HttpPeers::new(local(), sender, metrics.clone());
             peers.remove_peer(NodeId(0x99));
-            let answered = peer_router(&peers, Arc::new(Answers)).oneshot(request).await;
+            let answered = peer_router(&peers, Arc::new(CannedService)).oneshot(request).await;
             let response = answered.unwrap_or_else(|never| match never {});
             let status = response.status();
             axum::body::to_bytes(response.into_body(), 1 << 20).await.expect("an answer has an end");

@@ -103,11 +103,11 @@ fn tables(u: &mut Source<'_>) -> Result<MemBackend> {
     Ok(replica.tables)
 }
 
-fn read(stream: &[u8], piece: usize) -> std::result::Result<Vec<Batch>, Fault> {
+fn read(stream: &[u8], chunk: usize) -> std::result::Result<Vec<Batch>, Fault> {
     let broken = |Broken(why)| Fault::corrupt(why);
     let (mut frames, mut batches) = (Frames::new(SNAPSHOT_MAGIC), Vec::new());
-    for piece in stream.chunks(piece) {
-        frames.push(piece);
+    for chunk in stream.chunks(chunk) {
+        frames.push(chunk);
         while let Some(payload) = frames.next_frame().map_err(broken)? {
             batches.push(decode_rows(payload)?);
         }
@@ -129,10 +129,10 @@ pub fn snap_stream(u: &mut Source<'_>) -> Result<()> {
         sent.push(batch);
     }
     stream.extend_from_slice(&framed::end(checksum));
-    let piece = 1 + upto(u, 99)? as usize;
+    let chunk = 1 + upto(u, 99)? as usize;
     let writes =
         |batches: &[Batch]| batches.iter().flat_map(|batch| batch.writes.clone()).collect::<Vec<Write>>();
-    let got = read(&stream, piece).expect("it is whole");
+    let got = read(&stream, chunk).expect("it is whole");
     assert_eq!(writes(&got), writes(&sent));
 
     let indexed = got.iter().filter_map(index_in).count();
@@ -153,7 +153,7 @@ pub fn snap_stream(u: &mut Source<'_>) -> Result<()> {
     } else {
         stream[at] ^= u.int_in_range(1..=255)?;
     }
-    assert!(matches!(read(&stream, piece), Err(Fault::Corrupt(_))), "damage at {at} shows");
-    let _ = read(u.bytes(u.len())?, piece);
+    assert!(matches!(read(&stream, chunk), Err(Fault::Corrupt(_))), "damage at {at} shows");
+    let _ = read(u.bytes(u.len())?, chunk);
     Ok(())
 }

@@ -16,7 +16,7 @@ use kontiki::{
     types::{KeyRange, KeyValue, LeaseId, Revision, SubRevision},
 };
 
-use super::mvcc_tables::{Granted, MapTables};
+use super::mvcc_tables::{FakeLeases, MapTables};
 
 type State = BTreeMap<Bytes, KeyValue>;
 
@@ -167,7 +167,7 @@ impl Model {
         if (put.ignore_value || put.ignore_lease) && !state.contains_key(&put.key) {
             return Err(Refusal::KeyNotFound);
         }
-        if put.lease.0 != 0 && !Granted::has(put.lease) { Err(Refusal::LeaseNotFound) } else { Ok(()) }
+        if put.lease.0 != 0 && !FakeLeases::has(put.lease) { Err(Refusal::LeaseNotFound) } else { Ok(()) }
     }
 
     fn holds(&self, compare: &Compare) -> bool {
@@ -287,7 +287,7 @@ pub struct Pair {
     tables: MapTables,
     model: Model,
     published: Model,
-    leases: Granted,
+    leases: FakeLeases,
     batch: Batch,
     options: StoreOptions,
 }
@@ -297,7 +297,15 @@ impl Pair {
         let tables = MapTables::default();
         let store = Arc::new(Store::open(tables.clone(), options).expect("empty tables open"));
         let (model, published) = (Model::new(), Model::new());
-        Self { store, tables, model, published, leases: Granted::default(), batch: Batch::default(), options }
+        Self {
+            store,
+            tables,
+            model,
+            published,
+            leases: FakeLeases::default(),
+            batch: Batch::default(),
+            options,
+        }
     }
 
     fn publish(&mut self) {
@@ -313,7 +321,7 @@ impl Pair {
         match action {
             Action::Put(put) => {
                 let ours = writer.put(put, &mut self.leases, &mut self.batch, &mut events);
-                let theirs = match put.lease.0 != 0 && !Granted::has(put.lease) {
+                let theirs = match put.lease.0 != 0 && !FakeLeases::has(put.lease) {
                     true => Err(Refusal::LeaseNotFound),
                     false => self.model.check_put(put).map(|()| {
                         let mut pending = self.model.begin();
@@ -424,12 +432,12 @@ impl Pair {
         assert_eq!(self.store.revision().0, self.model.revision());
         assert_eq!(self.store.compacted().0, self.model.compacted);
         assert_eq!(self.hash(), hash);
-        self.sweep();
+        self.check_all_reads();
     }
 
     /// Reads all keys at every revision that is not compacted, and the list of leased keys, and compares them with the
     /// model.
-    fn sweep(&self) {
+    fn check_all_reads(&self) {
         for revision in self.published.compacted.max(1)..=self.published.revision() {
             let all = KeyRange::from_wire(Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
             self.read(&RangeRequest { revision: Revision(revision), ..RangeRequest::of(all) });
@@ -478,7 +486,7 @@ impl Pair {
         self.publish();
         while self.step(2) {}
         assert_eq!(self.store.compaction_finished().0, self.model.compacted);
-        self.sweep();
+        self.check_all_reads();
         self.reopen();
         // After a compaction at the revision of a final put, only the rows of live keys remain.
         self.act(&Action::Put(PutRequest { key: Bytes::from_static(b"z"), ..PutRequest::default() }));

@@ -61,17 +61,17 @@ impl Tables for MapTables {
 
 /// A fake lease table in which only the leases 1 and 2 exist. It records which lease each key is attached to.
 #[derive(Default)]
-pub struct Granted {
+pub struct FakeLeases {
     pub held: BTreeMap<Bytes, LeaseId>,
 }
 
-impl Granted {
+impl FakeLeases {
     pub fn has(lease: LeaseId) -> bool {
         matches!(lease.0, 1 | 2)
     }
 }
 
-impl Leases for Granted {
+impl Leases for FakeLeases {
     fn exists(&self, lease: LeaseId) -> bool {
         Self::has(lease)
     }

@@ -37,12 +37,12 @@ pub struct State {
     leases: BTreeMap<LeaseId, (i64, i64)>,
     /// An offset that is added to the state hash to simulate corruption; 0 means none. Members with the same offset
     /// agree with each other.
-    pub spoiled: u64,
+    pub hash_offset: u64,
 }
 
 impl State {
     fn state_hash(&self) -> StateHash {
-        StateHash { index: self.last.index, hash: self.last.index.0 * 100 + self.spoiled }
+        StateHash { index: self.last.index, hash: self.last.index.0 * 100 + self.hash_offset }
     }
 
     fn apply(&mut self, entries: &[Entry]) -> Report {
@@ -120,11 +120,11 @@ pub struct Member {
     /// The received snapshots that have not been verified yet, oldest first, each with its sender and the sender's
     /// term.
     arrived: VecDeque<(NodeId, Term, Snapshot)>,
-    pub disk_held: bool,
-    pub applier_held: bool,
+    pub disk_paused: bool,
+    pub apply_paused: bool,
     /// Whether the member's fake maintenance worker is paused. If so, checkpoints don't complete, and snapshots are not
     /// built or verified until the script says so.
-    pub keeper_held: bool,
+    pub maintenance_paused: bool,
 }
 
 /// A single-threaded test cluster of `Node`s, with the messages in flight between them, a virtual clock, and a trace of
@@ -178,9 +178,9 @@ impl Members {
             jobs: VecDeque::new(),
             state,
             arrived: VecDeque::new(),
-            disk_held: false,
-            applier_held: false,
-            keeper_held: false,
+            disk_paused: false,
+            apply_paused: false,
+            maintenance_paused: false,
         };
         self.all.insert(id, member);
         self.drain(id);
@@ -223,12 +223,12 @@ impl Members {
             let effects = self.member(id).node.poll();
             let mut idle = effects.is_empty();
             for effect in effects {
-                self.carry_out(id, effect);
+                self.run_effect(id, effect);
             }
-            if !self.member(id).disk_held {
+            if !self.member(id).disk_paused {
                 idle &= !self.persist(id);
             }
-            if !self.member(id).applier_held {
+            if !self.member(id).apply_paused {
                 idle &= !self.apply(id);
             }
             if idle {
@@ -238,10 +238,10 @@ impl Members {
         panic!("{id} does not come to rest");
     }
 
-    fn carry_out(&mut self, id: NodeId, effect: Effect<u64>) {
+    fn run_effect(&mut self, id: NodeId, effect: Effect<u64>) {
         match effect {
             Effect::Persist(persist) => {
-                if self.member(id).disk_held {
+                if self.member(id).disk_paused {
                     let number = persist.id.map_or("unsynced".to_owned(), |id| format!("#{}", id.0));
                     let snapshot = persist.snapshot.as_ref();
                     let what = snapshot.map_or(String::new(), |s| format!(" snapshot {}", s.meta.last.index));
@@ -268,7 +268,7 @@ impl Members {
                 self.net.push(message);
                 self.member(id).node.step(Event::SnapshotSent { to, ok: true });
             }
-            Effect::BuildSnapshot(to) if self.member(id).keeper_held => {
+            Effect::BuildSnapshot(to) if self.member(id).maintenance_paused => {
                 self.say(id, format!("builds a snapshot for {to}"));
             }
             Effect::BuildSnapshot(to) => self.built(id, to, true),
@@ -334,7 +334,7 @@ impl Members {
     fn checkpoint(&mut self, id: NodeId) {
         self.say(id, "checkpoints");
         let member = self.member(id);
-        if !member.keeper_held {
+        if !member.maintenance_paused {
             let report = Report { flushed: Some(member.state.last.index), ..Report::default() };
             member.node.step(Event::Applied(report));
         }
@@ -395,7 +395,7 @@ impl Members {
             Body::Snapshot(snapshot) => {
                 self.event(to, Event::SnapshotArrived);
                 self.member(to).arrived.push_back((from, term, snapshot));
-                if !self.member(to).keeper_held {
+                if !self.member(to).maintenance_paused {
                     self.checked(to, true);
                 }
             }

@@ -71,7 +71,7 @@ pub struct Node {
     /// Whether the member builds a snapshot as soon as Raft requests one. Otherwise the test must call
     /// `build_snapshots`.
     pub builds: bool,
-    pub asked: Vec<NodeId>,
+    pub snapshot_requests: Vec<NodeId>,
     /// The index of the last entry that the member's state machine has applied.
     pub applied: Index,
     pub configs: BTreeMap<Index, Configuration>,
@@ -136,7 +136,7 @@ impl Cluster {
             writes: VecDeque::new(),
             held: false,
             builds: true,
-            asked: Vec::new(),
+            snapshot_requests: Vec::new(),
             applied,
             configs: BTreeMap::from([(applied, conf)]),
             reads: BTreeMap::new(),
@@ -187,7 +187,7 @@ impl Cluster {
             node.configs.insert(node.applied, node.stored.snapshot.config.clone());
         }
         node.reads.clear();
-        node.asked.clear();
+        node.snapshot_requests.clear();
     }
 
     pub fn input(&mut self, id: NodeId, input: Input) -> Result<(), StepError> {
@@ -270,7 +270,7 @@ impl Cluster {
             self.check_leader_completeness(id);
         }
         for message in ready.messages {
-            self.check_promise(id, &message);
+            self.check_durable_before_send(id, &message);
             self.net.push(message);
         }
         let write =
@@ -290,7 +290,7 @@ impl Cluster {
         for entry in ready.committed {
             self.apply(id, entry);
         }
-        self.node(id).asked.extend(ready.need_snapshot);
+        self.node(id).snapshot_requests.extend(ready.need_snapshot);
         if self.node(id).builds {
             self.build_snapshots(id);
         }
@@ -314,7 +314,7 @@ impl Cluster {
     }
 
     pub fn build_snapshots(&mut self, id: NodeId) {
-        for to in std::mem::take(&mut self.node(id).asked) {
+        for to in std::mem::take(&mut self.node(id).snapshot_requests) {
             let node = self.node(id);
             let Some(raft) = node.raft.as_ref() else { return };
             let index = node.applied;
@@ -367,7 +367,7 @@ impl Cluster {
 
     /// Asserts that a vote, vote request or append acknowledgement from member `id` relies only on state that is
     /// already durable on its disk.
-    fn check_promise(&mut self, id: NodeId, message: &Message) {
+    fn check_durable_before_send(&mut self, id: NodeId, message: &Message) {
         let stored = self.node(id).stored.clone();
         match &message.body {
             Body::AppendAccepted { matched } if *matched > Index(0) => {

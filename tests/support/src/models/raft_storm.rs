@@ -51,7 +51,7 @@ impl Random {
 
 /// The rates of each kind of fault and event in a random Raft run. They are drawn for each seed, so that different
 /// seeds stress different behaviour.
-struct Swarm {
+struct FaultRates {
     drop: u64,
     duplicate: u64,
     crash: u64,
@@ -63,16 +63,16 @@ struct Swarm {
     tick: u64,
 }
 
-struct Storm {
+struct FaultRun {
     random: Random,
-    swarm: Swarm,
+    rates: FaultRates,
     cluster: Cluster,
     proposed: u64,
     pre_vote: bool,
     members: u64,
 }
 
-impl Storm {
+impl FaultRun {
     fn new(seed: u64) -> Self {
         let mut random = Random::Seed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
         random.next();
@@ -81,7 +81,7 @@ impl Storm {
 
     fn of(mut random: Random, seed: u64) -> Self {
         let mut up_to = |max: usize| random.below(max + 1) as u64;
-        let swarm = Swarm {
+        let rates = FaultRates {
             drop: up_to(20),
             duplicate: up_to(15),
             crash: up_to(4),
@@ -97,7 +97,7 @@ impl Storm {
         let learners = random.below(2) as u64;
         let shape = shape(seed, pre_vote);
         let cluster = Cluster::new(members, learners, shape);
-        Self { random, swarm, cluster, proposed: 0, pre_vote, members: members + learners }
+        Self { random, rates, cluster, proposed: 0, pre_vote, members: members + learners }
     }
 
     fn anyone(&mut self) -> NodeId {
@@ -108,11 +108,11 @@ impl Storm {
     fn step(&mut self) {
         let id = self.anyone();
         let roll = |random: &mut Random, percent: u64| random.next() % 1000 < percent * 10;
-        if roll(&mut self.random, self.swarm.tick) {
+        if roll(&mut self.random, self.rates.tick) {
             let _ = self.cluster.input(id, Input::Tick);
         }
         for _ in 0..self.random.below(6) {
-            self.carry();
+            self.deliver_one();
         }
         if self.random.chance(20) {
             self.cluster.persist(id);
@@ -123,29 +123,29 @@ impl Storm {
         if self.random.chance(12) && self.cluster.raft(id).is_some() {
             let _ = self.cluster.read(id);
         }
-        if roll(&mut self.random, self.swarm.hold) {
+        if roll(&mut self.random, self.rates.hold) {
             let held = self.random.chance(50);
             self.cluster.node(id).held = held;
             if !held {
                 while self.cluster.persist(id) {}
             }
         }
-        if self.random.next() % 1000 < self.swarm.crash * 2 {
+        if self.random.next() % 1000 < self.rates.crash * 2 {
             self.crash(id);
         }
         if self.cluster.raft(id).is_none() && self.random.chance(30) {
             self.cluster.start(id);
         }
-        if self.random.next() % 1000 < self.swarm.cut {
+        if self.random.next() % 1000 < self.rates.cut {
             self.cut();
         }
-        if self.random.next() % 1000 < self.swarm.change * 5 {
+        if self.random.next() % 1000 < self.rates.change * 5 {
             self.change(id);
         }
-        if self.random.next() % 1000 < self.swarm.compact * 5 {
+        if self.random.next() % 1000 < self.rates.compact * 5 {
             self.compact(id);
         }
-        if self.random.next() % 1000 < self.swarm.transfer * 5 {
+        if self.random.next() % 1000 < self.rates.transfer * 5 {
             let target = self.anyone();
             let _ = self.cluster.input(id, Input::Transfer(target));
         }
@@ -157,7 +157,7 @@ impl Storm {
         let id = self.anyone();
         match self.random.below(20) {
             0..5 => drop(self.cluster.input(id, Input::Tick)),
-            5..11 => self.carry(),
+            5..11 => self.deliver_one(),
             11 => drop(self.cluster.persist(id)),
             12 => self.propose(id),
             13 if self.cluster.raft(id).is_some() => drop(self.cluster.read(id)),
@@ -179,21 +179,21 @@ impl Storm {
     }
 
     /// Takes one in-flight message and delivers, drops or duplicates it.
-    fn carry(&mut self) {
+    fn deliver_one(&mut self) {
         if self.cluster.net.is_empty() {
             return;
         }
         // Usually take the oldest message, and sometimes a random one.
         let len = self.cluster.net.len();
         let at = if self.random.chance(70) { 0 } else { self.random.below(len) };
-        if self.random.chance(self.swarm.drop) {
+        if self.random.chance(self.rates.drop) {
             let lost = self.cluster.net.remove(at);
             if matches!(lost.body, Body::Snapshot(_)) {
                 let _ = self.cluster.input(lost.from, Input::SnapshotSent { to: lost.to, ok: false });
             }
             return;
         }
-        if self.random.chance(self.swarm.duplicate) {
+        if self.random.chance(self.rates.duplicate) {
             let copy = self.cluster.net[at].clone();
             self.cluster.net.push(copy);
         }
@@ -347,7 +347,7 @@ fn shape(seed: u64, pre_vote: bool) -> impl Fn(&mut RaftOptions) {
 /// Runs `steps` steps of random faults from `seed` on a Raft cluster, and then checks liveness. Returns how many
 /// entries were committed and how many reads completed.
 pub fn run(seed: u64, steps: usize) -> (u64, u64) {
-    let mut storm = Storm::new(seed);
+    let mut storm = FaultRun::new(seed);
     for step in 0..steps {
         storm.step();
         if step % 16 == 0 {
@@ -368,7 +368,7 @@ pub fn run(seed: u64, steps: usize) -> (u64, u64) {
 /// liveness.
 pub fn run_bytes(bytes: &[u8]) {
     let random = Random::Bytes(bytes.iter().copied().collect());
-    let mut storm = Storm::of(random, bytes.first().copied().unwrap_or(0).into());
+    let mut storm = FaultRun::of(random, bytes.first().copied().unwrap_or(0).into());
     while !storm.random.spent() {
         storm.choose();
         storm.cluster.check_log_matching();

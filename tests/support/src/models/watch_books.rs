@@ -31,7 +31,7 @@ pub enum Step {
 }
 
 /// A model client's record of one watch: its create request, and how far it has received events.
-struct Book {
+struct WatchState {
     create: Create,
     /// The first revision whose events the watch has not fully received yet.
     next: Revision,
@@ -42,16 +42,16 @@ struct Book {
 #[derive(Default)]
 struct Client {
     /// The client's create requests that have no response yet, oldest first.
-    asked: Vec<Create>,
-    books: BTreeMap<WatchId, Book>,
-    taken: usize,
+    pending_creates: Vec<Create>,
+    watch_states: BTreeMap<WatchId, WatchState>,
+    undrained: usize,
 }
 
 /// A test harness with a watch `Hub`, the model store that feeds it, and the model clients that check its frames.
-pub struct Storm {
+pub struct WatchHarness {
     hub: Hub,
     model: Model,
-    held: Vec<Event>,
+    unpublished: Vec<Event>,
     now: u64,
     clients: BTreeMap<StreamId, Client>,
 }
@@ -60,13 +60,13 @@ fn wants(create: &Create, event: &Event) -> bool {
     if event.deleted { !create.no_delete } else { !create.no_put }
 }
 
-impl Default for Storm {
+impl Default for WatchHarness {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Storm {
+impl WatchHarness {
     pub fn new() -> Self {
         let config = HubOptions {
             progress_interval_ms: 500,
@@ -78,7 +78,7 @@ impl Storm {
         };
         let model = Model::new();
         let hub = Hub::new(config, model.revision());
-        Self { hub, model, held: Vec::new(), now: 0, clients: BTreeMap::new() }
+        Self { hub, model, unpublished: Vec::new(), now: 0, clients: BTreeMap::new() }
     }
 
     fn stream(&self, pick: usize) -> StreamId {
@@ -90,7 +90,7 @@ impl Storm {
     }
 
     fn publish(&mut self) {
-        self.hub.events(&std::mem::take(&mut self.held), self.model.revision());
+        self.hub.events(&std::mem::take(&mut self.unpublished), self.model.revision());
     }
 
     pub fn step(&mut self, step: Step) {
@@ -109,9 +109,9 @@ impl Storm {
             Step::Cancel { stream, pick } => {
                 let stream = self.stream(stream);
                 if let Some(client) = self.clients.get(&stream)
-                    && !client.books.is_empty()
+                    && !client.watch_states.is_empty()
                 {
-                    let id = *client.books.keys().nth(pick % client.books.len()).unwrap();
+                    let id = *client.watch_states.keys().nth(pick % client.watch_states.len()).unwrap();
                     self.request(stream, WatchRequest::Cancel { id });
                 }
             }
@@ -129,13 +129,13 @@ impl Storm {
                     })
                     .collect();
                 let events = self.model.write(&changes);
-                self.held.extend(events);
+                self.unpublished.extend(events);
                 if publish {
                     self.publish();
                 }
             }
             Step::Restore => {
-                self.held.clear();
+                self.unpublished.clear();
                 self.hub.restored(self.model.revision());
             }
             Step::Compact(back) => {
@@ -174,15 +174,15 @@ impl Storm {
             ..Create::of(KeyRange { start: key(range.0), end }, Revision(start))
         };
         if let Some(client) = self.clients.get_mut(&stream) {
-            client.asked.push(create.clone());
+            client.pending_creates.push(create.clone());
             self.request(stream, WatchRequest::Create(create));
         }
     }
 
     fn drain(&mut self, stream: StreamId, frames: usize) {
         if let Some(client) = self.clients.get_mut(&stream) {
-            let frames = frames.min(client.taken);
-            client.taken -= frames;
+            let frames = frames.min(client.undrained);
+            client.undrained -= frames;
             self.hub.drained(stream, frames);
         }
     }
@@ -196,23 +196,23 @@ impl Storm {
     fn receive(&mut self, stream: StreamId, frame: Frame) {
         let (model, published) = (&self.model, self.hub.revision());
         let client = self.clients.get_mut(&stream).expect("frames go to open streams");
-        client.taken += 1;
+        client.undrained += 1;
         if frame.created {
-            let create = client.asked.remove(0);
+            let create = client.pending_creates.remove(0);
             if frame.canceled {
                 assert_eq!(frame.watch_id, WatchId::NONE);
                 return;
             }
             let next = if create.start == Revision(0) { frame.revision.next() } else { create.start };
-            let book = Book { create, next, fragments: Vec::new() };
-            assert!(client.books.insert(frame.watch_id, book).is_none(), "an id is not given twice");
+            let state = WatchState { create, next, fragments: Vec::new() };
+            assert!(client.watch_states.insert(frame.watch_id, state).is_none(), "an id is not given twice");
             return;
         }
         if frame.canceled {
-            let book = client.books.remove(&frame.watch_id);
+            let state = client.watch_states.remove(&frame.watch_id);
             if frame.compact_revision != Revision(0) {
-                let book = book.expect("compaction ends a watch that is there");
-                assert!(book.next < frame.compact_revision && frame.compact_revision.0 <= model.compacted);
+                let state = state.expect("compaction ends a watch that is there");
+                assert!(state.next < frame.compact_revision && frame.compact_revision.0 <= model.compacted);
                 assert_eq!(frame.revision, Revision(0));
             }
             return;
@@ -221,40 +221,40 @@ impl Storm {
             assert!(frame.revision <= published);
             // A progress notification, for one watch or for all watches of the stream.
             let all = frame.watch_id == WatchId::NONE;
-            for (_, book) in client.books.iter_mut().filter(|(id, _)| all || **id == frame.watch_id) {
+            for (_, state) in client.watch_states.iter_mut().filter(|(id, _)| all || **id == frame.watch_id) {
                 let missed = model
-                    .wanted(&book.create.range, book.next, frame.revision)
-                    .find(|event| wants(&book.create, event));
+                    .wanted(&state.create.range, state.next, frame.revision)
+                    .find(|event| wants(&state.create, event));
                 assert!(missed.is_none(), "progress at {} before {missed:?}", frame.revision);
-                assert!(book.next <= frame.revision.next());
-                book.next = frame.revision.next();
+                assert!(state.next <= frame.revision.next());
+                state.next = frame.revision.next();
             }
             return;
         }
-        let book = client.books.get_mut(&frame.watch_id).expect("events go to live watches");
-        book.fragments.extend(frame.events);
+        let state = client.watch_states.get_mut(&frame.watch_id).expect("events go to live watches");
+        state.fragments.extend(frame.events);
         if frame.fragment {
-            assert!(book.create.fragment);
+            assert!(state.create.fragment);
             return;
         }
-        let got = std::mem::take(&mut book.fragments);
+        let got = std::mem::take(&mut state.fragments);
         let through = got.last().unwrap().kv.decode().unwrap().modified;
         assert!(frame.revision >= through && frame.revision <= published);
         let wanted: Vec<&Event> = model
-            .wanted(&book.create.range, book.next, through)
-            .filter(|event| wants(&book.create, event))
+            .wanted(&state.create.range, state.next, through)
+            .filter(|event| wants(&state.create, event))
             .collect();
         assert_eq!(got.len(), wanted.len(), "{got:?} for {wanted:?}");
         for (got, wanted) in got.iter().zip(wanted) {
             assert_eq!((&got.kv, got.deleted), (&wanted.kv, wanted.deleted));
             let before = model.before(&wanted.key, wanted.at.main);
             let compacted = wanted.at.main.0 - 1 < model.compacted;
-            match book.create.prev_kv {
+            match state.create.prev_kv {
                 true => assert!(got.prev_kv == before || (compacted && got.prev_kv.is_none())),
                 false => assert_eq!(got.prev_kv, None),
             }
         }
-        book.next = through.next();
+        state.next = through.next();
     }
 
     /// Publishes all writes, and polls the hub until it is idle. Then asserts that every watch has received all its
@@ -275,12 +275,12 @@ impl Storm {
         }
         assert_eq!(self.hub.watches().1, 0, "nobody is behind");
         for client in self.clients.values() {
-            assert!(client.asked.is_empty());
-            for book in client.books.values() {
+            assert!(client.pending_creates.is_empty());
+            for state in client.watch_states.values() {
                 let missed = self
                     .model
-                    .wanted(&book.create.range, book.next, self.model.revision())
-                    .find(|event| wants(&book.create, event));
+                    .wanted(&state.create.range, state.next, self.model.revision())
+                    .find(|event| wants(&state.create, event));
                 assert!(missed.is_none(), "{missed:?} never came");
             }
         }
