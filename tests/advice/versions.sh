@@ -83,7 +83,7 @@ test_downgrade_that_etcd_has_enabled() {
     eventually ctl 2 downgrade validate 3.4
 }
 
-# The steps of docs/guides/etcd.md for an older etcd than the cluster came from.
+# The steps of docs/reference/migration.md for an older etcd than the cluster came from.
 test_back_to_an_older_etcd() {
     server="$ETCD/etcd" start_cluster 1
     eventually has_cluster_version 1 3.7.0

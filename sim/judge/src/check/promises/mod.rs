@@ -1,5 +1,5 @@
 //! The online invariant oracle. It checks each message, response and disk sync of a simulated member at the moment it
-//! happens; `docs/promises.md` lists the invariants.
+//! happens; `docs/reference/invariants.md` lists the invariants.
 //!
 //! The other oracles read a history afterwards. This one follows a simulated run: the simulator reports what becomes
 //! durable on each disk, what each member sends, receives and applies, and each client request and response. It never
