@@ -17,7 +17,7 @@
 //! raft.step(Input::Tick)?;
 //! while let Some(ready) = raft.poll_ready() {
 //!     // Hand ready.messages to the network, ready.entries and ready.hard to the disk's queue,
-//!     // ready.committed to the applier. None of them has to wait for another.
+//!     // ready.committed to the apply worker. None of them has to wait for another.
 //!     if let Some(id) = ready.persist {
 //!         // Whenever the disk is done, at once or much later:
 //!         raft.step(Input::Persisted(id))?;

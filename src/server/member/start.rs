@@ -7,7 +7,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{
     admission::InitialMember,
-    apply_worker::{self, ApplyWorker},
+    apply_worker::{ApplyWorker, update_peer_links},
     background,
     backups::Backups,
     blocking_pool::Readers,
@@ -137,13 +137,7 @@ pub(crate) fn start<R: Runtime>(
     history.id().inspect(|id| peers.set_origin(id.origin.0));
     peers.set_leader_priority(settings.leader_priority);
     let view = View { roster: machine.roster().clone(), alarms: machine.alarms().get(AlarmKind::None) };
-    apply_worker::update_peer_links(
-        &peers,
-        me,
-        &view.roster,
-        &booted.remotes,
-        &booted.log_membership.removed,
-    );
+    update_peer_links(&peers, me, &view.roster, &booted.remotes, &booted.log_membership.removed);
     let shared = Arc::new(Shared {
         me,
         cluster,

@@ -177,7 +177,7 @@ impl Broadcast {
 /// still catching up from old revisions.
 #[derive(Default)]
 pub(super) struct Broadcasts {
-    /// The broadcasts on this range, by the unique number that the feed assigned to each.
+    /// The upstream watches on this key range, each of which the proxy shares among several clients, by their unique number.
     pub(super) all: BTreeMap<u64, Broadcast>,
 }
 
