@@ -1,5 +1,5 @@
 # The image of `make dist`. Load it on each node, or name your registry's copy.
-image: kontiki:3.7.4-kontiki.0.4.0
+image: kontiki:3.7.4-kontiki.0.5.0
 # Secrets for that registry, each as NAME or {name: NAME}.
 imagePullSecrets: []
 
