@@ -161,7 +161,10 @@ fn run_guide_with(name: &str, server: Option<&Path>, client: Option<&Path>) {
     let mut process = isolated_shell(&format!("{PRELUDE}{commands}"));
     let output = process.env("GUIDE", dir.path()).stderr(log).output().expect("unshare runs");
     let printed = String::from_utf8_lossy(&output.stdout);
-    let log = fs::read_to_string(dir.path().join("log")).unwrap_or_default();
+    // The guides redirect the members' logs to these files.
+    let log = ["log", "one.log", "m1.log", "m2.log", "m3.log", "m4.log"]
+        .map(|file| fs::read_to_string(dir.path().join(file)).unwrap_or_default())
+        .concat();
     assert!(output.status.success(), "{name}: {}\n{printed}\n{log}", output.status);
     for (block, printed) in blocks.iter().zip(printed.split(&format!("{MARK}\n"))) {
         if let Some(prints) = &block.prints {
