@@ -188,3 +188,9 @@ fn deprecated_changed_type_decides_when_to_save_the_key_index() {
     assert_eq!(due(Some(1), 161, 0), [true, false, true]);
     assert_eq!(due(Some(1), 41, 2), [true; 3]);
 }
+
+#[test]
+fn lease_renewer_can_be_shared_between_threads() {
+    fn assert_send_and_sync<T: Send + Sync>() {}
+    assert_send_and_sync::<peer::Renewer>();
+}

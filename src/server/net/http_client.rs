@@ -17,6 +17,7 @@ use hyper::{
     client::conn::http1,
     header::{self, HeaderValue},
 };
+use sync_wrapper::SyncFuture;
 use tokio::task::AbortHandle;
 
 use super::{Proxy, Stream, Tls, request_error, timed_io::TimedIo, turn::Turns};
@@ -81,8 +82,9 @@ impl Route {
     }
 }
 
-/// The future that performs the I/O of an HTTP/1.1 connection. Requests make progress only while it is polled.
-type Driver = BoxFuture<'static, ()>;
+/// The future that performs the I/O of an HTTP/1.1 connection. Requests make progress only while it is polled. It is
+/// `Sync` because the released type `Renewer`, which holds a connection, must be.
+type Driver = SyncFuture<BoxFuture<'static, ()>>;
 
 /// Sets up an HTTP/1.1 client on `stream`. Returns the handle for sending requests and the future that drives the
 /// connection.
@@ -93,7 +95,7 @@ async fn handshake(
     let io = TimedIo::new(stream, write_timeout);
     let (sender, connection) = http1::Builder::new().title_case_headers(true).handshake(io).await?;
     // Errors of the connection are returned by the request that it carries.
-    Ok((sender, connection.map(drop).boxed()))
+    Ok((sender, SyncFuture::new(connection.map(drop).boxed())))
 }
 
 /// Sends a single HTTP/1.1 request on `stream`. The connection closes when the response has been read or dropped.
