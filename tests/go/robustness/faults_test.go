@@ -43,6 +43,9 @@ func TestFaults(t *testing.T) {
 			defer end(cluster)
 			fault, err := failpoint.PickRandom(cluster, s.Profile)
 			require.NoError(t, err)
+			if fault == failpoint.BlackholeUntilSnapshot {
+				fault = limitedBlackhole{fault}
+			}
 			t.Run(fault.Name(), func(t *testing.T) { trial{s, cluster, fault, log}.run(t) })
 		})
 	}
