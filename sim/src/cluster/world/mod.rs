@@ -205,10 +205,13 @@ impl<H: Host> World<H> {
             aftershocks: None,
         };
         let state = Arc::new(Mutex::new(state));
-        let (seen, clock) = (state.clone(), host.clone());
+        let (seen, clock, events) = (state.clone(), host.clone(), probe.clone());
         let on_message = move |message: &Message| {
             if let Some(fact) = MessageFact::of(history::Micros(clock.now()), message) {
                 notes::check_campaign(&seen, &fact);
+                if notes::is_vote_of_non_member(&seen, &fact) {
+                    events.count("vote of a member that does not list itself");
+                }
                 order::push_message(&mut lock(&seen).history, fact);
             }
         };

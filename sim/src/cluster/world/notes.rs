@@ -180,11 +180,24 @@ pub(super) fn check_campaign<H: Host>(state: &Mutex<State<H>>, message: &Message
     if !matches!(message.fact, Fact::Vote { .. }) {
         return;
     }
-    let up = |slot: &Slot<H>| slot.up.clone().filter(|_| slot.id == Some(NodeId(message.from)));
-    let Some(handle) = lock(state).slots.values().find_map(up) else { return };
+    let Some(handle) = sender(state, message) else { return };
     let status = handle.status();
     let (committed, applied) = (status.committed.0, status.applied.0);
     let mut state = lock(state);
     let wrong = check::raft::unapplied(message.from, committed, applied, &state.history.configs);
     state.failures.extend(wrong);
+}
+
+/// Returns whether `message` grants a vote although its sender's member list lacks the sender, as it does once the
+/// sender has applied its own removal.
+pub(super) fn is_vote_of_non_member<H: Host>(state: &Mutex<State<H>>, message: &MessageFact) -> bool {
+    let lacks_sender = |handle: SimHandle<H>| handle.members().iter().all(|it| it.id.0 != message.from);
+    message.fact == Fact::VoteReply { pre: false, granted: true }
+        && sender(state, message).is_some_and(lacks_sender)
+}
+
+/// Returns the handle of the member that sent `message`, or `None` if that member is not serving.
+fn sender<H: Host>(state: &Mutex<State<H>>, message: &MessageFact) -> Option<SimHandle<H>> {
+    let up = |slot: &Slot<H>| slot.up.clone().filter(|_| slot.id == Some(NodeId(message.from)));
+    lock(state).slots.values().find_map(up)
 }
