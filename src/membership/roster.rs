@@ -124,7 +124,7 @@ pub struct Connectivity {
     pub local: NodeId,
     /// The peers that are connected now.
     pub connected: BTreeSet<NodeId>,
-    /// The peers that have been connected for at least [`HEALTHY_AFTER_MS`].
+    /// The peers that have been connected for about [`HEALTHY_AFTER_MS`] or longer.
     pub healthy: BTreeSet<NodeId>,
 }
 

@@ -236,16 +236,23 @@ impl<R: Runtime> Handle<R> {
         let now = shared.runtime.clock().now();
         let since = |id: &NodeId| shared.peers.active_since(*id);
         let ids = || shared.facts.view().roster.members().map(|m| m.id).collect::<Vec<_>>();
+        let healthy_after = membership::HEALTHY_AFTER_MS - CONNECT_MARGIN_MS;
         Connectivity {
             local: shared.me,
             connected: ids().into_iter().filter(|id| since(id).is_some()).collect(),
             healthy: ids()
                 .into_iter()
-                .filter(|id| since(id).is_some_and(|then| now.since(then) >= membership::HEALTHY_AFTER_MS))
+                .filter(|id| since(id).is_some_and(|then| now.since(then) >= healthy_after))
                 .collect(),
         }
     }
 }
+
+/// How much earlier than [`membership::HEALTHY_AFTER_MS`] a connected peer counts as healthy, in milliseconds.
+///
+/// Scripts and etcd's tests wait exactly that long between starting a member and the next membership change. But a new
+/// member may serve before its peers have dialled it again, which they do every 100 ms.
+const CONNECT_MARGIN_MS: u64 = 500;
 
 /// How long a stopping leader waits for its leadership transfer to complete.
 const LEADER_TRANSFER_MAX: Duration = Duration::from_secs(1);
