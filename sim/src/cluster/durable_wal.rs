@@ -2,7 +2,7 @@
 //! member has persisted. It is an independent reader of etcd's WAL format, and so shares no bugs with the member's own
 //! recovery.
 
-use std::path::PathBuf;
+use std::{error::Error, path::PathBuf};
 
 use bytes::Bytes;
 use kontiki::{
@@ -84,9 +84,11 @@ impl DurableWal {
             return Vec::new();
         }
         let mut records = Vec::new();
-        while let Some((len, record)) = self.frame(disk, file) {
-            (self.offset, self.chain) = (self.offset + len as u64, record.crc);
-            records.extend(decode(record));
+        while let Some((len, frame)) = self.frame(disk, file)
+            && let Ok(record) = decode(frame.kind, frame.data)
+        {
+            (self.offset, self.chain) = (self.offset + len as u64, frame.crc);
+            records.extend(record);
         }
         records
     }
@@ -118,16 +120,39 @@ impl DurableWal {
     }
 }
 
-/// Decodes a WAL record with a valid checksum into an entry, a hard state or a snapshot marker. Returns `None` for
-/// other record types.
-fn decode(Frame { kind, data, .. }: Frame) -> Option<Record> {
-    const WHOLE: &str = "a WAL record with a valid checksum can be decoded";
-    match kind {
-        ENTRY => Some(Record::Entry(decode_entry(data).expect(WHOLE))),
-        STATE => Some(Record::State(raftpb::HardState::decode(data).expect(WHOLE).try_into().expect(WHOLE))),
-        SNAPSHOT => {
-            Some(Record::Snapshot(walpb::Snapshot::decode(data).expect(WHOLE).try_into().expect(WHOLE)))
-        }
+/// Decodes the data of a WAL record into an entry, a hard state or a snapshot marker. Returns `None` for other record
+/// types. The checksum does not cover the type, so bit rot can make this fail although the checksum is valid.
+fn decode(kind: i64, data: Bytes) -> Result<Option<Record>, Box<dyn Error>> {
+    Ok(match kind {
+        ENTRY => Some(Record::Entry(decode_entry(data)?)),
+        STATE => Some(Record::State(raftpb::HardState::decode(data)?.try_into()?)),
+        SNAPSHOT => Some(Record::Snapshot(walpb::Snapshot::decode(data)?.try_into()?)),
         _ => None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki::storage::{Disk as _, DiskFile as _, OpenMode};
+
+    use super::*;
+
+    /// Returns how many records are read from a segment that has one record of the type `kind` with `data`.
+    fn records_read(kind: i64, data: Vec<u8>) -> usize {
+        let frame = Frame { kind, crc: crc32c::crc32c(&data), data: data.into() }.encode_to_vec();
+        let mut bytes = [&(frame.len() as u64).to_le_bytes()[..], &frame].concat();
+        bytes.resize(bytes.len().next_multiple_of(8), 0);
+        let (disk, dir) = (MemDisk::new(), PathBuf::from("/"));
+        let mut file = disk.open(&dir.join("0-0.wal"), OpenMode::Create).unwrap();
+        file.write_at(0, &bytes).and_then(|()| file.sync()).and_then(|()| disk.sync_dir(&dir)).unwrap();
+        DurableWal::new(dir).dir_synced(&disk).len()
+    }
+
+    #[test]
+    fn record_with_a_damaged_type_is_not_read_although_its_checksum_is_valid() {
+        // With one flipped bit, a metadata record becomes a hard state, whose term is the member's id.
+        let state = |term| raftpb::HardState { term, ..Default::default() }.encode_to_vec();
+        assert_eq!(records_read(STATE, state(7)), 1);
+        assert_eq!(records_read(STATE, state(0xd3a3_405f_5497_35d1)), 0);
     }
 }
