@@ -1,7 +1,7 @@
 //! Limits the bandwidth of the traffic into one member, for checks of how it catches up over a slow link. Its
 //! connections share the bandwidth by taking turns, much as TCP connections do.
 
-use std::sync::Arc;
+use tokio::sync::oneshot;
 
 use super::Net;
 use crate::{
@@ -35,8 +35,9 @@ impl Downlink {
 pub(super) struct BandwidthLimit {
     into: Address,
     link: Downlink,
-    /// Makes Raft appends queue behind each other, because in production they share one connection.
-    appends: Arc<tokio::sync::Mutex<()>>,
+    /// Resolves when the latest Raft append has been transmitted. Appends keep their order, because in production they
+    /// share one connection.
+    last_append: Option<oneshot::Receiver<()>>,
 }
 
 impl<H: Host> Net<H> {
@@ -44,7 +45,7 @@ impl<H: Host> Net<H> {
     /// production peer transport are not limited.
     pub(crate) fn limit_bandwidth(&self, into: Address, bytes_per_second: u64) {
         self.lock().narrow =
-            Some(BandwidthLimit { into, link: Downlink::new(bytes_per_second), appends: Arc::default() });
+            Some(BandwidthLimit { into, link: Downlink::new(bytes_per_second), last_append: None });
     }
 
     pub(super) fn is_narrow(&self, to: Address) -> bool {
@@ -77,12 +78,19 @@ impl<H: Host> Net<H> {
         bytes: Vec<u8>,
         is_append: bool,
     ) {
-        let queue = self.lock().narrow.as_ref().filter(|_| is_append).map(|narrow| narrow.appends.clone());
-        let (net, queue) = (self.clone(), queue.unwrap_or_default());
+        // The place in the queue is taken now, because spawned tasks may start in any order.
+        let (net, (transmitted, this_append)) = (self.clone(), oneshot::channel());
+        let previous = match &mut self.lock().narrow {
+            Some(narrow) if is_append => narrow.last_append.replace(this_append),
+            _ => None,
+        };
         let carry = async move {
-            let _turn = queue.lock().await;
+            if let Some(previous) = previous {
+                let _ = previous.await;
+            }
             net.transmit(to, bytes.len()).await;
             net.carry(from, to, number, bytes, net.link(from, to).delay.0);
+            let _ = transmitted.send(());
         };
         self.host.spawn(Process::WORLD, Box::pin(carry));
     }
