@@ -171,12 +171,13 @@ impl WatchChecker<'_> {
     }
 
     /// Returns true if a compaction may have removed `change` before the watch delivered it. At the compaction
-    /// revision, only the last change of each key is kept.
+    /// revision, only the last change of each key is kept. `change` must point into the model, because two deletions
+    /// of a key in one transaction are equal.
     fn may_be_gone(&self, change: &Kv) -> bool {
         let revision = change.mod_revision;
         let versions = self.timeline.model.versions(&change.key).iter();
         let last = versions.rev().find(|kv| kv.mod_revision == revision);
-        last.is_some_and(|last| last != change)
+        last.is_some_and(|last| !std::ptr::eq(last, change))
             && Excuse::CompactedEvent
                 .applies(self.compactions.iter().any(|(to, start)| *to >= revision && *start <= self.at))
     }
@@ -263,24 +264,21 @@ impl WatchChecker<'_> {
 
     fn compare(&mut self, revision: i64) {
         let create = &self.log.create;
-        let expected: Vec<(Kv, Option<Kv>)> = self
-            .timeline
-            .model
-            .within(&self.span, revision, revision)
-            .filter(|(kv, _)| wanted(create, kv))
-            .map(|(kv, prev)| (kv.clone(), prev.cloned()))
-            .collect();
+        let changes = self.timeline.model.within(&self.span, revision, revision);
+        let expected: Vec<(&Kv, Option<&Kv>)> = changes.filter(|(kv, _)| wanted(create, kv)).collect();
         let seen = &self.events;
         let compacted = self.compactions.iter().any(|(to, start)| *to >= revision && *start <= self.at);
-        // Changes that a compaction may have removed need not be delivered.
-        let mut delivered: Vec<&(Kv, Option<Kv>)> = Vec::new();
-        for change in &expected {
-            let (kv, next) = (&change.0, seen.get(delivered.len()));
+        // Changes that a compaction may have removed need not be delivered. It keeps the last of equal changes, so
+        // events are matched from the end.
+        let mut delivered: Vec<(Kv, Option<Kv>)> = Vec::new();
+        for &(kv, prev) in expected.iter().rev() {
+            let next = seen.iter().nth_back(delivered.len());
             let same = next.is_some_and(|next| *kv == next.kv && kv.is_deletion() == next.deletes);
             if same || !self.may_be_gone(kv) {
-                delivered.push(change);
+                delivered.push((kv.clone(), prev.cloned()));
             }
         }
+        delivered.reverse();
         let differs = delivered.len() != seen.len()
             || delivered
                 .iter()
@@ -290,12 +288,11 @@ impl WatchChecker<'_> {
             let list = |kvs: Vec<&Kv>| kvs.into_iter().take(4).map(show_kv).collect::<Vec<_>>().join(", ");
             let (saw, did) = (
                 list(seen.iter().map(|event| &event.kv).collect()),
-                list(expected.iter().map(|(kv, _)| kv).collect()),
+                list(expected.iter().map(|(kv, _)| *kv).collect()),
             );
             return self
                 .report("watch/events", format!("got [{saw}] at revision {revision}, which did [{did}]"));
         }
-        let delivered: Vec<(Kv, Option<Kv>)> = delivered.into_iter().cloned().collect();
         for (number, (kv, prev)) in delivered.iter().enumerate() {
             let seen = self.events[number].prev.clone();
             // The same transaction may have deleted the key first, in which case this put created it.
