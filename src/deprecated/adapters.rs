@@ -32,15 +32,11 @@ const NOT_ADMITTED: [&str; 4] = [
 pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Running<R>, Fault> {
     let limits = runtime.clone();
     let settings = Settings {
-        on_trial: false,
-        peer_urls_given: Settings::from(options.clone()).peer_urls_given,
-        reported_version: Default::default(),
-        leader_priority: 0,
-        options,
         memory: runtime.memory(),
         integrity: runtime.integrity(),
         archive: runtime.archive(),
         lower_limits: Arc::new(move |node| limits.lower_limits(node)),
+        ..Settings::from(options)
     };
     Running::start(runtime, settings, Default::default()).await.map_err(StopReason::into_fault)
 }

@@ -158,13 +158,16 @@ impl Client {
     /// Creates a client that connects to all endpoints in the background, without authenticating. Must be called inside
     /// a Tokio runtime.
     pub fn open(settings: &Settings, logger: Logger) -> Self {
-        let (pool, settings) = (Pool::open(settings.reach()), Arc::new(settings.clone()));
-        Self { pool, settings, login: Arc::default(), logger, decoded_bytes_max: usize::MAX }
+        Self::on_pool(Pool::open(settings.reach()), settings, logger)
     }
 
     /// Creates a client that calls only `endpoint`, even if that member is still starting up.
     pub fn open_eager(settings: &Settings, endpoint: &str, logger: Logger) -> Self {
         let pool = Pool::open_eager(Reach { endpoints: vec![endpoint.into()], ..settings.reach() });
+        Self::on_pool(pool, settings, logger)
+    }
+
+    fn on_pool(pool: Arc<Pool>, settings: &Settings, logger: Logger) -> Self {
         let settings = Arc::new(settings.clone());
         Self { pool, settings, login: Arc::default(), logger, decoded_bytes_max: usize::MAX }
     }

@@ -120,13 +120,12 @@ impl<R: Runtime> Overview for Inspection<R> {
         let is_starting = !self.startup.admits_operators();
         let is_root = !is_starting && timeout(TOKEN_CHECK_TIMEOUT, self.require_root()).await == Ok(Ok(()));
         let purpose = if is_root { Purpose::Root } else { Purpose::Restricted };
-        let (mut response, mut findings) = self.diagnose(purpose, request.get_ref().history_seconds).await;
+        let (response, mut findings) = self.diagnose(purpose, request.get_ref().history_seconds).await;
         if !is_root {
             problems::add_kinds(&mut findings, lock(&self.overview.tracker).active());
         }
-        response.is_starting = is_starting;
-        response.problems = findings.into_iter().map(|finding| finding.problem).collect();
-        Ok(Response::new(response))
+        let problems = findings.into_iter().map(|finding| finding.problem).collect();
+        Ok(Response::new(OverviewResponse { is_starting, problems, ..response }))
     }
 
     async fn move_leader(
@@ -149,7 +148,7 @@ impl<R: Runtime> Overview for Inspection<R> {
 }
 
 impl<R: Runtime> Inspector<R> {
-    /// Collects the members' reports, and finds the cluster's problems. The response lacks the problems.
+    /// Collects the members' reports, and finds the cluster's problems. The caller adds them to the response.
     async fn diagnose(&self, purpose: Purpose, history_seconds: u32) -> (OverviewResponse, Vec<Finding>) {
         let handle = &self.member;
         let restricted = purpose == Purpose::Restricted;
@@ -164,8 +163,6 @@ impl<R: Runtime> Inspector<R> {
         let response = OverviewResponse {
             header: convert::now(handle.header()),
             restricted,
-            is_starting: false,
-            problems: Vec::new(),
             quotas: if restricted { Vec::new() } else { super::quotas::of(handle) },
             backup: members::backup(&members),
             members,
@@ -173,6 +170,7 @@ impl<R: Runtime> Inspector<R> {
             cluster_version: view.roster.version().unwrap_or_default().to_owned(),
             unix_seconds: (handle.runtime().clock().unix_millis() / 1000) as i64,
             sample_seconds: history::SAMPLE_SECONDS,
+            ..OverviewResponse::default()
         };
         let detail = if purpose == Purpose::Monitor { Detail::WithoutKeys } else { Detail::WithKeys };
         let findings = problems::find(&response, &view.alarms, detail);

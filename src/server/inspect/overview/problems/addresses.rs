@@ -9,7 +9,7 @@ const LOOKUP_SECONDS_MAX: f64 = 1.0;
 
 impl Findings<'_> {
     pub(super) fn moved_members(&mut self) {
-        let links = self.all_links();
+        let links = self.links;
         for (member, report) in self.reports().filter(|(_, report)| !report.other_peer_urls.is_empty()) {
             let advertised = report.other_peer_urls.join(",");
             let registered = member.peer_urls.join(",");
@@ -47,7 +47,7 @@ impl Findings<'_> {
 
     /// Reports, for each member, its worst lookup of another member's name.
     pub(super) fn lookups(&mut self) {
-        let links = self.all_links();
+        let links = self.links;
         for (member, _) in self.reports() {
             let mut lookups = Vec::new();
             for link in links.iter().filter(|link| link.from.id == member.id) {

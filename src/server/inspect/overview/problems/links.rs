@@ -7,7 +7,9 @@
 use std::collections::BTreeMap;
 
 use super::{Findings, Kind, Severity, label, listed, listed_few, span};
-use crate::wire::kontikipb::{CertificateState, LinkState, MemberReport, MemberState, link_state::Rejected};
+use crate::wire::kontikipb::{
+    CertificateState, LinkState, MemberReport, MemberState, OverviewResponse, link_state::Rejected,
+};
 
 /// How many seconds a member may run after its start before a missing link is reported.
 const CONNECT_SECONDS: u64 = 10;
@@ -72,19 +74,21 @@ fn one_per_pair<'c>(links: impl IntoIterator<Item = Link<'c>>) -> Vec<Link<'c>> 
     by_pair(links).into_iter().map(|pair| pair[0]).collect()
 }
 
-impl<'c> Findings<'c> {
-    pub(super) fn all_links(&self) -> Vec<Link<'c>> {
-        let mut links = Vec::new();
-        for (from, report) in self.reports() {
-            for state in &report.links {
-                if let Some(to) = self.member(state.member_id) {
-                    links.push(Link { from, report, to, state });
-                }
+/// Returns each link that a member of `cluster` reports to another one.
+pub(super) fn of_cluster(cluster: &OverviewResponse) -> Vec<Link<'_>> {
+    let mut links = Vec::new();
+    for from in &cluster.members {
+        let Some(report) = &from.report else { continue };
+        for state in &report.links {
+            if let Some(to) = cluster.members.iter().find(|member| member.id == state.member_id) {
+                links.push(Link { from, report, to, state });
             }
         }
-        links
     }
+    links
+}
 
+impl<'c> Findings<'c> {
     /// Records the one problem of `kind` that concerns `links`, unless there are none.
     fn add_for_links(
         &mut self,
@@ -106,7 +110,7 @@ impl<'c> Findings<'c> {
     }
 
     pub(super) fn rejected_certificates(&mut self) {
-        let mut links = self.all_links();
+        let mut links = self.links.to_vec();
         links.retain(Link::rejects_certificate);
         // Two members usually find the same fault, one as the client and one as the server.
         let mut failures = BTreeMap::new();
@@ -136,7 +140,7 @@ impl<'c> Findings<'c> {
 
     /// Reports members that run, but have no Raft streams between them for a reason that no earlier rule has found.
     pub(super) fn links_down(&mut self) {
-        let links = self.all_links();
+        let links = self.links;
         let is_settled = |member: &MemberState| {
             member.report.as_ref().is_none_or(|report| report.uptime_seconds >= CONNECT_SECONDS)
         };
@@ -170,7 +174,7 @@ impl<'c> Findings<'c> {
     pub(super) fn slow_links(&mut self) {
         // A member that can't run responds late to everybody.
         let is_starved = |id| self.has(Kind::ProcessPaused, id) || self.has(Kind::CpuThrottled, id);
-        let mut links = self.all_links();
+        let mut links = self.links.to_vec();
         links.retain(|link| link.state.is_connected && !is_starved(link.from.id) && !is_starved(link.to.id));
         let mut slow = Vec::new();
         let mut phrases = Vec::new();
@@ -202,7 +206,7 @@ impl<'c> Findings<'c> {
 
     /// Reports links that work only because their connections are still open.
     pub(super) fn failing_connections(&mut self) {
-        let mut links = self.all_links();
+        let mut links = self.links.to_vec();
         links.retain(|link| {
             let is_explained = link.rejects_certificate()
                 || [Kind::LookupFailed, Kind::SlowLookup].iter().any(|kind| self.has(*kind, link.from.id))
@@ -234,7 +238,7 @@ impl<'c> Findings<'c> {
         if self.has_any(Kind::CertificateExpired) {
             return;
         }
-        let links = self.all_links();
+        let links = self.links;
         let is_misjudged = |link: &&Link<'_>| {
             let is_valid = |one: &CertificateState| one.not_before <= self.cluster.unix_seconds;
             link.state.rejected() == Rejected::OwnAsExpired && link.report.certificates.iter().all(is_valid)
@@ -252,7 +256,7 @@ impl<'c> Findings<'c> {
     }
 
     fn measured_clocks(&mut self) {
-        let mut links = self.all_links();
+        let mut links = self.links.to_vec();
         links.retain(|link| {
             link.state.is_connected && link.state.clock_ahead_seconds.abs() > CLOCK_SECONDS_MAX
         });

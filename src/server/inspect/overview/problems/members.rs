@@ -54,7 +54,7 @@ impl Findings<'_> {
             |link: &Link<'_>| link.state.is_connected && !link.state.is_silent || link.rejects_certificate();
         member.reachable
             || member.report.is_some()
-            || self.all_links().iter().any(|link| link.to.id == member.id && responds(link))
+            || self.links.iter().any(|link| link.to.id == member.id && responds(link))
     }
 
     /// Returns whether too few voters can be reached, and no member has a leader. A leader proves a quorum, whatever
@@ -89,7 +89,7 @@ impl Findings<'_> {
     /// Reports the voters that respond but store no entries, unless an earlier rule has found why.
     pub(super) fn stalled_replication(&mut self) {
         let (_, _, needed) = self.voters();
-        let links = self.all_links();
+        let links = self.links;
         for member in self.cluster.members.iter().filter(|member| member.reachable && !member.is_learner) {
             let Some(seconds) = self.stalled_seconds(member) else { continue };
             let is_cut_off = links.iter().any(|link| {
@@ -123,7 +123,7 @@ impl Findings<'_> {
 
     /// Returns whether a server responds at the peer URL of `member`, but not as that member.
     fn has_impostor(&self, member: &MemberState) -> bool {
-        let links = self.all_links();
+        let links = self.links;
         let mut states = links.iter().filter(|link| link.to.id == member.id).map(|link| link.state);
         states.any(|state| !state.is_connected && state.is_silent && state.connect_error.is_empty())
     }
@@ -200,15 +200,15 @@ impl Findings<'_> {
     fn unreachable(&mut self, member: &MemberState) {
         let name = label(member);
         let (_, _, needed) = self.voters();
-        let reachable = self.working_voters();
-        let (severity, effect) = if self.cluster.restricted || reachable < needed {
+        let working = self.working_voters();
+        let (severity, effect) = if self.cluster.restricted || working < needed {
             (Severity::Warning, String::new())
         } else if member.is_learner {
             (Severity::Warning, " It is a learner, so the quorum is not affected.".into())
-        } else if reachable <= needed {
+        } else if working <= needed {
             (Severity::Critical, " If one more voter fails, the cluster stops.".into())
         } else {
-            let spare = counted(reachable - needed, "more voter");
+            let spare = counted(working - needed, "more voter");
             (Severity::Warning, format!(" The cluster can lose {spare}."))
         };
         if member.client_urls.is_empty() && !self.cluster.restricted {

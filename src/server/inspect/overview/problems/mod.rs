@@ -56,7 +56,8 @@ pub(super) struct Finding {
 
 /// Returns the problems of `cluster`, most severe first. `alarms` may name members that have been removed.
 pub(super) fn find(cluster: &OverviewResponse, alarms: &[Alarm], detail: Detail) -> Vec<Finding> {
-    let mut findings = Findings { cluster, found: Vec::new() };
+    let links = links::of_cluster(cluster);
+    let mut findings = Findings { cluster, links: &links, found: Vec::new() };
     // A rule may depend on what the rules before it have found.
     findings.certificates();
     findings.rejected_certificates();
@@ -111,6 +112,7 @@ fn sort(findings: &mut [Finding]) {
 
 struct Findings<'c> {
     cluster: &'c OverviewResponse,
+    links: &'c [links::Link<'c>],
     found: Vec<Finding>,
 }
 

@@ -30,7 +30,7 @@ impl Findings<'_> {
             self.memory(member, process);
             self.cpu(member, process, report.election_timeout_millis);
         }
-        let links = self.all_links();
+        let links = self.links;
         for member in &self.cluster.members {
             let counts = links.iter().filter(|link| link.to.id == member.id).map(|link| link.state.crashes);
             let Some(crashes) = counts.max().filter(|crashes| *crashes >= CRASHES_MIN) else { continue };
