@@ -1,6 +1,6 @@
 # Three members for Kubernetes, without Helm: kubectl apply -f deploy/kubernetes.yaml
 #
-# The image is that of `make dist`: load it on each node, or name your registry's copy. The chart also has TLS, backup and a PodMonitor.
+# The image is that of `make dist`: load it on each node, or name your registry's copy. The chart also has TLS, backup, a NetworkPolicy and more.
 
 # Clients use this one: it has the members that are ready.
 apiVersion: v1
@@ -79,6 +79,7 @@ spec:
         runAsUser: 65532
         runAsGroup: 65532
         fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: kontiki
@@ -130,6 +131,9 @@ spec:
             limits: {memory: 2Gi}
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: kontiki-tmp, mountPath: /tmp}
+      volumes:
+        - {name: kontiki-tmp, emptyDir: {}}
   volumeClaimTemplates:
     - metadata:
         name: data

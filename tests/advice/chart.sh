@@ -132,3 +132,129 @@ END
     rm old/templates/* && cp "$chart/../kubernetes.yaml" old/templates/
     helm install plain ./old
 }
+
+test_release_of_0_5_upgrades_with_and_without_new_values() {
+    local chart="$ADVICE/../../deploy/chart" values="$ADVICE/../fixtures/chart"
+    start_kubernetes
+    cp -r "$chart" old && cp "$values/values-0.5.yaml" old/values.yaml && rm old/values.schema.json
+    helm install db ./old --set tls.client=both,tls.peer=both,tls.peers=typo
+
+    # The schema also finds what an older chart has ignored. These are the guide's steps.
+    refused helm upgrade db "$chart" --reuse-values
+    has_text said peers
+    helm get values db --all --output yaml | grep -v peers: >values.yaml
+    helm upgrade db ./old --values values.yaml
+
+    helm upgrade db "$chart" --reuse-values >said
+    has_text said 'WARNING: both ports trust the same CA'
+    # The fields that Kubernetes lets no upgrade change are those of release 0.5.
+    group=apis/apps expect statefulsets/db <<'END'
+.spec | .serviceName == "db" and .podManagementPolicy == "Parallel"
+.spec.selector == {matchLabels: {"app.kubernetes.io/name": "kontiki", "app.kubernetes.io/instance": "db"}}
+[.spec.volumeClaimTemplates[].metadata | .name, .labels, .annotations] == ["data", null, null]
+$pod.spec.securityContext | [.runAsUser, .runAsGroup, .fsGroup, .fsGroupChangePolicy] == [65532, 65532, 65532, "OnRootMismatch"]
+$pod.spec | .containers[0].volumeMounts[-1] == {name: .volumes[-1].name, mountPath: "/tmp"} and .volumes[-1].emptyDir == {}
+$pod.spec.containers[0].env | all(.name != "ETCDCTL_ENDPOINTS")
+END
+    group=apis/networking.k8s.io expect networkpolicies <<<'.items == []'
+
+    helm upgrade db "$chart" --reuse-values --values "$values/extras.yaml"
+    group=apis/apps expect statefulsets/db <<'END'
+$pod.spec.securityContext | [.runAsUser, .runAsGroup, .fsGroup, .fsGroupChangePolicy] == [1000680000, 2000, 2000, "Always"]
+$pod.spec.containers[0].env[-2:] | .[0].value == "8589934592" and .[1].valueFrom.fieldRef.fieldPath == "spec.nodeName"
+[$pod.spec.containers[0].volumeMounts[].mountPath] == ["/data", "/tls/client", "/tls/peer", "/backup-key", "/tmp/"]
+$pod.spec.containers[0].args | index("--backup-key-file=/backup-key/backup.key")
+$pod.spec.volumes[2].secret | .secretName == "123" and .items == [{key: "age.txt", path: "backup.key"}]
+END
+    group=apis/networking.k8s.io expect networkpolicies/db <<'END'
+.spec.podSelector as $own | [.spec.ingress[] | [.from, .ports[].port]] == [[[{podSelector: $own}], 2379, 2380], [[{podSelector: {}}], 2379]]
+END
+    helm upgrade db "$chart" --reuse-values --set user=none,group=0
+    group=apis/apps expect statefulsets/db <<<'.spec.template.spec.securityContext | keys == ["fsGroupChangePolicy", "runAsNonRoot", "seccompProfile"]'
+}
+
+render() { helm template db "$ADVICE/../../deploy/chart" "$@"; }
+# as_json: turns the YAML documents of the input into a list. Debian's Python has PyYAML, which Ansible depends on.
+as_json() { /usr/bin/python3 -c 'import json, sys, yaml; json.dump([*filter(None, yaml.safe_load_all(sys.stdin))], sys.stdout)'; }
+
+test_misspelled_and_conflicting_values_are_refused() {
+    local values text
+    while read -r values text; do
+        refused render --set "$values"
+        has_text said "$text"
+    done <<'END'
+tls.peers=a peers
+replica=5 replica
+backup.key=a key
+certManager.peers=true peers
+resources.limit.memory=1Gi limit
+networkPolicy.clients[0].podSelector.matchLabel.a=b matchLabel
+user=0 user
+user=none,group=5 unset group
+backup.keySecret=a set backup.url or backup.claim
+extraEnv[0].name=DATA remove it from extraEnv
+drill=true,extraEnv[0].name=ETCD_BACKUP_URL a drill must not
+tls.peer=a,certManager.peer=true unset one of them
+certManager.clientIssuer.name=a set certManager.client
+certManager.client=true,certManager.clientIssuer.name=db-peer-ca choose another certManager.clientIssuer
+END
+    refused render --set-string drill=false
+
+    mkdir -p parent/charts && cp -r "$ADVICE/../../deploy/chart" parent/charts/kontiki
+    echo '{apiVersion: v2, name: parent, version: 1.0.0, dependencies: [{name: kontiki, condition: kontiki.enabled}]}' >parent/Chart.yaml
+    helm template db ./parent --set global.a=b,kontiki.enabled=true >said
+    has_text said 'kind: StatefulSet'
+}
+
+# issue CERTIFICATE DIRECTORY: does cert-manager's work for a Certificate of objects.json, and for its CA.
+issue() {
+    local spec ca
+    spec="$(jq --arg name "$1" '.[] | select(.kind == "Certificate" and .metadata.name == $name).spec' objects.json)"
+    ca="$(jq -er --argjson spec "$spec" '.[] | select(.kind == "Issuer" and .metadata.name == $spec.issuerRef.name).spec.ca.secretName' objects.json)"
+    [ -e "$ca.crt" ] || certificate "$ca"
+    mkdir -p "$2" && cp "$ca.crt" "$2/ca.crt"
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -CA "$ca.crt" -CAkey "$ca.key" -keyout "$2/tls.key" -out "$2/tls.crt" \
+        -subj "/CN=$(jq -r .commonName <<<"$spec")" -addext basicConstraints=CA:false \
+        -addext "subjectAltName=$(jq -r '["DNS:" + .dnsNames[], "IP:" + .ipAddresses[]?] | join(",")' <<<"$spec")"
+}
+
+test_certificates_admit_ctl_in_a_pod_and_keep_clients_off_the_peer_port() {
+    local port container flags variables host=db-0.db.default.svc
+    render --set replicas=1,certManager.client=true,certManager.peer=true | sed "s| /tls/| $PWD/tls/|; s|=/tls/|=$PWD/tls/|" | as_json >objects.json
+    for port in client peer; do issue "db-$port" "tls/$port"; done
+    jq -e '[.[] | select(.kind == "Certificate" and (.spec.isCA | not)).spec.secretName] == [.. | .secret?.secretName // empty]' objects.json
+    echo "127.0.0.1 $host.cluster.local $host" >hosts
+    mount --bind hosts /etc/hosts
+
+    container="$(jq '.[] | select(.kind == "StatefulSet").spec.template.spec.containers[0]' objects.json)"
+    mapfile -t flags < <(jq -r '.args[] | sub("\\$\\(NAME\\)"; "db-0")' <<<"$container")
+    mapfile -t variables < <(jq -r '.env[] | select(.value) | "\(.name)=\(.value)"' <<<"$container")
+    in_pod() { env "${variables[@]}" NAME=db-0 DATA=data "$@"; }
+    in_pod "$ADVICE/../../deploy/member" "${flags[@]}" >m1.log 2>&1 &
+    eventually in_pod kontiki ctl member list
+    in_pod kontiki ctl member list --endpoints $host:2379
+
+    ask_peer_port() { curl -sf --cacert tls/peer/ca.crt --cert "tls/$1/tls.crt" --key "tls/$1/tls.key" https://$host:2380/members; }
+    ask_peer_port peer
+    refused ask_peer_port client
+
+    # An issuer of the user's signs for the client port only.
+    render --set certManager.client=true,certManager.peer=true,certManager.clientIssuer.name=company | as_json |
+        jq -e '[.[] | select(.kind == "Certificate").spec.issuerRef.name] == ["company", "db-self-signed", "db-peer-ca"]'
+}
+
+test_restore_gets_the_key_also_in_a_drill() {
+    local key
+    render --set drill=true,backup.claim=shared,backup.keySecret=key | as_json >objects.json
+    not grep -e --backup- objects.json
+    key="$(jq -er '.. | select(.name? == "BACKUP_KEY_FILE").value' objects.json)"
+    # This stands in for the binary, and prints its arguments.
+    mkdir bin && ln -s /bin/echo bin/kontiki
+    restore() { PATH="$PWD/bin:$PATH" NAME=a DATA=data CLUSTER=a=http://a:2380 "$ADVICE/../../deploy/restore" /backup "$@" >said; }
+    BACKUP_KEY_FILE="$key" restore
+    has_text said "--backup-key-file /backup-key/backup.key /backup"
+    BACKUP_KEY_FILE="$key" restore --backup-key-file=/tmp/old.key
+    not has_text said "$key"
+    restore
+    not has_text said --backup-key-file
+}

@@ -1,7 +1,8 @@
 {{- $release := .Release.Name }}
 {{- $domain := printf "%s.%s.svc" $release .Release.Namespace }}
-{{- $client := ternary "https" "http" (ne .Values.tls.client "") }}
-{{- $peer := ternary "https" "http" (ne .Values.tls.peer "") }}
+{{- $tls := include "kontiki.tlsSecrets" . | fromJson }}
+{{- $client := ternary "https" "http" (ne $tls.client "") }}
+{{- $peer := ternary "https" "http" (ne $tls.peer "") }}
 {{- $members := list }}
 {{- $clients := list }}
 {{- $replicas := int .Values.replicas }}
@@ -17,12 +18,26 @@
 {{- fail "backup.url must begin with s3://, gs:// or az://, or be a directory in /backup with backup.claim set" }}
 {{- end }}
 {{- end }}
-{{- if and (not $url) (or $backup.secret $backup.maxLag $backup.snapshotInterval $backup.retention) }}
+{{- if and (not $url) (or $backup.secret $backup.keySecret $backup.maxLag $backup.snapshotInterval $backup.retention) }}
 {{- fail "backup has settings, but is off: set backup.url or backup.claim" }}
 {{- end }}
 {{- if and .Values.drill (contains "-backup-url" (join " " .Values.flags)) }}
 {{- fail "a drill must not write to an archive: remove --backup-url from flags" }}
 {{- end }}
+{{- $keyFile := $backup.keySecret | empty | ternary "" "/backup-key/backup.key" }}
+{{- range .Values.extraEnv }}
+{{- if has .name (list "NAME" "DATA" "CLUSTER" "CLIENTS" "BACKUP_KEY_FILE") }}
+{{- fail (printf "the chart sets %s itself: remove it from extraEnv" .name) }}
+{{- end }}
+{{- if and $.Values.drill (eq .name "ETCD_BACKUP_URL") }}
+{{- fail "a drill must not write to an archive: remove ETCD_BACKUP_URL from extraEnv" }}
+{{- end }}
+{{- end }}
+{{- $needsTmp := true }}
+{{- range .Values.extraVolumeMounts }}
+{{- $needsTmp = and $needsTmp (ne (clean .mountPath) "/tmp") }}
+{{- end }}
+{{- $user := .Values.user | default 65532 }}
 {{- include "keep-quorum" . }}
 {{- range until $listed }}
 {{- $members = append $members (printf "%s-%d=%s://%s-%d.%s:2380" $release . $peer $release . $domain) }}
@@ -92,9 +107,14 @@ spec:
         {{- end }}
       securityContext:
         runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
+        {{- if ne (toString $user) "none" }}
+        runAsUser: {{ int64 $user }}
+        runAsGroup: {{ .Values.group | default $user | int64 }}
+        fsGroup: {{ .Values.group | default $user | int64 }}
+        {{- else if .Values.group }}
+        {{- fail "with user=none the platform chooses the group, too: unset group" }}
+        {{- end }}
+        fsGroupChangePolicy: {{ .Values.fsGroupChangePolicy | default "OnRootMismatch" }}
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: kontiki
@@ -112,19 +132,19 @@ spec:
             - --listen-client-urls={{ $client }}://0.0.0.0:2379
             - --advertise-client-urls={{ $client }}://$(NAME).{{ $domain }}:2379
             - --listen-metrics-urls=http://0.0.0.0:2381
-            {{- if .Values.tls.client }}
+            {{- if $tls.client }}
             - --client-cert-auth
             - --trusted-ca-file=/tls/client/ca.crt
             - --cert-file=/tls/client/tls.crt
             - --key-file=/tls/client/tls.key
             {{- end }}
-            {{- if .Values.tls.peer }}
+            {{- if $tls.peer }}
             - --peer-client-cert-auth
             - --peer-trusted-ca-file=/tls/peer/ca.crt
             - --peer-cert-file=/tls/peer/tls.crt
             - --peer-key-file=/tls/peer/tls.key
             {{- end }}
-            {{- range $flag, $value := dict "backup-url" $url "backup-max-lag" $backup.maxLag "backup-snapshot-interval" $backup.snapshotInterval "backup-retention" $backup.retention "snap-db-interval" $backup.snapDbInterval }}
+            {{- range $flag, $value := dict "backup-url" $url "backup-key-file" $keyFile "backup-max-lag" $backup.maxLag "backup-snapshot-interval" $backup.snapshotInterval "backup-retention" $backup.retention "snap-db-interval" $backup.snapDbInterval }}
             {{- if not (or $.Values.drill (has (toString $value) (list "" "<nil>"))) }}
             - {{ printf "--%s=%v" $flag $value | replace "$" "$$" | quote }}
             {{- end }}
@@ -141,10 +161,17 @@ spec:
             - {name: DATA, value: /data/member}
             - {name: CLUSTER, value: {{ join "," $members | quote }}}
             - {name: CLIENTS, value: {{ join "," $clients | quote }}}
-            {{- if .Values.tls.client }}
+            {{- if $tls.client }}
             - {name: ETCDCTL_CACERT, value: /tls/client/ca.crt}
             - {name: ETCDCTL_CERT, value: /tls/client/tls.crt}
             - {name: ETCDCTL_KEY, value: /tls/client/tls.key}
+            {{- end }}
+            {{- with $keyFile }}
+            # For kontiki-restore. The server has a flag instead, which a drill does not get.
+            - {name: BACKUP_KEY_FILE, value: {{ . }}}
+            {{- end }}
+            {{- range .Values.extraEnv }}
+            - {{ merge (include "kontiki.strings" (list (pick . "value")) | fromJson) (omit . "value") | toJson }}
             {{- end }}
           ports:
             - {name: client, containerPort: 2379}
@@ -175,22 +202,46 @@ spec:
             {{- if $backup.claim }}
             - {name: backup, mountPath: /backup{{ if .Values.drill }}, readOnly: true{{ end }}}
             {{- end }}
-            {{- if .Values.tls.client }}
+            {{- if $tls.client }}
             - {name: client-tls, mountPath: /tls/client, readOnly: true}
             {{- end }}
-            {{- if .Values.tls.peer }}
+            {{- if $tls.peer }}
             - {name: peer-tls, mountPath: /tls/peer, readOnly: true}
+            {{- end }}
+            {{- if $keyFile }}
+            - {name: backup-key, mountPath: /backup-key, readOnly: true}
+            {{- end }}
+            {{- if $needsTmp }}
+            - {name: kontiki-tmp, mountPath: /tmp}
+            {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
             {{- end }}
       volumes:
         {{- with $backup.claim }}
         - {name: backup, persistentVolumeClaim: {claimName: {{ . | quote }}}}
         {{- end }}
-        {{- if .Values.tls.client }}
-        - {name: client-tls, secret: {secretName: {{ .Values.tls.client | quote }}}}
+        {{- if $tls.client }}
+        - {name: client-tls, secret: {secretName: {{ $tls.client | quote }}}}
         {{- end }}
-        {{- if .Values.tls.peer }}
-        - {name: peer-tls, secret: {secretName: {{ .Values.tls.peer | quote }}}}
+        {{- if $tls.peer }}
+        - {name: peer-tls, secret: {secretName: {{ $tls.peer | quote }}}}
         {{- end }}
+        {{- with $backup.keySecret }}
+        - name: backup-key
+          secret:
+            secretName: {{ . | quote }}
+            items: [{key: {{ $backup.keyName | default "backup.key" | quote }}, path: backup.key}]
+            # 0440: the pod's group may read it.
+            defaultMode: 288
+        {{- end }}
+        {{- if $needsTmp }}
+        - {name: kontiki-tmp, emptyDir: {}}
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
+  # Kubernetes refuses an upgrade that changes these, the selector, serviceName or podManagementPolicy.
   volumeClaimTemplates:
     - metadata:
         name: data
