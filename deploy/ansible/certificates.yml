@@ -10,7 +10,7 @@
     - name: Run the preflight checks
       ansible.builtin.import_role: {name: kontiki, tasks_from: plan}
 
-    - name: Issue a new certificate
+    - name: Issue new certificates
       ansible.builtin.import_role: {name: kontiki, tasks_from: certificate}
       vars: {renew: true}
 

@@ -17,6 +17,9 @@
     - name: Prepare continuous backup
       ansible.builtin.import_role: {name: kontiki, tasks_from: archive}
 
+    - name: Install missing files for the peer port
+      ansible.builtin.import_role: {name: kontiki, tasks_from: peer_files}
+
     - name: Write the settings
       ansible.builtin.import_role: {name: kontiki, tasks_from: settings}
 

@@ -35,6 +35,14 @@
       ansible.builtin.import_role: {name: kontiki, tasks_from: prepare}
       when: inventory_hostname in kontiki_plan.blank
 
+    - name: Install missing files for the peer port
+      ansible.builtin.import_role: {name: kontiki, tasks_from: peer_files}
+      when: inventory_hostname not in kontiki_plan.blank
+
+    - name: Prepare continuous backup where the settings will be written
+      ansible.builtin.import_role: {name: kontiki, tasks_from: archive}
+      when: inventory_hostname not in kontiki_plan.blank and kontiki_stage != kontiki_here.stage_at_start
+
     - name: Restore the backup beside the old data
       block:
         - name: Create a staging directory
@@ -45,6 +53,14 @@
           ansible.builtin.copy: {src: "{{ backup }}", dest: "{{ staging.backup }}", mode: "0600"}
           register: copied
           ignore_errors: true
+
+        # If this fails, so does the restore of an encrypted backup.
+        - name: Copy the key
+          ansible.builtin.copy: {src: "{{ kontiki_backup_key }}", dest: "{{ staging.key_file }}", mode: "0400"}
+          when: kontiki_backup_key | length > 0
+          ignore_errors: true
+          no_log: true
+          diff: false
 
         - name: Restore the snapshot
           kontiki_data:
@@ -75,9 +91,9 @@
     - name: Stop all members
       ansible.builtin.systemd: {name: kontiki, state: stopped}
 
-    - name: Write the settings of new machines
+    - name: Write the settings of new machines, and of those that missed the move to two CAs
       ansible.builtin.import_role: {name: kontiki, tasks_from: settings}
-      when: inventory_hostname in kontiki_plan.blank
+      when: inventory_hostname in kontiki_plan.blank or kontiki_stage != kontiki_here.stage_at_start
 
     - name: Record that the cluster exists
       ansible.builtin.import_role: {name: kontiki, tasks_from: existing}

@@ -1,6 +1,6 @@
 # The package that deploy/deb makes, on the machine that runs Ansible.
 package: kontiki.deb
-# Where the CA and the backups are kept, on the same machine. Nobody else should read it.
+# Where the CAs and the backups are kept, on the same machine. Nobody else should read it.
 vault: "{{ playbook_dir }}/vault"
 # Further settings: etcd's variables with their values. For example ETCD_WAL_DIR: /mnt/fast/wal, with a disk at /mnt/fast.
 settings: {}
@@ -8,6 +8,8 @@ settings: {}
 backup_url: ""
 # A file with the store's credentials as NAME=VALUE lines, on the machine that runs Ansible. ansible-vault may have encrypted it.
 backup_credentials: ""
+# A file from `etcdutl archive new-key`, on the same machine, that encrypts all backups. ansible-vault may have encrypted it.
+backup_key: ""
 # How many seconds a play waits for a member to serve, or for a learner to catch up.
 serving_timeout: 600
 

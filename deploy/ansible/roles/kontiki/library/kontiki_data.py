@@ -99,7 +99,7 @@ def staging(module, data, wal):
     for directory in filter(None, (data, wal)):
         make_own(directory)
         os.mkdir(os.path.join(directory, STAGING), 0o700)
-    return {"changed": True, "backup": os.path.join(data, STAGING, "backup.db")}
+    return {"changed": True, "backup": os.path.join(data, STAGING, "backup.db"), "key_file": os.path.join(data, STAGING, "backup.key")}
 
 
 def staged(module, data, wal):
@@ -107,7 +107,13 @@ def staged(module, data, wal):
     command = [module.get_bin_path("etcdutl", required=True), "snapshot", "restore", backup, *module.params["flags"]]
     command += ["--data-dir", os.path.join(data, STAGING, "data")]
     command += ["--wal-dir", os.path.join(wal, STAGING, "wal")] if wal else []
-    status, _, err = module.run_command(command, expand_user_and_vars=False)
+    key = os.path.join(data, STAGING, "backup.key")
+    command += ["--backup-key-file", key] if os.path.exists(key) else []
+    # An encrypted backup is decrypted into TMPDIR. Here it has the space, and only root can read it.
+    environment = {"TMPDIR": os.path.join(data, STAGING)}
+    status, _, err = module.run_command(command, environ_update=environment, expand_user_and_vars=False)
+    if os.path.exists(key):
+        os.remove(key)
     if status != 0:
         raise Refused((err.strip().splitlines() or [f"etcdutl exited with status {status}"])[-1])
     os.remove(backup)

@@ -1,9 +1,11 @@
 """Reports what a host has on its disks and what its member responds. It changes nothing."""
 
+import hashlib
 import os
 
 from ansible.module_utils import kontiki_ctl as ctl
 from ansible.module_utils import kontiki_dirs as dirs
+from ansible.module_utils import kontiki_peers as peers
 from ansible.module_utils.basic import AnsibleModule
 
 
@@ -62,22 +64,42 @@ def read(path):
         return ""
 
 
+def backup_keys(tls, actual):
+    """Returns the SHA-256 of each key that the playbooks gave the member for its continuous backup."""
+    path = os.path.join(tls, "backup.key")
+    if not dirs.same(dirs.option(actual, "backup-key-file"), path):
+        return []
+    return [hashlib.sha256(word.encode()).hexdigest() for word in read(path).split() if word.startswith("AGE-SECRET-KEY-")]
+
+
+def can_encrypt(module):
+    program = module.get_bin_path("etcdutl")
+    return bool(program) and "--backup-key-file" in module.run_command([program, "verify", "--help"])[1]
+
+
 def main():
     arguments = {
         "data": {"required": True},
         "settings": {"type": "dict", "default": {}},
         "tls": {"required": True},
         "request": {"type": "bool", "default": True},
+        "encrypt": {"type": "bool", "default": False},
     }
     module = AnsibleModule(arguments, supports_check_mode=True)
+    tls = module.params["tls"]
     try:
+        actual = dirs.read_settings() or {}
         facts = on_disk(module.params["data"], module.params["settings"])
-        facts["ca"] = read(os.path.join(module.params["tls"], "ca.crt"))
+        facts.update(peers.facts(module, tls, actual, module.params["settings"], facts["contents"] == "member"))
+        facts["ca"] = read(os.path.join(tls, "ca.crt"))
+        facts["peer_ca"] = read(os.path.join(tls, "peer-ca.crt"))
+        facts["backup_keys"] = backup_keys(tls, actual)
     except (OSError, ValueError) as error:
         module.fail_json(msg=str(error))
-    facts["has_certificate"] = os.path.exists(os.path.join(module.params["tls"], "member.crt"))
+    facts["has_certificate"] = os.path.exists(os.path.join(tls, "member.crt"))
     facts["has_package"] = os.path.exists("/lib/systemd/system/kontiki.service")
     facts["has_tools"] = bool(module.get_bin_path("etcdutl"))
+    facts["can_encrypt"] = module.params["encrypt"] and can_encrypt(module)
     facts.update(from_member(module) if module.params["request"] else {"status": None, "members": None, "error": ""})
     module.exit_json(changed=False, host=facts)
 

@@ -1,4 +1,4 @@
-# Installs the server, its certificate and its settings, and starts it. `state` is new, or existing to join a cluster, and
+# Installs the server, its certificates and its settings, and starts it. `state` is new, or existing to join a cluster, and
 # `cluster` has its members.
 - name: Make a plan, unless the playbook has one
   ansible.builtin.import_tasks: plan.yml

@@ -16,5 +16,5 @@
 - name: Prepare continuous backup
   ansible.builtin.import_tasks: archive.yml
 
-- name: Issue the member's certificate
+- name: Issue the member's certificates
   ansible.builtin.import_tasks: certificate.yml
