@@ -1,4 +1,4 @@
-# Packs the files that deploy/rpm/build has laid out.
+# Packs the files that deploy/rpm/build has laid out. The scriptlets' functions are in scriptlets.sh.
 
 # gzip and SHA-256 work from CentOS 7 on, also in FIPS mode.
 %global _binary_payload w%{gzip_level}.gzdio
@@ -24,38 +24,24 @@ Keeps the data that a cluster agrees on. It serves etcd's v3 API and takes
 etcd's flags, variables and certificates.
 
 %pre
-set -e
-getent group etcd >/dev/null || groupadd --system etcd
-getent passwd etcd >/dev/null || useradd --system --gid etcd --home-dir /var/lib/etcd --shell /sbin/nologin etcd
-mkdir -p /run
-rm -f /run/kontiki-had-no-settings /run/kontiki-was-enabled
-[ -e /etc/etcd/etcd.conf ] || touch /run/kontiki-had-no-settings
-# When etcd's package is replaced, it stops and disables the service. The last script enables it again.
-if [ -L /etc/systemd/system/multi-user.target.wants/etcd.service ]; then touch /run/kontiki-was-enabled; fi
+%include %{scriptlets}
+before_install "$1"
 
 %post
-# Erasing etcd or Kontiki renames edited settings. With the defaults, a start could serve an empty store beside the data.
-if rm /run/kontiki-had-no-settings 2>/dev/null && [ -f /etc/etcd/etcd.conf.rpmsave ]; then
-    mv /etc/etcd/etcd.conf.rpmsave /etc/etcd/etcd.conf
-    echo "kontiki: using the settings that were saved as /etc/etcd/etcd.conf.rpmsave"
-fi
-if [ -d /run/systemd/system ]; then systemctl daemon-reload || true; fi
+%include %{scriptlets}
+after_install "$1"
 
 %preun
-if [ "$1" = 0 ]; then
-    systemctl --no-reload disable etcd.service >/dev/null 2>&1 || true
-    if [ -d /run/systemd/system ]; then systemctl stop etcd.service || true; fi
-fi
+%include %{scriptlets}
+before_erase "$1"
 
 %postun
-[ -d /run/systemd/system ] || exit 0
-systemctl daemon-reload || true
-# After an upgrade, the restart ends when the member serves, which takes a quorum. It goes on after the timeout.
-[ "$1" = 0 ] || timeout 60 systemctl try-restart etcd.service ||
-    echo "kontiki: the member is not ready yet; see journalctl -u etcd" >&2
+%include %{scriptlets}
+after_erase "$1"
 
 %posttrans
-if rm /run/kontiki-was-enabled 2>/dev/null; then systemctl --quiet enable etcd.service || true; fi
+%include %{scriptlets}
+after_transaction
 
 %files
 %defattr(-,root,root,-)
@@ -66,6 +52,7 @@ if rm /run/kontiki-was-enabled 2>/dev/null; then systemctl --quiet enable etcd.s
 /usr/share/zsh/site-functions/*
 /usr/share/man/man1/*
 /usr/share/licenses/kontiki
-%dir /etc/etcd
-%config(noreplace) /etc/etcd/etcd.conf
-%dir %attr(700,etcd,etcd) /var/lib/etcd
+%config(missingok,noreplace) /etc/etcd/etcd.conf
+# These may be another etcd's. rpm leaves the owner and the mode of a ghost alone, and keeps it when it erases an older package.
+%ghost %dir %verify(not user group mode) /etc/etcd
+%ghost %dir %verify(not user group mode) %attr(700,etcd,etcd) /var/lib/etcd
