@@ -76,5 +76,8 @@ jobs:
             command: make fuzz SECONDS=300
           - name: conformance
             command: make conformance
+          # A new advisory is no fault of a change, so it fails only this run.
+          - name: advisories
+            command: cargo deny --locked check advisories
     container: *debian
     steps: *steps
