@@ -218,6 +218,15 @@ pub trait Clock: Clone + Send + Sync + 'static {
 pub trait Entropy: Clone + Send + Sync + 'static {
     /// Returns 64 random bits.
     fn next_u64(&self) -> u64;
+
+    /// Returns a secret key that never leaves the process, and whose value has no effect on what the member does.
+    fn secret_key(&self) -> [u8; 32] {
+        let mut key = [0; 32];
+        for part in key.chunks_mut(8) {
+            part.copy_from_slice(&self.next_u64().to_le_bytes());
+        }
+        key
+    }
 }
 
 /// Links to the other members. Sending never blocks: each peer's queue is bounded, and a full queue drops messages.

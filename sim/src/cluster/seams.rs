@@ -222,4 +222,9 @@ impl Entropy for SimEntropy {
     fn next_u64(&self) -> u64 {
         self.0.bits()
     }
+
+    /// Its value has no effect, so it takes nothing from the seed's numbers.
+    fn secret_key(&self) -> [u8; 32] {
+        [1; 32]
+    }
 }

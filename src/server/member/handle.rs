@@ -468,7 +468,7 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
     }
 
     async fn compare_password(&self, password: String, hash: Bytes, asker: Asker) -> Result<bool, Refusal> {
-        self.shared.sessions.matches(password, hash, asker).await
+        self.shared.sessions.matches(password, hash, asker, self.shared.runtime.clock().now()).await
     }
 
     fn token(&self, simple: String, user: &str, revision: u64) -> Result<String, Refusal> {

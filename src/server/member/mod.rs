@@ -41,6 +41,7 @@ mod joining;
 pub(super) mod jwt;
 mod log_tail;
 mod log_worker;
+mod login_cache;
 mod maintenance;
 pub(crate) mod probe;
 mod quorum_watch;

@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::blocking_pool::BlockingPool;
+use super::{
+    blocking_pool::BlockingPool,
+    login_cache::{self, Login, LoginCache},
+};
 use crate::{
     auth::{Session, Tokens},
     error::Refusal,
@@ -34,6 +37,7 @@ pub(crate) struct Sessions {
     tokens: Mutex<Tokens>,
     passwords: BlockingPool,
     hasher: Arc<dyn PasswordHasher>,
+    logins: Arc<Mutex<LoginCache>>,
     signer: Option<Arc<dyn TokenSigner>>,
     /// Rate-limits the log messages about invalid auth tokens.
     pub invalid_tokens: Arc<LogLimit>,
@@ -50,6 +54,7 @@ impl Sessions {
                 PASSWORDS_WAITING_MAX,
             ),
             hasher: options.password_hasher.clone(),
+            logins: Arc::new(Mutex::new(LoginCache::new(runtime.entropy().secret_key()))),
             signer: options.token_signer.clone(),
             invalid_tokens: LogLimit::new("invalid auth tokens"),
         }
@@ -99,10 +104,25 @@ impl Sessions {
         self.passwords.run(asker, move || Some(hasher.hash(&password, salt))).await
     }
 
-    /// Returns whether `password` matches the stored `hash`. The comparison runs on a password worker.
-    pub async fn matches(&self, password: String, hash: Bytes, asker: Asker) -> Result<bool, Refusal> {
+    /// Returns whether `password` matches the `hash` that is stored for `asker.user`. The comparison runs on a password
+    /// worker, and skips bcrypt if the same login has succeeded recently.
+    pub async fn matches(
+        &self,
+        password: String,
+        hash: Bytes,
+        asker: Asker,
+        now: Instant,
+    ) -> Result<bool, Refusal> {
         let hasher = self.hasher.clone();
-        self.passwords.run(asker, move || Some(hasher.matches(&password, &hash))).await
+        let logins = self.logins.clone();
+        let user = asker.user.clone();
+        // A queued job is cancelled when its caller leaves. If the cache were asked before the queue, a guesser could
+        // abandon each attempt that gets no response at once, and would never pay for bcrypt.
+        let compare = move || {
+            let login = Login { user: &user, hash: &hash, password: &password };
+            Some(login_cache::verify(&logins, &*hasher, login, now))
+        };
+        self.passwords.run(asker, compare).await
     }
 }
 
