@@ -3,6 +3,9 @@
 //! Most keys are the names of flags, so their values are applied through the server's flag table. Keys inside a section
 //! such as `peer-transport-security` are first mapped to flag names. As in etcd, other flags and environment variables
 //! are ignored when a file is given.
+//!
+//! etcd ignores a *misplaced* key, such as `trusted-ca-file` outside its section. Kontiki obeys it, unless the file also
+//! has that setting at its right place.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -15,10 +18,11 @@ use thiserror::Error;
 
 use super::{
     flags::{Flag, Shape, Value},
+    server::unlike_etcd,
     server_flags::Settings,
     size,
 };
-use crate::server::settings::config::INITIAL_CLUSTER_DEFAULT;
+use crate::server::settings::{config::INITIAL_CLUSTER_DEFAULT, unlike_etcd::WhyIgnored};
 
 /// An error in the configuration file. The messages are those of etcd where it has an equivalent.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -53,11 +57,29 @@ fn flag_name(section: Option<&str>, key: &str) -> String {
     }
 }
 
+/// The keys that etcd knows in both TLS sections.
+const TLS_KEYS: &str = "cert-file key-file client-cert-file client-key-file client-cert-auth trusted-ca-file auto-tls \
+                        allowed-cn allowed-hostname skip-client-san-verification";
+
+/// Returns whether etcd ignores `key` in `section`, which is `None` for the top level, because it belongs elsewhere.
+fn is_misplaced(section: Option<&str>, key: &str) -> bool {
+    match section {
+        Some("client-transport-security" | "peer-transport-security") => {
+            !TLS_KEYS.split(' ').any(|known| known == key)
+        }
+        Some(_) => false,
+        None => {
+            let is_of_discovery = key
+                .strip_prefix("discovery-")
+                .is_some_and(|rest| !["srv", "srv-name", "proxy", "fallback"].contains(&rest));
+            is_of_discovery || key_of(key) != key || key.ends_with("crl-file") || key.starts_with("socket-")
+        }
+    }
+}
+
 /// Describes the configuration file key that corresponds to `flag`, for use in a message. For a TLS option it also
 /// names the section, because the section would override a top-level key.
 pub(super) fn key_of(flag: &str) -> String {
-    const TLS_KEYS: &str = "cert-file key-file client-cert-file client-key-file client-cert-auth trusted-ca-file auto-tls \
-                            allowed-cn allowed-hostname";
     for section in ["client-transport-security", "peer-transport-security"] {
         if let Some(key) = TLS_KEYS.split(' ').find(|key| flag_name(Some(section), key) == flag) {
             return format!("{key} under {section}");
@@ -180,12 +202,47 @@ fn merged(entry: Entry) -> Result<BTreeMap<String, Entry>, serde_yaml_ng::Error>
     }
 }
 
-/// Applies the configuration file `text` to `settings`. Returns the unknown keys, which etcd silently ignores.
+/// The keys of a configuration file that have no effect, each with its section.
+#[derive(Default)]
+pub struct Unused {
+    pub unknown: Vec<String>,
+    /// The misplaced keys whose setting the file also has at its right place.
+    pub overridden: Vec<String>,
+}
+
+/// One key of the configuration file with its value.
+struct Setting {
+    /// The key as it is written, after its section and a dot.
+    path: String,
+    flag_name: String,
+    entry: Entry,
+    is_misplaced: bool,
+}
+
+impl Setting {
+    fn new(section: Option<&str>, path: String, key: &str, entry: Entry) -> Self {
+        // Go matches keys case-insensitively.
+        let key = key.to_lowercase();
+        Self { path, flag_name: flag_name(section, &key), entry, is_misplaced: is_misplaced(section, &key) }
+    }
+
+    /// Returns whether the key has no value, as many have in a file that began as etcd's sample.
+    fn is_blank(&self) -> bool {
+        match &self.entry {
+            Entry::Value(Yaml::Null) => true,
+            Entry::Value(Yaml::String(text)) => text.is_empty(),
+            Entry::Value(Yaml::Sequence(list)) => list.is_empty(),
+            Entry::Value(_) | Entry::Section(_) => false,
+        }
+    }
+}
+
+/// Applies the configuration file `text` to `settings`. Returns the keys without an effect, which etcd silently ignores.
 pub fn read(
     text: &str,
     flags: &[&'static Flag<Settings>],
     settings: &mut Settings,
-) -> Result<Vec<String>, FileError> {
+) -> Result<Unused, FileError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     // Of several documents, etcd reads the first.
     let document = serde_yaml_ng::Deserializer::from_str(text).next().map(Entry::deserialize).transpose();
@@ -194,20 +251,20 @@ pub fn read(
         Some(Entry::Value(Yaml::Null)) | None => BTreeMap::new(),
         Some(Entry::Value(_)) => return Err(FileError::Yaml("the file has no keys".into())),
     };
-    let mut unknown = Vec::new();
+    let mut all = Vec::new();
     for (key, entry) in options {
-        // Go matches keys case-insensitively.
         let name = key.to_lowercase();
         match entry {
             Entry::Section(values) if SECTIONS.contains(&name.as_str()) => {
-                apply_section(&name, &key, values, flags, settings, &mut unknown)?;
+                collect_section(&name, &key, values, &mut all);
             }
             Entry::Value(value) if !value.is_null() && SECTIONS.contains(&name.as_str()) => {
                 return Err(FileError::Kind { key, found: "a value", wanted: "struct" });
             }
-            entry => apply_entry(&key, &flag_name(None, &name), entry, flags, settings, &mut unknown)?,
+            entry => all.push(Setting::new(None, key, &name, entry)),
         }
     }
+    let unused = apply_all(&all, flags, settings)?;
     let config = &mut settings.config;
     // Only on the command line does the default of --initial-cluster conflict with discovery.
     if config.discovery.is_asked() && config.initial_cluster == INITIAL_CLUSTER_DEFAULT {
@@ -217,55 +274,67 @@ pub fn read(
     if !config.given.contains("advertise-client-urls") {
         config.given.remove("listen-client-urls");
     }
-    Ok(unknown)
+    Ok(unused)
 }
 
-/// Applies the values of one section of the configuration file to `settings`, recursing into the subsections of
-/// `discovery-config`. `path` is the section's dotted key, for messages; unknown keys are added to `unknown`.
-fn apply_section(
-    section: &str,
-    path: &str,
-    values: BTreeMap<String, Entry>,
-    flags: &[&'static Flag<Settings>],
-    settings: &mut Settings,
-    unknown: &mut Vec<String>,
-) -> Result<(), FileError> {
+/// Adds the values of one section of the configuration file to `all`, recursing into the subsections of
+/// `discovery-config`. `path` is the section's dotted key, for messages.
+fn collect_section(section: &str, path: &str, values: BTreeMap<String, Entry>, all: &mut Vec<Setting>) {
     for (key, entry) in values {
         let path = format!("{path}.{key}");
         match entry {
             Entry::Section(values) if section == "discovery-config" => {
-                apply_section(section, &path, values, flags, settings, unknown)?;
+                collect_section(section, &path, values, all)
             }
-            entry => apply_entry(
-                &path,
-                &flag_name(Some(section), &key.to_lowercase()),
-                entry,
-                flags,
-                settings,
-                unknown,
-            )?,
+            entry => all.push(Setting::new(Some(section), path, &key, entry)),
         }
     }
-    Ok(())
 }
 
-fn apply_entry(
-    key: &str,
-    name: &str,
-    entry: Entry,
+fn apply_all(
+    all: &[Setting],
     flags: &[&'static Flag<Settings>],
     settings: &mut Settings,
-    unknown: &mut Vec<String>,
-) -> Result<(), FileError> {
-    let Some(flag) = flags.iter().copied().chain([&CLIENT_NAMES]).find(|flag| flag.name == name) else {
-        unknown.push(key.to_owned());
-        return Ok(());
-    };
-    let Some(text) = text_of(key, &entry, flag)? else { return Ok(()) };
+) -> Result<Unused, FileError> {
+    let mut unused = Unused::default();
+    for setting in all {
+        let mut known = flags.iter().copied().chain([&CLIENT_NAMES]);
+        let Some(flag) = known.find(|flag| flag.name == setting.flag_name) else {
+            unused.unknown.push(setting.path.clone());
+            continue;
+        };
+        let has_rival = all.iter().any(|other| {
+            other.flag_name == setting.flag_name
+                && other.is_misplaced != setting.is_misplaced
+                && !other.is_blank()
+        });
+        if has_rival && setting.is_misplaced {
+            unused.overridden.push(setting.path.clone());
+        } else if has_rival && setting.is_blank() {
+            // A blank key would turn off what the misplaced one has turned on, such as the demand for certificates.
+        } else {
+            apply(setting, flag, settings)?;
+        }
+    }
+    Ok(unused)
+}
+
+fn apply(setting: &Setting, flag: &Flag<Settings>, settings: &mut Settings) -> Result<(), FileError> {
+    let key = setting.path.as_str();
+    let Some(text) = text_of(key, &setting.entry, flag)? else { return Ok(()) };
     if means_default(flag, &text) {
         return Ok(());
     }
     settings.config.given.insert(flag.name);
+    let why = match flag.name {
+        _ if setting.is_misplaced => Some(WhyIgnored::Misplaced),
+        // Only etcd 3.6 has this key.
+        "experimental-peer-skip-client-san-verification" => Some(WhyIgnored::Misplaced),
+        name => unlike_etcd::why_ignored(name),
+    };
+    if let Some(why) = why {
+        unlike_etcd::note(settings, flag, key, &text, why);
+    }
     flag.value.set(settings, &text).map_err(|why| match flag.value {
         Value::Ruled(_) => FileError::Rule(why.to_string()),
         _ if flag.name == "initial-cluster-state" => {

@@ -48,11 +48,21 @@ pub fn confirm(question: &str) -> bool {
     matches!(answer.unwrap_or_default().trim().to_lowercase().as_str(), "y" | "yes")
 }
 
-/// Reads a password from standard input without a prompt: the first word of the first line, or an empty string if there
-/// is none.
-pub fn piped_password() -> String {
-    let line = line(&mut std::io::stdin().lock(), false).ok().flatten().unwrap_or_default();
-    line.split_whitespace().next().unwrap_or_default().to_owned()
+/// Reads a password from standard input without a prompt: the first line, without the white space around it. Fails if
+/// that is empty, as it is when the command before the pipe has failed.
+pub fn piped_password() -> Result<String, Failure> {
+    let line = line(&mut std::io::stdin().lock(), false);
+    let line = line.map_err(|error| Failure::args(format!("failed to read the password: {error}")))?;
+    let line = line.unwrap_or_default();
+    // Windows' tools may write a byte order mark.
+    let password = line.trim_start_matches('\u{feff}').trim();
+    if password.is_empty() {
+        return Err(Failure::args("empty password: the first line of standard input has none"));
+    }
+    if password.contains([char::REPLACEMENT_CHARACTER, '\0']) {
+        return Err(Failure::args("the password on standard input is not text in UTF-8"));
+    }
+    Ok(password.to_owned())
 }
 
 /// Reads one line byte by byte, so that the following bytes remain for the next reader. If `edited` is true, the input

@@ -8,6 +8,7 @@
 pub mod check_takeover;
 pub(super) mod help;
 pub(super) mod overridden;
+pub(super) mod unlike_etcd;
 
 use std::{
     collections::BTreeMap,
@@ -28,6 +29,7 @@ use super::{
 use crate::server::settings::{
     Config, Extensions,
     config::{ConfigError, VERSION},
+    unlike_etcd::WhyIgnored,
 };
 
 /// The prefix of the environment variables that set the server's flags.
@@ -201,12 +203,19 @@ fn read_file(settings: &mut Settings, path: &str) -> Result<Vec<Note>, Stop> {
         };
         refuse(Vec::new(), format!("open {path}: {why}"))
     })?;
-    let unknown = config_file::read(&text, &all_flags(), settings)
+    let unused = config_file::read(&text, &all_flags(), settings)
         .map_err(|error| refuse(Vec::new(), format!("{path}: {error}")))?;
     let mut notes = vec![Note::new("info", FILE_LOADED, vec![("path", json!(path))])];
-    if !unknown.is_empty() {
-        let fields = vec![("path", json!(path)), ("keys", json!(unknown))];
-        notes.push(Note::new("warn", "ignoring unknown keys in the configuration file", fields));
+    for (keys, message) in [
+        (unused.unknown, "ignoring unknown keys in the configuration file"),
+        (
+            unused.overridden,
+            "ignoring misplaced keys in the configuration file, which also has them at their right place",
+        ),
+    ] {
+        if !keys.is_empty() {
+            notes.push(Note::new("warn", message, vec![("path", json!(path)), ("keys", json!(keys))]));
+        }
     }
     Ok(notes)
 }
@@ -256,6 +265,8 @@ fn check(settings: Settings, mut notes: Vec<Note>) -> Result<(Start, Extensions)
             "there is no continuous backup: the other --backup flags have no effect without --backup-url";
         notes.push(Note::new("warn", text, Vec::new()));
     }
+    let obeyed = extensions.ignored_by_etcd.iter().filter_map(unlike_etcd::warning);
+    notes.extend(obeyed.map(|warning| Note::new("warn", &warning, Vec::new())));
     notes.extend(no_effect_notes(&config));
     notes.extend(config.warnings().iter().map(|warning| Note::new("warn", warning, Vec::new())));
     Ok((Start { config, notes }, extensions))
@@ -307,6 +318,8 @@ fn refuse(mut notes: Vec<Note>, error: String) -> Stop {
 /// ignored. A variable whose flag was also given is an error.
 fn read_env(settings: &mut Settings, env: &BTreeMap<String, String>) -> Result<Vec<Note>, Stop> {
     let mut notes = Vec::new();
+    let has_backup = settings.extensions.backup_url.is_some()
+        || env.get(&variable("backup-url")).is_some_and(|url| !url.is_empty());
     for (key, value) in env.iter().filter(|(key, _)| key.starts_with(PREFIX)) {
         let known = all_flags().into_iter().find(|flag| *key == variable(flag.name));
         let Some(flag) = known else {
@@ -330,8 +343,23 @@ fn read_env(settings: &mut Settings, env: &BTreeMap<String, String>) -> Result<V
             continue;
         }
         let shown = secrets::of_flag(flag.name, value);
+        let why_ignored = unlike_etcd::why_ignored(flag.name);
+        // Backup scripts set such variables for themselves, and etcd starts with them.
+        if flag.name.starts_with("backup-") && !has_backup {
+            settings.config.given.insert(flag.name);
+            continue;
+        }
         if let Err(why) = flag.set(settings, value) {
-            return Err(refuse(notes, format!("invalid value {shown:?} for {key}: {why}")));
+            let error = format!("invalid value {shown:?} for {key}: {why}");
+            if !matches!(why_ignored, Some(WhyIgnored::RemovedIn(_))) {
+                return Err(refuse(notes, error));
+            }
+            let fields = vec![("error", json!(error))];
+            notes.push(Note::new("warn", "ignoring an invalid variable that etcd 3.7 does not know", fields));
+            continue;
+        }
+        if let Some(why) = why_ignored {
+            unlike_etcd::note(settings, flag, key, value, why);
         }
         settings.config.given.insert(flag.name);
         let fields = vec![("variable-name", json!(key)), ("variable-value", json!(shown))];

@@ -28,9 +28,12 @@ fn new_user(context: &Context, word: &str) -> Result<(String, String), Failure> 
     }
     match word.split_once(':') {
         Some(("", _)) => Err(Failure::args("empty user name is not allowed")),
+        Some((_, "")) => {
+            Err(Failure::args("empty password after the colon; --no-password adds a user who has none"))
+        }
         Some((name, password)) => Ok((name.to_owned(), password.to_owned())),
         None if flags.on("interactive") => Ok((word.to_owned(), prompt::new_password(word)?)),
-        None => Ok((word.to_owned(), prompt::piped_password())),
+        None => Ok((word.to_owned(), prompt::piped_password()?)),
     }
 }
 
@@ -84,7 +87,7 @@ pub async fn passwd(context: Context) -> Outcome {
     let name = only(&context, "user passwd command requires user name as its argument")?;
     let password = match context.flags.on("interactive") {
         true => prompt::new_password(&name)?,
-        false => prompt::piped_password(),
+        false => prompt::piped_password()?,
     };
     let session = context.connect().await?;
     let request = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };

@@ -55,8 +55,14 @@ fn read(path: &str) -> Result<Vec<u8>, FileError> {
 /// Reads a PEM file and returns the DER of each block whose label satisfies `is_wanted`. Fails if there is no such
 /// block.
 fn certificate_blocks(path: &str, is_wanted: fn(&str) -> bool) -> Result<Vec<Vec<u8>>, FileError> {
-    let blocks = pem::blocks(&read(path)?).into_iter().filter(|block| is_wanted(&block.label));
+    let file = read(path)?;
+    let blocks = pem::blocks(&file).into_iter().filter(|block| is_wanted(&block.label));
     let found: Vec<_> = blocks.map(|block| block.der).collect();
+    // etcd starts with such a file, so it is no error.
+    let skipped = pem::count_begun(&file, is_wanted).saturating_sub(found.len());
+    if skipped > 0 {
+        tracing::warn!(path, skipped, "ignoring certificates whose PEM block is cut off or malformed");
+    }
     match found.is_empty() {
         true => Err(FileError::content(path, "no certificate found (PEM, BEGIN CERTIFICATE)")),
         false => Ok(found),
@@ -108,7 +114,7 @@ pub(super) fn revoked(path: &str) -> Result<BTreeSet<Vec<u8>>, FileError> {
     // Reject a malformed list: skipping it would accept the certificates that it revokes.
     let begun = String::from_utf8_lossy(&bytes)
         .lines()
-        .filter(|line| line.starts_with("-----BEGIN X509 CRL"))
+        .filter(|line| line.trim_start_matches('\u{feff}').starts_with("-----BEGIN X509 CRL"))
         .count();
     if begun != blocks.len() {
         return Err(FileError::content(path, "malformed PEM block in certificate revocation list"));

@@ -29,6 +29,8 @@ pub struct Extensions {
     /// The destination of the continuous backup (`--backup-url`): a directory, or a `file`, `s3`, `gs` or `az` URL.
     /// `None` disables the continuous backup. Credentials are read from the process's environment.
     pub backup_url: Option<String>,
+    /// The file with the secret keys that encrypt the continuous backup (`--backup-key-file`). It is read at the start.
+    pub backup_key_file: Option<std::path::PathBuf>,
     /// The timing and retention options of the continuous backup, which apply if `backup_url` is set.
     pub backup: ArchiveOptions,
     /// The interval at which the backup file `member/snap/db` is refreshed (`--snap-db-interval`). Zero selects an
@@ -55,6 +57,8 @@ pub struct Extensions {
     /// Whether this member is the learner that `ctl trial` runs to try Kontiki in an existing cluster without affecting
     /// that cluster.
     pub(crate) on_trial: bool,
+    /// The given settings that etcd would ignore.
+    pub(crate) ignored_by_etcd: Vec<super::unlike_etcd::IgnoredByEtcd>,
 }
 
 /// The reason why the [`Extensions`] are invalid. Each message names the flag concerned.

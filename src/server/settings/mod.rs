@@ -18,6 +18,7 @@ mod options;
 mod tls;
 mod tracing;
 mod tuning;
+pub(crate) mod unlike_etcd;
 mod unset;
 mod v2;
 mod version;

@@ -21,6 +21,7 @@ use rustix::{
     process::geteuid,
 };
 
+use super::leftovers;
 use crate::{
     go,
     interchange::{self, Inspection, takeover::databases},
@@ -201,7 +202,7 @@ impl Report {
     }
 
     /// Checks the flags whose problems the server would otherwise notice only after the takeover: the tracing address,
-    /// the v2 flags and the backend quota.
+    /// the v2 flags, the settings that etcd has ignored, and the backend quota.
     pub(super) fn check_settings(&mut self, config: &Config, extensions: &Extensions) {
         if config.tracing.enabled
             && let Err(error) = format!("http://{}", config.tracing.address).parse::<hyper::Uri>()
@@ -210,6 +211,9 @@ impl Report {
         }
         self.check_v2_content(extensions.v2.stage(config), extensions.v2.enabled);
         let Some(found) = &self.inspection else { return };
+        let leftovers = leftovers::check(found, config, extensions);
+        self.problems.extend(leftovers.problems);
+        self.warnings.extend(leftovers.warnings);
         if found.data_bytes >= config.quota_bytes() {
             self.problems.push(format!(
                 "the store has {} bytes, and its quota is {}, so the first write would raise the alarm NOSPACE: raise \

@@ -1,5 +1,5 @@
 //! Splits a PEM file into its blocks, for the code that loads certificates and keys. As in Go, surrounding text,
-//! headers and malformed blocks are skipped.
+//! headers and malformed blocks are skipped. Unlike in Go, a byte order mark does not hide the block behind it.
 
 use base64::{
     Engine, alphabet,
@@ -21,7 +21,7 @@ pub(crate) fn blocks(file: &[u8]) -> Vec<Block> {
     let file = String::from_utf8_lossy(file);
     let mut blocks = Vec::new();
     let mut open: Option<(&str, Vec<&str>)> = None;
-    for line in file.lines().map(str::trim_ascii_end) {
+    for line in lines(&file) {
         let label = |prefix| line.strip_prefix(prefix)?.strip_suffix("-----");
         if let Some(begun) = label("-----BEGIN ") {
             open = Some((begun, Vec::new()));
@@ -33,6 +33,19 @@ pub(crate) fn blocks(file: &[u8]) -> Vec<Block> {
         }
     }
     blocks
+}
+
+/// Returns how many blocks begin in `file` whose label satisfies `is_wanted`, including the malformed ones.
+pub(crate) fn count_begun(file: &[u8], is_wanted: fn(&str) -> bool) -> usize {
+    let file = String::from_utf8_lossy(file);
+    let uncommented = lines(&file).filter(|line| !line.starts_with('#'));
+    let begun = uncommented.flat_map(|line| line.split("-----BEGIN ").skip(1));
+    begun.filter(|rest| is_wanted(rest.split('-').next().unwrap_or_default())).count()
+}
+
+fn lines(file: &str) -> impl Iterator<Item = &str> {
+    // Joined files may each begin with a mark.
+    file.lines().map(|line| line.trim_start_matches('\u{feff}').trim_ascii_end())
 }
 
 fn decode(label: &str, lines: &[&str]) -> Option<Block> {
