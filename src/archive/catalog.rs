@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use super::{
     about::{About, Fact, Parent},
+    key_id::KeyId,
+    keys::{BackupKeys, KeySwitch},
     names::{DeltaName, Object, SnapshotName, TimelineId},
     point::{Link, Point, UnixMillis},
     store::{ArchiveStore, Listed, PAGE_MAX},
@@ -26,6 +28,8 @@ pub struct Catalog {
     /// The timelines that a cluster has begun but that have no snapshot or delta, because none was written or all were
     /// removed.
     pub(crate) empty: Vec<Timeline>,
+    /// The key of the archive's new objects, once it is encrypted.
+    pub(crate) current_key: Option<KeyId>,
 }
 
 /// The archived history of one cluster: its snapshots, deltas and metadata. A restored cluster begins another timeline.
@@ -99,6 +103,7 @@ impl Catalog {
                 }
                 None => match Fact::of_name(&listed.name) {
                     Some((id, fact)) => timelines.entry(id).or_insert_with_key(new).about.add(fact),
+                    None if KeySwitch::of_name(&listed.name).is_some() => {}
                     None => unknown += 1,
                 },
             }
@@ -124,7 +129,8 @@ impl Catalog {
         empty.retain(|Timeline { about, .. }| {
             about.claims.is_empty() || about.history.is_some() || about.parent.is_some()
         });
-        Self { timelines, unknown, empty }
+        let last_switch = listing.iter().filter_map(|listed| KeySwitch::of_name(&listed.name)).max();
+        Self { timelines, unknown, empty, current_key: last_switch.map(|switch| switch.key) }
     }
 
     /// Records the reader's wall-clock time `now` in each timeline, as an upper bound on when its entries were
@@ -243,6 +249,14 @@ impl Timeline {
                 Some(Object::Timeline(_) | Object::Verified(_)) | None => {}
             }
         }
+        rest
+    }
+
+    /// Returns a copy of the timeline without the snapshots and deltas that `keys` can't read.
+    pub(crate) fn readable_with(&self, keys: &BackupKeys) -> Self {
+        let mut rest = self.clone();
+        rest.snapshots.retain(|name| keys.can_read(name.key));
+        rest.deltas.retain(|name| keys.can_read(name.key));
         rest
     }
 

@@ -7,7 +7,8 @@
 use std::collections::BTreeSet;
 
 use super::{
-    catalog::Timeline, delta::Delta, names::DeltaName, point::Link, store::ArchiveStore, verify::ReadAhead,
+    catalog::Timeline, delta::Delta, keys::BackupKeys, names::DeltaName, point::Link, store::ArchiveStore,
+    verify::ReadAhead,
 };
 use crate::types::Index;
 
@@ -44,15 +45,21 @@ impl Overlap {
 }
 
 /// Returns the first index, up to `until`, from which two clusters may have written to `timeline`. Deltas that can't be
-/// read are skipped, because old damage must not block a restore.
-pub(crate) async fn find_fork(store: &dyn ArchiveStore, timeline: &Timeline, until: Index) -> Option<Index> {
+/// read are skipped, because old damage or a retired key must not block a restore.
+pub(crate) async fn find_fork(
+    store: &dyn ArchiveStore,
+    keys: &BackupKeys,
+    timeline: &Timeline,
+    until: Index,
+) -> Option<Index> {
     let conflict = timeline.conflict().filter(|index| *index <= until);
     let mut overlaps = Overlap::among(&timeline.deltas, None);
     overlaps.retain(|overlap| overlap.delta.after.index < conflict.unwrap_or(until));
+    overlaps.retain(|overlap| keys.can_read(overlap.delta.key));
     let names: Vec<_> = overlaps.iter().map(|overlap| overlap.delta).collect();
     let mut deltas = ReadAhead::deltas(store, &names);
     for overlap in overlaps {
-        if let Ok(Ok(contents)) = deltas.delta(&overlap.delta).await
+        if let Ok(Ok(contents)) = deltas.delta(&overlap.delta, keys).await
             && let Some(fork) = overlap.fork(&contents)
         {
             return Some(fork);

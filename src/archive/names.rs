@@ -7,13 +7,19 @@
 //!   TIMELINE/deltas/GROUP/NUMBER_LINK_LINK_rREVISION_TIME_MEMBER.delta   the entries after one link, up to the other
 //!   TIMELINE/snapshots/NUMBER_LINK_rREVISION_TIME_MEMBER.db          NUMBER is that of the delta that ends there
 //!   TIMELINE/snapshots/….db.verified                                 empty; the snapshot was read back
+//!   timelines/key_NUMBER_KEY                                         see `keys`
 //! ```
+//!
+//! The name of an encrypted object ends with `.KEY.delta.gz.age` or `.KEY.db.gz.age` instead.
 //!
 //! Deltas are numbered in the order of writing, so a listing that starts at a known number returns all newer deltas.
 
 use std::{fmt, str::FromStr};
 
-use super::point::{Link, Point, UnixMillis};
+use super::{
+    key_id::KeyId,
+    point::{Link, Point, UnixMillis},
+};
 use crate::{
     types::{ClusterId, Index, NodeId, Revision},
     wire::raft::NUMBER_MAX,
@@ -24,6 +30,9 @@ pub(crate) const TIMELINES: &str = "timelines";
 
 /// The number of consecutive delta numbers that share one subdirectory of `TIMELINE/deltas/`.
 const GROUP: u64 = 1000;
+
+/// The end of the name of an encrypted object.
+const ENCRYPTED: &str = ".gz.age";
 
 /// The name of a timeline (one cluster's history in an archive), such as `0001-cdf818194e3a8c32`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,6 +99,8 @@ pub struct DeltaName {
     pub(crate) digest: u64,
     /// The member that wrote the delta.
     pub writer: NodeId,
+    /// The key that the object is encrypted with, if any.
+    pub(crate) key: Option<KeyId>,
     /// The size of the delta object in bytes. It comes from the listing, and is not part of the name.
     pub bytes: u64,
 }
@@ -105,6 +116,8 @@ pub struct SnapshotName {
     pub(crate) digest: u64,
     /// The member that wrote the snapshot.
     pub writer: NodeId,
+    /// The key that the object is encrypted with, if any.
+    pub(crate) key: Option<KeyId>,
     /// The size of the snapshot object in bytes. It comes from the listing, and is not part of the name.
     pub bytes: u64,
 }
@@ -136,6 +149,21 @@ fn write_end(f: &mut fmt::Formatter<'_>, end: Point, digest: u64, writer: NodeId
     write!(f, "{}-{digest:016x}_r{}_{}_{writer}", end.index, end.revision, end.time.compact())
 }
 
+fn write_extension(f: &mut fmt::Formatter<'_>, kind: &str, key: Option<KeyId>) -> fmt::Result {
+    match key {
+        None => write!(f, ".{kind}"),
+        Some(key) => write!(f, ".{key}.{kind}{ENCRYPTED}"),
+    }
+}
+
+/// Reverses [`write_extension`]: returns the rest of the name `file`, and its key.
+fn strip_extension<'f>(file: &'f str, kind: &str) -> Option<(&'f str, Option<KeyId>)> {
+    let strip_kind = |file: &'f str| file.strip_suffix(kind)?.strip_suffix('.');
+    let Some(file) = file.strip_suffix(ENCRYPTED) else { return Some((strip_kind(file)?, None)) };
+    let (stem, key) = strip_kind(file)?.rsplit_once('.')?;
+    Some((stem, Some(KeyId::of(key)?)))
+}
+
 impl fmt::Display for DeltaName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
@@ -146,7 +174,7 @@ impl fmt::Display for DeltaName {
             self.after.digest
         )?;
         write_end(f, self.end, self.digest, self.writer)?;
-        f.write_str(".delta")
+        write_extension(f, "delta", self.key)
     }
 }
 
@@ -154,7 +182,7 @@ impl fmt::Display for SnapshotName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{:010}_", self.timeline.snapshots_dir(), self.number)?;
         write_end(f, self.at, self.digest, self.writer)?;
-        f.write_str(".db")
+        write_extension(f, "db", self.key)
     }
 }
 
@@ -211,14 +239,25 @@ fn end(parts: &[&str]) -> Option<(Point, u64, NodeId)> {
 }
 
 fn delta(timeline: TimelineId, file: &str, bytes: u64) -> Option<DeltaName> {
-    let parts: Vec<&str> = file.strip_suffix(".delta")?.split('_').collect();
+    let (stem, key) = strip_extension(file, "delta")?;
+    let parts: Vec<&str> = stem.split('_').collect();
     let (end, digest, writer) = end(parts.get(2..)?)?;
     let (number, after) = (number(parts[0])?, link(parts[1])?);
-    (after.index <= end.index).then_some(DeltaName { timeline, number, after, end, digest, writer, bytes })
+    (after.index <= end.index).then_some(DeltaName {
+        timeline,
+        number,
+        after,
+        end,
+        digest,
+        writer,
+        key,
+        bytes,
+    })
 }
 
 fn snapshot(timeline: TimelineId, file: &str, bytes: u64) -> Option<SnapshotName> {
-    let parts: Vec<&str> = file.strip_suffix(".db")?.split('_').collect();
+    let (stem, key) = strip_extension(file, "db")?;
+    let parts: Vec<&str> = stem.split('_').collect();
     let (at, digest, writer) = end(parts.get(1..)?)?;
-    Some(SnapshotName { timeline, number: number(parts[0])?, at, digest, writer, bytes })
+    Some(SnapshotName { timeline, number: number(parts[0])?, at, digest, writer, key, bytes })
 }

@@ -3,7 +3,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use super::store::ArchiveStore;
+use super::{keys::BackupKeys, store::ArchiveStore};
 
 /// How often a member writes to the archive, and what it keeps there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,12 +45,14 @@ pub struct Archive {
     pub store: Arc<dyn ArchiveStore>,
     /// How often the member writes to the archive, and how long objects are kept.
     pub options: ArchiveOptions,
+    /// The keys of an encrypted archive. Without any, the member writes a plain archive, and nothing to an encrypted one.
+    pub keys: BackupKeys,
 }
 
 impl Archive {
     /// Creates the settings for an archive that is kept in `store`.
     pub fn new(store: Arc<dyn ArchiveStore>, options: ArchiveOptions) -> Self {
-        Self { store, options }
+        Self { store, options, keys: BackupKeys::default() }
     }
 }
 

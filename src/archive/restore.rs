@@ -9,6 +9,7 @@ use super::{
     clocks::SKEW_MS,
     dating::{Dates, Placement},
     fork::find_fork,
+    keys::BackupKeys,
     names::{DeltaName, Object, SnapshotName},
     point::{Link, Point, Target, UnixMillis},
     replay::{Observer, Replay},
@@ -103,6 +104,7 @@ pub struct Restored {
 /// [`Restore::into_backend`] to do both.
 pub struct Restore<'a> {
     store: &'a dyn ArchiveStore,
+    keys: BackupKeys,
     /// The timeline to restore from, without the objects that were found to be damaged.
     timeline: Timeline,
     target: Target,
@@ -140,6 +142,7 @@ impl<'a> Restore<'a> {
         let v2_keys = timeline.about.has_v2_keys.then_some(Caveat::V2Keys);
         Ok(Self {
             store,
+            keys: BackupKeys::default(),
             timeline: timeline.clone(),
             target,
             snapshot,
@@ -149,6 +152,12 @@ impl<'a> Restore<'a> {
             caveats: v2_keys.into_iter().collect(),
             observer: None,
         })
+    }
+
+    /// Gives the restore the keys of an encrypted archive. It fails if it needs an object whose key is not among them.
+    #[must_use]
+    pub fn with_keys(self, keys: &BackupKeys) -> Self {
+        Self { keys: keys.clone(), ..self }
     }
 
     /// Makes the replay apply the entries one at a time, and pass each to `observer`.
@@ -201,7 +210,7 @@ impl<'a> Restore<'a> {
         loop {
             let placed = dates.place(time);
             let Some(name) = placed.unread else { return Ok(Ok(placed)) };
-            match read_delta(self.store, name).await? {
+            match read_delta(self.store, &self.keys, name).await? {
                 Ok(delta) => dates.refine(name, &delta),
                 Err(damage) => return Ok(Err(damage)),
             }
@@ -218,8 +227,9 @@ impl<'a> Restore<'a> {
         if let Target::Time(time) = self.target {
             self.locate(time).await?;
         }
-        let mut reader = SnapshotReader::new(self.store);
+        let mut reader = SnapshotReader::new(self.store, &self.keys);
         loop {
+            self.check_keys()?;
             let snapshot = self.snapshot;
             let fetched = match reader.check_history(&self.timeline, &snapshot).await? {
                 Ok(()) => reader.fetch(&snapshot, disk, path, &mut |bytes| self.advance(bytes)).await?,
@@ -233,6 +243,20 @@ impl<'a> Restore<'a> {
             (self.snapshot, self.progress) =
                 planned.map_err(|fault| reader.denied.take().unwrap_or(fault))?;
         }
+    }
+
+    /// Fails unless the restore has the keys of all objects that it plans to read, so that it fails before a long
+    /// download.
+    fn check_keys(&self) -> Result<(), Fault> {
+        if let Some(key) = self.snapshot.key {
+            self.keys.find(&self.snapshot, key)?;
+        }
+        for name in needed(&self.timeline, self.snapshot.link(), self.target) {
+            if let Some(key) = name.key {
+                self.keys.find(&name, key)?;
+            }
+        }
+        Ok(())
     }
 
     /// Applies the archived entries up to the target. `tables` must hold the contents of the fetched snapshot, and
@@ -250,8 +274,11 @@ impl<'a> Restore<'a> {
         while let Err(damage) = self.follow(&mut from, &mut replay).await? {
             self.exclude(damage);
         }
-        self.caveats
-            .extend(find_fork(self.store, &self.timeline, replay.at.index).await.map(Caveat::TwoHistories));
+        self.caveats.extend(
+            find_fork(self.store, &self.keys, &self.timeline, replay.at.index)
+                .await
+                .map(Caveat::TwoHistories),
+        );
         (self.report)(Progress { done: self.progress.total, ..self.progress });
         Ok(Restored { at: replay.at, snapshot: self.snapshot, damaged: self.damaged, caveats: self.caveats })
     }
@@ -284,7 +311,7 @@ impl<'a> Restore<'a> {
         let path = needed(&self.timeline, *from, self.target);
         let mut deltas = ReadAhead::deltas(self.store, &path);
         for name in &path {
-            let delta = match deltas.delta(name).await? {
+            let delta = match deltas.delta(name, &self.keys).await? {
                 Ok(delta) if delta.contradicts(*from) => return Ok(Err(Damage::foreign(name))),
                 Ok(delta) => delta,
                 Err(damage) => return Ok(Err(damage)),

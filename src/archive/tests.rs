@@ -69,14 +69,31 @@ impl Cluster {
             .unwrap();
         interchange::append_checksum(disk.open(path, OpenMode::Write).unwrap(), "db").unwrap();
         let (Link { digest, .. }, at) = self.place(self.log.len());
-        let name = SnapshotName { timeline: TIMELINE, number: 0, at, digest, writer: NodeId(1), bytes: 0 };
+        let name = SnapshotName {
+            timeline: TIMELINE,
+            number: 0,
+            at,
+            digest,
+            writer: NodeId(1),
+            key: None,
+            bytes: 0,
+        };
         self.store.objects().insert(name.to_string(), disk.contents(path).unwrap().into());
         name.to_string()
     }
 
     fn delta_name(&self, after: usize, last: usize) -> DeltaName {
         let ((Link { digest, .. }, end), (after, _)) = (self.place(last), self.place(after));
-        DeltaName { timeline: TIMELINE, number: last as u64, after, end, digest, writer: NodeId(1), bytes: 0 }
+        DeltaName {
+            timeline: TIMELINE,
+            number: last as u64,
+            after,
+            end,
+            digest,
+            writer: NodeId(1),
+            key: None,
+            bytes: 0,
+        }
     }
 
     fn delta(&self, after: usize, last: usize) -> String {
@@ -245,7 +262,8 @@ fn a_snapshot_of_another_history_or_moment_is_not_used() {
         (snapshots[0].clone(), &foreign)
     );
     let (timeline, disk) = (cluster.timeline(), MemDisk::new());
-    let verified = verify_with(&cluster.store, &timeline, Some((&disk, Path::new("/db"))), &|_| {});
+    let keys = BackupKeys::default();
+    let verified = verify_with(&cluster.store, &keys, &timeline, Some((&disk, Path::new("/db"))), &|_| {});
     restored.damaged.reverse();
     assert_eq!(verified.now_or_never().unwrap().unwrap(), restored.damaged);
 }

@@ -9,14 +9,16 @@ use futures_util::{StreamExt as _, stream::FuturesOrdered};
 use super::{
     catalog::Timeline,
     delta::Delta,
+    keys::{BackupKeys, filter_whole},
     names::{DeltaName, SnapshotName},
+    snapshot_check::{SnapshotCheck, Take, UNDECRYPTABLE},
     store::{ArchiveStore, Call},
 };
 use crate::{
     error::Fault,
-    interchange::{self, bbolt::Database, has_checksum},
+    interchange::{self, bbolt::Database},
     mvcc::{self, FINISHED, SCHEDULED},
-    storage::{Disk, DiskFile, MemDisk, OpenMode, Sha256, snapshot_body},
+    storage::{Disk, DiskFile, MemDisk, OpenMode, snapshot_body},
     types::Revision,
 };
 
@@ -26,8 +28,6 @@ pub(crate) const CHUNK_BYTES: u64 = 8 << 20;
 /// The maximum number of concurrent reads from the store. `READ_BYTES_MAX` limits their total size.
 const READS_MAX: usize = 32;
 const READ_BYTES_MAX: u64 = 4 * CHUNK_BYTES;
-
-const HASH_BYTES: u64 = 32;
 
 /// An archive object that can't be used for a restore, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,38 +56,8 @@ impl fmt::Display for Damage {
 }
 
 /// The result of reading and checking an archive object. The inner error means that the object is damaged; the outer
-/// error is a failure of the store, and says nothing about the object.
+/// error is a failure of the store or a missing key, and says nothing about the object.
 pub(super) type Checked<T> = Result<Result<T, Damage>, Fault>;
-
-/// An incremental check of a snapshot file against the SHA-256 at its end. The file is passed in chunk by chunk.
-pub(crate) struct SnapshotCheck {
-    hash: Sha256,
-    /// The number of bytes of the snapshot that remain to be hashed before the trailing SHA-256 begins.
-    body: u64,
-    whole_pages: bool,
-    expected: Vec<u8>,
-}
-
-impl SnapshotCheck {
-    pub fn new(bytes: u64) -> Self {
-        let body = bytes.saturating_sub(HASH_BYTES);
-        Self { hash: Sha256::new(), body, whole_pages: has_checksum(bytes), expected: Vec::new() }
-    }
-
-    pub fn push(&mut self, chunk: &[u8]) {
-        let (body, rest) = chunk.split_at(self.body.min(chunk.len() as u64) as usize);
-        self.hash.update(body);
-        self.body -= body.len() as u64;
-        self.expected.extend_from_slice(rest);
-    }
-
-    pub fn finish(self) -> Result<(), &'static str> {
-        if !self.whole_pages || self.expected.len() as u64 != HASH_BYTES {
-            return Err("file is truncated");
-        }
-        if self.hash.finalize() == self.expected { Ok(()) } else { Err("SHA-256 mismatch") }
-    }
-}
 
 /// A prefetching queue of reads from an archive store. It runs several reads concurrently, and returns their results in
 /// order.
@@ -109,9 +79,16 @@ impl<'a> ReadAhead<'a> {
     }
 
     /// Returns the next prefetched delta, decoded and checked. `name` must be the name of that delta.
-    pub async fn delta(&mut self, name: &DeltaName) -> Checked<Delta> {
-        let bytes = self.next(name.to_string()).await?.map(Option::unwrap_or_default);
-        Ok(bytes.and_then(|bytes| Delta::decode(name, &bytes).map_err(|why| Damage::new(name, why))))
+    pub async fn delta(&mut self, name: &DeltaName, keys: &BackupKeys) -> Checked<Delta> {
+        let decryptor = keys.decryptor(name, name.key)?;
+        let object = match self.next(name.to_string()).await? {
+            Ok(object) => object.unwrap_or_default(),
+            Err(damage) => return Ok(Err(damage)),
+        };
+        let Ok(plain) = filter_whole(decryptor, object) else {
+            return Ok(Err(Damage::new(name, UNDECRYPTABLE)));
+        };
+        Ok(Delta::decode(name, &plain).map_err(|why| Damage::new(name, why)))
     }
 
     async fn next(&mut self, name: String) -> Checked<Option<Bytes>> {
@@ -133,21 +110,26 @@ impl<'a> ReadAhead<'a> {
     }
 }
 
-pub(super) async fn read_delta(store: &dyn ArchiveStore, name: DeltaName) -> Checked<Delta> {
-    ReadAhead::deltas(store, &[name]).delta(&name).await
+pub(super) async fn read_delta(
+    store: &dyn ArchiveStore,
+    keys: &BackupKeys,
+    name: DeltaName,
+) -> Checked<Delta> {
+    ReadAhead::deltas(store, &[name]).delta(&name, keys).await
 }
 
 /// Reads snapshots from an archive store. A snapshot that can't be read while listings still work counts as damaged, so
 /// that the caller can fall back to another snapshot.
 pub(super) struct SnapshotReader<'a> {
     store: &'a dyn ArchiveStore,
+    keys: BackupKeys,
     /// The store's error for the first snapshot that could not be read although listings worked.
     pub denied: Option<Fault>,
 }
 
 impl<'a> SnapshotReader<'a> {
-    pub fn new(store: &'a dyn ArchiveStore) -> Self {
-        Self { store, denied: None }
+    pub fn new(store: &'a dyn ArchiveStore, keys: &BackupKeys) -> Self {
+        Self { store, keys: keys.clone(), denied: None }
     }
 
     /// Checks that `snapshot` and the delta that continues it belong to the same cluster history. If that delta begins
@@ -155,15 +137,15 @@ impl<'a> SnapshotReader<'a> {
     pub async fn check_history(&self, timeline: &Timeline, snapshot: &SnapshotName) -> Checked<()> {
         let link = snapshot.link();
         if let Some(next) = timeline.path(link).first().filter(|next| next.after != link)
-            && read_delta(self.store, *next).await?.is_ok_and(|delta| delta.contradicts(link))
+            && read_delta(self.store, &self.keys, *next).await?.is_ok_and(|delta| delta.contradicts(link))
         {
             return Ok(Err(Damage::foreign(snapshot)));
         }
         Ok(Ok(()))
     }
 
-    /// Downloads `snapshot` to `path`, checks it and opens it. Calls `count` with the length of each chunk, for
-    /// progress reports.
+    /// Downloads `snapshot` to `path`, checks it and opens it. Calls `count` with the length of each chunk of the
+    /// object, for progress reports.
     pub async fn fetch<D: Disk>(
         &mut self,
         snapshot: &SnapshotName,
@@ -176,10 +158,9 @@ impl<'a> SnapshotReader<'a> {
         let mut take = |chunk: &[u8]| {
             file.write_at(offset, chunk).map_err(cannot_write)?;
             offset += chunk.len() as u64;
-            count(chunk.len() as u64);
             Ok(())
         };
-        if let Err(damage) = self.read(snapshot, &mut take).await? {
+        if let Err(damage) = self.read(snapshot, &mut take, count).await? {
             return Ok(Err(damage));
         }
         match open(file, snapshot) {
@@ -188,12 +169,14 @@ impl<'a> SnapshotReader<'a> {
         }
     }
 
-    /// Reads `snapshot` from the store, passes each chunk to `take`, and checks the snapshot's SHA-256.
+    /// Reads `snapshot` from the store, passes its plain bytes to `take`, and checks its SHA-256.
     async fn read(
         &mut self,
         snapshot: &SnapshotName,
-        take: &mut (dyn FnMut(&[u8]) -> Result<(), Fault> + Send),
+        take: Take<'_>,
+        count: &mut (dyn FnMut(u64) + Send),
     ) -> Checked<()> {
+        let mut check = SnapshotCheck::new(self.keys.decryptor(snapshot, snapshot.key)?);
         let (store, text, bytes) = (self.store, snapshot.to_string(), snapshot.bytes);
         let name = text.as_str();
         let read = move |chunk: u64| {
@@ -201,14 +184,13 @@ impl<'a> SnapshotReader<'a> {
             (CHUNK_BYTES, store.get_range(name, start..bytes.min(start + CHUNK_BYTES)))
         };
         let mut chunks = ReadAhead::new((0..bytes.div_ceil(CHUNK_BYTES)).map(read));
-        let mut check = SnapshotCheck::new(bytes);
         let fault = loop {
             match chunks.next(text.clone()).await {
                 Ok(Ok(Some(chunk))) => {
-                    check.push(&chunk);
-                    take(&chunk)?;
+                    count(chunk.len() as u64);
+                    check.push(chunk, take)?;
                 }
-                Ok(Ok(None)) => return Ok(check.finish().map_err(|why| Damage::new(snapshot, why))),
+                Ok(Ok(None)) => return Ok(check.finish(take)?.map_err(|why| Damage::new(snapshot, why))),
                 Ok(Err(damage)) => return Ok(Err(damage)),
                 Err(fault) => break fault,
             }
@@ -247,19 +229,33 @@ fn open<F: DiskFile>(file: F, name: &SnapshotName) -> Result<Database<F>, Fault>
 /// out of [`Timeline::bytes`].
 ///
 /// # Errors
-/// Fails if the store fails. Damaged objects are not errors.
+/// Fails if the store fails, or an object is encrypted: see [`verify_encrypted`]. Damaged objects are not errors.
 pub async fn verify(
     store: &dyn ArchiveStore,
     timeline: &Timeline,
     progress: &(dyn Fn(u64) + Sync),
 ) -> Result<Vec<Damage>, Fault> {
-    verify_with(store, timeline, None::<(&MemDisk, _)>, progress).await
+    verify_encrypted(store, &BackupKeys::default(), timeline, progress).await
+}
+
+/// Like [`verify`], for a timeline that may have objects which are encrypted with `keys`.
+///
+/// # Errors
+/// Fails if the store fails, or the key of an object is missing.
+pub async fn verify_encrypted(
+    store: &dyn ArchiveStore,
+    keys: &BackupKeys,
+    timeline: &Timeline,
+    progress: &(dyn Fn(u64) + Sync),
+) -> Result<Vec<Damage>, Fault> {
+    verify_with(store, keys, timeline, None::<(&MemDisk, _)>, progress).await
 }
 
 /// Reads all snapshots and deltas of a timeline and returns the damaged ones, like [`verify`]. Given a `scratch` file,
 /// it also downloads each snapshot there and opens it as a restore would.
 pub(crate) async fn verify_with(
     store: &dyn ArchiveStore,
+    keys: &BackupKeys,
     timeline: &Timeline,
     scratch: Option<(&impl Disk, &Path)>,
     progress: &(dyn Fn(u64) + Sync),
@@ -269,15 +265,11 @@ pub(crate) async fn verify_with(
         done += bytes;
         progress(done);
     };
-    let mut reader = SnapshotReader::new(store);
+    let mut reader = SnapshotReader::new(store, keys);
     for name in &timeline.snapshots {
-        let mut take = |chunk: &[u8]| {
-            count(chunk.len() as u64);
-            Ok(())
-        };
         let read = match scratch {
             Some((disk, path)) => reader.fetch(name, disk, path, &mut count).await?.map(drop),
-            None => reader.read(name, &mut take).await?,
+            None => reader.read(name, &mut |_| Ok(()), &mut count).await?,
         };
         damaged.extend(read.and(reader.check_history(timeline, name).await?).err());
     }
@@ -286,7 +278,7 @@ pub(crate) async fn verify_with(
     }
     let mut deltas = ReadAhead::deltas(store, &timeline.deltas);
     for name in &timeline.deltas {
-        damaged.extend(deltas.delta(name).await?.err());
+        damaged.extend(deltas.delta(name, keys).await?.err());
         count(name.bytes);
     }
     Ok(damaged)

@@ -4,7 +4,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use super::{
-    clock,
+    backup_key, clock,
     fail::{Exit, Failure},
     gnu_flags::Flags,
     progress,
@@ -12,8 +12,8 @@ use super::{
 };
 use crate::{
     archive::{
-        ArchiveStore, Catalog, Caveat, Observer, Progress, Restore, Restored, Target, Timeline, TimelineId,
-        UnixMillis,
+        ArchiveStore, BackupKeys, Catalog, Caveat, Observer, Progress, Restore, Restored, Target, Timeline,
+        TimelineId, UnixMillis,
     },
     error::Fault,
     server::{
@@ -30,12 +30,14 @@ pub struct Opened {
     pub url: ArchiveUrl,
     pub store: Arc<dyn ArchiveStore>,
     pub catalog: Catalog,
+    pub keys: BackupKeys,
 }
 
 impl Opened {
     /// Opens the archive at `url`, which has the format of the server's `--backup-url`, and reads its catalog. Fails if
     /// the archive has no timeline.
-    pub async fn open(url: &str) -> Result<Self, Failure> {
+    pub async fn open(url: &str, flags: &Flags) -> Result<Self, Failure> {
+        let keys = backup_key::secret_keys(flags)?;
         let refused = |why| Failure::args(format!("cannot open the archive: {why}"));
         let url = ArchiveUrl::parse(url).map_err(refused)?;
         let store = store::of_command(&url, |text| diag!("Warning: {text}.")).map_err(refused)?;
@@ -44,7 +46,7 @@ impl Opened {
             let text = format!("there is no archive at {url}: give the --backup-url of the cluster");
             return Err(Failure::new(Exit::Error, text));
         }
-        Ok(Self { url, store, catalog })
+        Ok(Self { url, store, catalog, keys })
     }
 
     /// Returns the timeline whose name or number is `name`. Fails unless exactly one timeline matches.
@@ -86,6 +88,16 @@ impl Opened {
         format!("the archive has {}", names.join(", "))
     }
 
+    /// Plans a restore from this archive, with its keys.
+    pub fn plan<'a>(
+        &'a self,
+        timeline: &Timeline,
+        target: Target,
+        report: &'a (dyn Fn(Progress) + Sync),
+    ) -> Result<Restore<'a>, Fault> {
+        Ok(Restore::new(&*self.store, timeline, target, report)?.with_keys(&self.keys))
+    }
+
     /// Restores the state at `target` into a new backend in the directory `scratch`, which must outlive that backend.
     pub async fn restore(
         &self,
@@ -98,8 +110,7 @@ impl Opened {
         // An observer prints its own output, so no progress is shown then.
         let step = observer.is_none().then(|| meter.step("reading the archive", 0));
         let report = |progress: Progress| meter.set(progress.done, progress.total);
-        let restore =
-            Restore::new(&*self.store, timeline, target, &report).map_err(failure)?.observed_by(observer);
+        let restore = self.plan(timeline, target, &report).map_err(failure)?.observed_by(observer);
         let tables =
             RocksBackend::open(&scratch.path().join("tables"), &Default::default()).map_err(failure)?;
         let restored =

@@ -18,6 +18,8 @@ macro_rules! diag {
 #[cfg(not(fuzzing))]
 mod archive;
 #[cfg(not(fuzzing))]
+mod backup_key;
+#[cfg(not(fuzzing))]
 pub mod bench;
 pub mod clock;
 #[cfg(not(fuzzing))]
@@ -43,6 +45,8 @@ mod log_file;
 pub mod logging;
 #[cfg(not(fuzzing))]
 mod output;
+#[cfg(not(fuzzing))]
+mod private_file;
 #[cfg(not(fuzzing))]
 mod progress;
 #[cfg(not(fuzzing))]

@@ -9,6 +9,10 @@ pub mod wire;
 pub use endpoint::Endpoint;
 pub use tonic::body::Body;
 
+pub use crate::archive::{
+    key_id::KeyId,
+    keys::{Filter, Key},
+};
 pub use crate::knob::draw_knobs;
 pub use crate::runtime::task::{behind_others, work_in_batches};
 #[cfg(not(fuzzing))]
@@ -21,7 +25,7 @@ pub use crate::server::{
 };
 pub use crate::storage::snapshot_dir::{outgoing as outgoing_snapshot, received as received_snapshot};
 use crate::{
-    archive::{Catalog, Point, Timeline, UnixMillis},
+    archive::{BackupKeys, Catalog, Point, Timeline, UnixMillis},
     error::{Fault, Refusal},
     mvcc::QuotaLimits,
     runtime::{MemoryBudget, Part, Runtime},
@@ -40,6 +44,10 @@ pub async fn start<R: Runtime>(runtime: R, settings: Settings) -> Result<Running
 
 pub async fn stopped<R: Runtime>(running: &mut Running<R>) -> StopReason {
     running.stopped().await
+}
+
+pub fn backup_keys(keys: Vec<std::sync::Arc<dyn Key>>) -> BackupKeys {
+    BackupKeys::new(keys)
 }
 
 pub fn is_evicted(connection: &crate::server::api::Connection) -> bool {

@@ -147,6 +147,13 @@ pub(crate) struct Counted<T> {
     done: Arc<AtomicU64>,
 }
 
+impl<T> Counted<T> {
+    #[cfg(feature = "cli")]
+    pub fn into_inner(self) -> T {
+        self.inner
+    }
+}
+
 impl<T: Tables> Tables for Counted<T> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
         self.inner.get(table, key)

@@ -1,8 +1,13 @@
-//! Implements `ctl snapshot save`, which downloads a backup from one member to a file. `snapshot status` and
+//! Implements `ctl snapshot save`, which downloads a backup from one member to a file or to standard output. `snapshot status` and
 //! `snapshot restore` work only on files, so, as in etcdctl, they print a deprecation notice and run the `utl`
 //! (etcdutl) commands.
 
-use std::path::Path;
+use std::{
+    io::{IsTerminal as _, Write as _},
+    path::Path,
+};
+
+use bytes::Bytes;
 
 use super::{
     Context, Session,
@@ -12,14 +17,17 @@ use super::{
     log,
 };
 use crate::{
-    cli::{emit, progress, utl},
+    archive::{
+        Filter,
+        keys::Unchanged,
+        snapshot_check::{HashError, TrailingHash},
+    },
+    cli::{backup_key, emit, progress, utl},
     go,
-    server::discovery,
-    storage::{Disk as _, DiskFile as _, OpenMode, OsDisk, OsFile, Sha256},
+    server::{backup::encryption::PublicKey, discovery},
+    storage::{Disk as _, DiskFile as _, OpenMode, OsDisk, OsFile},
     wire::etcdserverpb::{self as pb, maintenance_client::MaintenanceClient},
 };
-
-const HASH_BYTES: usize = 32;
 
 pub fn status(flags: &Flags) -> Outcome {
     diag!("Deprecated: Use `etcdutl snapshot status` instead.\n");
@@ -39,6 +47,10 @@ pub async fn save(context: Context) -> Outcome {
     };
     let path = path.clone();
     let limited = context.flags.given("command-timeout");
+    let key = backup_key::public_key(&context.flags)?;
+    if path == "-" && std::io::stdout().is_terminal() {
+        return Err(Failure::args("standard output is a terminal, and a snapshot is no text"));
+    }
     let session = context.connect().await?;
     let failed = |text: String| Failure::new(Exit::Interrupted, text);
     let [endpoint] = session.settings.endpoints.as_slice() else {
@@ -47,6 +59,17 @@ pub async fn save(context: Context) -> Outcome {
             "snapshot must be requested to one selected node, not multiple [{endpoints}]"
         )));
     };
+    let download = async |output| {
+        let fetched = fetch(&session, endpoint, SnapshotWriter::new(output, key.as_ref())?);
+        if !limited {
+            return fetched.await;
+        }
+        let limit = session.settings.command_timeout;
+        tokio::time::timeout(limit, fetched).await.unwrap_or_else(|_| Err(CallError::Deadline.to_string()))
+    };
+    if path == "-" {
+        return download(Output::Stdout).await.map_err(failed);
+    }
     let place = OsDisk
         .path_for_new_file(Path::new(&path))
         .map_err(|error| failed(format!("could not open {path} ({})", go::io_text(&error))))?;
@@ -55,13 +78,7 @@ pub async fn save(context: Context) -> Outcome {
         .open(Path::new(&part), OpenMode::Truncate)
         .map_err(|error| failed(format!("could not open {part} (open {part}: {})", go::io_text(&error))))?;
     log::info(None, "created temporary db file", &[("path", &part)]);
-    let fetched = fetch(&session, endpoint, file);
-    let fetched = if limited {
-        let limit = session.settings.command_timeout;
-        tokio::time::timeout(limit, fetched).await.unwrap_or_else(|_| Err(CallError::Deadline.to_string()))
-    } else {
-        fetched.await
-    };
+    let fetched = download(Output::File { file, offset: 0 }).await;
     let named = fetched.and_then(|()| {
         OsDisk
             .rename(Path::new(&part), &place)
@@ -79,8 +96,8 @@ pub async fn save(context: Context) -> Outcome {
     emit(format!("Snapshot saved at {path}\n").into())
 }
 
-/// Downloads the snapshot of the member at `endpoint` into `file`, verifies its checksum and syncs the file.
-async fn fetch(session: &Session, endpoint: &str, file: OsFile) -> Result<(), String> {
+/// Downloads the snapshot of the member at `endpoint` into `writer`, and completes that.
+async fn fetch(session: &Session, endpoint: &str, mut writer: SnapshotWriter) -> Result<(), String> {
     let start = tokio::time::Instant::now();
     // etcdctl waits for a slow name server here, and scheduled backups rely on that.
     discovery::look_up_ahead(&[session.settings.security.origin(endpoint)]).await;
@@ -103,14 +120,15 @@ async fn fetch(session: &Session, endpoint: &str, file: OsFile) -> Result<(), St
     let request = session.client.request(pb::SnapshotRequest {});
     let answer = MaintenanceClient::new(picked.channel).snapshot(request).await.map_err(call_failed)?;
     let mut stream = answer.into_inner();
-    let mut checked = HashingWriter { file, offset: 0, hash: Sha256::new(), tail: Vec::new() };
+    let mut size = 0;
     while let Some(message) = stream.message().await.map_err(call_failed)? {
-        checked.write(&message.blob)?;
-        meter.set(checked.offset, checked.offset + message.remaining_bytes);
+        size += message.blob.len() as u64;
+        writer.write(message.blob)?;
+        meter.set(size, size + message.remaining_bytes);
     }
     drop(step);
     log::info(Some("client"), "completed snapshot read; closing", &[]);
-    let size = checked.finish()?;
+    writer.finish()?;
     let took = match start.elapsed().as_secs() {
         0 => "now".to_owned(),
         1 => "1 second ago".to_owned(),
@@ -121,38 +139,60 @@ async fn fetch(session: &Session, endpoint: &str, file: OsFile) -> Result<(), St
     Ok(())
 }
 
-/// Writes a downloaded snapshot to a file and hashes it on the way. A snapshot ends with the SHA-256 of all preceding
-/// bytes.
-struct HashingWriter {
-    file: OsFile,
-    offset: u64,
-    hash: Sha256,
-    /// The last bytes received, up to `HASH_BYTES`. They are not hashed yet, because they may be the snapshot's
-    /// trailing checksum.
-    tail: Vec<u8>,
+enum Output {
+    File { file: OsFile, offset: u64 },
+    Stdout,
 }
 
-impl HashingWriter {
-    fn write(&mut self, bytes: &[u8]) -> Result<(), String> {
-        self.file.write_at(self.offset, bytes).map_err(|error| go::io_text(&error))?;
-        self.offset += bytes.len() as u64;
-        self.tail.extend_from_slice(bytes);
-        let sure = self.tail.len().saturating_sub(HASH_BYTES);
-        self.hash.update(&self.tail[..sure]);
-        self.tail.drain(..sure);
-        Ok(())
+/// Checks a downloaded snapshot on its way to the output, and encrypts it if there is a key.
+struct SnapshotWriter {
+    hash: TrailingHash,
+    encryptor: Box<dyn Filter>,
+    output: Output,
+}
+
+impl SnapshotWriter {
+    fn new(output: Output, key: Option<&PublicKey>) -> Result<Self, String> {
+        let encryptor = match key {
+            Some(key) => key.encryptor().map_err(|error| go::io_text(&error))?,
+            None => Box::new(Unchanged::default()),
+        };
+        Ok(Self { hash: TrailingHash::new(), encryptor, output })
     }
 
-    /// Verifies the snapshot's trailing checksum and syncs the file. Returns the size of the file in bytes.
-    fn finish(mut self) -> Result<u64, String> {
-        if !crate::interchange::has_checksum(self.offset) {
-            return Err(format!("sha256 checksum not found [bytes: {}]", self.offset));
+    fn write(&mut self, chunk: Bytes) -> Result<(), String> {
+        self.hash.push(&chunk);
+        self.encryptor.push(chunk);
+        self.flush().map_err(|error| go::io_text(&error))
+    }
+
+    /// Verifies the snapshot's trailing checksum, and syncs the file. After an error, an encrypted output lacks its end,
+    /// so that nobody can take it for whole.
+    fn finish(mut self) -> Result<(), String> {
+        std::mem::replace(&mut self.hash, TrailingHash::new()).finish().map_err(|error| match error {
+            HashError::Missing(bytes) => format!("sha256 checksum not found [bytes: {bytes}]"),
+            HashError::Wrong => "snapshot corrupted in transit: its sha256 differs from the server's".into(),
+        })?;
+        self.encryptor.end();
+        self.flush().map_err(|error| go::io_text(&error))?;
+        let Output::File { file, .. } = &mut self.output else { return Ok(()) };
+        file.sync().map_err(|error| format!("could not sync the snapshot ({})", go::io_text(&error)))
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        let bytes = self.encryptor.pull_all()?;
+        match &mut self.output {
+            Output::File { file, offset } => {
+                file.write_at(*offset, &bytes)?;
+                *offset += bytes.len() as u64;
+                Ok(())
+            }
+            Output::Stdout => {
+                let mut stdout = std::io::stdout().lock();
+                stdout.write_all(&bytes)?;
+                stdout.flush()
+            }
         }
-        if self.hash.finalize() != self.tail {
-            return Err("snapshot corrupted in transit: its sha256 differs from the server's".into());
-        }
-        self.file.sync().map_err(|error| format!("could not sync the snapshot ({})", go::io_text(&error)))?;
-        Ok(self.offset)
     }
 }
 
@@ -167,13 +207,13 @@ mod tests {
         let hash = <sha2::Sha256 as sha2::Digest>::digest(&body).to_vec();
         let saved = |body: &[u8], hash: &[u8]| {
             let file = OsDisk.open(&dir.path().join("part"), OpenMode::Truncate).expect("a file");
-            let mut checked = HashingWriter { file, offset: 0, hash: Sha256::new(), tail: Vec::new() };
+            let mut writer = SnapshotWriter::new(Output::File { file, offset: 0 }, None)?;
             for piece in body.chunks(999).chain([hash]) {
-                checked.write(piece)?;
+                writer.write(Bytes::copy_from_slice(piece))?;
             }
-            checked.finish()
+            writer.finish()
         };
-        assert_eq!(saved(&body, &hash), Ok(5152));
+        assert_eq!(saved(&body, &hash), Ok(()));
         let mut other = body.clone();
         other[4000] = 8;
         assert!(saved(&other, &hash).is_err_and(|text| text.contains("sha256 differs")));

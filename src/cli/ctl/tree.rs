@@ -3,6 +3,7 @@
 
 mod copies;
 mod own;
+mod snapshots;
 mod top;
 pub mod undo;
 mod users;
@@ -13,7 +14,6 @@ use crate::cli::{
     completion,
     gnu_flags::{Flag, Kind},
     tree::{self, API_VERSION, Program, VERSION, group, leaf},
-    utl,
 };
 
 /// Identifies the `ctl` command to execute. `run` in the parent module dispatches on it.
@@ -242,24 +242,6 @@ const ALARMS: &[Command] = &[
     leaf("list", "", "Lists all alarms", &[], Action::AlarmList),
 ];
 
-const SNAPSHOT: &[Command] = &[
-    leaf("save", "<filename>", "Saves a snapshot of one member to a file", &[], Action::SnapshotSave),
-    leaf(
-        "restore",
-        "<filename> [options]",
-        "Restores a snapshot into a new data directory (deprecated: use etcdutl)",
-        utl::RESTORE,
-        Action::SnapshotRestore,
-    ),
-    leaf(
-        "status",
-        "<filename>",
-        "Shows a snapshot's hash, revision, key count and size (deprecated: use etcdutl)",
-        &[],
-        Action::SnapshotStatus,
-    ),
-];
-
 /// Returns the flags of `check perf` and `check datascale`, which differ only in `prefix`, the default for `--prefix`.
 const fn check_flags(prefix: &'static str) -> [Flag; 4] {
     [
@@ -400,7 +382,7 @@ const COMMANDS: &[Command] = &[
     own::TRIAL,
     group("check", "Runs performance checks against a cluster", &[], CHECKS),
     group("member", "Manages cluster membership", &[], MEMBERS),
-    group("snapshot", "Manages snapshots", &[], SNAPSHOT),
+    group("snapshot", "Manages snapshots", &[], snapshots::SNAPSHOT),
     Command {
         form: "<enable or disable>",
         ..group("auth", "Enables or disables authentication", &[], users::AUTH)

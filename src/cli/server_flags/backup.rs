@@ -2,6 +2,7 @@
 //! file `member/snap/db`.
 
 use super::{F, Value, flag};
+use crate::cli::words;
 
 pub(super) static BACKUP: &[F] = &[
     flag(
@@ -9,6 +10,12 @@ pub(super) static BACKUP: &[F] = &[
         Value::Text(|s, v| s.extensions.backup_url = (!v.is_empty()).then(|| v.to_owned())),
         "back up continuously to a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; give all \
          members the same",
+    ),
+    flag(
+        "backup-key-file",
+        Value::Text(|s, v| s.extensions.backup_key_file = (!v.is_empty()).then(|| words::path(v))),
+        "compress and encrypt what is written to --backup-url, with the first age key in this file; its other keys only \
+         decrypt",
     ),
     flag(
         "backup-max-lag",

@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 pub(super) use self::tree::RESTORE;
 use self::tree::{Action, PROGRAM};
 use super::{
-    completion, emit,
+    backup_key, completion, emit,
     fail::{self, Exit, Failure, Outcome},
     gnu_flags::{Flags, Refused},
     output::{Format, Printed, Unsupported},
@@ -75,15 +75,7 @@ pub(super) fn run(line: &[String]) -> Outcome {
     }
     check_paths(&flags)?;
     OsDisk::restrict_umask();
-    // Advice to replace the member would not fit commands that read backups or do the recovery.
-    let reads_member = match action {
-        Action::Export | Action::Defrag | Action::Backup | Action::Migrate => true,
-        Action::Log => !flags.args.iter().any(|argument| log::is_archive(argument)),
-        Action::HashKv | Action::Keys | Action::Verify => {
-            flags.args.iter().any(|path| Path::new(path).is_dir())
-        }
-        _ => false,
-    };
+    let reads_member = reads_member(action, &flags);
     let outcome = match action {
         Action::SnapshotStatus => snapshot::status(&flags),
         Action::SnapshotRestore => snapshot::restore(&flags),
@@ -94,6 +86,7 @@ pub(super) fn run(line: &[String]) -> Outcome {
         Action::ArchiveList
         | Action::ArchiveVerify
         | Action::ArchiveRestore
+        | Action::ArchiveNewKey
         | Action::HashKv
         | Action::Keys
         | Action::Verify
@@ -105,6 +98,7 @@ pub(super) fn run(line: &[String]) -> Outcome {
         Action::ArchiveList => archive::list(&flags),
         Action::ArchiveVerify => archive::verify(&flags),
         Action::ArchiveRestore => archive::restore(&flags),
+        Action::ArchiveNewKey => backup_key::new_key(&flags),
         Action::HashKv => snapshot::hash_kv(&flags),
         Action::Keys => keys::keys(&flags),
         Action::Verify => verify::verify(&flags),
@@ -128,6 +122,19 @@ pub(super) fn run(line: &[String]) -> Outcome {
         Action::Help => help(&flags),
     };
     outcome.map_err(|failure| if reads_member { failure.advised(Advice::Replace) } else { failure })
+}
+
+/// Returns whether the command reads a member's data directory, so that the advice to replace a damaged member fits. It
+/// would not fit commands that read backups or do the recovery.
+fn reads_member(action: Action, flags: &Flags) -> bool {
+    match action {
+        Action::Export | Action::Defrag | Action::Backup | Action::Migrate => true,
+        Action::Log => !flags.args.iter().any(|argument| log::is_archive(argument)),
+        Action::HashKv | Action::Keys | Action::Verify => {
+            flags.args.iter().any(|path| Path::new(path).is_dir())
+        }
+        _ => false,
+    }
 }
 
 fn help(flags: &Flags) -> Outcome {

@@ -7,7 +7,7 @@ use super::{
     alarms::warn_of_alarms,
     events::{self, Field},
     format, in_place, show,
-    source::{Source, open},
+    source::{Source, open_plain},
     wal_dir,
 };
 use crate::{
@@ -43,7 +43,7 @@ pub fn status(flags: &Flags) -> Outcome {
     if let Err(error) = std::fs::metadata(path) {
         return Err(Failure::new(Exit::Error, format!("stat {path}: {}", go::io_text(&error))));
     }
-    let database = Database::open(open_snapshot(path)?, path)?;
+    let database = Database::open(open_snapshot(path, flags)?, path)?;
     let summary = interchange::summarize(&database)?;
     if let Some(warning) = database.warning_for_etcd()? {
         diag!("Warning: {warning}.");
@@ -121,7 +121,7 @@ pub fn restore(flags: &Flags) -> Outcome {
     diag("restoring snapshot");
     let meter = progress::meter();
     if !in_place::restore(path, &member, &meter)? {
-        let database = open_checked(path, flags.on("skip-hash-check"), &meter)?;
+        let database = open_checked(path, flags, &meter)?;
         events::info("utl/snapshot.rs", "Trimming membership information from the backend...", &[]);
         warn_of_alarms(&database)?;
         let _step = meter.step("writing the data directory", database.size());
@@ -190,8 +190,8 @@ fn initial_members(flags: &Flags) -> Result<Roster, Failure> {
 
 /// Opens a snapshot file, and rejects a placeholder without data. If the file is a copy of Kontiki's periodic
 /// `member/snap/db`, it prints a note that says how old the copy is.
-fn open_snapshot(path: &str) -> Result<OsFile, Failure> {
-    let file = open(path)?;
+fn open_snapshot(path: &str, flags: &Flags) -> Result<OsFile, Failure> {
+    let file = open_plain(path, flags)?;
     SnapDb::refuse_placeholder(&file, path)?;
     if SnapDb::of_file(&file) == SnapDb::Backup {
         let written = SnapDb::written_at(&file).map_or_else(|| "at an unknown time".into(), time_and_age);
@@ -212,11 +212,11 @@ fn time_and_age(unix_seconds: u64) -> String {
     }
 }
 
-/// Opens a snapshot file for a restore. Verifies its SHA-256 checksum unless `skip_hash` is set, and checks that its
+/// Opens a snapshot file for a restore. Verifies its SHA-256 checksum unless `--skip-hash-check` is set, and checks that its
 /// storage version is supported.
-fn open_checked(path: &str, skip_hash: bool, meter: &Meter) -> Result<Database<Counted<OsFile>>, Failure> {
-    let file = meter.count(open_snapshot(path)?);
-    if !skip_hash {
+fn open_checked(path: &str, flags: &Flags, meter: &Meter) -> Result<Database<Counted<OsFile>>, Failure> {
+    let file = meter.count(open_snapshot(path, flags)?);
+    if !flags.on("skip-hash-check") {
         let _step = meter.step("checking the hash", file.len().unwrap_or(0));
         match interchange::checksum(&file, path)? {
             Checksum::Right => {}

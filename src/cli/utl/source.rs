@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::{member_paths, stopped::Stopped};
 use crate::{
     cli::{
+        backup_key,
         fail::{Exit, Failure},
         gnu_flags::Flags,
     },
@@ -25,6 +26,11 @@ pub fn open(path: &str) -> Result<OsFile, Failure> {
         .map_err(|error| Failure::new(Exit::Error, format!("open {path}: {}", go::io_text(&error))))
 }
 
+/// Opens the snapshot at `path` for reading, and decrypts it if it is encrypted.
+pub fn open_plain(path: &str, flags: &Flags) -> Result<OsFile, Failure> {
+    backup_key::decrypted(open(path)?, path, flags)
+}
+
 /// A read-only view of the backend rows in a snapshot file or a data directory.
 pub enum Source {
     /// A database file in etcd's format: a snapshot, or the `member/snap/db` of an etcd data directory.
@@ -40,7 +46,7 @@ impl Source {
         let path = &flags.args[0];
         let paths = member_paths(flags, Path::new(path))?;
         if !Path::new(path).is_dir() {
-            return Ok(Self::File(Database::open(open(path)?, path)?));
+            return Ok(Self::File(Database::open(open_plain(path, flags)?, path)?));
         }
         if !paths.backend.is_dir() {
             return Ok(Self::File(etcd_database(&paths)?));

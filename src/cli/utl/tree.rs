@@ -2,7 +2,7 @@
 //! help and shell completion all use these tables.
 
 use crate::cli::{
-    completion,
+    backup_key, completion,
     gnu_flags::{Flag, Kind},
     tree::{self, Program, group, leaf},
 };
@@ -17,6 +17,7 @@ pub enum Action {
     ArchiveList,
     ArchiveVerify,
     ArchiveRestore,
+    ArchiveNewKey,
     HashKv,
     Keys,
     Verify,
@@ -48,6 +49,7 @@ impl Action {
             | Self::ArchiveList
             | Self::ArchiveVerify
             | Self::ArchiveRestore
+            | Self::ArchiveNewKey
             | Self::HashKv
             | Self::Keys
             | Self::Verify
@@ -65,6 +67,7 @@ type Command = tree::Command<Action>;
 
 /// The flags of `snapshot restore`, shared by `utl` and `ctl`.
 pub const RESTORE: &[Flag] = &[
+    backup_key::FLAG,
     Flag::new("bump-revision", Kind::Int, "0", "Amount to add to the snapshot's latest revision"),
     Flag::new("data-dir", Kind::Text, "", "Data directory to create; it must be empty or not exist"),
     Flag::new(
@@ -114,7 +117,7 @@ const SNAPSHOT: &[Command] = &[
         "status",
         "<filename>",
         "Shows a snapshot's hash, revision, key count and size",
-        &[],
+        &[backup_key::FLAG],
         Action::SnapshotStatus,
     ),
 ];
@@ -129,8 +132,15 @@ const ARCHIVE: &[Command] = &[
         "list",
         "<backup URL>",
         "Shows the spans of revisions and times that can be restored",
-        &[Flag::switch("objects", "List each snapshot and delta instead"), TIMELINE],
+        &[backup_key::FLAG, Flag::switch("objects", "List each snapshot and delta instead"), TIMELINE],
         Action::ArchiveList,
+    ),
+    leaf(
+        "new-key",
+        "<key file>",
+        "Creates a file with a new secret key for --backup-key-file, and prints the public key",
+        &[],
+        Action::ArchiveNewKey,
     ),
     Command {
         // `archive restore` also accepts the flags of `snapshot restore`.
@@ -178,6 +188,7 @@ const ARCHIVE: &[Command] = &[
         "<backup URL>",
         "Reads all objects, and reports those that are damaged or missing",
         &[
+            backup_key::FLAG,
             Flag::new(
                 "max-age",
                 Kind::Duration,
@@ -285,7 +296,7 @@ const COMMANDS: &[Command] = &[
         "verify",
         "<snapshot or data directory>",
         "Checks all data for corruption, and reports it down to the key",
-        &[WAL_DIR],
+        &[backup_key::FLAG, WAL_DIR],
         Action::Verify,
     ),
     leaf(
@@ -293,6 +304,7 @@ const COMMANDS: &[Command] = &[
         "<data directory or backup URL>",
         "Prints the Raft entries in a member's WAL or an archive, with the revision after each",
         &[
+            backup_key::FLAG,
             Flag::new("from", Kind::Int, "0", "First index to print"),
             Flag::new("prefix", Kind::Text, "", "Only entries that may change keys with this prefix"),
             Flag::new("since", Kind::Text, "", "For an archive: only entries from this time on"),
@@ -308,7 +320,11 @@ const COMMANDS: &[Command] = &[
         "hashkv",
         "<snapshot or data directory>",
         "Prints the KV history hash",
-        &[Flag::new("rev", Kind::Int, "0", "Hash up to this revision; 0 for the latest"), WAL_DIR],
+        &[
+            backup_key::FLAG,
+            Flag::new("rev", Kind::Int, "0", "Hash up to this revision; 0 for the latest"),
+            WAL_DIR,
+        ],
         Action::HashKv,
     ),
     leaf(
@@ -316,6 +332,7 @@ const COMMANDS: &[Command] = &[
         "<snapshot or data directory>",
         "Counts keys and their sizes by prefix",
         &[
+            backup_key::FLAG,
             Flag::new("depth", Kind::Int, "1", "Number of key segments that form a prefix"),
             Flag::new("separator", Kind::Text, "/", "Separator between key segments"),
             WAL_DIR,

@@ -5,7 +5,7 @@ use std::{io, path::Path, sync::Arc};
 
 use super::{
     format, member_paths, show,
-    source::{etcd_database, open},
+    source::{etcd_database, open_plain},
     stopped::Stopped,
 };
 use crate::{
@@ -18,7 +18,10 @@ use crate::{
     error::Fault,
     interchange::{self, Checksum, Finding, bbolt::Database, examine},
     raft::SnapshotMeta,
-    server::{progress::Meter, takeover::preflight::database_bytes},
+    server::{
+        progress::{Counted, Meter},
+        takeover::preflight::database_bytes,
+    },
     storage::{DiskFile as _, OsDisk, OsFile, Paths, RocksBackend, index_file, snapshot_file, wal},
     types::Index,
 };
@@ -36,8 +39,9 @@ pub fn verify(flags: &Flags) -> Outcome {
     let findings = if Path::new(path).is_dir() {
         directory(&paths, &meter)?
     } else {
-        let file = open(path)?;
-        [vec![hash(path, &meter)?], tables(Database::open(file, path), &meter)?].concat()
+        let file = meter.count(open_plain(path, flags)?);
+        let hash = hash(&file, path, &meter)?;
+        [vec![hash], tables(Database::open(file.into_inner(), path), &meter)?].concat()
     };
     let rows: Vec<_> = findings
         .iter()
@@ -63,10 +67,9 @@ pub fn verify(flags: &Flags) -> Outcome {
 
 /// Checks the SHA-256 checksum at the end of a snapshot file. A missing checksum does not count as damage, because a
 /// copied database file has none.
-fn hash(path: &str, meter: &Meter) -> Result<Finding, Failure> {
-    let file = meter.count(open(path)?);
+fn hash(file: &Counted<OsFile>, path: &str, meter: &Meter) -> Result<Finding, Failure> {
     let _step = meter.step("checking the hash", file.len().unwrap_or(0));
-    let result = match interchange::checksum(&file, path)? {
+    let result = match interchange::checksum(file, path)? {
         Checksum::Right => Ok("checksum matches".to_owned()),
         Checksum::Missing => {
             Ok("no checksum: the file is a database copy, or is truncated; a restore needs --skip-hash-check"

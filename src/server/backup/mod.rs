@@ -4,10 +4,13 @@
 //! | part | what it does |
 //! |---|---|
 //! | `archiver` | writes the continuous backup, whose format is in [`crate::archive`] |
+//! | `encryption` | compresses and encrypts backups |
 //! | `store` | keeps that archive in a directory or a bucket |
 //! | `snap_db` | refreshes a backup at `member/snap/db` |
 
 mod archiver;
+#[cfg(not(any(madsim, fuzzing)))]
+pub(crate) mod encryption;
 #[cfg(not(any(madsim, fuzzing)))]
 mod metrics;
 #[cfg(not(any(madsim, fuzzing)))]

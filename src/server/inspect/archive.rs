@@ -8,6 +8,7 @@ use tonic::{Request, Response, Status};
 use super::{Inspection, Inspector};
 use crate::{
     archive::Ownership,
+    auth::Need,
     runtime::{Clock as _, Runtime},
     server::backup::Feed,
     wire::kontikipb::{
@@ -34,7 +35,7 @@ impl<R: Runtime> Archive for Inspection<R> {
         &self,
         _: Request<ArchiveTimelineRequest>,
     ) -> Result<Response<ArchiveTimelineResponse>, Status> {
-        self.admit()?.need(&[]).await?;
+        self.admit()?.need(&[Need::User]).await?;
         for _ in 0..TIMELINE_POLLS {
             let owned = self.feed()?.summary().owned;
             if let Some(Ownership { timeline, history, link }) = owned {
@@ -73,6 +74,9 @@ impl<R: Runtime> Archive for Inspection<R> {
                     name: name.to_string(),
                     size_bytes: name.bytes,
                 }));
+            } else if let Some(key) = feed.summary().missing_key {
+                let text = format!("this member lacks the archive's key, {key}, so it uploads nothing");
+                return Err(Status::failed_precondition(text));
             } else if self.member.has_corrupt_alarm() {
                 return Err(Status::failed_precondition(
                     "a CORRUPT alarm names this member; use another endpoint",

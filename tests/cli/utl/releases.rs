@@ -3,10 +3,11 @@
 //!
 //! From `format-3` on, a tarball also has a continuous backup. `format-3-v2`, also written by commit `6af470c`, adds v2
 //! data and the responses at an earlier revision. `format-4` has a quota, and a saved key index with a key whose
-//! tombstone a compaction has since removed. The continuous backup of its release is in `0.4.0`.
+//! tombstone a compaction has since removed. The continuous backup of its release is in `0.4.0`. From `format-5` on, the
+//! backups are encrypted, and the tarball has their keys, which protect nothing else.
 //!
 //! To record the tarball of a new version, run `KONTIKI_RECORD=1 cargo test --test cli utl::releases`.
-//! `KONTIKI_RECORD_AS=format-5` sets its name, and `KONTIKI_BIN` selects the release that writes it. A recorded tarball
+//! `KONTIKI_RECORD_AS=format-6` sets its name, and `KONTIKI_BIN` selects the release that writes it. A recorded tarball
 //! never changes.
 
 use std::{
@@ -116,18 +117,27 @@ fn record(archive: &Path) {
     let server = Server::start(&kontiki(), &data, &["--enable-v2", "--snapshot-count=10"]);
     fill(&server);
     server.stop();
-    let flags = ["--enable-v2", "--backup-max-lag=250ms", "--backup-url", text(&continuous)];
+    let [keys, new_key] = ["backup.key", "new.key"].map(|name| dir.path().join(name));
+    utl(&["archive", "new-key", text(&keys)]);
+    let key_flag = format!("--backup-key-file={}", text(&keys));
+    let flags = ["--enable-v2", "--backup-max-lag=250ms", "--backup-url", text(&continuous), &key_flag];
     let server = Server::start(&kontiki(), &data, &flags);
     await_backup(&continuous, 6);
     v2_write(&server, "PUT /v2/keys/dir/key?value=2", "");
     ctl(&server, &format!("{ROOT} put b 1"));
     save("earlier-answers.txt", answers(&server));
+    server.stop();
+    utl(&["archive", "new-key", text(&new_key)]);
+    let both = [&new_key, &keys].map(|path| fs::read_to_string(path).expect("a key file"));
+    save("backup.key", both.concat());
+    let server = Server::start(&kontiki(), &data, &flags);
+    ctl(&server, &format!("{ROOT} archive snapshot"));
     ctl(&server, &format!("{ROOT} del b"));
     v2_write(&server, "DELETE /v2/keys/gone", "");
     v2_write(&server, "POST /v2/keys/queue?value=2", "");
     ctl(&server, &format!("{ROOT} put a 3"));
     await_backup(&continuous, 9);
-    server.ctl(&[ROOT, "snapshot", "save", text(&backup)]);
+    server.ctl(&[ROOT, "snapshot", "save", text(&backup), &key_flag]);
     save("answers.txt", answers(&server));
     save("v2.txt", v2_answers(&server));
     drop(server);
@@ -202,17 +212,19 @@ fn assert_is_read(archive: &Path) {
     let dir = unpack(archive);
     let [data, backup, restored, last] =
         ["data", "backup.db", "restored", "answers.txt"].map(|name| dir.path().join(name));
-    utl(&["snapshot", "restore", text(&backup), "--data-dir", text(&restored)]);
+    let keys = dir.path().join("backup.key");
+    let key_flag = format!("--backup-key-file={}", if keys.exists() { text(&keys) } else { "" });
+    utl(&["snapshot", "restore", text(&backup), "--data-dir", text(&restored), &key_flag]);
     let mut directories = vec![(data, &last), (restored, &last)];
     let [continuous, replayed, rewound, earlier] =
         ["archive", "replayed", "rewound", "earlier-answers.txt"].map(|name| dir.path().join(name));
     if continuous.exists() {
-        utl(&["archive", "verify", text(&continuous)]);
-        utl(&["archive", "restore", text(&continuous), "--data-dir", text(&replayed)]);
+        utl(&["archive", "verify", text(&continuous), &key_flag]);
+        utl(&["archive", "restore", text(&continuous), "--data-dir", text(&replayed), &key_flag]);
         directories.push((replayed, &last));
     }
     if earlier.exists() {
-        utl(&["archive", "restore", text(&continuous), EARLIER, "--data-dir", text(&rewound)]);
+        utl(&["archive", "restore", text(&continuous), EARLIER, "--data-dir", text(&rewound), &key_flag]);
         directories.push((rewound, &earlier));
     }
     for (data, answered) in directories {

@@ -3,12 +3,16 @@
 //!
 //! A call takes effect some time after it was made, even if the calling member has given up or crashed by then.
 
+pub(crate) mod keys;
 mod notes;
 
 use std::{
     io,
     ops::Range,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -36,6 +40,9 @@ use crate::{
 
 /// The minimum and maximum one-way latency of a call to a healthy object store, in microseconds.
 pub(crate) const USUAL_LATENCY: (Micros, Micros) = (200, 10_000);
+
+/// How the names of the records begin with which an archive switches its key.
+const KEY_SWITCHES: &str = "timelines/key_";
 
 /// A kind of failure of the simulated object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,6 +95,8 @@ pub(crate) struct Bucket<H> {
     pub options: ArchiveOptions,
     /// If set, members whose address equals this one modulo 3 run without a continuous backup.
     without: Option<Address>,
+    /// Whether members get keys. Those that `without` names then run with a backup, but without a key.
+    is_encrypted: bool,
     faults: Arc<Mutex<Faults>>,
     notes: Arc<Mutex<BackupRecords>>,
     /// The number of the cluster that uses this handle, among the clusters that share the store. It indexes
@@ -103,7 +112,18 @@ impl<H: Host> Bucket<H> {
             ..BackupRecords::default()
         }));
         let (objects, faults) = Default::default();
-        Self { host, probe, rng, objects, options, without: None, faults, notes, cluster: 0 }
+        Self {
+            host,
+            probe,
+            rng,
+            objects,
+            options,
+            without: None,
+            is_encrypted: false,
+            faults,
+            notes,
+            cluster: 0,
+        }
     }
 
     /// Creates an object store for a cluster of `members` members, with backup options and outages drawn from `seed`.
@@ -128,6 +148,11 @@ impl<H: Host> Bucket<H> {
         }
         let faults = Arc::new(Mutex::new(Faults { outages, capacity: None }));
         Self { without, faults, ..Self::new(host, probe, rng, options) }
+    }
+
+    /// Makes the members encrypt, with keys that rotate as members restart.
+    pub fn encrypted(self) -> Self {
+        Self { is_encrypted: true, ..self }
     }
 
     /// Registers another cluster with this object store, and returns that cluster's handle. `truth` is the reference
@@ -193,8 +218,16 @@ impl<H: Host> Bucket<H> {
 
     /// Returns the archive to start `member` with, or `None` if that member runs without a continuous backup.
     pub fn archive(&self, member: Address) -> Option<Archive> {
-        let store = Arc::new(Access { bucket: self.clone(), member });
-        self.is_used_by(member).then(|| Archive::new(store, self.options))
+        let has_keys = self.is_encrypted && self.is_used_by(member);
+        let must_encrypt = Arc::new(AtomicBool::new(has_keys));
+        let store = Arc::new(Access { bucket: self.clone(), member, must_encrypt });
+        let mut archive = Archive::new(store, self.options);
+        if has_keys {
+            let mut notes = self.notes();
+            archive.keys = keys::after_starts(notes.starts_with_keys);
+            notes.starts_with_keys += 1;
+        }
+        (self.is_encrypted || self.is_used_by(member)).then_some(archive)
     }
 
     /// Updates the cluster's reference record after a member's backend has written `batch` and reached the applied
@@ -220,6 +253,8 @@ impl<H: Host> Bucket<H> {
 struct Access<H> {
     bucket: Bucket<H>,
     member: Address,
+    /// Whether the member has a key, or has received a listing with a switch to one.
+    must_encrypt: Arc<AtomicBool>,
 }
 
 /// Returns the timeline whose directory contains the object `name`.
@@ -321,7 +356,7 @@ impl<H: Host> Access<H> {
             bytes = bucket.damage(&bytes);
             notes.damaged.insert(name.clone());
         }
-        if name.ends_with(".delta") {
+        if name.contains("/deltas/") {
             let informed = !notes.clusters[bucket.cluster].seen.insert((self.member, timeline_of(&name)));
             notes.writers.insert(name.clone(), (self.member, informed));
         }
@@ -342,10 +377,17 @@ impl<H: Host> Access<H> {
 impl<H: Host> ArchiveStore for Access<H> {
     fn list<'a>(&'a self, dir: &'a str, after: &'a str, limit: usize) -> Call<'a, Vec<Listed>> {
         let (dir, after) = (dir.to_owned(), after.to_owned());
-        self.call(move |this| {
+        let listing = self.call(move |this| {
             let listed = at_once(this.bucket.objects.list(&dir, &after, limit))?;
-            if listed.iter().any(|listed| listed.name.ends_with(".delta")) {
+            if listed.iter().any(|listed| listed.name.contains("/deltas/")) {
                 this.bucket.record(|record| record.seen.insert((this.member, timeline_of(&dir))));
+            }
+            Ok(listed)
+        });
+        Box::pin(async move {
+            let listed = listing.await?;
+            if listed.iter().any(|listed| listed.name.starts_with(KEY_SWITCHES)) {
+                self.must_encrypt.store(true, Relaxed);
             }
             Ok(listed)
         })
@@ -364,6 +406,13 @@ impl<H: Host> ArchiveStore for Access<H> {
     }
 
     fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Call<'a, ()> {
+        if name.ends_with(".delta") && self.must_encrypt.load(Relaxed) {
+            let violation = format!("archive/encrypted: member {} uploads {name} in plain", self.member);
+            self.bucket.notes().violations.push(violation);
+        }
+        if name.starts_with(KEY_SWITCHES) {
+            self.bucket.probe.count("archive: key switched");
+        }
         let name = name.to_owned();
         self.call(move |this| this.add(name, bytes))
     }

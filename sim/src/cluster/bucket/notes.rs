@@ -35,6 +35,8 @@ pub(crate) struct BackupRecords {
     pub writers: BTreeMap<String, (Address, bool)>,
     /// Whether several copies of one cluster are running at the same time. A timeline then has no single owner.
     pub has_copies: bool,
+    /// How often a member has been started with keys.
+    pub(super) starts_with_keys: u64,
     pub violations: Vec<String>,
 }
 

@@ -7,6 +7,7 @@
 //! | `archive/gap`, `archive/timeline` | only a member that has lost entries leaves a gap, or begins another timeline |
 //! | `archive/lag` | once the faults have ended the archive catches up, and then stays within its lag |
 //! | `archive/restore` | a restore has the cluster's state at the target; [`times`] defines which state a target time means |
+//! | `archive/encrypted` | a member that has a key, or has seen a switch to one, uploads no plain delta |
 //! | `archive/sealed` | no two clusters write to one timeline, and a restored cluster backs up |
 //!
 //! [`life`] adds the rules for an archive that several clusters use.
@@ -45,13 +46,14 @@ const POLL_INTERVAL: Micros = 500_000;
 const RECOVERS_WITHIN: Micros = 200_000_000;
 
 /// Enables the continuous backup for two of every nine seeds, and starts checking what its retention removes. The other
-/// seeds test members without a backup.
+/// seeds test members without a backup. One of six backups is encrypted.
 pub(super) fn begin<H: Host>(world: &World<H>, plan: &Plan) {
     if ![4, 7].contains(&(plan.seed % 9)) {
         return;
     }
     let bucket =
         Bucket::draw(world.host.clone(), world.probe.clone(), plan.seed, plan.knobs.members, plan.calm_from);
+    let bucket = if plan.seed % 27 == 7 { bucket.encrypted() } else { bucket };
     world.back_up_to(bucket.clone());
     world.host.spawn(Process::WORLD, Box::pin(watch_removals(world.clone(), bucket)));
 }

@@ -19,7 +19,7 @@ use crate::{
     },
     check::Excuse,
     cluster::{
-        bucket::{Bucket, Record},
+        bucket::{Bucket, Record, keys},
         clock::true_time,
         truth::{self, MetaState},
         world::{DATA, World},
@@ -103,7 +103,10 @@ impl Restoration {
     pub fn of<H: Host>(bucket: &Bucket<H>, timeline: &Timeline, target: Target) -> Result<Self, String> {
         let (disk, tables) = (MemDisk::new(), MemBackend::new());
         let report = Restore::new(&bucket.objects, timeline, target, &|_| {}).and_then(|restore| {
-            let restored = restore.into_backend(&disk, Path::new("/snapshot"), &tables).now_or_never();
+            let restored = restore
+                .with_keys(&keys::after_starts(0))
+                .into_backend(&disk, Path::new("/snapshot"), &tables)
+                .now_or_never();
             restored.expect("a store in memory answers at once")
         });
         let report = report.map_err(|fault| fault.to_string())?;

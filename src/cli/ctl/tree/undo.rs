@@ -2,7 +2,10 @@
 //! command tree in the parent module.
 
 use super::{Action, Command, leaf};
-use crate::cli::gnu_flags::{Flag, Kind};
+use crate::cli::{
+    backup_key,
+    gnu_flags::{Flag, Kind},
+};
 
 pub const UNDO_FLAGS: &[Flag] = &[
     Flag::switch("prefix", "match keys with the given prefix"),
@@ -17,6 +20,7 @@ pub const UNDO_FLAGS: &[Flag] = &[
         "",
         "timeline of the archive, by name or number, if not this cluster's",
     ),
+    backup_key::FLAG,
     Flag::switch("overwrite", "also revert keys that have another value or lease now"),
     Flag::switch("delete-new", "also delete keys that did not exist at that revision"),
     Flag::new(

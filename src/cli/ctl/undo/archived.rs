@@ -5,11 +5,12 @@ use tonic::Code;
 
 use super::{cluster::Cluster, deletions::Deletions, stored::Stored};
 use crate::{
-    archive::{Caveat, Link, Ownership, Progress, Restore, Target, Timeline, UnixMillis},
+    archive::{Caveat, Link, Ownership, Progress, Target, Timeline, UnixMillis},
     cli::{
         archive::{Opened, choose_among, failure, mixture},
         ctl::client::CallError,
         fail::{Exit, Failure},
+        gnu_flags::Flags,
         progress,
         scratch::Scratch,
     },
@@ -49,12 +50,13 @@ async fn ownership(cluster: &Cluster) -> Result<Ownership, String> {
 }
 
 impl Archived {
-    /// Opens the archive at `url` and selects `timeline`. If `timeline` is empty, selects the one to which `cluster`
+    /// Opens `--archive` and selects `--timeline`. If that is empty, selects the one to which `cluster`
     /// writes, and fails if there is none. Warns if the selected timeline is not known to be the cluster's.
-    pub async fn open(url: &str, timeline: &str, cluster: &Cluster) -> Result<Self, Failure> {
+    pub async fn open(flags: &Flags, cluster: &Cluster) -> Result<Self, Failure> {
+        let timeline = flags.text("timeline");
         // Query the member first, so that the archive listing includes everything that the member reports.
         let owner = ownership(cluster).await;
-        let archive = Opened::open(url).await?;
+        let archive = Opened::open(flags.text("archive"), flags).await?;
         let (catalog, name) = (&archive.catalog, format!("the archive {}", archive.url));
         let own = owner
             .and_then(|owner| catalog.owned(owner).ok_or_else(|| "it backs up to another archive".into()));
@@ -83,7 +85,7 @@ impl Archived {
     /// revision, used to detect that the backup has not yet caught up with `time`.
     pub async fn revision_at(&self, time: UnixMillis, now: Revision) -> Result<Revision, Failure> {
         let (timeline, target) = self.archive.catalog.trace(&self.timeline, Target::Time(time));
-        let mut restore = Restore::new(&*self.archive.store, timeline, target, &|_| {}).map_err(failure)?;
+        let mut restore = self.archive.plan(timeline, target, &|_| {}).map_err(failure)?;
         let at = restore.locate(time).await.map_err(failure)?;
         for caveat in restore.caveats().iter().filter(|caveat| **caveat != Caveat::V2Keys) {
             if matches!(caveat, Caveat::AfterEnd(_, seen) if *seen < time) && self.is_own && at.revision < now
@@ -110,7 +112,7 @@ impl Archived {
     /// revision.
     pub async fn restore(&self, revision: Revision) -> Result<Result<(Stored, Scratch), String>, Failure> {
         let (source, target) = self.archive.catalog.trace(&self.timeline, Target::Revision(revision));
-        let planned = Restore::new(&*self.archive.store, source, target, &|_| {});
+        let planned = self.archive.plan(source, target, &|_| {});
         let lacking = planned.err().map(|fault| fault.to_string());
         // If the revision precedes the first snapshot or is in a gap, the key history in the next snapshot may still
         // include it.
@@ -199,7 +201,7 @@ impl Search<'_> {
         let meter = progress::meter();
         let _step = meter.step("searching the archive", 0);
         let report = |progress: Progress| meter.set(progress.done, progress.total);
-        let mut restore = Restore::new(&*archive.store, timeline, Target::Revision(end), &report)?;
+        let mut restore = archive.plan(timeline, Target::Revision(end), &report)?;
         let snapshot = restore.fetch(&OsDisk, &scratch.path().join("fetched")).await?;
         let tables = RocksBackend::open(&scratch.path().join("tables"), &Default::default())?;
         Rows::new(&snapshot, COPY_BYTES).try_for_each(|batch| tables.write(batch?))?;

@@ -9,6 +9,7 @@ use super::{
 };
 use crate::{
     cli::{
+        backup_key,
         fail::{Exit, Failure},
         gnu_flags::Flags,
         scratch::Scratch,
@@ -37,13 +38,13 @@ impl Backup {
     /// backup seems to be from another cluster.
     pub async fn open(flags: &Flags, cluster: &Cluster) -> Result<Option<Self>, Failure> {
         if flags.given("archive") {
-            let archived = Archived::open(flags.text("archive"), flags.text("timeline"), cluster).await?;
+            let archived = Archived::open(flags, cluster).await?;
             return Ok(Some(Self::Archive(Box::new(archived))));
         }
         if !flags.given("snapshot") {
             return Ok(None);
         }
-        let stored = open_snapshot(flags.text("snapshot"))?;
+        let stored = open_snapshot(flags)?;
         let members = stored.members()?;
         if let Ok(list) = cluster.call(pb::MemberListRequest { linearizable: false }).await
             && !members.is_empty()
@@ -58,28 +59,32 @@ impl Backup {
     }
 }
 
-fn open_snapshot(path: &str) -> Result<Stored, Fault> {
+fn open_snapshot(flags: &Flags) -> Result<Stored, Failure> {
+    let path = flags.text("snapshot");
     let name = format!("the snapshot {}", go::quote(&words::bytes(path)));
     let path = words::path(path);
     if path.is_dir() {
         return Err(Fault::Refused(format!(
             "{name} is a directory: name a file, or use --archive for an archive"
-        )));
+        ))
+        .into());
     }
     let file =
         OsDisk.open(&path, OpenMode::Read).map_err(|error| Fault::io(format!("open {name}"), error))?;
+    let file = backup_key::decrypted(file, &name, flags)?;
     let checksum = interchange::checksum(&file, &name)?;
     if let Checksum::Wrong { .. } = checksum {
         return Err(Fault::corrupt(format!(
             "{name} does not match its checksum: it is damaged, use another one"
-        )));
+        ))
+        .into());
     }
     let database = Database::open_with_prefix(file, &name, &format!("{name} can't be read: "))?;
     interchange::check_version(&database, &name)?;
     if checksum == Checksum::Missing {
         diag!("Warning: {name} has no checksum, so damage to its values would go unnoticed.");
     }
-    Stored::new(database, name)
+    Ok(Stored::new(database, name)?)
 }
 
 /// Reads the keys that a range had at the past revision page by page, from the cluster's history or from a backup.

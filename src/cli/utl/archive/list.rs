@@ -17,7 +17,7 @@ use crate::{
 pub fn list(flags: &Flags) -> Outcome {
     let format = format(flags)?;
     block_on(async {
-        let archive = Opened::open(&flags.args[0]).await?;
+        let archive = Opened::open(&flags.args[0], flags).await?;
         let timelines = archive.chosen(flags.text("timeline"))?;
         if flags.on("objects") {
             let rows: Vec<_> = timelines.into_iter().flat_map(objects).collect();

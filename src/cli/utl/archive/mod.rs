@@ -2,6 +2,7 @@
 //! writes to `--backup-url`.
 
 mod dry_run;
+mod encryption;
 mod list;
 mod restore;
 mod verify;

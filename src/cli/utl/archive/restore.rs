@@ -56,7 +56,7 @@ pub fn restore(flags: &Flags) -> Outcome {
     }
     let product = product(flags)?;
     block_on(async {
-        let archive = Opened::open(&flags.args[0]).await?;
+        let archive = Opened::open(&flags.args[0], flags).await?;
         let (timeline, scratch, (tables, Restored { at, caveats, .. })) =
             restore_with_fallback(flags, &archive, target, &product).await?;
         if flags.given("revision") && at.revision.0 != flags.int("revision") {
@@ -262,7 +262,9 @@ fn product(flags: &Flags) -> Result<Product, Failure> {
     if output.is_empty() {
         return new_member(flags).map(Product::Member);
     }
-    if let Some(flag) = RESTORE.iter().find(|flag| flag.name != "skip-hash-check" && flags.given(flag.name)) {
+    let mut of_member =
+        RESTORE.iter().filter(|flag| !["skip-hash-check", "backup-key-file"].contains(&flag.name));
+    if let Some(flag) = of_member.find(|flag| flags.given(flag.name)) {
         let text = format!(
             "--{} has no meaning for --output: give it to the `snapshot restore` of that file",
             flag.name

@@ -3,8 +3,9 @@
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
+use super::encryption::{self, KeyUse};
 use crate::{
-    archive::{self, Catalog, Caveat, Chain, Damage, SKEW_MS, Target, Timeline},
+    archive::{self, Catalog, Caveat, Chain, Damage, SKEW_MS, Target, Timeline, TimelineId},
     cli::{
         archive::{Opened, failure, now, temp_dir},
         fail::{Exit, Failure, Outcome, block_on},
@@ -35,7 +36,7 @@ enum Finding {
 pub fn verify(flags: &Flags) -> Outcome {
     let (format, temp_dir) = (format(flags)?, temp_dir(flags));
     block_on(async {
-        let archive = Opened::open(&flags.args[0]).await?;
+        let archive = Opened::open(&flags.args[0], flags).await?;
         let timelines = archive.chosen(flags.text("timeline"))?;
         // Check the age first, because the listing gets older while the objects are read.
         let mut age = None;
@@ -46,11 +47,12 @@ pub fn verify(flags: &Flags) -> Outcome {
             diag!("A restore of the archive's end needs --timeline, as {}.", archive.names());
         }
         let (mut rows, mut bad) = (Vec::new(), 0);
-        for timeline in timelines {
-            let (sound, damaged) = read(&archive, timeline, &temp_dir, flags.given("temp-dir")).await?;
-            let mut findings = findings(&sound, &damaged);
+        for &timeline in &timelines {
+            let (present, damaged) = read(&archive, timeline, &temp_dir, flags.given("temp-dir")).await?;
+            let sound = present.readable_with(&archive.keys);
+            let mut findings = findings(&present, &sound, &damaged);
             findings.extend(timeline.lost_snapshots().map(|name| Finding::Bad(format!("{name} is missing"))));
-            let fork = archive::find_fork(&*archive.store, &sound, sound.end().index).await;
+            let fork = archive::find_fork(&*archive.store, &archive.keys, &sound, sound.end().index).await;
             findings.extend(fork.map(|fork| Finding::Bad(Caveat::TwoHistories(fork).to_string())));
             for chain in sound.chains().into_iter().filter(|_| flags.on("replay")) {
                 findings.push(match replay(&archive, &sound, chain, &temp_dir).await {
@@ -67,15 +69,50 @@ pub fn verify(flags: &Flags) -> Outcome {
             }
             warn_of_omissions(timeline);
         }
+        let checked: Vec<TimelineId> = timelines.iter().map(|timeline| timeline.id).collect();
+        let lacks_keys = add_key_rows(&archive, &checked, &mut rows);
         show(report::print(format, &COLUMNS, Count::Many, &rows))?;
-        match bad {
-            0 => Ok(()),
-            _ => Err(Failure::new(
-                Exit::Error,
-                format!("the archive at {} is damaged or incomplete: {bad} findings", archive.url),
-            )),
+        let url = &archive.url;
+        if bad > 0 {
+            return Err(Failure::error(format!(
+                "the archive at {url} is damaged or incomplete: {bad} findings"
+            )));
         }
+        if lacks_keys {
+            return Err(Failure::error(format!(
+                "the archive at {url} is not wholly checked, because a key is missing"
+            )));
+        }
+        Ok(())
     })
+}
+
+/// Adds a row for each key that a timeline needs, and for its plain objects, unless the archive has never been
+/// encrypted. Returns whether a key of the `checked` timelines is missing.
+fn add_key_rows(archive: &Opened, checked: &[TimelineId], rows: &mut Vec<[Cell; 3]>) -> bool {
+    if !encryption::is_encrypted(&archive.catalog) {
+        return false;
+    }
+    let mut lacks_keys = false;
+    // Whoever is about to destroy a key must also see the timelines that were not checked.
+    for timeline in archive.catalog.all() {
+        for one in KeyUse::of(timeline) {
+            let objects = one.objects();
+            let (state, detail) = match one.key {
+                None => ("plain", format!("no key protects {objects}")),
+                Some(key) if checked.contains(&timeline.id) && !archive.keys.can_read(one.key) => {
+                    lacks_keys = true;
+                    ("BAD", format!("{objects} can't be read without {}", archive.keys.describe_missing(key)))
+                }
+                Some(key) if one.key == archive.catalog.current_key => {
+                    ("key", format!("{key} is needed for {objects}, and encrypts the new ones"))
+                }
+                Some(key) => ("key", format!("{key} is needed for {objects}")),
+            };
+            rows.push([Cell::of(timeline.id), Cell::of(state), Cell::of(detail)]);
+        }
+    }
+    lacks_keys
 }
 
 fn warn_of_omissions(timeline: &Timeline) {
@@ -95,7 +132,7 @@ fn warn_of_omissions(timeline: &Timeline) {
     }
 }
 
-/// Verifies all objects of `timeline`, and returns the timeline without its damaged objects, and the damage found. If
+/// Verifies the objects of `timeline` whose keys are given, and returns the timeline without its damaged objects, and the damage found. If
 /// `temp_dir` is unusable and `needs_files` is false, it checks only the checksums of snapshots instead of opening
 /// them.
 async fn read(
@@ -104,21 +141,28 @@ async fn read(
     temp_dir: &Path,
     needs_files: bool,
 ) -> Result<(Timeline, Vec<Damage>), Failure> {
-    let (meter, total, store) = (progress::meter(), timeline.bytes(), &*archive.store);
+    let readable = &timeline.readable_with(&archive.keys);
+    let (meter, total, store) = (progress::meter(), readable.bytes(), &*archive.store);
     let _step = meter.step("verifying the archive", total);
     let report = |bytes| meter.set(bytes, total);
     let with_files = async {
         let scratch = Scratch::within(temp_dir)?;
-        archive::verify_with(store, timeline, Some((&OsDisk, &scratch.path().join("fetched"))), &report)
-            .await
-            .map_err(failure)
+        archive::verify_with(
+            store,
+            &archive.keys,
+            readable,
+            Some((&OsDisk, &scratch.path().join("fetched"))),
+            &report,
+        )
+        .await
+        .map_err(failure)
     };
     let mut damaged = match with_files.await {
         Err(Failure { exit: Exit::Io, text: Some(why), .. }) if !needs_files => {
             diag!(
                 "Warning: only the checksums of the snapshots are checked: {why}. Give --temp-dir to open them, too."
             );
-            archive::verify(store, timeline, &report).await.map_err(failure)?
+            archive::verify_encrypted(store, &archive.keys, readable, &report).await.map_err(failure)?
         }
         read => read?,
     };
@@ -139,16 +183,19 @@ async fn names(archive: &Opened) -> Result<BTreeSet<String>, Failure> {
     Ok(deltas.chain(now.iter().flat_map(|now| &now.snapshots).map(ToString::to_string)).collect())
 }
 
-/// Returns the findings for one timeline: its `damaged` objects, its gaps, and the ranges that its intact objects
-/// (`sound`) can restore.
-fn findings(sound: &Timeline, damaged: &[Damage]) -> Vec<Finding> {
+/// Returns the findings for one timeline: its `damaged` objects, the gaps among the others (`present`), and the ranges
+/// that those of them can restore whose keys are given (`sound`).
+fn findings(present: &Timeline, sound: &Timeline, damaged: &[Damage]) -> Vec<Finding> {
     let mut findings: Vec<_> = damaged.iter().map(|damage| Finding::Bad(damage.to_string())).collect();
-    if sound.snapshots.is_empty() {
+    if present.snapshots.is_empty() {
         findings.push(Finding::Bad("there is no sound snapshot, so nothing can be restored".into()));
     }
-    for chain in sound.chains() {
-        findings
-            .push(Finding::Good(format!("each moment from {} to {} can be restored", chain.from, chain.to)));
+    let restorable = sound.chains();
+    for chain in present.chains() {
+        let span = chain.from.index..=chain.to.index;
+        for Chain { from, to, .. } in restorable.iter().filter(|part| span.contains(&part.from.index)) {
+            findings.push(Finding::Good(format!("each moment from {from} to {to} can be restored")));
+        }
         findings.extend(chain.gap.map(|gap| {
             Finding::Bad(format!(
                 "no sound delta has the entries {} to {}; the last moment before them that can be restored is {}",

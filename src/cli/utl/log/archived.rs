@@ -44,7 +44,7 @@ pub async fn log(flags: &Flags, format: Format, filter: &Filter) -> Outcome {
         .then(|| time::parse("since", flags.text("since")))
         .transpose()?
         .unwrap_or_default();
-    let archive = Opened::open(&flags.args[0]).await?;
+    let archive = Opened::open(&flags.args[0], flags).await?;
     let (timeline, _) = archive.meant(flags.text("timeline"), Target::End)?;
     if timeline.snapshots.is_empty() {
         return Err(Failure::new(

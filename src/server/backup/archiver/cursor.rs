@@ -34,6 +34,8 @@ pub(super) enum Reason {
     Damaged,
     /// An operator has requested a snapshot.
     Requested,
+    /// The archive has switched to another key than that of the last snapshot.
+    NewKey,
 }
 
 /// A member's view of one timeline in the archive, built from listings and its own uploads: the snapshots, the metadata
@@ -219,8 +221,15 @@ mod tests {
         let mut listing = Vec::new();
         for &(index, second, verified) in snapshots {
             let at = point(index, second);
-            let name =
-                SnapshotName { timeline: ID, number: index, at, digest: 0, writer: NodeId(1), bytes: 0 };
+            let name = SnapshotName {
+                timeline: ID,
+                number: index,
+                at,
+                digest: 0,
+                writer: NodeId(1),
+                key: None,
+                bytes: 0,
+            };
             listing.push(Listed { name: name.to_string(), bytes: 100 });
             listing.extend(verified.then(|| Listed { name: name.verified_marker(), bytes: 0 }));
         }
@@ -231,7 +240,16 @@ mod tests {
 
     fn delta(after: u64, last: u64) -> DeltaName {
         let (after, end) = (Link { index: Index(after), digest: 0 }, point(last, 0));
-        DeltaName { timeline: ID, number: last, after, end, digest: 0, writer: NodeId(1), bytes: 60 }
+        DeltaName {
+            timeline: ID,
+            number: last,
+            after,
+            end,
+            digest: 0,
+            writer: NodeId(1),
+            key: None,
+            bytes: 60,
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use super::{
     timing::{Reading, Timing},
 };
 use crate::{
-    archive::{Archive, Ownership, SnapshotName, UnixMillis},
+    archive::{Archive, KeyId, Ownership, SnapshotName, UnixMillis},
     error::Fault,
     lease::LeaseChange,
     raft::{Entry, LogId},
@@ -72,6 +72,8 @@ pub(crate) struct BackupSummary {
     pub snapshot: Option<SnapshotName>,
     pub revision: Revision,
     pub uploads: bool,
+    /// The archive's current key, if this member lacks it and so uploads nothing.
+    pub missing_key: Option<KeyId>,
     pub owned: Option<Ownership>,
     /// The index that the snapshot most recently requested by an operator must include.
     pub wanted: Index,

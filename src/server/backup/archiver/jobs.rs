@@ -9,7 +9,8 @@ use futures_util::future::try_join_all;
 use super::{cursor::NUMBER_SLACK, remote::Remote, retention::Expiry};
 use crate::{
     archive::{
-        CHUNK_BYTES, Fact, Listed, Object, Overlap, PAGE_MAX, SnapshotCheck, SnapshotName, Timeline, Upload,
+        CHUNK_BYTES, Fact, Filter, Listed, Object, Overlap, PAGE_MAX, SnapshotCheck, SnapshotName, Timeline,
+        Upload,
     },
     error::Fault,
     interchange::{Plan, Sweep},
@@ -103,7 +104,7 @@ impl<R: Runtime> Jobs<R> {
                 return Ok(Histories::Two);
             }
         }
-        if reads {
+        if reads && self.remote.keys().can_read(base.key) {
             self.read_again_if_damaged(base)
                 .await?
                 .map_err(|why| Fault::corrupt(format!("{base} is damaged ({why})")))?;
@@ -111,7 +112,10 @@ impl<R: Runtime> Jobs<R> {
         chain.deltas.retain(|name| name.end.index <= until);
         let (mut reached, mut path) = (base.link(), chain.path(base.link()).into_iter());
         while let Some(name) = path.next() {
-            if !reads || self.remote.read_delta(name).await?.is_ok_and(|delta| !delta.contradicts(reached)) {
+            let is_trusted = !reads || !self.remote.keys().can_read(name.key);
+            if is_trusted
+                || self.remote.read_delta(name).await?.is_ok_and(|delta| !delta.contradicts(reached))
+            {
                 reached = name.link();
             } else {
                 tracing::warn!(delta = %name, "an object of the backup is damaged");
@@ -146,9 +150,10 @@ impl<R: Runtime> Jobs<R> {
 
     /// Streams `view` to the store as the snapshot `name`, and returns the size of the object in bytes.
     async fn upload<V: OneMoment + 'static>(&self, name: SnapshotName, view: V) -> Result<u64, Fault> {
+        let encryptor = self.remote.keys().encryptor(&name, name.key)?;
         let (remote, name) = (&self.remote, name.to_string());
         let mut upload = remote.call("write", &name, 0, remote.store().upload(&name)).await?;
-        match self.stream(&name, view, &mut *upload).await {
+        match self.stream(&name, view, encryptor, &mut *upload).await {
             Ok(bytes) => remote.call("write", &name, IN_FLIGHT_BYTES, upload.finish()).await.map(|()| bytes),
             Err(fault) => {
                 // An error is ignored, because the remains of an unfinished upload are not visible.
@@ -162,24 +167,32 @@ impl<R: Runtime> Jobs<R> {
         &self,
         name: &str,
         view: V,
+        encryptor: Box<dyn Filter>,
         upload: &mut dyn Upload,
     ) -> Result<u64, Fault> {
         let (remote, bytes_max) = (&self.remote, self.chunk_bytes_max);
         let plan = remote.blocking(move || Plan::new(view)).await??;
-        let (mut reading, mut bytes) = (Some((Sweep::new(Arc::new(plan)), Sha256::new())), 0);
-        while let Some((mut sweep, mut hash)) = reading {
+        let mut reading = Some((Sweep::new(Arc::new(plan)), Sha256::new(), encryptor));
+        let mut bytes = 0;
+        while let Some((mut sweep, mut hash, mut encryptor)) = reading {
             let step = move || {
+                let cannot_encrypt = |error| Fault::io("encrypt a snapshot", error);
                 let Some(chunk) = sweep.next_piece(bytes_max)? else {
-                    return Ok((None, Bytes::from(hash.finalize())));
+                    encryptor.push(Bytes::from(hash.finalize()));
+                    encryptor.end();
+                    return Ok((None, encryptor.pull_all().map_err(cannot_encrypt)?));
                 };
                 hash.update(&chunk);
-                Ok::<_, Fault>((Some((sweep, hash)), chunk))
+                encryptor.push(chunk);
+                let chunk = encryptor.pull_all().map_err(cannot_encrypt)?;
+                Ok::<_, Fault>((Some((sweep, hash, encryptor)), chunk))
             };
             let (rest, chunk) = remote.blocking(step).await??;
             let length = chunk.len() as u64;
             remote.call("write", name, IN_FLIGHT_BYTES, upload.write(chunk)).await?;
             remote.feed.uploaded_bytes.add(length);
-            (reading, bytes) = (rest, bytes + length);
+            reading = rest;
+            bytes += length;
         }
         Ok(bytes)
     }
@@ -210,18 +223,15 @@ impl<R: Runtime> Jobs<R> {
         let listed = remote.list_all(&snapshot.timeline.snapshots_dir()).await?;
         let bytes = listed.iter().find(|listed| listed.name == name).map(|listed| listed.bytes);
         let bytes = bytes.ok_or_else(|| Fault::corrupt(format!("{name} is missing from the store")))?;
-        let mut check = SnapshotCheck::new(bytes);
+        let mut check = SnapshotCheck::new(remote.keys().decryptor(&snapshot, snapshot.key)?);
         for start in (0..bytes).step_by(CHUNK_BYTES as usize) {
             let range = start..bytes.min(start + CHUNK_BYTES);
             let chunk =
                 remote.call("read", &name, CHUNK_BYTES, remote.store().get_range(&name, range)).await?;
-            let step = move || {
-                check.push(&chunk);
-                check
-            };
-            check = remote.blocking(step).await?;
+            let step = move || check.push(chunk, &mut |_| Ok(())).map(|()| check);
+            check = remote.blocking(step).await??;
         }
-        Ok(check.finish())
+        check.finish(&mut |_| Ok(()))
     }
 
     async fn remove(&self, name: SnapshotName) -> Result<(), Fault> {
@@ -232,7 +242,8 @@ impl<R: Runtime> Jobs<R> {
     /// Removes the expired snapshots, and then the deltas and clock records before the snapshot `kept`. In this order,
     /// every remaining snapshot still has its deltas if the job is interrupted.
     async fn expire(&self, Expiry { kept, older }: Expiry) -> Result<(), Fault> {
-        if !older.is_empty() {
+        // Without its key, the marker of its writer has to vouch for the snapshot.
+        if !older.is_empty() && self.remote.keys().can_read(kept.key) {
             self.check(kept).await?;
         }
         for name in &older {

@@ -22,14 +22,17 @@
 //!   it has lost that part of the log, it first gives the other members time to continue the timeline. Then it resumes
 //!   the timeline that its data directory names, or begins a new one. It abandons a timeline to which another cluster
 //!   has written.
+//! - A member that has seen a switch to a key begins no upload without that key. It never takes an object whose key it
+//!   lacks for damaged, so only retention removes one.
 //! - A clock step is recorded in the archive before any delta that this clock has timestamped since.
 //!
-//! `backlog`, `cursor`, `retention`, `schedule` and `timing` do no I/O.
+//! `backlog`, `cursor`, `key_choice`, `retention`, `schedule` and `timing` do no I/O.
 
 mod backlog;
 mod cursor;
 pub(super) mod feed;
 mod jobs;
+mod key_choice;
 mod local;
 mod log;
 mod marks_file;

@@ -7,7 +7,10 @@ use bytes::Bytes;
 
 use super::{feed::Feed, schedule::Schedule};
 use crate::{
-    archive::{About, ArchiveStore, Call, Delta, DeltaName, Listed, Object, Overlap, PAGE_MAX, TimelineId},
+    archive::{
+        About, ArchiveStore, BackupKeys, Call, Delta, DeltaName, Listed, Object, Overlap, PAGE_MAX,
+        TimelineId, UNDECRYPTABLE, filter_whole,
+    },
     error::Fault,
     framed::Broken,
     runtime::{Clock, Runtime},
@@ -37,6 +40,10 @@ impl<C: Clock> Remote<C> {
 
     pub fn store(&self) -> &dyn ArchiveStore {
         &*self.feed.archive.store
+    }
+
+    pub fn keys(&self) -> &BackupKeys {
+        &self.feed.archive.keys
     }
 
     /// Awaits a store operation, with a timeout that allows for transferring `bytes`. `verb` and `name` describe the
@@ -84,7 +91,7 @@ impl<C: Clock> Remote<C> {
     }
 
     /// Creates an object in the store. An existing object counts as success: an earlier attempt has created it, and
-    /// equal names imply equal contents.
+    /// equal names imply equal plain contents.
     pub async fn put(&self, name: &str, bytes: Bytes) -> Result<(), Fault> {
         let length = bytes.len() as u64;
         match self.call("write", name, length, self.store().put_new(name, bytes)).await {
@@ -94,12 +101,17 @@ impl<C: Clock> Remote<C> {
     }
 
     /// Reads and decodes a delta; the inner error means that it is damaged. After a decoding error it reads again, to
-    /// distinguish damage in the store from damage in transit.
+    /// distinguish damage in the store from damage in transit. A missing key is an outer error.
     pub async fn read_delta(&self, delta: DeltaName) -> Result<Result<Delta, Broken>, Fault> {
         let read = || async move {
+            let decryptor = self.keys().decryptor(&delta, delta.key)?;
             let name = delta.to_string();
             let bytes = self.call("read", &name, delta.bytes, self.store().get(&name)).await?;
-            self.blocking(move || Delta::decode(&delta, &bytes)).await
+            let decode = move || {
+                let plain = filter_whole(decryptor, bytes).map_err(|_| Broken(UNDECRYPTABLE))?;
+                Delta::decode(&delta, &plain)
+            };
+            self.blocking(decode).await
         };
         match read().await? {
             Ok(delta) => Ok(Ok(delta)),

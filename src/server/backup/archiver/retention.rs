@@ -125,7 +125,10 @@ mod tests {
         let timeline = TimelineId { number: 1, cluster: ClusterId(1) };
         let snapshot = |(number, hour): (u64, u64)| {
             let at = Point { index: Index(number), time: UnixMillis(hour * HOUR), ..Point::default() };
-            (SnapshotName { timeline, number, at, digest: 0, writer: NodeId(1), bytes: 0 }, hour != 7)
+            (
+                SnapshotName { timeline, number, at, digest: 0, writer: NodeId(1), key: None, bytes: 0 },
+                hour != 7,
+            )
         };
         let snapshots: Vec<_> = (1..).zip(hours).map(snapshot).collect();
         let (mut retention, mut expiry) =

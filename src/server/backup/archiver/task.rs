@@ -2,6 +2,7 @@
 //! that is due (a full snapshot, retention or a recheck).
 
 mod clocks;
+mod keys;
 mod upkeep;
 mod upload;
 
@@ -161,7 +162,8 @@ impl<R: Runtime> Uploader<R> {
         let (feed, clock) = (self.feed.clone(), self.remote.clock.clone());
         let mut leader = self.handle.leaders();
         loop {
-            feed.summary().uploads = self.role().uploads();
+            let has_key = feed.summary().missing_key.is_none();
+            feed.summary().uploads = self.role().uploads() && has_key;
             let wanted = feed.summary().wanted;
             if std::mem::replace(&mut self.state.wanted, wanted) != wanted {
                 (self.state.survey_at, self.state.snapshots) = (clock.now(), Backoff::default());
@@ -228,7 +230,7 @@ impl<R: Runtime> Uploader<R> {
     }
 
     /// Runs one round of the archiver: lists the archive, and then continues this member's timeline or prepares a new
-    /// chain. Returns `false` if the member has no timeline to continue yet, so that the caller backs off.
+    /// chain. Returns `false` if the member has no timeline to continue yet or lacks the key, so that the caller backs off.
     async fn round(&mut self) -> Result<bool, Fault> {
         let (began, survey) = (self.now(), self.now() >= self.state.survey_at);
         let found = self.timelines.find_own(survey).await;
@@ -239,6 +241,10 @@ impl<R: Runtime> Uploader<R> {
             self.state.survey_at = self.schedule.survey_after(self.now());
         }
         match found? {
+            Found::Own(cursor) if self.lacks_key(&cursor) => {
+                self.observe_timeline(&cursor, survey);
+                Ok(false)
+            }
             Found::Own(cursor) => self.continue_timeline(cursor, survey).await.map(|()| true),
             Found::Undecided => {
                 self.state.survey_at = self.now();
@@ -252,9 +258,24 @@ impl<R: Runtime> Uploader<R> {
                     self.report_gap("this member's timeline is not in the store: it was removed, a mount is missing, or --backup-url has changed");
                 }
                 self.start_expiry(&next, survey);
+                if self.lacks_key(&next) {
+                    return Ok(false);
+                }
                 self.begin(next, in_doubt, survey).await
             }
         }
+    }
+
+    /// Does what a member can do without the archive's key: it releases the entries that others have uploaded, and
+    /// enforces the retention.
+    fn observe_timeline(&mut self, cursor: &Cursor, survey: bool) {
+        // Only a survey shows the newest snapshot, without which the chain may seem to have a gap.
+        if survey || cursor.is_restorable() {
+            self.update_status(cursor);
+        } else if self.state.chain == Chain::Whole {
+            self.state.survey_at = self.now();
+        }
+        self.start_expiry(cursor, survey);
     }
 
     async fn continue_timeline(&mut self, mut cursor: Cursor, survey: bool) -> Result<(), Fault> {
@@ -280,6 +301,10 @@ impl<R: Runtime> Uploader<R> {
             // Survey first: the other members may have moved to a newer timeline.
             self.state.survey_at = self.now();
             return Ok(());
+        }
+        if self.role().uploads() {
+            // An idle cluster switches its key, too.
+            self.upload_key(&cursor).await?;
         }
         self.record_clocks(&mut cursor).await?;
         if rests || due || self.role().uploads() {
@@ -310,6 +335,9 @@ impl<R: Runtime> Uploader<R> {
                 Found::Nothing { next, in_doubt } => break (next, in_doubt),
             };
             self.update_status(&cursor);
+            if self.lacks_key(&cursor) {
+                return Ok(());
+            }
             if self.feed.backlog().pending().is_some() {
                 self.upload_all(&mut cursor).await?;
             }
@@ -325,6 +353,7 @@ impl<R: Runtime> Uploader<R> {
         // this cluster's.
         let head = self.feed.backlog().head().filter(|_| !in_doubt && next.id.number > 1);
         if let Some((head, _)) = head
+            && !self.lacks_key(&next)
             && self.timelines.claim(&mut next, head).await?
         {
             self.record(&mut next).await?;

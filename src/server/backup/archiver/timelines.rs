@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{backlog::Provenance, cursor::Cursor, log::Log, memo, remote::Remote};
 use crate::{
-    archive::{Fact, Link, Listed, Object, Overlap, Parent, SnapshotName, TIMELINES, TimelineId},
+    archive::{Fact, KeySwitch, Link, Listed, Object, Overlap, Parent, SnapshotName, TIMELINES, TimelineId},
     error::Fault,
     node::HistoryId,
     runtime::Runtime,
@@ -55,6 +55,8 @@ pub(super) struct Timelines<R: Runtime> {
     unlisted: BTreeSet<TimelineId>,
     /// The timelines that have a marker object in the archive's `timelines/` directory.
     marked: BTreeSet<TimelineId>,
+    /// The archive's switches of keys, which are recorded beside those markers.
+    key_switches: Vec<KeySwitch>,
     /// The highest timeline number in the archive, whichever cluster it belongs to.
     number: u32,
     /// The overlaps among recent deltas that were already checked and found to belong to one history, so they need not
@@ -79,6 +81,7 @@ impl<R: Runtime> Timelines<R> {
             foreign: BTreeSet::new(),
             unlisted: BTreeSet::new(),
             marked: BTreeSet::new(),
+            key_switches: Vec::new(),
             number: 0,
             cleared: Vec::new(),
             failed_reads: 0,
@@ -294,12 +297,34 @@ impl<R: Runtime> Timelines<R> {
         }
     }
 
+    pub fn key_switches(&self) -> &[KeySwitch] {
+        &self.key_switches
+    }
+
+    pub async fn list_key_switches(&mut self) -> Result<(), Fault> {
+        let listing = self.remote.list_all(TIMELINES).await?;
+        self.note_key_switches(&listing);
+        Ok(())
+    }
+
+    fn note_key_switches(&mut self, listing: &[Listed]) {
+        self.key_switches = listing.iter().filter_map(|listed| KeySwitch::of_name(&listed.name)).collect();
+    }
+
+    /// Writes the object that records `switch`. Like a fact, it has its name as its contents.
+    pub async fn record_key_switch(&mut self, switch: KeySwitch) -> Result<(), Fault> {
+        self.remote.put(&switch.to_string(), format!("{switch}\n").into()).await?;
+        self.key_switches.push(switch);
+        Ok(())
+    }
+
     async fn list_timelines(&mut self) -> Result<(), Fault> {
         let marked = |listed: Listed| match Object::parse(&listed.name, 0)? {
             Object::Timeline(id) => Some(id),
             Object::Delta(_) | Object::Snapshot(_) | Object::Verified(_) => None,
         };
         let listing = self.remote.list_all(TIMELINES).await?;
+        self.note_key_switches(&listing);
         self.marked = listing.into_iter().filter_map(marked).collect();
         let ids: BTreeSet<TimelineId> =
             self.marked.iter().copied().chain(self.own).chain(self.unlisted.clone()).collect();
@@ -369,6 +394,8 @@ impl<R: Runtime> Timelines<R> {
         let failed_reads = std::mem::take(&mut self.failed_reads) + 1;
         match self.remote.read_delta(tail).await {
             Ok(Ok(_)) => {}
+            // Its writer has checked it, or will.
+            Err(_) if !self.remote.keys().can_read(tail.key) => {}
             Ok(Err(why)) => {
                 self.remote.delete(tail.to_string()).await?;
                 return Err(Fault::corrupt(format!(

@@ -29,7 +29,7 @@ mod tests;
 use std::{path::PathBuf, sync::Arc};
 
 use crate::{
-    archive::{Archive, ArchiveStore},
+    archive::{Archive, ArchiveStore, BackupKeys},
     error::Fault,
     go,
     server::settings::{ArchiveUrl, Config, Extensions},
@@ -43,7 +43,11 @@ pub(crate) fn of_member(config: &Config, extensions: &Extensions) -> Result<Opti
     let Paths { member, wal, .. } = Paths::new(&config.data_dir, config.wal_dir.as_deref());
     let store = ArchiveUrl::parse(url).and_then(|url| open(&url, vec![member, wal]));
     let store = store.map_err(|why| Fault::Refused(format!("--backup-url: {why}")))?;
-    Ok(Some(Archive::new(store, extensions.backup)))
+    let mut archive = Archive::new(store, extensions.backup);
+    if let Some(path) = &extensions.backup_key_file {
+        archive.keys = BackupKeys::read(path)?;
+    }
+    Ok(Some(archive))
 }
 
 /// Opens an archive store for a command-line tool, with reads that are retried through an outage. Warnings for the
@@ -63,6 +67,7 @@ pub(crate) fn log_settings(extensions: &Extensions) {
     let Some(Ok(url)) = extensions.backup_url.as_deref().map(ArchiveUrl::parse) else { return };
     tracing::info!(
         %url,
+        encrypted = extensions.backup_key_file.is_some(),
         max_lag = go::format_duration(extensions.backup.lag_max),
         snapshot_interval = go::format_duration(extensions.backup.snapshot_interval),
         retention = go::format_duration(extensions.backup.retention),

@@ -209,6 +209,7 @@ impl<R: Runtime> Reporter<R> {
             scrub: Some(self.scrub(used_bytes)),
             links: self.links(),
             other_peer_urls: self.other_peer_urls(),
+            missing_backup_key: self.missing_backup_key().unwrap_or_default(),
             relay_target_id: member.stand_in().unwrap_or_default().0,
             election_timeout_millis: member.settings().election_timeout().as_millis() as u64,
             ..MemberReport::default()
@@ -366,6 +367,11 @@ impl<R: Runtime> Reporter<R> {
             repairs: ledger.count(),
             repaired_at: ledger.last_time() as i64,
         }
+    }
+
+    fn missing_backup_key(&self) -> Option<String> {
+        let key = self.sources.backup.as_ref()?.summary().missing_key?;
+        Some(key.to_string())
     }
 
     fn backup(&self, failures: u64) -> Option<BackupState> {

@@ -85,6 +85,8 @@ impl<R: Runtime> Uploader<R> {
         let suspect = cursor.base().filter(|base| base.at.index < self.repaired);
         let is_wanted = cursor.base().is_some_and(|base| base.at.index < self.state.wanted);
         let due = cursor.snapshot_due(self.time(), options.snapshot_interval, bytes_min);
+        let has_old_key = cursor.base().is_some_and(|base| base.key != self.current_key(cursor));
+        let due = due.or(has_old_key.then_some(Reason::NewKey));
         let reason = is_wanted.then_some(Reason::Requested).or(due).or(suspect.map(|_| Reason::Suspect));
         // A member named by a CORRUPT alarm must not replace good snapshots with its own data.
         let Some(reason) = reason.filter(|_| !self.state.job_runs && !self.handle.has_corrupt_alarm()) else {
@@ -101,7 +103,7 @@ impl<R: Runtime> Uploader<R> {
             Reason::Requested => since,
             // The other members may not know of these reasons, so don't leave the snapshot to them.
             Reason::Suspect | Reason::Damaged => self.schedule.job_at(self.role(), since, false),
-            Reason::Missing | Reason::Old | Reason::Outgrown => {
+            Reason::Missing | Reason::Old | Reason::Outgrown | Reason::NewKey => {
                 self.schedule.job_at(self.role(), since, cursor.tail.is_some_and(writer_connected))
             }
         };
@@ -109,7 +111,7 @@ impl<R: Runtime> Uploader<R> {
         let may_do = |name: &SnapshotName| {
             let is_hopeless = self.state.snapshots.failures >= VERIFICATIONS_MAX
                 && name.at.index != self.state.snapshot_taken;
-            name.at.index >= self.state.wanted && !is_hopeless
+            name.at.index >= self.state.wanted && !is_hopeless && name.key == self.current_key(cursor)
         };
         if at > now || !surveyed {
             // While nothing can be restored, survey more often, so that the metrics soon show the recovery.

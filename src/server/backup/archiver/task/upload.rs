@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::Uploader;
 use crate::{
-    archive::{self, DeltaName, Fact, Link, Point, Run, SnapshotName},
+    archive::{self, BackupKeys, DeltaName, Fact, KeyId, Link, Point, Run, SnapshotName, filter_whole},
     error::Fault,
     raft::Entry,
     runtime::{Entropy as _, Runtime},
@@ -30,6 +30,11 @@ fn encode(name: &DeltaName, mut entries: &[Entry], marks: &[Mark]) -> Bytes {
         })
     };
     archive::encode(name, &marks.iter().filter_map(run).collect::<Vec<_>>())
+}
+
+/// Returns the object for the delta `name` with the contents `plain`.
+fn encrypt(keys: &BackupKeys, name: &DeltaName, plain: Bytes) -> Result<Bytes, Fault> {
+    filter_whole(keys.encryptor(name, name.key)?, plain).map_err(|error| Fault::io("encrypt a delta", error))
 }
 
 impl<R: Runtime> Uploader<R> {
@@ -64,8 +69,13 @@ impl<R: Runtime> Uploader<R> {
                     .skip_upload(after.index, marks.last().map_or(after.index, |mark| mark.last.index));
                 break;
             };
-            let name = self.name(cursor, after, last, Point { index: last.index, ..run.point() });
-            let bytes = self.remote.blocking(move || encode(&name, &entries, &marks)).await?;
+            let key = self.upload_key(cursor).await?;
+            let name = self.name(cursor, key, after, last, Point { index: last.index, ..run.point() });
+            let keys = self.remote.keys().clone();
+            let bytes = self
+                .remote
+                .blocking(move || encrypt(&keys, &name, encode(&name, &entries, &marks)))
+                .await??;
             self.put(cursor, name, bytes).await?;
         }
         self.update_status(cursor);
@@ -82,7 +92,7 @@ impl<R: Runtime> Uploader<R> {
         is_recent.then_some(claim)
     }
 
-    fn name(&self, cursor: &Cursor, after: Link, last: Link, end: Point) -> DeltaName {
+    fn name(&self, cursor: &Cursor, key: Option<KeyId>, after: Link, last: Link, end: Point) -> DeltaName {
         let (timeline, writer) = (cursor.id, self.handle.id());
         DeltaName {
             timeline,
@@ -91,6 +101,7 @@ impl<R: Runtime> Uploader<R> {
             end,
             digest: last.digest,
             writer,
+            key,
             bytes: 0,
         }
     }
@@ -142,6 +153,7 @@ impl<R: Runtime> Uploader<R> {
         {
             return Ok(false);
         }
+        self.upload_key(&cursor).await?;
         if !self.timelines.claim(&mut cursor, head).await? {
             // The other cluster may have backed off too, so retry after a random delay.
             let pause = self.handle.runtime().entropy().next_u64() % self.schedule.lag();
@@ -199,15 +211,17 @@ impl<R: Runtime> Uploader<R> {
             self.upload_until(cursor, link.index).await?;
         }
         let writer = self.handle.id();
-        if cursor.tail.is_none_or(|tail| (tail.link(), tail.writer) != (link, writer)) {
-            let name = self.name(cursor, link, link, at);
-            self.put(cursor, name, archive::encode(&name, &[])).await?;
+        let key = self.upload_key(cursor).await?;
+        if cursor.tail.is_none_or(|tail| (tail.link(), tail.writer, tail.key) != (link, writer, key)) {
+            let name = self.name(cursor, key, link, link, at);
+            let bytes = encrypt(self.remote.keys(), &name, archive::encode(&name, &[]))?;
+            self.put(cursor, name, bytes).await?;
         }
         // If a job is still running, a later round finds that the snapshot is missing.
         if !self.state.job_runs {
             let number = cursor.tail.map_or(0, |tail| tail.number);
             let name =
-                SnapshotName { timeline: cursor.id, number, at, digest: link.digest, writer, bytes: 0 };
+                SnapshotName { timeline: cursor.id, number, at, digest: link.digest, writer, key, bytes: 0 };
             self.send(Job::Snapshot(name, view, compacted));
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Finds the problems that concern the safety of stored data: a CORRUPT alarm, a late or failing backup, and overdue
+//! Finds the problems that concern the safety of stored data: a CORRUPT alarm, a backup that is late, fails or lacks its key, and overdue
 //! scrubber passes.
 
 use super::{DAY, Findings, HOUR, Kind, Severity, counted, label, listed, span};
@@ -56,9 +56,35 @@ impl Findings<'_> {
         })
     }
 
+    pub(super) fn backup_key(&mut self) {
+        let lacking: Vec<_> =
+            self.reports().filter(|(_, report)| !report.missing_backup_key.is_empty()).collect();
+        let Some((first, report)) = lacking.first() else { return };
+        let uploaders = self
+            .reports()
+            .filter(|(_, report)| report.backup.is_some() && report.missing_backup_key.is_empty());
+        let (severity, effect) = if uploaders.count() == 0 {
+            (Severity::Critical, "Nothing is backed up.")
+        } else {
+            (Severity::Warning, "Only the other members upload.")
+        };
+        let summary = format!(
+            "The continuous backup is encrypted with the key {}, which is missing on {}. {effect}",
+            report.missing_backup_key,
+            listed(lacking.iter().map(|(member, _)| label(member)))
+        );
+        let advice = "Restart each such member with a --backup-key-file that has this key. If the key is lost, so is that \
+            archive: give all members a new --backup-url.";
+        let member_id = if lacking.len() == 1 { first.id } else { 0 };
+        self.add(severity, Kind::BackupKeyMissing, member_id, summary, advice).subject.clear();
+    }
+
     pub(super) fn backup(&mut self) {
         const FAILING: &str = "The members' logs have the error. Check that --backup-url is reachable and has room, and \
             that its credentials are valid.";
+        if self.has_critical(Kind::BackupKeyMissing) {
+            return;
+        }
         // Without a leader the backup's age grows even though nothing is written, so only failures are reported.
         let Some(backup) =
             self.cluster.backup.filter(|backup| self.cluster.leader_id != 0 || backup.failures > 0)

@@ -65,6 +65,7 @@ kinds! {
     QuotaFilling             "quota_filling"              [Warning]
     NearPrefixQuota          "near_prefix_quota"          [Warning]
     QuotasDiffer             "quotas_differ"              [Warning]
+    BackupKeyMissing         "backup_key_missing"         [Warning, Critical]
     BackupFailing            "backup_failing"             [Warning, Critical]
     BackupBehind             "backup_behind"              [Warning, Critical]
     BackupFailures           "backup_failures"            [Notice]

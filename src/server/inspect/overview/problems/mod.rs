@@ -79,6 +79,7 @@ pub(super) fn find(cluster: &OverviewResponse, alarms: &[Alarm], detail: Detail)
     findings.prefix_quotas(detail);
     findings.clients();
     findings.speed();
+    findings.backup_key();
     findings.backup();
     findings.scrub();
     findings.versions();
