@@ -37,6 +37,7 @@ mod role;
 mod snapshot;
 mod status;
 mod top;
+mod transfer;
 pub(super) mod tree;
 mod trial;
 mod txn;
@@ -120,6 +121,8 @@ fn act(action: Action, context: Context) -> Pin<Box<dyn Future<Output = Outcome>
         Action::Put => Box::pin(kv::put(context)),
         Action::Del => Box::pin(kv::del(context)),
         Action::Undo => Box::pin(undo::undo(context)),
+        Action::Export => Box::pin(transfer::export(context)),
+        Action::Import => Box::pin(transfer::import(context)),
         Action::QuotaSet => Box::pin(quota::set(context)),
         Action::QuotaList => Box::pin(quota::list(context)),
         Action::QuotaRemove => Box::pin(quota::remove(context)),

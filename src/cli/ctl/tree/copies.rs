@@ -1,5 +1,5 @@
-//! Declares the flags and help text of `ctl make-mirror` and `ctl copy-v2`, the commands that copy keys, for the
-//! command tree in the parent module.
+//! Declares the flags and help text of the commands that copy keys, such as `ctl make-mirror` and `ctl export`, for
+//! the command tree in the parent module.
 
 use super::{Action, Command, leaf};
 use crate::cli::gnu_flags::{Flag, Kind};
@@ -51,5 +51,39 @@ pub(super) const COPY_V2: Command = Command {
         "Copies v2 keys into v3, with TTLs as leases",
         FROM_V2,
         Action::CopyV2,
+    )
+};
+
+pub(super) const EXPORT: Command = Command {
+    more: "The file has the format of get --prefix -w json, and only its owner may read it.\n\
+           The prefix '' stands for all keys, and the file - for standard output.",
+    ..leaf(
+        "export",
+        "[options] <prefix> <file>",
+        "Writes the keys with a prefix to a file, all at one revision",
+        &[Flag::new("rev", Kind::Int, "0", "revision to export, if not the latest")],
+        Action::Export,
+    )
+};
+
+const IMPORT_FLAGS: &[Flag] = &[
+    Flag::new("prefix", Kind::Text, "", "refuse a file that has keys without this prefix"),
+    Flag::switch("with-leased", "also create keys that had a lease, although they then never expire"),
+    Flag::switch("base64", "confirm that fields which look like plain text are base64"),
+    Flag::switch("dry-run", "show the plan, and change nothing"),
+    Flag::switch("yes", "carry out the plan without asking").short('y'),
+    Flag::switch("list-all", "list all keys that differ, not only the first 20 of each kind"),
+];
+
+pub(super) const IMPORT: Command = Command {
+    more: "Shows which keys are new or changed, and asks before it writes them. It deletes nothing, and is not atomic.\n\
+           New keys get no lease, and changed ones keep theirs. A key that changes after the plan is left alone.\n\
+           The file - stands for standard input.",
+    ..leaf(
+        "import",
+        "[options] <file>",
+        "Writes the keys of an export to the cluster",
+        IMPORT_FLAGS,
+        Action::Import,
     )
 };

@@ -1,4 +1,4 @@
-//! Groups the writes of `ctl undo` into compare-and-swap transactions that stay within the server's limits on
+//! Groups the writes of `ctl undo` and `ctl import` into compare-and-swap transactions that stay within the server's limits on
 //! operations and request size. It does no I/O; `writer` sends the transactions.
 
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! Access to the live cluster for `ctl undo`. It sends requests with retries, reads a key range in pages of bounded
+//! Access to the live cluster for `ctl undo`, `export` and `import`. It sends requests with retries, reads a key range in pages of bounded
 //! size, and tracks which leases still exist.
 
 use std::{

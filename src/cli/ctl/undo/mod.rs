@@ -12,13 +12,13 @@
 //! the command lists deletions instead.
 
 mod archived;
-mod batch;
-mod cluster;
+pub(super) mod batch;
+pub(super) mod cluster;
 mod command_line;
 mod deletions;
 mod history;
 mod listing;
-mod plan;
+pub(super) mod plan;
 mod preflight;
 mod report;
 mod source;
