@@ -1,5 +1,5 @@
 //! The entry point of the binary: dispatches a command line to the server or to one of the tools. It also implements
-//! Kontiki's own commands `help`, `version` and `completion`. If the binary is invoked as `etcd`, these words are
+//! Kontiki's own commands `help`, `version` and `completion`, and dispatches `init` and `cert`. If the binary is invoked as `etcd`, these words are
 //! errors, as they are for etcd.
 
 use clap::{Arg, ArgAction, Command, CommandFactory as _, builder::PossibleValuesParser};
@@ -10,7 +10,7 @@ use super::{
     ctl,
     fail::{self, Failure},
     flags::{Flag, Value},
-    proxy, role, run_server,
+    init, proxy, role, run_server,
     server::{check_takeover, help},
     server_flags::Settings,
     tree::Program,
@@ -35,12 +35,13 @@ pub fn main(args: &[String]) -> i32 {
     }
 }
 
-/// Runs `help`, `version` or `completion` and returns the exit code. For a subcommand of `ctl` or `utl` typed without
+/// Runs one of Kontiki's own commands and returns the exit code. For a subcommand of `ctl` or `utl` typed without
 /// the tool's name, prints an error with the correct command. Returns `None` if `line` is meant for the server.
 fn run_own(line: &[String]) -> Option<i32> {
     let (command, rest) = line.split_first()?;
     Some(match command.as_str() {
         "help" => print_help(rest),
+        "init" | "cert" => init::main(line),
         "version" => run_server(&[&["--version".to_owned()], rest].concat()),
         "completion" if rest.iter().any(|word| word == "--help" || word == "-h") => print_help(&[]),
         "completion" => fail::code(completion::print_script(all_commands(), rest)),
@@ -59,7 +60,8 @@ fn print_help(topic: &[String]) -> i32 {
     args.extend(tool_command(topic).map(|(tool, _)| tool.to_owned()));
     args.extend_from_slice(topic);
     args.push("--help".to_owned());
-    if role(&args).0 == Role::Server { run_server(&["--help".to_owned()]) } else { main(&args) }
+    let is_init = matches!(args[1].as_str(), "init" | "cert");
+    if role(&args).0 == Role::Server && !is_init { run_server(&["--help".to_owned()]) } else { main(&args) }
 }
 
 /// Returns the tool (`ctl` or `utl`) that has the subcommand in `line`, and the full name of that subcommand. Prefers
@@ -89,6 +91,7 @@ fn all_commands() -> Command {
         .disable_help_subcommand(true)
         .args(server_flags())
         .arg(check.action(ArgAction::SetTrue))
+        .subcommands(init::tree::PROGRAM.root.children.iter().map(described))
         .subcommands(proxy::tree::PROGRAM.root.children.iter().map(described))
         .subcommands([
             own("managed").args(server_flags()),

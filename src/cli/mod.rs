@@ -40,6 +40,8 @@ pub mod flags;
 mod gnu_flags;
 #[cfg(not(any(madsim, fuzzing)))]
 mod image;
+#[cfg(not(fuzzing))]
+mod init;
 mod journal;
 mod log_file;
 pub mod logging;

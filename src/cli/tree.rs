@@ -18,7 +18,7 @@ pub const API_VERSION: &str = "3.5";
 
 /// The commands that Kontiki has and etcdctl lacks. They are ignored when resolving an ambiguous prefix, so that
 /// etcdctl's abbreviations keep working.
-const ADDED: [&str; 4] = ["copy-v2", "top", "trial", "undo"];
+const ADDED: [&str; 6] = ["copy-v2", "export", "import", "top", "trial", "undo"];
 
 /// A command, or a group of subcommands, in the command tree. `A` is the type that identifies which action a command
 /// runs.
@@ -214,6 +214,9 @@ pub fn usage<A>(found: &Found<A>) -> String {
         Some(_) if command.form.is_empty() => format!("Usage:\n  {path} [flags]\n"),
         Some(_) => format!("Usage:\n  {path} {} [flags]\n", command.form),
     };
+    if !command.more.is_empty() {
+        let _ = writeln!(out, "\nDescription:\n  {}", command.more.replace('\n', "\n  "));
+    }
     let mut children: Vec<_> = command.children.iter().filter(|child| !child.about.is_empty()).collect();
     children.sort_by_key(|child| child.name);
     for child in children {

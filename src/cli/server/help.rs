@@ -15,7 +15,7 @@ use crate::{
 /// The line width, in characters, at which `--help` wraps its list of flags that have no effect.
 const COLUMNS: usize = 100;
 
-const COMMANDS: [(&str, &str); 11] = [
+const COMMANDS: [(&str, &str); 13] = [
     ("[flags]", "Run a server. The flags and the ETCD_ variables are etcd's."),
     (
         "managed [flags]",
@@ -25,6 +25,8 @@ const COMMANDS: [(&str, &str); 11] = [
         "--check-takeover [flags]",
         "List the problems that would block --take-over-etcd with these flags. Read-only; etcd may be running.",
     ),
+    ("init NAME=HOST...", "Write the certificates and configuration files of a new cluster with TLS."),
+    ("cert COMMAND", "Issue and renew the certificates of such a cluster, and rotate its CAs."),
     ("ctl COMMAND", "Send requests to a cluster, as etcdctl does."),
     ("utl COMMAND", "Work on a data directory or a snapshot, as etcdutl does."),
     ("bench COMMAND", "Benchmark a cluster."),

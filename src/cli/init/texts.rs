@@ -1,0 +1,113 @@
+//! The contents of the files that `kontiki init` writes beside the certificates: a member's configuration file, and the
+//! administrator's variables and script.
+
+use std::path::Path;
+
+use serde::Deserialize;
+
+use super::address::MemberAddress;
+
+/// What later commands read back from a member's configuration file.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct MemberUrls {
+    pub name: String,
+    pub advertise_client_urls: String,
+    pub initial_advertise_peer_urls: String,
+}
+
+impl MemberUrls {
+    pub fn of(member: &MemberAddress) -> Self {
+        Self {
+            name: member.name.clone(),
+            advertise_client_urls: member.client_url(),
+            initial_advertise_peer_urls: member.peer_url(),
+        }
+    }
+}
+
+/// How a member first meets its cluster.
+pub enum Bootstrap {
+    New { token: String },
+    Existing,
+}
+
+/// The settings in a member's configuration file.
+pub struct Configuration<'a> {
+    pub member: &'a MemberAddress,
+    /// Where the member's folder is on its machine. etcd resolves a relative path from its working directory.
+    pub folder: &'a Path,
+    pub data_dir: &'a Path,
+    pub cluster: &'a [MemberUrls],
+    pub bootstrap: &'a Bootstrap,
+}
+
+impl Configuration<'_> {
+    pub fn text(&self) -> String {
+        let member = self.member;
+        let mut cluster = Vec::new();
+        for other in self.cluster {
+            let urls = other.initial_advertise_peer_urls.split(',');
+            cluster.extend(urls.map(|url| format!("{}={url}", other.name)));
+        }
+        let mut lines = vec![
+            "# For Kontiki and for etcd. With this file, both ignore all flags and ETCD_ variables."
+                .to_owned(),
+            setting("name", &member.name),
+            setting("data-dir", &self.data_dir.to_string_lossy()),
+            setting("listen-client-urls", &member.listen_url(member.client_port)),
+            setting("advertise-client-urls", &member.client_url()),
+            setting("listen-peer-urls", &member.listen_url(member.peer_port)),
+            setting("initial-advertise-peer-urls", &member.peer_url()),
+            setting("initial-cluster", &cluster.join(",")),
+            match self.bootstrap {
+                Bootstrap::New { token } => setting("initial-cluster-token", token),
+                Bootstrap::Existing => setting("initial-cluster-state", "existing"),
+            },
+        ];
+        for (side, identity) in [("client", "server"), ("peer", "peer")] {
+            let path = |file: String| self.folder.join(file).to_string_lossy().into_owned();
+            lines.push(format!("{side}-transport-security:"));
+            lines.push(setting("  cert-file", &path(format!("{identity}.pem"))));
+            lines.push(setting("  key-file", &path(format!("{identity}.key"))));
+            lines.push(setting("  trusted-ca-file", &path(format!("{side}-ca.pem"))));
+            lines.push("  client-cert-auth: true".to_owned());
+        }
+        lines.join("\n") + "\n"
+    }
+}
+
+/// Returns a line of YAML. A string of JSON is one of YAML, too.
+fn setting(key: &str, value: &str) -> String {
+    format!("{key}: {}", serde_json::Value::from(value))
+}
+
+/// Returns `path` as one word of a shell command.
+pub fn shell_word(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    if text.chars().all(|letter| letter.is_ascii_alphanumeric() || "@%+:,./_-".contains(letter)) {
+        return text.into_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// Returns the file `env`, which points `etcdctl` to `members`, with the certificate in `folder`.
+pub fn variables(folder: &Path, members: &[MemberUrls]) -> String {
+    let endpoints: Vec<&str> = members.iter().map(|member| member.advertise_client_urls.as_str()).collect();
+    format!(
+        "# The variables for etcdctl and kontiki ctl. kontiki cert writes this file anew.\n\
+         export ETCDCTL_ENDPOINTS={}\n\
+         export ETCDCTL_CACERT={}\n\
+         export ETCDCTL_CERT={}\n\
+         export ETCDCTL_KEY={}\n",
+        shell_word(Path::new(&endpoints.join(","))),
+        shell_word(&folder.join("ca.pem")),
+        shell_word(&folder.join("client.pem")),
+        shell_word(&folder.join("client.key")),
+    )
+}
+
+/// Returns the script `enable-auth`. `program` is this binary, for a machine that has no client on its `PATH`.
+pub fn enable_auth_script(program: &Path) -> String {
+    include_str!("enable-auth.sh").replace("PROGRAM", &shell_word(program))
+}
