@@ -219,7 +219,10 @@ macro_rules! guides {
     };
 }
 
-guides! { backup console continuous_backup disaster doctor etcd install kubernetes members move_to_tls quotas repair run tls top trial tuning undo upgrade v2 }
+guides! {
+    backup certificates console continuous_backup disaster doctor encrypted_backup etcd export install kubernetes members
+    move_to_tls quotas repair root_password run tls top trial tuning undo upgrade users v2
+}
 
 #[test]
 #[ignore = "needs root or user namespaces, unshare and ip"]
