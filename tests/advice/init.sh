@@ -33,7 +33,11 @@ keys_digest() { find cluster -name '*.key' -exec sha256sum {} + | sort; }
 
 test_each_certificate_opens_only_its_port() {
     secure_cluster
-    cluster/admin/enable-auth
+    # A copy of the folder works by itself.
+    cp -r cluster/admin 'my copy' && mv cluster/admin vault
+    'my copy/enable-auth'
+    bash -c '. my\ copy/env && cd / && kontiki ctl user list'
+    mv vault cluster/admin
     kontiki cert client app
     admits 2379 cluster/clients/app/client
     admits 2380 cluster/members/m2/peer
@@ -75,6 +79,15 @@ test_no_key_is_overwritten() {
     kontiki cert client app
 }
 
+differs_in_trust() {
+    as_root doctor >said || true
+    grep -q trusted_cas_differ said && advised_to_copy
+}
+
+advised_to_copy() {
+    advised said 'Copy the same CAs to all members'
+}
+
 test_both_cas_rotate_while_members_restart() {
     local side step
     secure_cluster
@@ -91,18 +104,24 @@ test_both_cas_rotate_while_members_restart() {
             stop 2
             start_from_folder 2
             eventually as_root endpoint health
+            [ "$step" = issue ] || eventually differs_in_trust
             copy_folders
+            eventually not differs_in_trust
         done
     done
     admits 2379 cluster/admin/client
     not admits 2379 before/admin/client
     not admits 2380 before/members/m2/peer
     [ "$(grep -c BEGIN etc/m1/peer-ca.pem)" = 1 ]
+    # No old key is in use any more, and none is lost.
+    for key in before/{members/*,admin}/*.key; do
+        [[ "$(grep -rlF "$(sed -n 3p "$key")" cluster)" = cluster/ca/replaced/*.key ]]
+    done
 }
 
 test_member_joins_a_cluster_of_etcd() {
     server="$ETCD/etcd" secure_cluster
-    kontiki cert member m4=127.0.0.4 --config-dir "$PWD/etc" >said
+    kontiki cert member m4=127.0.0.4 >said
     advised said 'Announce the member'
     # shellcheck disable=SC2046 # The words of the printed command.
     eventually as_root $(grep -o 'member add.*' said) >added

@@ -17,6 +17,9 @@ use crate::cli::{clock, fail::Failure};
 /// For how long a CA is valid.
 pub const CA_LIFETIME: Duration = Duration::days(3650);
 
+/// The default of `--days`.
+pub const LIFETIME_DEFAULT: Duration = Duration::days(1825);
+
 /// By how much a certificate is backdated, so that a machine whose clock is behind accepts it.
 const BACKDATING: Duration = Duration::hours(1);
 

@@ -45,7 +45,7 @@ pub fn init(flags: &Flags, path: &Path) -> Outcome {
     let bootstrap = Bootstrap::New { token: format!("kontiki-{:016x}", rand::random::<u64>()) };
     let mut starts = String::new();
     for member in &members {
-        let new = NewMember::new(flags, &directory, member)?;
+        let new = NewMember::new(flags, &directory, member, &[])?;
         new.write(&mut folders, &cluster, &bootstrap, lifetime)?;
         starts += &new.start_commands();
     }
@@ -76,7 +76,7 @@ pub fn member(flags: &Flags, path: &Path) -> Outcome {
     let others = others.join(", ");
     cluster.push(MemberUrls::of(&member));
     check_distinct(&cluster)?;
-    let new = NewMember::new(flags, &directory, &member)?;
+    let new = NewMember::new(flags, &directory, &member, &cluster)?;
     let mut folders = NewFolders::default();
     new.write(&mut folders, &cluster, &Bootstrap::Existing, lifetime)?;
     directory.write_variables()?;
@@ -170,18 +170,34 @@ struct NewMember<'a> {
 }
 
 impl<'a> NewMember<'a> {
-    fn new(flags: &Flags, directory: &'a Directory, address: &'a MemberAddress) -> Result<Self, Failure> {
-        let parent = |flag: &str, on_loopback: &str, elsewhere: &str| match flags.text(flag) {
-            "" if address.host.is_loopback() => Ok(directory.absolute.join(on_loopback)),
-            "" => Ok(PathBuf::from(elsewhere)),
-            given if given.starts_with('/') => Ok(PathBuf::from(given)),
-            given => Err(Failure::args(format!("--{flag} must be an absolute path, unlike {given:?}"))),
+    /// Unless a flag says otherwise, the member's directories are beside those of the `others`.
+    fn new(
+        flags: &Flags,
+        directory: &'a Directory,
+        address: &'a MemberAddress,
+        others: &[MemberUrls],
+    ) -> Result<Self, Failure> {
+        let parent = |flag: &str, of_others: Option<&Path>, on_loopback: &str, elsewhere: &str| {
+            // A path into --dir fits only a member on loopback.
+            let of_others = of_others.filter(|path| !path.starts_with(&directory.absolute));
+            match (flags.text(flag), of_others) {
+                ("", Some(path)) => Ok(path.to_owned()),
+                ("", None) if address.host.is_loopback() => Ok(directory.absolute.join(on_loopback)),
+                ("", None) => Ok(PathBuf::from(elsewhere)),
+                (given, _) if given.starts_with('/') => Ok(PathBuf::from(given)),
+                (given, _) => {
+                    Err(Failure::args(format!("--{flag} must be an absolute path, unlike {given:?}")))
+                }
+            }
         };
+        let config_parent = others.iter().find_map(MemberUrls::config_parent);
+        let data_parent = others.iter().find_map(MemberUrls::data_parent);
         Ok(Self {
             directory,
             address,
-            installed_folder: parent("config-dir", "members", "/etc/kontiki")?.join(&address.name),
-            data_dir: parent("data-dir", "data", "/var/lib/etcd")?.join(&address.name),
+            installed_folder: parent("config-dir", config_parent, "members", "/etc/kontiki")?
+                .join(&address.name),
+            data_dir: parent("data-dir", data_parent, "data", "/var/lib/etcd")?.join(&address.name),
         })
     }
 

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //!   ca/              the CAs with their keys: see `authority`
+//!   ca/replaced/     the keys that a rotation has replaced
 //!   members/NAME/    etcd.yml, server.pem, server.key, client-ca.pem, peer.pem, peer.key, peer-ca.pem
 //!   clients/USER/    client.pem, client.key, ca.pem
 //!   admin/           the same for root, and env and enable-auth
@@ -14,12 +15,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rcgen::PublicKeyData;
 use time::Duration;
 
 use super::{
     address::Host,
     authority::{Authority, Side},
-    certificate::{self, Purpose, Subject},
+    certificate::{self, Certificate, LIFETIME_DEFAULT, Purpose, Subject},
     files,
     texts::{self, MemberUrls},
 };
@@ -52,6 +54,10 @@ impl Holder {
             Purpose::Peer => "peer.pem",
             Purpose::Client => "client.pem",
         })
+    }
+
+    pub fn key_path(&self) -> PathBuf {
+        self.certificate_path().with_extension("key")
     }
 
     fn ca_path(&self) -> PathBuf {
@@ -162,22 +168,45 @@ impl Directory {
         let key = certificate::new_key()?;
         let signer = self.authority(holder.side()).signer()?;
         let pem = signer.issue(&holder.subject(hosts), &key, lifetime)?;
-        let path = holder.certificate_path();
-        private_file::create(&path.with_extension("key"), key.serialize_pem().as_bytes())?;
-        private_file::create(&path, pem.as_bytes())?;
+        private_file::create(&holder.key_path(), key.serialize_pem().as_bytes())?;
+        private_file::create(&holder.certificate_path(), pem.as_bytes())?;
         self.write_ca_file(holder).map(drop)
     }
 
     /// Replaces the certificate of `holder` by one with the same key and hosts. Without a `lifetime`, it keeps its own.
     pub fn renew(&self, holder: &Holder, lifetime: Option<Duration>) -> Outcome {
-        let authority = self.authority(holder.side());
         let old = files::read_certificate(&holder.certificate_path())?;
+        let pem = self.successor(holder, &old, &old, lifetime)?;
+        files::replace(&holder.certificate_path(), &pem)
+    }
+
+    /// Gives `holder` a new key and its certificate. The old key moves to `ca/replaced`.
+    pub fn replace_key(&self, holder: &Holder) -> Outcome {
+        let old = files::read_certificate(&holder.certificate_path())?;
+        let key = certificate::new_key()?;
+        let pem = self.successor(holder, &old, &key, None)?;
+        if holder.key_path().exists() {
+            let name = format!("{}-{}-{:016x}.key", holder.name, holder.side(), rand::random::<u64>());
+            files::move_into(&holder.key_path(), &self.path.join("ca/replaced"), &name)?;
+        }
+        // The certificate comes last, because it tells a second run that this holder is done.
+        private_file::create(&holder.key_path(), key.serialize_pem().as_bytes())?;
+        files::replace(&holder.certificate_path(), &pem)
+    }
+
+    /// Returns the PEM of the certificate for `key` that follows `old`.
+    fn successor(
+        &self,
+        holder: &Holder,
+        old: &Certificate,
+        key: &impl PublicKeyData,
+        lifetime: Option<Duration>,
+    ) -> Result<String, Failure> {
+        let authority = self.authority(holder.side());
         // A certificate that its CA has cut short does not show the lifetime that it was meant to have.
         let was_cut = authority.trusted()?.iter().any(|ca| ca.not_after == old.not_after);
-        let own_lifetime = if was_cut { old.lifetime().max(super::LIFETIME_DEFAULT) } else { old.lifetime() };
-        let subject = holder.subject(old.hosts.clone());
-        let pem = authority.signer()?.issue(&subject, &old, lifetime.unwrap_or(own_lifetime))?;
-        files::replace(&holder.certificate_path(), &pem)
+        let own_lifetime = if was_cut { old.lifetime().max(LIFETIME_DEFAULT) } else { old.lifetime() };
+        authority.signer()?.issue(&holder.subject(old.hosts.clone()), key, lifetime.unwrap_or(own_lifetime))
     }
 
     /// Returns whether the certificate of `holder` is from the CA that issues now.

@@ -16,9 +16,9 @@ ctl() {
 }
 
 attempts=1
-until ctl member list >/dev/null 2>&1; do
+until error="$(ctl member list 2>&1)"; do
     if [ "$attempts" = 10 ]; then
-        echo "Authentication is unchanged: no majority of the members responds. kontiki ctl doctor says what fails." >&2
+        printf '%s\n' "$error" "Authentication is unchanged. Unless the members are not started yet, kontiki ctl doctor says why." >&2
         exit 1
     fi
     attempts=$((attempts + 1))

@@ -59,6 +59,16 @@ pub fn rename(from: &Path, to: &Path) -> Outcome {
     fs::rename(from, to).and_then(|()| OsDisk.sync_parent(to)).map_err(|error| cannot_write(to, &error))
 }
 
+/// Moves the file `from` into `folder`, which may be missing, under `name`.
+pub fn move_into(from: &Path, folder: &Path, name: &str) -> Outcome {
+    DirBuilder::new()
+        .mode(0o700)
+        .recursive(true)
+        .create(folder)
+        .map_err(|error| cannot_write(folder, &error))?;
+    rename(from, &folder.join(name))
+}
+
 /// The folders that a command has created. Dropping this removes them, so that a failed command can be repeated.
 #[derive(Default)]
 pub struct NewFolders(Vec<PathBuf>);

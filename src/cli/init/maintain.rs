@@ -1,4 +1,4 @@
-//! The commands that replace certificates and CA files, but no key: `cert renew` and `cert rotate-ca`.
+//! The commands that keep up existing folders: `cert renew` and `cert rotate-ca`.
 
 use std::{fmt::Write as _, path::Path};
 
@@ -64,9 +64,11 @@ pub fn rotate_ca(flags: &Flags, path: &Path) -> Outcome {
             // The first step may have been interrupted.
             write_ca_files(&directory, &holders)?;
             for holder in &holders {
+                // Whoever has got the old CA's key has probably got the keys beside it, too.
                 if !directory.is_current(holder)? {
-                    directory.renew(holder, None)?;
+                    directory.replace_key(holder)?;
                 }
+                let _ = writeln!(text, "{}", holder.key_path().display());
                 text += &describe(holder)?;
             }
             Some("retire")

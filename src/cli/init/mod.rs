@@ -4,7 +4,7 @@
 //! Invariants:
 //! - peers and clients have separate CAs, so no client's certificate opens a peer port;
 //! - the CAs' keys are only in the folder `ca`;
-//! - no key is ever overwritten;
+//! - no key is ever overwritten or deleted;
 //! - the files are plain PEM and etcd's YAML.
 
 mod address;
@@ -29,9 +29,6 @@ use super::{
     tree::{misused, usage},
     words,
 };
-
-/// The default of `--days`.
-const LIFETIME_DEFAULT: Duration = Duration::days(1825);
 
 /// Runs a command line that begins with `init` or `cert`, and returns the exit code.
 pub fn main(line: &[String]) -> i32 {

@@ -1,7 +1,7 @@
 //! The contents of the files that `kontiki init` writes beside the certificates: a member's configuration file, and the
 //! administrator's variables and script.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
@@ -14,6 +14,16 @@ pub struct MemberUrls {
     pub name: String,
     pub advertise_client_urls: String,
     pub initial_advertise_peer_urls: String,
+    #[serde(default)]
+    data_dir: PathBuf,
+    #[serde(default)]
+    peer_transport_security: Security,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+struct Security {
+    cert_file: PathBuf,
 }
 
 impl MemberUrls {
@@ -22,7 +32,23 @@ impl MemberUrls {
             name: member.name.clone(),
             advertise_client_urls: member.client_url(),
             initial_advertise_peer_urls: member.peer_url(),
+            data_dir: PathBuf::new(),
+            peer_transport_security: Security::default(),
         }
+    }
+
+    /// Returns the `--config-dir` that the member was written with, if its file still shows that.
+    pub fn config_parent(&self) -> Option<&Path> {
+        self.parent_of(self.peer_transport_security.cert_file.parent()?)
+    }
+
+    /// The same for `--data-dir`.
+    pub fn data_parent(&self) -> Option<&Path> {
+        self.parent_of(&self.data_dir)
+    }
+
+    fn parent_of<'p>(&self, folder: &'p Path) -> Option<&'p Path> {
+        if folder.is_absolute() && folder.ends_with(&self.name) { folder.parent() } else { None }
     }
 }
 
@@ -91,20 +117,12 @@ pub fn shell_word(path: &Path) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// Returns the file `env`, which points `etcdctl` to `members`, with the certificate in `folder`.
+/// Returns the file `env`, which points `etcdctl` to `members`, with the certificate beside the file, or else in
+/// `folder`.
 pub fn variables(folder: &Path, members: &[MemberUrls]) -> String {
     let endpoints: Vec<&str> = members.iter().map(|member| member.advertise_client_urls.as_str()).collect();
-    format!(
-        "# The variables for etcdctl and kontiki ctl. kontiki cert writes this file anew.\n\
-         export ETCDCTL_ENDPOINTS={}\n\
-         export ETCDCTL_CACERT={}\n\
-         export ETCDCTL_CERT={}\n\
-         export ETCDCTL_KEY={}\n",
-        shell_word(Path::new(&endpoints.join(","))),
-        shell_word(&folder.join("ca.pem")),
-        shell_word(&folder.join("client.pem")),
-        shell_word(&folder.join("client.key")),
-    )
+    let text = include_str!("env.sh").replace("@ENDPOINTS@", &shell_word(Path::new(&endpoints.join(","))));
+    text.replace("@FOLDER@", &shell_word(folder))
 }
 
 /// Returns the script `enable-auth`. `program` is this binary, for a machine that has no client on its `PATH`.

@@ -26,14 +26,14 @@ const CONFIG_DIR: Flag = Flag::new(
     "config-dir",
     Kind::Text,
     "",
-    "Directory into which a member's folder is copied on its machine; /etc/kontiki, except on loopback",
+    "Directory into which a member's folder is copied on its machine; by default the other members', or /etc/kontiki",
 );
 
 const DATA_DIR: Flag = Flag::new(
     "data-dir",
     Kind::Text,
     "",
-    "Directory that gets a member's data directory on its machine; /var/lib/etcd, except on loopback",
+    "Directory that gets a member's data directory on its machine; by default the other members', or /var/lib/etcd",
 );
 
 const ADDRESSES: &str = "A member is NAME=HOST, NAME=HOST:CLIENT_PORT or NAME=HOST:CLIENT_PORT:PEER_PORT.\n\
@@ -75,7 +75,7 @@ const CERT: &[Command] = &[
         )
     },
     Command {
-        more: "trust creates a new CA, and adds it to the CA files. issue renews all certificates with it.\n\
+        more: "trust creates a new CA, and adds it to the CA files. issue replaces all keys and certificates.\n\
                retire removes the old CA from the CA files.\n\
                The changed files must be on all machines before the next step. A step can be repeated.",
         ..leaf(
