@@ -454,8 +454,8 @@ mod tests {
     #[test]
     fn defaults_in_the_help_match_the_real_defaults() {
         for flag in SECTIONS.iter().flat_map(|(_, flags)| *flags) {
-            if flag.name == "snap-db-interval" {
-                assert_eq!(flag.default_text(), "", "no duration stands for its default");
+            if ["snap-db-interval", "backup-key-file"].contains(&flag.name) {
+                assert_eq!(flag.default_text(), "", "no value stands for its default");
                 continue;
             }
             let mut settings = Settings::default();

@@ -108,6 +108,35 @@ test_member_without_the_key_uploads_and_removes_nothing() {
     plain_objects | diff plain -
 }
 
+test_older_release_is_named_as_a_plain_uploader() {
+    new_keys only
+    server="$PREVIOUS" start_cluster 3
+    eventually ctl 1 archive snapshot
+    restart 1 --backup-key-file only.key
+    make_leader 1
+    named 1 backup_not_encrypted
+    advised said 'Upgrade each such member, or restart it without --backup-url'
+    ETCD_BACKUP_URL='' server="$PREVIOUS" restart 2
+    restart 3 --backup-key-file only.key
+    gone 1 backup_not_encrypted
+    write 1
+    eventually restores_all only.key
+}
+
+test_older_release_does_not_take_the_last_plain_object_for_the_end() {
+    # No heartbeat is due by the clock.
+    export ETCD_BACKUP_MAX_LAG=1h
+    new_keys only
+    start_cluster 1
+    eventually ctl 1 archive snapshot
+    restart 1 --backup-key-file only.key
+    write 1
+    eventually ctl 1 archive snapshot
+    refused "$PREVIOUS" utl archive restore archive --dry-run
+    has_text said 'is missing'
+    restores_all only.key
+}
+
 test_retention_removes_objects_of_a_retired_key() {
     export ETCD_BACKUP_RETENTION=4s ETCD_BACKUP_SNAPSHOT_INTERVAL=1s
     new_keys old new

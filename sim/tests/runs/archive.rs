@@ -57,6 +57,15 @@ fn the_backup_outlives_its_leaders_and_all_disks() {
 }
 
 #[test]
+fn encrypted_backup_is_restored_after_its_keys_have_rotated() {
+    // These seeds encrypt, and the restarts move the next key to the top of the key file.
+    let seeds = [7, 34, 61, 88, 115];
+    let all = total(3, &seeds, &Fault::Crash { who: Who::Leader, power: true, down: 1_500_000 });
+    assert_reached(&all, &["caught up", "restore judged", "object expired"]);
+    assert!(all["archive: key switched"] >= 2 * seeds.len() as u64, "{all:?}");
+}
+
+#[test]
 fn single_member_resumes_the_backup_from_its_wal() {
     let all = total(1, &[4, 13, 22, 31, 40, 49], &Fault::CrashAll { power: true, down: 200_000 });
     assert_reached(&all, &["caught up", "restore judged"]);

@@ -13,7 +13,8 @@ pub(super) static BACKUP: &[F] = &[
     ),
     flag(
         "backup-key-file",
-        Value::Text(|s, v| s.extensions.backup_key_file = (!v.is_empty()).then(|| words::path(v))),
+        // An empty value, as from an unset variable, stays, and is refused: it must not give a plain archive.
+        Value::Text(|s, v| s.extensions.backup_key_file = Some(words::path(v))),
         "compress and encrypt what is written to --backup-url, with the first age key in this file; its other keys only \
          decrypt",
     ),

@@ -66,7 +66,8 @@ impl<R: Runtime> Archive for Inspection<R> {
         }
         let (failures, index) = (feed.failures.get(), feed.request_snapshot());
         loop {
-            let taken = feed.summary().snapshot.filter(|snapshot| snapshot.at.index >= index);
+            let summary = *feed.summary();
+            let taken = summary.snapshot.filter(|snapshot| snapshot.at.index >= index);
             if let Some(name) = taken {
                 return Ok(Response::new(ArchiveSnapshotResponse {
                     timeline: name.timeline.to_string(),
@@ -74,7 +75,7 @@ impl<R: Runtime> Archive for Inspection<R> {
                     name: name.to_string(),
                     size_bytes: name.bytes,
                 }));
-            } else if let Some(key) = feed.summary().missing_key {
+            } else if let Some(key) = summary.key.filter(|_| summary.lacks_key) {
                 let text = format!("this member lacks the archive's key, {key}, so it uploads nothing");
                 return Err(Status::failed_precondition(text));
             } else if self.member.has_corrupt_alarm() {

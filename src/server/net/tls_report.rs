@@ -1,13 +1,13 @@
 //! Describes and checks the certificates that a [`Tls`] has loaded, for the problem list and for `ctl trial`.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use rustls::{pki_types::UnixTime, sign::CertifiedKey};
 
 use super::{
     certificates::unix_seconds,
     client_certificates::Validity,
-    pki::{Certificate, Pool, Role},
+    pki::{Certificate, Pool, PublicKey, Role},
     tls::{Loaded, Tls},
 };
 
@@ -21,6 +21,17 @@ pub(crate) struct LoadedCertificates {
     pub essential: Vec<(&'static str, Validity)>,
     /// The other trusted CAs, on which clients or peers may rely.
     pub other_authorities: Vec<Validity>,
+    /// The public keys of all CAs in the CA file. A renewed CA has the key of the old one.
+    pub trusted_keys: BTreeSet<Vec<u8>>,
+}
+
+fn key_bytes(key: &PublicKey) -> Vec<u8> {
+    match key {
+        PublicKey::Rsa { der: bytes, .. } | PublicKey::Ecdsa(_, bytes) | PublicKey::Ed25519(bytes) => {
+            bytes.clone()
+        }
+        PublicKey::Unsupported(_) => Vec::new(),
+    }
 }
 
 fn chain(identity: Option<&Arc<CertifiedKey>>) -> Vec<Certificate> {
@@ -48,6 +59,9 @@ impl Tls {
             if let Some(first_to_expire) = chain.iter().min_by_key(|certificate| certificate.not_after) {
                 found.essential.push((flag, Validity::of(first_to_expire)));
             }
+        }
+        if let Some(roots) = &roots {
+            found.trusted_keys = roots.pool.iter().map(|ca| key_bytes(&ca.key)).collect();
         }
         if let Some(roots) = &roots
             && let Some(issuer) = roots.longest_valid_issuer(&own).map(Validity::of)

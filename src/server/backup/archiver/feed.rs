@@ -72,8 +72,10 @@ pub(crate) struct BackupSummary {
     pub snapshot: Option<SnapshotName>,
     pub revision: Revision,
     pub uploads: bool,
-    /// The archive's current key, if this member lacks it and so uploads nothing.
-    pub missing_key: Option<KeyId>,
+    /// The archive's current key, once it is encrypted.
+    pub key: Option<KeyId>,
+    /// Whether this member lacks that key, and so uploads nothing.
+    pub lacks_key: bool,
     pub owned: Option<Ownership>,
     /// The index that the snapshot most recently requested by an operator must include.
     pub wanted: Index,

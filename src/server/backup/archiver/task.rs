@@ -162,7 +162,7 @@ impl<R: Runtime> Uploader<R> {
         let (feed, clock) = (self.feed.clone(), self.remote.clock.clone());
         let mut leader = self.handle.leaders();
         loop {
-            let has_key = feed.summary().missing_key.is_none();
+            let has_key = !feed.summary().lacks_key;
             feed.summary().uploads = self.role().uploads() && has_key;
             let wanted = feed.summary().wanted;
             if std::mem::replace(&mut self.state.wanted, wanted) != wanted {

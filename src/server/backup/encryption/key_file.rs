@@ -127,6 +127,9 @@ impl NewKey {
 fn read_text(path: &Path) -> Result<String, Fault> {
     use io::Read as _;
 
+    if path.as_os_str().is_empty() {
+        return Err(Fault::Refused("--backup-key-file is given, but its value is empty".into()));
+    }
     let mut bytes = Vec::new();
     let read =
         std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));

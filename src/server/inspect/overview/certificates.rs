@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use xxhash_rust::xxh3::Xxh3;
+
 use super::problems::{warning_begins, warns_of_client, warns_of_other_authority};
 use crate::{
     server::{
@@ -9,7 +11,7 @@ use crate::{
         net::{LoadedCertificates, Tls, Validity},
     },
     sync::{Mutex, lock},
-    wire::kontikipb::{CertificateState, MemberReport},
+    wire::kontikipb::{CertificateState, MemberReport, TrustedAuthorities},
 };
 
 /// The maximum number of clients' certificates, and of other CAs, in a report.
@@ -31,6 +33,20 @@ impl Port {
         let essential = loaded.essential.iter().map(|(name, validity)| state(flag(name), validity));
         let others = loaded.other_authorities.iter().map(|validity| state(flag("trusted-ca-file"), validity));
         (essential.collect(), others.collect())
+    }
+
+    /// Returns what the members compare of their CA files, or `None` if the port has none.
+    fn trusted(&self) -> Option<TrustedAuthorities> {
+        let loaded = lock(&self.loaded);
+        if loaded.trusted_keys.is_empty() {
+            return None;
+        }
+        let mut digest = Xxh3::new();
+        for key in &loaded.trusted_keys {
+            digest.update(key);
+        }
+        let flag = format!("{}trusted-ca-file", self.prefix);
+        Some(TrustedAuthorities { flag, count: loaded.trusted_keys.len() as u64, digest: digest.digest() })
     }
 }
 
@@ -100,6 +116,7 @@ impl Certificates {
             let (essential, others) = port.states();
             report.certificates.extend(essential);
             other_authorities.extend(others);
+            report.trusted_authorities.extend(port.trusted());
             report.tls_file_errors.extend(port.tls.file_errors().iter().map(ToString::to_string));
         }
         other_authorities.retain(|ca| warns_of_other_authority(ca.not_before, ca.not_after, now));

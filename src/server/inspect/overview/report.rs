@@ -37,8 +37,8 @@ use crate::{
     sync::{Mutex, lock},
     types::{Index, NodeId, Revision},
     wire::kontikipb::{
-        BackupState, CompactionState, DiskState, LinkState, LogProgress, MemberReport, ProcessState,
-        RefusedRequests, ScrubState, V2State,
+        BackupKey, BackupState, CompactionState, DiskState, LinkState, LogProgress, MemberReport,
+        ProcessState, RefusedRequests, ScrubState, V2State,
     },
 };
 
@@ -209,7 +209,7 @@ impl<R: Runtime> Reporter<R> {
             scrub: Some(self.scrub(used_bytes)),
             links: self.links(),
             other_peer_urls: self.other_peer_urls(),
-            missing_backup_key: self.missing_backup_key().unwrap_or_default(),
+            backup_key: self.backup_key(),
             relay_target_id: member.stand_in().unwrap_or_default().0,
             election_timeout_millis: member.settings().election_timeout().as_millis() as u64,
             ..MemberReport::default()
@@ -369,9 +369,10 @@ impl<R: Runtime> Reporter<R> {
         }
     }
 
-    fn missing_backup_key(&self) -> Option<String> {
-        let key = self.sources.backup.as_ref()?.summary().missing_key?;
-        Some(key.to_string())
+    fn backup_key(&self) -> Option<BackupKey> {
+        let summary = *self.sources.backup.as_ref()?.summary();
+        let id = summary.key.map(|key| key.to_string()).unwrap_or_default();
+        Some(BackupKey { id, is_missing: summary.lacks_key })
     }
 
     fn backup(&self, failures: u64) -> Option<BackupState> {

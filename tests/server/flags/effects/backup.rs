@@ -40,6 +40,22 @@ async fn backup_max_lag_controls_when_a_write_is_uploaded() {
 }
 
 #[tokio::test]
+async fn backup_key_file_encrypts_the_archive_and_must_not_be_empty() {
+    let dir = tempfile::tempdir().unwrap();
+    let key = dir.path().join("key");
+    utl(["archive", "new-key"]).arg(&key).succeed().await;
+    let server = start_archiving(&format!("--backup-key-file={}", key.display())).await;
+    let archive = server.member.dir().join("archive");
+    let listed = utl(["archive", "list", "--objects"]).arg(&archive).succeed().await;
+    assert!(listed.lines().count() >= 2 && listed.lines().all(|line| line.ends_with(".gz.age")), "{listed}");
+
+    let line = [&format!("--backup-url={}", archive.display()), "--backup-key-file="].map(String::from);
+    let (_, extensions) = kontiki::cli::server::parse_extended(&line, &Default::default()).unwrap();
+    let error = kontiki::archive::BackupKeys::read(&extensions.backup_key_file.unwrap()).unwrap_err();
+    assert!(error.to_string().contains("its value is empty"), "{error}");
+}
+
+#[tokio::test]
 async fn backup_snapshots_older_than_the_retention_are_removed() {
     let server =
         start_archiving("--backup-max-lag=250ms --backup-snapshot-interval=1s --backup-retention=1s").await;

@@ -118,6 +118,10 @@ fn each_extension_has_an_effect_test() {
             "backup.wal_bytes_max",
             "flags::effects::backup::wal_is_kept_up_to_its_limit_while_the_backup_store_is_unavailable",
         ),
+        (
+            "backup_key_file",
+            "flags::effects::backup::backup_key_file_encrypts_the_archive_and_must_not_be_empty",
+        ),
         ("disable_snap_db", "flags::effects::backup::snap_db_is_a_placeholder_if_its_interval_is_zero"),
         ("snap_db_interval", "flags::effects::backup::snap_db_is_refreshed_at_the_given_interval"),
         (
@@ -142,7 +146,7 @@ fn each_extension_has_an_effect_test() {
         ("enable_console", "access::console::console_files_have_content_types_security_headers_and_etags"),
         ("metrics_prefixes", "usage::sizes::largest_prefixes_are_exported_as_metrics_unless_auth_hides_them"),
     ];
-    let without_flag = ["backup.backlog_bytes_max", "integrity.repair_window", "on_trial"];
+    let without_flag = ["backup.backlog_bytes_max", "integrity.repair_window", "on_trial", "ignored_by_etcd"];
     let listed = tests.iter().flat_map(|(fields, _)| fields.split(' ')).chain(without_flag);
     assert_eq!(listed.map(String::from).collect::<BTreeSet<_>>(), extension_fields());
     assert_all_run(&tests);

@@ -22,19 +22,19 @@ impl<R: Runtime> Uploader<R> {
         key_choice::choose(&own, self.timelines.key_switches(), self.current_key(cursor))
     }
 
-    /// Returns whether this member lacks the archive's key, and publishes that for the problem list.
+    /// Returns whether this member lacks the archive's key, and publishes both for the problem list.
     pub(super) fn lacks_key(&mut self, cursor: &Cursor) -> bool {
-        let missing = match self.key_choice(cursor) {
-            KeyChoice::Missing(key) => Some(key),
-            KeyChoice::Use(_) | KeyChoice::Switch(_) => None,
+        let key = self.current_key(cursor);
+        let lacks_key = matches!(self.key_choice(cursor), KeyChoice::Missing(_));
+        let lacked_key = {
+            let mut summary = self.feed.summary();
+            summary.key = key;
+            std::mem::replace(&mut summary.lacks_key, lacks_key)
         };
-        let before = std::mem::replace(&mut self.feed.summary().missing_key, missing);
-        if let Some(key) = missing
-            && missing != before
-        {
+        if let Some(key) = key.filter(|_| lacks_key && !lacked_key) {
             tracing::warn!(%key, "this member lacks the key of the continuous backup, and uploads nothing");
         }
-        missing.is_some()
+        lacks_key
     }
 
     /// Returns the key for the next upload. If this member's first key is new to the archive, it records the switch

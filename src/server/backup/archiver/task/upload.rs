@@ -110,6 +110,7 @@ impl<R: Runtime> Uploader<R> {
     /// does this takes over the uploads from the leader.
     async fn put(&mut self, cursor: &mut Cursor, name: DeltaName, bytes: Bytes) -> Result<(), Fault> {
         let (name, text) = (DeltaName { bytes: bytes.len() as u64, ..name }, name.to_string());
+        let ends_plain_chain = name.key.is_some() && cursor.tail.is_some_and(|tail| tail.key.is_none());
         self.record_clocks(cursor).await?;
         self.remote.put(&text, bytes.clone()).await?;
         cursor.add_delta(name);
@@ -118,6 +119,10 @@ impl<R: Runtime> Uploader<R> {
             cursor.checked = Some(name);
         }
         self.timelines.check_tail(cursor).await?;
+        if ends_plain_chain {
+            // Release 0.5 sees no encrypted object. This heartbeat keeps it from taking the last plain one for the end.
+            self.timelines.record(cursor, Fact::Heartbeat(name.end)).await?;
+        }
         self.timelines.remember(cursor);
         self.update_status(cursor);
         (self.state.tail, self.state.written) = (cursor.tail, self.now());

@@ -1,9 +1,9 @@
 //! Finds the TLS certificates that have expired, expire soon or are not valid yet: the members' own, their trusted CAs,
-//! and those of their clients. It also finds TLS files that can't be loaded.
+//! and those of their clients. It also finds TLS files that can't be loaded, and CA files that differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{DAY, Findings, Kind, Severity, label, listed, span};
+use super::{DAY, Findings, Kind, Severity, counted, label, listed, span};
 use crate::wire::kontikipb::{CertificateState, MemberReport, MemberState};
 
 /// A certificate gets a warning when it expires within this many seconds and is also in the last fifth of its lifetime.
@@ -106,6 +106,29 @@ impl<'c> Findings<'c> {
         }
         for uses in self.uses(|report| &report.client_certificates) {
             self.client_certificate(&uses);
+        }
+    }
+
+    /// Reports a port for which the members trust different CAs, as when a step of a rotation has missed one.
+    pub(super) fn differing_authorities(&mut self) {
+        let mut files: BTreeMap<&str, BTreeMap<(u64, u64), Vec<String>>> = BTreeMap::new();
+        for (member, report) in self.reports() {
+            for trusted in &report.trusted_authorities {
+                let groups = files.entry(&trusted.flag).or_default();
+                groups.entry((trusted.count, trusted.digest)).or_default().push(label(member));
+            }
+        }
+        for (flag, groups) in files.into_iter().filter(|(_, groups)| groups.len() > 1) {
+            let phrases = groups
+                .into_iter()
+                .map(|((count, _), names)| format!("{} on {}", counted(count, "CA"), listed(names)));
+            let summary = format!(
+                "The members trust different CAs in {flag}: {}.",
+                phrases.collect::<Vec<_>>().join("; ")
+            );
+            let advice = "Copy the same CAs to all members, before the next step of a rotation. A member that has a retired CA \
+                still admits its certificates.";
+            self.add(Severity::Warning, Kind::TrustedCasDiffer, 0, summary, advice).subject = flag.to_owned();
         }
     }
 

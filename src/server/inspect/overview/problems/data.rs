@@ -56,21 +56,37 @@ impl Findings<'_> {
         })
     }
 
+    /// Reports the members of an older release that write to an encrypted archive.
+    pub(super) fn plain_uploads(&mut self) {
+        let mut keys = self.reports().filter_map(|(_, report)| report.backup_key.as_ref());
+        let is_encrypted = keys.any(|key| !key.id.is_empty());
+        let older =
+            self.reports().filter(|(_, report)| report.backup.is_some() && report.backup_key.is_none());
+        let names: Vec<String> = older.map(|(member, _)| label(member)).collect();
+        if !is_encrypted || names.is_empty() {
+            return;
+        }
+        let summary = format!(
+            "The continuous backup is encrypted, but an older release on {} uploads all changes in plain.",
+            listed(names)
+        );
+        let advice = "Upgrade each such member, or restart it without --backup-url. kontiki utl archive verify counts the \
+            plain objects.";
+        self.add(Severity::Critical, Kind::BackupNotEncrypted, 0, summary, advice);
+    }
+
     pub(super) fn backup_key(&mut self) {
-        let lacking: Vec<_> =
-            self.reports().filter(|(_, report)| !report.missing_backup_key.is_empty()).collect();
-        let Some((first, report)) = lacking.first() else { return };
-        let uploaders = self
-            .reports()
-            .filter(|(_, report)| report.backup.is_some() && report.missing_backup_key.is_empty());
-        let (severity, effect) = if uploaders.count() == 0 {
+        let keys = self.reports().filter_map(|(member, report)| Some((member, report.backup_key.as_ref()?)));
+        let (lacking, uploaders): (Vec<_>, Vec<_>) = keys.partition(|(_, key)| key.is_missing);
+        let Some((first, key)) = lacking.first() else { return };
+        let (severity, effect) = if uploaders.is_empty() {
             (Severity::Critical, "Nothing is backed up.")
         } else {
             (Severity::Warning, "Only the other members upload.")
         };
         let summary = format!(
             "The continuous backup is encrypted with the key {}, which is missing on {}. {effect}",
-            report.missing_backup_key,
+            key.id,
             listed(lacking.iter().map(|(member, _)| label(member)))
         );
         let advice = "Restart each such member with a --backup-key-file that has this key. If the key is lost, so is that \

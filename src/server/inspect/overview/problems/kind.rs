@@ -58,6 +58,7 @@ kinds! {
     // What neither causes nor follows from the others.
     ClientCertificateExpired "client_certificate_expired" [Critical]
     TlsFilesInvalid          "tls_files_invalid"          [Warning]
+    TrustedCasDiffer         "trusted_cas_differ"         [Warning]
     CertificateExpires       "certificate_expires"        [Warning]
     ClientCertificateExpires "client_certificate_expires" [Warning]
     V2Open                   "v2_open"                    [Warning]
@@ -65,6 +66,7 @@ kinds! {
     QuotaFilling             "quota_filling"              [Warning]
     NearPrefixQuota          "near_prefix_quota"          [Warning]
     QuotasDiffer             "quotas_differ"              [Warning]
+    BackupNotEncrypted       "backup_not_encrypted"       [Critical]
     BackupKeyMissing         "backup_key_missing"         [Warning, Critical]
     BackupFailing            "backup_failing"             [Warning, Critical]
     BackupBehind             "backup_behind"              [Warning, Critical]

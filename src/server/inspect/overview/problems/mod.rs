@@ -61,6 +61,7 @@ pub(super) fn find(cluster: &OverviewResponse, alarms: &[Alarm], detail: Detail)
     // A rule may depend on what the rules before it have found.
     findings.certificates();
     findings.rejected_certificates();
+    findings.differing_authorities();
     findings.clocks();
     findings.moved_members();
     findings.lookups();
@@ -79,6 +80,7 @@ pub(super) fn find(cluster: &OverviewResponse, alarms: &[Alarm], detail: Detail)
     findings.prefix_quotas(detail);
     findings.clients();
     findings.speed();
+    findings.plain_uploads();
     findings.backup_key();
     findings.backup();
     findings.scrub();
