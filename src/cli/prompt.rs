@@ -1,7 +1,7 @@
 //! Prompts for passwords and confirmations for the command-line tools. It reads from the terminal, or from standard
 //! input if that is not a terminal.
 
-use std::io::{Read, Write};
+use std::io::{IsTerminal as _, Read, Write};
 
 use rustix::termios::{self, LocalModes, OptionalActions};
 
@@ -49,14 +49,17 @@ pub fn confirm(question: &str) -> bool {
 }
 
 /// Reads a password from standard input without a prompt: the first line, without the white space around it. Fails if
-/// that is empty, as it is when the command before the pipe has failed.
+/// a pipe gives an empty one, as it does when the command before it has failed.
 pub fn piped_password() -> Result<String, Failure> {
     let line = line(&mut std::io::stdin().lock(), false);
     let line = line.map_err(|error| Failure::args(format!("failed to read the password: {error}")))?;
     let line = line.unwrap_or_default();
     // Windows' tools may write a byte order mark.
     let password = line.trim_start_matches('\u{feff}').trim();
-    if password.is_empty() {
+    if password.is_empty() && std::io::stdin().is_terminal() {
+        // Somebody has pressed Enter, as etcd's own tests do.
+        diag!("Warning: the password is empty, so anybody can log in as this user.");
+    } else if password.is_empty() {
         return Err(Failure::args("empty password: the first line of standard input has none"));
     }
     if password.contains([char::REPLACEMENT_CHARACTER, '\0']) {

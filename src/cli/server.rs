@@ -265,7 +265,7 @@ fn check(settings: Settings, mut notes: Vec<Note>) -> Result<(Start, Extensions)
             "there is no continuous backup: the other --backup flags have no effect without --backup-url";
         notes.push(Note::new("warn", text, Vec::new()));
     }
-    let obeyed = extensions.ignored_by_etcd.iter().filter_map(unlike_etcd::warning);
+    let obeyed = extensions.ignored_by_etcd.0.iter().filter_map(unlike_etcd::warning);
     notes.extend(obeyed.map(|warning| Note::new("warn", &warning, Vec::new())));
     notes.extend(no_effect_notes(&config));
     notes.extend(config.warnings().iter().map(|warning| Note::new("warn", warning, Vec::new())));
@@ -340,6 +340,10 @@ fn read_env(settings: &mut Settings, env: &BTreeMap<String, String>) -> Result<V
             return Err(Stop::Refuse(notes));
         }
         if value.is_empty() {
+            if flag.name == "backup-key-file" && has_backup {
+                let text = "ETCD_BACKUP_KEY_FILE is empty, so the continuous backup is not encrypted";
+                notes.push(Note::new("warn", text, Vec::new()));
+            }
             continue;
         }
         let shown = secrets::of_flag(flag.name, value);

@@ -177,9 +177,13 @@ impl<A> Program<A> {
         // Many words are within two edits of a short added name. Allow fewer edits, since etcdctl suggests nothing for
         // them.
         let edits = |name: &str| if ADDED.contains(&name) { 2.min(name.len() / 2) } else { 2 };
-        let close: Vec<_> = children
+        let mut close: Vec<_> = children
             .filter(|name| distance(name, &lower) <= edits(name) || name.starts_with(&lower))
             .collect();
+        // Where etcdctl has suggestions, they stay as they are.
+        if close.iter().any(|name| !ADDED.contains(name)) {
+            close.retain(|name| !ADDED.contains(name));
+        }
         if !close.is_empty() {
             text.push_str("\n\nDid you mean this?\n");
             for name in close {

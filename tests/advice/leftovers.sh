@@ -34,7 +34,15 @@ test_takeover_refuses_only_what_would_open_access() {
         refused kontiki --config-file other.yml --check-takeover
         has_text said "problem: etcd has ignored $leftover"
     done
+    printf '%s\n' client-transport-security: '  listen-client-http-urls: http://127.0.0.1:2399' | cat usual.yml - >other.yml
+    refused kontiki --config-file other.yml --check-takeover
+    has_text said 'problem: etcd has ignored client-transport-security.listen-client-http-urls'
     mapfile -t flags < <(member_flags 1)
+    certificate ca
+    printf '\xef\xbb\xbf' | cat ca.crt - ca.crt >marked.crt
+    refused kontiki "${flags[@]}" --check-takeover --trusted-ca-file marked.crt
+    advised said 'remove that CA, or the mark if the CA is meant'
+    kontiki "${flags[@]}" --check-takeover --trusted-ca-file ca.crt
     ETCD_ENABLE_V2=true refused kontiki "${flags[@]}" --check-takeover
     has_text said 'problem: etcd has ignored ETCD_ENABLE_V2'
     # etcd would not have started with the flag, so it is meant.

@@ -52,7 +52,7 @@ pub(in crate::cli) fn note(
     let has_effect = !matches!(flag.value, Value::Ignored(_));
     if has_effect && !is_default {
         let ignored = IgnoredByEtcd { flag: flag.name, setting: setting.to_owned(), why };
-        settings.extensions.ignored_by_etcd.push(ignored);
+        settings.extensions.ignored_by_etcd.0.push(ignored);
     }
 }
 

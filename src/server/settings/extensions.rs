@@ -57,8 +57,7 @@ pub struct Extensions {
     /// Whether this member is the learner that `ctl trial` runs to try Kontiki in an existing cluster without affecting
     /// that cluster.
     pub(crate) on_trial: bool,
-    /// The given settings that etcd would ignore.
-    pub(crate) ignored_by_etcd: Vec<super::unlike_etcd::IgnoredByEtcd>,
+    pub(crate) ignored_by_etcd: super::unlike_etcd::IgnoredSettings,
 }
 
 /// The reason why the [`Extensions`] are invalid. Each message names the flag concerned.

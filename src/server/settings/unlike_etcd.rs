@@ -32,3 +32,14 @@ impl IgnoredByEtcd {
         }
     }
 }
+
+/// The given settings that etcd would ignore. They record where options came from, so all such lists are equal: two
+/// sets of options must not differ for that.
+#[derive(Clone, Debug, Default, Eq)]
+pub(crate) struct IgnoredSettings(pub Vec<IgnoredByEtcd>);
+
+impl PartialEq for IgnoredSettings {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}

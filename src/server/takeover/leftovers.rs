@@ -16,7 +16,7 @@ pub(super) fn check(found: &Inspection, config: &Config, extensions: &Extensions
     let mut leftovers = Leftovers::default();
     // No member runs an older etcd than the cluster's version.
     let minor = found.roster.version().and_then(|version| version.split('.').nth(1)?.parse().ok());
-    for ignored in extensions.ignored_by_etcd.iter().filter(|one| one.applies_to(minor.unwrap_or(5))) {
+    for ignored in extensions.ignored_by_etcd.0.iter().filter(|one| one.applies_to(minor.unwrap_or(5))) {
         let setting = &ignored.setting;
         match opened_access(ignored, config, extensions, found.has_auth) {
             Some(effect) => leftovers.problems.push(format!(
@@ -35,7 +35,7 @@ fn opened_access(
     extensions: &Extensions,
     has_auth: bool,
 ) -> Option<&'static str> {
-    let was_obeyed = |flag: &str| extensions.ignored_by_etcd.iter().all(|other| other.flag != flag);
+    let was_obeyed = |flag: &str| extensions.ignored_by_etcd.0.iter().all(|other| other.flag != flag);
     let demanded_of_clients = config.client_tls.client_cert_auth && was_obeyed("client-cert-auth");
     let demanded_of_peers = config.peer_tls.client_cert_auth && was_obeyed("peer-client-cert-auth");
     match ignored.flag {
@@ -47,6 +47,11 @@ fn opened_access(
         flag if flag.ends_with("peer-skip-client-san-verification") => {
             Some("a peer's certificate would work from any address")
         }
+        // etcd obeys the following at the top level, so these are inside a TLS section.
+        flag if flag.starts_with("listen-") => Some("the member would listen at other addresses"),
+        "cors" | "host-whitelist" => Some("other web pages could reach the member"),
+        "auth-token" => Some("other tokens would be valid"),
+        "enable-pprof" => Some("anybody could read the member's profiles"),
         _ => None,
     }
 }

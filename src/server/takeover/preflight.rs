@@ -29,7 +29,7 @@ use crate::{
         backup::store,
         discovery,
         member::jwt,
-        net::{Tls, TlsFailure},
+        net::{Tls, TlsFailure, pki::pem},
         peer::{ClientError, version_of},
         ports::open::source,
         progress::Meter,
@@ -211,6 +211,8 @@ impl Report {
         }
         self.check_v2_content(extensions.v2.stage(config), extensions.v2.enabled);
         let Some(found) = &self.inspection else { return };
+        self.problems
+            .extend([&config.client_tls, &config.peer_tls].into_iter().filter_map(skipped_authority));
         let leftovers = leftovers::check(found, config, extensions);
         self.problems.extend(leftovers.problems);
         self.warnings.extend(leftovers.warnings);
@@ -338,6 +340,18 @@ impl Report {
         self.problems.extend(others);
         None
     }
+}
+
+/// Returns the problem with a CA in `files` that etcd has skipped, and that Kontiki would trust.
+fn skipped_authority(files: &TlsFiles) -> Option<String> {
+    if !pem::has_block_after_mark(&fs::read(&files.trusted_ca).ok()?) {
+        return None;
+    }
+    Some(format!(
+        "etcd has skipped the CA after a byte order mark in {}, but Kontiki would trust it: remove that CA, or the mark if \
+         the CA is meant",
+        files.trusted_ca
+    ))
 }
 
 /// Returns the size in bytes of etcd's database file, including free pages, or 0 if it is unknown. Used for progress

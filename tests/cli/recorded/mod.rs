@@ -104,6 +104,7 @@ fn version_output_matches_etcdctl() {
 #[test]
 fn user_and_role_commands_match_etcdctl() {
     let before = &[
+        ("078", "etcdctl user add u7 --no-password"),
         ("194", "6a6ca1fb4826f125: etcdctl --user root:rootpw lease grant 100"),
         ("194", "etcdctl --user root:rootpw put other x --lease=6a6ca1fb4826f125"),
     ];
@@ -111,6 +112,7 @@ fn user_and_role_commands_match_etcdctl() {
     let different = &[
         ("044", LATER),
         ("057", LATER),
+        ("078", "an empty password is refused"),
         ("103-104", LATER),
         ("126", LATER),
         ("128", LATER),

@@ -139,7 +139,7 @@ fn invalid_configuration_logs_the_reason_and_exits_with_1() {
             "--tls-min-version TLS1.3 --tls-max-version TLS1.2",
             "min version (TLS1.3) is greater than max version (TLS1.2)",
         ),
-        ("ETCD_PROXY=maybe", r#"invalid value "maybe" for ETCD_PROXY: invalid value"#),
+        ("ETCD_PRE_VOTE=maybe", r#"invalid value "maybe" for ETCD_PRE_VOTE: parse error"#),
         (
             "ETCD_ENABLE_LOG_ROTATION=true",
             "--log-outputs requires a single file path when --log-rotate-config-json is defined",

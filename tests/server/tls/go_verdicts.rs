@@ -107,6 +107,15 @@ async fn differences(case: &Case, ca: &Authority) -> Vec<String> {
     };
     let (_, user) = handshake(tls(server), tls(prover)).await;
 
+    // Go skips the block after such a mark, and Kontiki reads it.
+    if case.name.ends_with(": a byte order mark") {
+        let is_read = as_server.is_ok() && user.is_some();
+        return if is_read {
+            Vec::new()
+        } else {
+            vec![format!("{}: we {as_server:?} and {user:?}", case.name)]
+        };
+    }
     let unsupported = UNSUPPORTED.iter().any(|name| case.name.starts_with(name));
     let same_as_server = match &as_server {
         Ok(()) => case.as_server.is_empty() && !unsupported,

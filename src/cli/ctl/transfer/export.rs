@@ -10,7 +10,10 @@ use crate::{
         ctl::{
             Context,
             client::CallError,
-            undo::cluster::{Cluster, Pages},
+            undo::{
+                cluster::{Cluster, Pages},
+                until_interrupted,
+            },
         },
         emit,
         fail::{Failure, Outcome},
@@ -36,6 +39,12 @@ pub async fn export(context: Context) -> Outcome {
     }
     let session = context.connect().await?;
     let cluster = Cluster::reach(&session, &range).await?;
+    // A signal would leave the unfinished file behind.
+    until_interrupted(write_file(&cluster, &range, revision, &path)).await
+}
+
+/// Writes the keys of `range` at `revision`, or at the latest one for 0, to `path`.
+async fn write_file(cluster: &Cluster, range: &KeyRange, revision: i64, path: &Path) -> Outcome {
     let request = pb::RangeRequest {
         key: range.start.clone(),
         range_end: range.wire_end(),
@@ -48,12 +57,12 @@ pub async fn export(context: Context) -> Outcome {
         header.revision = revision;
     }
 
-    let mut output = Output::open(&path)?;
+    let mut output = Output::open(path)?;
     output.write(file::head(&header))?;
-    let mut pages = Pages::new(&range, Revision(header.revision));
+    let mut pages = Pages::new(range, Revision(header.revision));
     let mut count = 0;
     loop {
-        let page = pages.next(&cluster).await.map_err(|error| unfinished(&error, header.revision))?;
+        let page = pages.next(cluster).await.map_err(|error| unfinished(&error, header.revision))?;
         let mut lines = String::new();
         for kv in &page.keys {
             lines += &file::line(kv, count);

@@ -105,7 +105,7 @@ pub async fn undo(mut context: Context) -> Outcome {
 
 /// Runs `work`, but cancels it and fails on SIGINT or SIGTERM. After this call, those signals no longer terminate the
 /// process.
-async fn until_interrupted(work: impl Future<Output = Outcome>) -> Outcome {
+pub(super) async fn until_interrupted(work: impl Future<Output = Outcome>) -> Outcome {
     let listen = |kind| signal(kind).map_err(|error| Failure::new(Exit::Io, error.to_string()));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     tokio::select! {

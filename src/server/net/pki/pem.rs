@@ -43,6 +43,12 @@ pub(crate) fn count_begun(file: &[u8], is_wanted: fn(&str) -> bool) -> usize {
     begun.filter(|rest| is_wanted(rest.split('-').next().unwrap_or_default())).count()
 }
 
+/// Returns whether a block of `file` stands right after a byte order mark, so that Go skips it.
+#[cfg_attr(fuzzing, allow(dead_code))]
+pub(crate) fn has_block_after_mark(file: &[u8]) -> bool {
+    String::from_utf8_lossy(file).contains("\u{feff}-----BEGIN ")
+}
+
 fn lines(file: &str) -> impl Iterator<Item = &str> {
     // Joined files may each begin with a mark.
     file.lines().map(|line| line.trim_start_matches('\u{feff}').trim_ascii_end())
