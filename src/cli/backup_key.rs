@@ -51,6 +51,15 @@ pub fn public_key(flags: &Flags) -> Result<Option<PublicKey>, Failure> {
     key.map(Some).map_err(|fault| Failure::args(fault.to_string()))
 }
 
+/// Fails if `path` is the file of `--backup-key-file`, which a snapshot with that name would replace.
+pub fn check_is_no_key_file(path: &Path, flags: &Flags) -> Outcome {
+    let Ok(key_file) = words::path(flags.text(NAME)).canonicalize() else { return Ok(()) };
+    if path.canonicalize().is_ok_and(|path| path == key_file) {
+        return Err(Failure::args(format!("{} is the key file, and is left as it is", path.display())));
+    }
+    Ok(())
+}
+
 /// Runs `utl archive new-key`: writes a new secret key to a new file, and prints its public key.
 pub fn new_key(flags: &Flags) -> Outcome {
     let key = NewKey::generate();

@@ -321,7 +321,12 @@ fn apply_all(
 
 fn apply(setting: &Setting, flag: &Flag<Settings>, settings: &mut Settings) -> Result<(), FileError> {
     let key = setting.path.as_str();
-    let Some(text) = text_of(key, &setting.entry, flag)? else { return Ok(()) };
+    let text = match text_of(key, &setting.entry, flag)? {
+        Some(text) => text,
+        // A template leaves the key without a value if its variable is unset. That must not give a plain archive.
+        None if flag.name == "backup-key-file" => String::new(),
+        None => return Ok(()),
+    };
     if means_default(flag, &text) {
         return Ok(());
     }

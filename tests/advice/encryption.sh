@@ -152,6 +152,25 @@ test_retention_removes_objects_of_a_retired_key() {
     not grep -aq damaged m1.log
 }
 
+test_key_that_no_member_prefers_is_named() {
+    new_keys wanted retired fresh
+    rotate_to() { cat "$@" >keys && restart 1 --backup-key-file keys && eventually has_snapshot_of "${1%.key}"; }
+    start_cluster 1 --backup-key-file wanted.key
+    eventually has_snapshot_of wanted
+    rotate_to retired.key wanted.key
+    rotate_to wanted.key retired.key
+    named 1 backup_key_outdated
+    advised said 'rotate to a key that is new'
+    rotate_to fresh.key wanted.key retired.key
+    gone 1 backup_key_outdated
+}
+
+test_key_without_a_value_in_yaml_stops_the_start() {
+    { member_flags 1 | sed 's/^--//; s/=/: /'; printf '%s\n' 'backup-url: archive' 'backup-key-file:'; } >etcd.yml
+    refused timeout 20 kontiki --config-file etcd.yml
+    has_text said 'its value is empty'
+}
+
 test_snapshot_file() {
     unset ETCD_BACKUP_URL
     new_keys right wrong
@@ -161,6 +180,8 @@ test_snapshot_file() {
     ctl 1 snapshot save - >plain.db
     "$ETCD/etcdutl" snapshot restore plain.db --data-dir by-etcd
     refused ctl 1 snapshot save unset.db --backup-key-file ''
+    refused ctl 1 snapshot save ./right.key --backup-key-file right.key
+    has_text said 'is the key file'
     ctl 1 snapshot save - --backup-key-file right.public >piped.age
     ctl 1 snapshot save saved.age --backup-key-file right.key
     not grep -aq acknowledged piped.age saved.age

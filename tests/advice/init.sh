@@ -119,6 +119,19 @@ test_both_cas_rotate_while_members_restart() {
     done
 }
 
+test_renewal_completes_an_interrupted_rotation() {
+    kontiki init m1=127.0.0.1
+    kontiki cert client app
+    kontiki cert rotate-ca client trust
+    cp -r cluster/clients/app before
+    kontiki cert rotate-ca client issue
+    cp before/* cluster/clients/app/
+    kontiki cert renew app >said
+    has_text said app/client.key
+    not cmp before/client.key cluster/clients/app/client.key
+    openssl pkey -pubout -in cluster/clients/app/client.key | diff - <(openssl x509 -noout -pubkey -in cluster/clients/app/client.pem)
+}
+
 test_member_joins_a_cluster_of_etcd() {
     server="$ETCD/etcd" secure_cluster
     kontiki cert member m4=127.0.0.4 >said

@@ -34,9 +34,11 @@ test_takeover_refuses_only_what_would_open_access() {
         refused kontiki --config-file other.yml --check-takeover
         has_text said "problem: etcd has ignored $leftover"
     done
-    printf '%s\n' client-transport-security: '  listen-client-http-urls: http://127.0.0.1:2399' | cat usual.yml - >other.yml
-    refused kontiki --config-file other.yml --check-takeover
-    has_text said 'problem: etcd has ignored client-transport-security.listen-client-http-urls'
+    for leftover in 'listen-client-http-urls: http://127.0.0.1:2399' {force-new-cluster,unsafe-no-fsync}': true'; do
+        printf '%s\n' client-transport-security: "  $leftover" | cat usual.yml - >other.yml
+        refused kontiki --config-file other.yml --check-takeover
+        has_text said "problem: etcd has ignored client-transport-security.${leftover%%:*}"
+    done
     mapfile -t flags < <(member_flags 1)
     certificate ca
     printf '\xef\xbb\xbf' | cat ca.crt - ca.crt >marked.crt

@@ -48,6 +48,7 @@ pub async fn save(context: Context) -> Outcome {
     let path = path.clone();
     let limited = context.flags.given("command-timeout");
     let key = backup_key::public_key(&context.flags)?;
+    backup_key::check_is_no_key_file(Path::new(&path), &context.flags)?;
     if path == "-" && std::io::stdout().is_terminal() {
         return Err(Failure::args("standard output is a terminal, and a snapshot is no text"));
     }

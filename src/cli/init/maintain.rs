@@ -32,6 +32,11 @@ pub fn renew(flags: &Flags, path: &Path) -> Outcome {
     holders.retain(|holder| flags.args.is_empty() || flags.args.contains(&holder.name));
     let mut text = String::new();
     for holder in &holders {
+        // After an interrupted `rotate-ca issue`, the new CA must not certify a key that it was to replace.
+        if !directory.is_current(holder)? {
+            directory.replace_key(holder)?;
+            let _ = writeln!(text, "{}", holder.key_path().display());
+        }
         directory.renew(holder, lifetime)?;
         text += &describe(holder)?;
     }

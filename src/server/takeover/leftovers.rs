@@ -1,5 +1,5 @@
 //! Judges the settings that etcd has ignored, and that take effect with a takeover. One that would let more clients or
-//! peers in prevents the takeover. This module does no I/O.
+//! peers in, or lose writes, prevents the takeover. This module does no I/O.
 
 use crate::interchange::Inspection;
 use crate::server::settings::{Config, Extensions, unlike_etcd::IgnoredByEtcd};
@@ -18,7 +18,7 @@ pub(super) fn check(found: &Inspection, config: &Config, extensions: &Extensions
     let minor = found.roster.version().and_then(|version| version.split('.').nth(1)?.parse().ok());
     for ignored in extensions.ignored_by_etcd.0.iter().filter(|one| one.applies_to(minor.unwrap_or(5))) {
         let setting = &ignored.setting;
-        match opened_access(ignored, config, extensions, found.has_auth) {
+        match harm(ignored, config, extensions, found.has_auth) {
             Some(effect) => leftovers.problems.push(format!(
                 "etcd has ignored {setting}, but Kontiki would obey it, and then {effect}: remove it for the takeover"
             )),
@@ -28,8 +28,8 @@ pub(super) fn check(found: &Inspection, config: &Config, extensions: &Extensions
     leftovers
 }
 
-/// Returns whom `ignored` would let in, if anybody. `has_auth` is whether the cluster has authentication on.
-fn opened_access(
+/// Returns the harm that obeying `ignored` would do, if any. `has_auth` is whether the cluster has authentication on.
+fn harm(
     ignored: &IgnoredByEtcd,
     config: &Config,
     extensions: &Extensions,
@@ -52,6 +52,7 @@ fn opened_access(
         "cors" | "host-whitelist" => Some("other web pages could reach the member"),
         "auth-token" => Some("other tokens would be valid"),
         "enable-pprof" => Some("anybody could read the member's profiles"),
+        "force-new-cluster" | "unsafe-no-fsync" => Some("acknowledged writes could be lost"),
         _ => None,
     }
 }

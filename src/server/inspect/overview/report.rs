@@ -371,8 +371,12 @@ impl<R: Runtime> Reporter<R> {
 
     fn backup_key(&self) -> Option<BackupKey> {
         let summary = *self.sources.backup.as_ref()?.summary();
-        let id = summary.key.map(|key| key.to_string()).unwrap_or_default();
-        Some(BackupKey { id, is_missing: summary.lacks_key })
+        let first_key = self.sources.member.settings().archive.as_ref()?.keys.ids().next();
+        Some(BackupKey {
+            id: summary.key.map(|key| key.to_string()).unwrap_or_default(),
+            is_missing: summary.lacks_key,
+            first_id: first_key.map(|key| key.to_string()).unwrap_or_default(),
+        })
     }
 
     fn backup(&self, failures: u64) -> Option<BackupState> {

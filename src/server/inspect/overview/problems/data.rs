@@ -4,7 +4,7 @@
 use super::{DAY, Findings, HOUR, Kind, Severity, counted, label, listed, span};
 use crate::{
     state::{Alarm, AlarmKind},
-    wire::kontikipb::MemberState,
+    wire::kontikipb::{BackupKey, MemberState},
 };
 
 impl Findings<'_> {
@@ -93,6 +93,24 @@ impl Findings<'_> {
             archive: give all members a new --backup-url.";
         let member_id = if lacking.len() == 1 { first.id } else { 0 };
         self.add(severity, Kind::BackupKeyMissing, member_id, summary, advice).subject.clear();
+    }
+
+    /// Reports an archive whose key no member prefers. One outdated key file can switch a new archive to a retired key,
+    /// and an archive never switches back.
+    pub(super) fn outdated_backup_key(&mut self) {
+        let keys: Vec<_> = self.reports().filter_map(|(_, report)| report.backup_key.as_ref()).collect();
+        let is_outdated = |key: &&BackupKey| !key.id.is_empty() && !key.is_missing && key.id != key.first_id;
+        // A member without a report may be the one that prefers the key.
+        if keys.len() < self.cluster.members.len() || !keys.iter().all(is_outdated) {
+            return;
+        }
+        let Some(key) = keys.first() else { return };
+        let summary = format!(
+            "The continuous backup is encrypted with the key {}, which is first in no member's key file.",
+            key.id
+        );
+        let advice = "An archive never returns to an earlier key. If this one is not meant, rotate to a key that is new.";
+        self.add(Severity::Warning, Kind::BackupKeyOutdated, 0, summary, advice);
     }
 
     pub(super) fn backup(&mut self) {

@@ -68,6 +68,7 @@ kinds! {
     QuotasDiffer             "quotas_differ"              [Warning]
     BackupNotEncrypted       "backup_not_encrypted"       [Critical]
     BackupKeyMissing         "backup_key_missing"         [Warning, Critical]
+    BackupKeyOutdated        "backup_key_outdated"        [Warning]
     BackupFailing            "backup_failing"             [Warning, Critical]
     BackupBehind             "backup_behind"              [Warning, Critical]
     BackupFailures           "backup_failures"            [Notice]

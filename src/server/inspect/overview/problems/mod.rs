@@ -82,6 +82,7 @@ pub(super) fn find(cluster: &OverviewResponse, alarms: &[Alarm], detail: Detail)
     findings.speed();
     findings.plain_uploads();
     findings.backup_key();
+    findings.outdated_backup_key();
     findings.backup();
     findings.scrub();
     findings.versions();
