@@ -26,6 +26,9 @@ pub struct Grpc<M> {
     member: PhantomData<M>,
 }
 
+/// As released, for each `M`. The marker alone would demand `M: Unpin`.
+impl<M> Unpin for Grpc<M> {}
+
 impl<M: MemberApi> Grpc<M> {
     /// Creates the gRPC services of `member`, without distributed tracing.
     pub fn new(member: M) -> Self {
